@@ -224,8 +224,8 @@ async fn connect(
     }
 }
 
-/// Ends when a datanode of the pipeline turns out to be stuck. `heard` tells how many answers have come, and whether
-/// more are owed.
+/// Ends when a datanode of the pipeline turns out to be stuck. `heard` tells how far all of it has got, and whether
+/// answers are owed.
 async fn watch_silence(
     streams: &Streams,
     outgoing: &Outgoing,

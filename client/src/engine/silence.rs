@@ -21,7 +21,7 @@ const WAIT_GROWTH_MAX: u32 = 8;
 pub(crate) struct Silence {
     first_wait: Duration,
     wait: Duration,
-    /// Since when nothing was heard, or since the last look, and the number of answers by then.
+    /// Since when nothing was heard, or since the last look, and how far it had got by then.
     since: Option<(Duration, u64)>,
 }
 
@@ -31,7 +31,7 @@ impl Silence {
         Self { first_wait, wait: first_wait, since: None }
     }
 
-    /// At `now` so many answers were heard, and more are owed or not: whether to look into it.
+    /// At `now` it was heard to have got so far, and answers are owed or not: whether to look into it.
     pub(crate) fn handle(&mut self, now: Duration, heard: u64, is_owed: bool) -> bool {
         let Some((since, _)) = self.since.filter(|(_, before)| is_owed && *before == heard) else {
             self.wait = self.first_wait;

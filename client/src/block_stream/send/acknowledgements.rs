@@ -37,10 +37,10 @@ pub(super) async fn receive_done(
             }
         };
         let response: wire::BlockResponse = message.map_err(Failure::Stream)?;
-        window.hear();
         match response.kind {
             Some(Kind::Progress(progress)) => {
                 window.progress(&progress).map_err(pipeline)?;
+                window.worked(&progress.timings, outgoing.block.targets.len());
                 watch.acknowledged(progress.received);
                 if let Some((commit, synced)) = window.take_reached() {
                     watch.reached(commit, synced);

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use doldam_proto::block::BlockCommit;
 use doldam_proto::limits::WRITE_WINDOW_BYTES;
-use doldam_proto::wire::WriteProgress;
+use doldam_proto::wire::{NodeTiming, WriteProgress};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -21,8 +21,8 @@ pub(super) struct Window {
     sync_sent: AtomicU64,
     synced: AtomicU64,
     all_sent: AtomicBool,
-    /// Responses so far.
-    heard: AtomicU64,
+    /// Bytes that the last node of the pipeline has said it stored, those included that it is brought up to date with.
+    arrived: AtomicU64,
     /// What a flush waits for.
     noted: Mutex<Option<(Mark, BlockCommit)>>,
     /// The sender waits here for acknowledgements.
@@ -41,7 +41,7 @@ impl Window {
             sync_sent: AtomicU64::new(0),
             synced: AtomicU64::new(0),
             all_sent: AtomicBool::new(false),
-            heard: AtomicU64::new(0),
+            arrived: AtomicU64::new(0),
             noted: Mutex::new(None),
             opened: Notify::new(),
             owed: Notify::new(),
@@ -56,8 +56,11 @@ impl Window {
         self.sent.load(Ordering::Acquire)
     }
 
+    /// Changes with every sign that *all* of the pipeline is alive. Not any response is one: the nodes before a stuck
+    /// one go on to report what they themselves did, each half a second after the one behind it.
     pub(super) fn heard(&self) -> u64 {
-        self.heard.load(Ordering::Acquire)
+        let acknowledged = self.acknowledged() + self.synced.load(Ordering::Acquire);
+        acknowledged.wrapping_add(self.arrived.load(Ordering::Acquire))
     }
 
     /// Whether all of this pipeline has what comes before the stream: it has more, or has put it on stable storage.
@@ -114,9 +117,11 @@ impl Window {
         self.owed.notify_one();
     }
 
-    /// A response came.
-    pub(super) fn hear(&self) {
-        self.heard.fetch_add(1, Ordering::AcqRel);
+    /// Takes note of what a pipeline of so many `nodes` says of the work of each, first to last.
+    pub(super) fn worked(&self, timings: &[NodeTiming], nodes: usize) {
+        if let Some(last) = timings.last().filter(|_| timings.len() == nodes) {
+            self.arrived.fetch_max(last.bytes, Ordering::AcqRel);
+        }
     }
 
     /// Takes note of what the datanodes say they have.

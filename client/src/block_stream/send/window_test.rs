@@ -78,3 +78,20 @@ fn a_pipeline_that_acknowledges_only_what_it_goes_on_behind_has_confirmed_nothin
     window.progress(&progress(51, 0)).unwrap();
     assert_eq!(window.take_reached(), Some((commit(50), false)));
 }
+
+#[test]
+fn only_what_has_passed_all_nodes_is_a_sign_of_life() {
+    let window = Window::new(0);
+    window.sending(50, true);
+    let is_sign = |received, synced, stored: &[u64]| {
+        let before = window.heard();
+        let timing = |&bytes| NodeTiming { bytes, ..NodeTiming::default() };
+        window.progress(&progress(received, synced)).unwrap();
+        window.worked(&stored.iter().map(timing).collect::<Vec<_>>(), 3);
+        window.heard() != before
+    };
+    assert!(!is_sign(0, 0, &[20]) && !is_sign(0, 0, &[20, 20]), "nothing of the third node");
+    assert!(is_sign(0, 0, &[20, 20, 10]), "as while it is brought up to date");
+    assert!(!is_sign(0, 0, &[50, 50, 10]), "its last word, told again");
+    assert!(is_sign(50, 0, &[]) && is_sign(50, 50, &[]));
+}
