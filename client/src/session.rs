@@ -472,8 +472,10 @@ impl<S: Supply + 'static> Session<S> {
 async fn pause(inner: &Inner, rounds: u32) {
     let mut backoff = Backoff::new(ROUND_PAUSE.0, ROUND_PAUSE.1);
     let random = &*inner.metadata.seams.random;
-    let pause = (0..rounds).map(|_| backoff.next_pause(random)).last();
-    tokio::time::sleep(pause.unwrap_or_default()).await;
+    // A sleep of no time lasts until the timer's next tick.
+    if let Some(pause) = (0..rounds).map(|_| backoff.next_pause(random)).last() {
+        tokio::time::sleep(pause).await;
+    }
 }
 
 /// With nodes excluded, having none left is an answer.

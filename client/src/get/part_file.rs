@@ -80,7 +80,12 @@ impl PartFile {
     fn reduced_to(self, bytes: u64, resume: Resume) -> Result<Self, ClientError> {
         let reduced = self.file.metadata().and_then(|metadata| {
             let length = if resume == Resume::Now { metadata.len().min(bytes) } else { 0 };
-            self.file.set_len(length).map(|()| length)
+            // Not without need: ext4 takes a file that is cut to nothing, even an empty one, for one that is being
+            // replaced, and has whoever closes it write all of it back (`auto_da_alloc`).
+            if length < metadata.len() {
+                self.file.set_len(length)?;
+            }
+            Ok(length)
         });
         if reduced.map_err(|source| self.failed(source))? > 0 {
             self.has_block();

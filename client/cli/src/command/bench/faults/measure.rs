@@ -113,7 +113,7 @@ impl<'a> Measurements<'a> {
         let client = self.cluster.client().await?;
         let watch = Watch::start(&self.session.seams.clock, self.bytes / 8);
         let progress = Some(watch.advance());
-        let options = GetOptions { overwrite: true, progress, ..GetOptions::default() };
+        let options = GetOptions { progress, ..GetOptions::default() };
         let target = self.folder.join("target");
         let get = client.get_file("/file", &target, options).inspect(|_| watch.ended());
         let hurt = async {
@@ -125,6 +125,7 @@ impl<'a> Measurements<'a> {
         let stall = watch.longest_stall().as_secs_f64();
         got.map_err(CommandError::cluster("get", "/file"))?;
         hurt?;
+        self.remove_target()?;
         Ok((stall, 0))
     }
 
@@ -242,10 +243,17 @@ impl<'a> Measurements<'a> {
     /// Fetches a file as large; returns its rate in MB/s.
     async fn get(&self, client: &Client, path: &str) -> Result<f64, CommandError> {
         let start = self.session.now();
-        let options = GetOptions { overwrite: true, ..GetOptions::default() };
-        let got = client.get_file(path, &self.folder.join("target"), options).await;
+        let got = client.get_file(path, &self.folder.join("target"), GetOptions::default()).await;
         got.map_err(CommandError::cluster("get", path))?;
-        Ok(megabytes_per_second(self.bytes, self.session.seconds_since(start)))
+        let rate = megabytes_per_second(self.bytes, self.session.seconds_since(start));
+        self.remove_target().map(|()| rate)
+    }
+
+    /// Each get makes a new file. One that replaces another is written back by ext4 before it has its name, which takes
+    /// longer than the get, and would be taken for a stall of the cluster.
+    fn remove_target(&self) -> Result<(), CommandError> {
+        let target = self.folder.join("target");
+        std::fs::remove_file(&target).map_err(CommandError::local("remove", &target))
     }
 
     fn options(&self) -> WriteOptions {
