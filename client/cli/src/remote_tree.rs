@@ -1,12 +1,13 @@
 //! Files in the cluster, and whole trees of them, page by page.
 
+mod external_sort;
 mod order;
 
 use doldam_client::{Client, ClientError, ErrorKind, FileStatus};
 use doldam_proto::path::FsPath;
 use doldam_proto::trash::TRASH_NAME;
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 
 use crate::error::CommandError;
 pub(crate) use order::{Order, SortKey};
@@ -62,12 +63,20 @@ pub(crate) async fn look_at_all<P: AsRef<str>>(
 }
 
 /// The entries of a directory; their paths are their names.
-type Entries = BoxStream<'static, Result<FileStatus, ClientError>>;
+type Entries = BoxStream<'static, Result<FileStatus, CommandError>>;
+
+/// What is in `folder`, in this order.
+pub(crate) fn entries_of(client: &Client, folder: &FsPath, order: Order) -> Entries {
+    let (entries, folder) = (client.list(folder), folder.clone());
+    order
+        .sorted(entries.map_err(move |error| CommandError::cluster("list", &folder)(error)))
+        .boxed()
+}
 
 /// A walk through everything at and below one entry: directories before what is in them, in order.
 ///
-/// Holds one page per level, however large the directories are; if they are sorted otherwise than by name, one whole
-/// directory per level. The trash is left out unless the walk starts there.
+/// Holds one page per level, however large the directories are; if they are sorted otherwise than by name, one sorted
+/// run per level. The trash is left out unless the walk starts there.
 pub(crate) struct RemoteWalk {
     client: Client,
     start: Option<RemoteEntry>,
@@ -120,9 +129,8 @@ impl RemoteWalk {
             match entries.next().await {
                 None => drop(self.open.pop()),
                 Some(Err(error)) => {
-                    let folder = folder.clone();
                     self.open.pop();
-                    return Some(Err(CommandError::cluster("list", folder)(error)));
+                    return Some(Err(error));
                 }
                 Some(Ok(status)) if !self.shows_trash && is_trash(folder, &status) => {}
                 Some(Ok(status)) => {
@@ -146,8 +154,7 @@ impl RemoteWalk {
 
     fn enter(&mut self, entry: &RemoteEntry) {
         if entry.status.is_dir() && self.open.len() < self.levels_max {
-            let entries = self.client.list(&entry.path);
-            let entries = self.order.sorted(entries, |status| status).boxed();
+            let entries = entries_of(&self.client, &entry.path, self.order);
             self.open.push((entry.path.clone(), entries));
         }
     }

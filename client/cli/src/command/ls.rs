@@ -2,7 +2,7 @@
 
 use std::future::ready;
 
-use doldam_client::{Client, ClientError, FileStatus};
+use doldam_client::{Client, FileStatus};
 use futures::stream::{self, Stream, StreamExt};
 
 use crate::args::parse_remote;
@@ -10,7 +10,7 @@ use crate::command::CommandResult;
 use crate::error::CommandError;
 use crate::expansion::{expand, second_look};
 use crate::output::entry::{EntryRecord, EntryStyle};
-use crate::remote_tree::{Order, RemoteEntry, RemoteWalk, SortKey, is_trash, joined};
+use crate::remote_tree::{Order, RemoteEntry, RemoteWalk, SortKey, entries_of, is_trash, joined};
 use crate::session::Session;
 use crate::sources::Outcomes;
 
@@ -21,7 +21,7 @@ const QUESTIONS_MAX: usize = 16;
 ///
 /// Names come in byte order, directories with a `/` behind them. With -l: kind and
 /// permissions, replicas, owner, group, size in bytes, last change (UTC) and name. Any other order
-/// is that within each directory, and needs all of its entries in memory at once.
+/// is that within each directory, and a long one is sorted through a temporary file in TMPDIR.
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 #[command(
@@ -117,12 +117,15 @@ pub(crate) async fn run(session: &mut Session, args: LsArgs) -> CommandResult {
                 has_directories = true;
                 None
             }
-            found => Some(found),
+            Ok(RemoteEntry { path, status }) => {
+                Some(Ok(FileStatus { path: path.to_string(), ..status }))
+            }
+            Err(error) => Some(Err(error)),
         })
     });
-    let files = args.order().sorted(files, |entry| &entry.status);
-    let files =
-        files.map(|found| found.map(|entry| EntryRecord::from(&entry).styled(style.clone())));
+    let files = args.order().sorted(files).map(|found| {
+        found.map(|status| EntryRecord::new(&status.path, &status).styled(style.clone()))
+    });
     let mut needs_gap = print(session, &client, &args, &mut outcomes, files).await?;
     if !has_directories {
         return Ok(outcomes.exit_code());
@@ -162,13 +165,12 @@ fn all_in(
     style: &EntryStyle,
     args: &LsArgs,
 ) -> impl Stream<Item = Result<EntryRecord, CommandError>> {
-    let is_shown = move |status: &Result<FileStatus, ClientError>| {
+    let is_shown = move |status: &Result<FileStatus, CommandError>| {
         let is_trash = status.as_ref().is_ok_and(|status| is_trash(&directory.path, status));
         ready(args.all || !is_trash)
     };
-    let entries = client.list(&directory.path).filter(is_shown);
-    args.order().sorted(entries, |status| status).map(move |status| {
-        let status = status.map_err(CommandError::cluster("list", &directory.path))?;
+    entries_of(client, &directory.path, args.order()).filter(is_shown).map(move |status| {
+        let status = status?;
         let path = joined(&directory.path, &status.path)?;
         let style = EntryStyle { name: Some(status.path.clone()), ..style.clone() };
         Ok(EntryRecord::new(path, &status).styled(style))

@@ -1,10 +1,19 @@
 //! In which order the entries of a directory come.
 
-use std::cmp::Reverse;
+use std::io;
 use std::pin::pin;
 
+use bytes::BytesMut;
 use doldam_client::FileStatus;
+use doldam_proto::frame::codec::{PREFIX_BYTES, decode_message, encode_message};
+use doldam_proto::wire;
 use futures::stream::{self, Stream, StreamExt};
+
+use super::external_sort::Sorter;
+use crate::error::CommandError;
+
+/// Memory in which entries are sorted: some 50,000 of them. More go through a temporary file.
+const SORTED_BYTES_MAX: usize = 8 << 20;
 
 /// By what entries are sorted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -28,39 +37,63 @@ pub(crate) struct Order {
 }
 
 impl Order {
-    /// `entries`, which come by name, in this order. If it is another one all of them are held for it, and failures to
-    /// get some come last. `status` is that of an entry.
-    pub(crate) fn sorted<T, E>(
+    /// `entries`, which come by name, in this order. If it is another one all of them are read before the first is
+    /// given, and failures to get some come last.
+    pub(crate) fn sorted(
         self,
-        entries: impl Stream<Item = Result<T, E>>,
-        status: fn(&T) -> &FileStatus,
-    ) -> impl Stream<Item = Result<T, E>> {
+        entries: impl Stream<Item = Result<FileStatus, CommandError>>,
+    ) -> impl Stream<Item = Result<FileStatus, CommandError>> {
         if self == Self::default() {
             return entries.left_stream();
         }
         let sorted = async move {
-            let mut entries = pin!(entries);
-            let (mut found, mut failures) = (Vec::new(), Vec::new());
-            while let Some(entry) = entries.next().await {
-                match entry {
-                    Ok(entry) => found.push(entry),
-                    Err(error) => failures.push(Err(error)),
+            let mut entries = pin!(entries.enumerate());
+            let (mut sorter, mut failures) = (Sorter::new(SORTED_BYTES_MAX), Vec::new());
+            let merge = loop {
+                match entries.next().await {
+                    None => break Some(sorter.finish()),
+                    Some((_, Err(error))) => failures.push(error),
+                    Some((place, Ok(entry))) => {
+                        let rank = self.rank(&entry, place);
+                        if let Err(error) = encode(entry).and_then(|bytes| sorter.push(rank, bytes))
+                        {
+                            // The first of a part of them would be taken for the first of all.
+                            failures.push(cannot_sort(error));
+                            break None;
+                        }
+                    }
                 }
-            }
-            self.sort(&mut found, status);
-            stream::iter(found.into_iter().map(Ok).chain(failures))
+            };
+            let found = merge.into_iter().flatten();
+            let found = found.map(|bytes| bytes.and_then(decode).map_err(cannot_sort));
+            stream::iter(found.chain(failures.into_iter().map(Err)))
         };
         stream::once(sorted).flatten().right_stream()
     }
 
-    fn sort<T>(self, found: &mut [T], status: fn(&T) -> &FileStatus) {
-        match self.key {
-            SortKey::Name => {}
-            SortKey::Time => found.sort_by_key(|entry| Reverse(status(entry).modified_ms)),
-            SortKey::Size => found.sort_by_key(|entry| Reverse(status(entry).length)),
-        }
-        if self.reverse {
-            found.reverse();
-        }
+    /// The smaller, the sooner. Among equals the `place` by name decides.
+    fn rank(self, entry: &FileStatus, place: usize) -> u128 {
+        let largest_first = match self.key {
+            SortKey::Name => 0,
+            SortKey::Time => entry.modified_ms,
+            SortKey::Size => entry.length,
+        };
+        let rank = u128::from(!largest_first) << u64::BITS | place as u128;
+        if self.reverse { !rank } else { rank }
     }
+}
+
+fn encode(entry: FileStatus) -> io::Result<Vec<u8>> {
+    let mut message = BytesMut::new();
+    encode_message(&wire::FileStatus::from(entry), &mut message).map_err(io::Error::other)?;
+    Ok(message[PREFIX_BYTES..].to_vec())
+}
+
+fn decode(bytes: Vec<u8>) -> io::Result<FileStatus> {
+    let entry: wire::FileStatus = decode_message(&bytes).map_err(io::Error::other)?;
+    entry.try_into().map_err(io::Error::other)
+}
+
+fn cannot_sort(error: io::Error) -> CommandError {
+    CommandError::local("sort a long listing in TMPDIR,", std::env::temp_dir())(error)
 }

@@ -1,0 +1,147 @@
+//! Sorts more records than memory is to hold: sorted runs in one temporary file, merged as they are read.
+//!
+//! This is external merge sort in one pass. The file has no name, so nothing
+//! stays behind however the process ends, and there is none as long as everything fits one run.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+/// What it is sorted by, and its bytes.
+type Record = (u128, Vec<u8>);
+type Run = Box<dyn Iterator<Item = io::Result<Record>> + Send>;
+
+/// Takes records in any order.
+pub(super) struct Sorter {
+    run_bytes_max: usize,
+    held: Vec<Record>,
+    held_bytes: usize,
+    file: Option<Arc<File>>,
+    runs: Vec<Run>,
+}
+
+impl Sorter {
+    /// Holds about `run_bytes_max`, and a buffer of 8 KiB for each time as much that it was given.
+    pub(super) fn new(run_bytes_max: usize) -> Self {
+        Self { run_bytes_max, held: Vec::new(), held_bytes: 0, file: None, runs: Vec::new() }
+    }
+
+    /// Takes one more.
+    ///
+    /// # Errors
+    /// If the temporary file cannot be made or written; records are missing from then on.
+    pub(super) fn push(&mut self, key: u128, bytes: Vec<u8>) -> io::Result<()> {
+        self.held_bytes += size_of::<Record>() + bytes.len();
+        self.held.push((key, bytes));
+        if self.held_bytes > self.run_bytes_max { self.write_run() } else { Ok(()) }
+    }
+
+    /// The bytes of all records, the smallest key first.
+    pub(super) fn finish(mut self) -> Merge {
+        self.held.sort_unstable();
+        self.runs.push(Box::new(self.held.into_iter().map(Ok)));
+        Merge { to_read: 0..self.runs.len(), runs: self.runs, heads: BinaryHeap::new() }
+    }
+
+    fn write_run(&mut self) -> io::Result<()> {
+        let file = match &self.file {
+            Some(file) => file,
+            None => self.file.insert(Arc::new(tempfile::tempfile()?)),
+        };
+        let mut writer = BufWriter::new(&**file);
+        let start = writer.stream_position()?;
+        self.held.sort_unstable();
+        self.held_bytes = 0;
+        for (key, bytes) in self.held.drain(..) {
+            writer.write_all(&key.to_le_bytes())?;
+            writer.write_all(&bytes.len().to_le_bytes())?;
+            writer.write_all(&bytes)?;
+        }
+        writer.flush()?;
+        let bytes = writer.stream_position()? - start;
+        let mut reader = BufReader::new(At { file: Arc::clone(file), offset: start }.take(bytes));
+        self.runs.push(Box::new(std::iter::from_fn(move || read_record(&mut reader).transpose())));
+        Ok(())
+    }
+}
+
+fn read_record(reader: &mut impl BufRead) -> io::Result<Option<Record>> {
+    if reader.fill_buf()?.is_empty() {
+        return Ok(None);
+    }
+    let (mut key, mut length) = ([0; size_of::<u128>()], [0; size_of::<usize>()]);
+    reader.read_exact(&mut key)?;
+    reader.read_exact(&mut length)?;
+    let mut bytes = vec![0; usize::from_le_bytes(length)];
+    reader.read_exact(&mut bytes)?;
+    Ok(Some((u128::from_le_bytes(key), bytes)))
+}
+
+/// A position of its own in a file that others read too.
+struct At {
+    file: Arc<File>,
+    offset: u64,
+}
+
+impl Read for At {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.file.read_at(buffer, self.offset)?;
+        self.offset += count as u64;
+        Ok(count)
+    }
+}
+
+/// All runs as one. After an error the rest of one run is missing.
+pub(super) struct Merge {
+    runs: Vec<Run>,
+    /// The next record of each run, and the number of that run.
+    heads: BinaryHeap<Reverse<(Record, usize)>>,
+    /// Runs whose next record is not among those yet.
+    to_read: Range<usize>,
+}
+
+impl Iterator for Merge {
+    type Item = io::Result<Vec<u8>>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        for run in &mut self.to_read {
+            match self.runs[run].next() {
+                Some(Ok(record)) => self.heads.push(Reverse((record, run))),
+                Some(Err(error)) => return Some(Err(error)),
+                None => {}
+            }
+        }
+        let Reverse(((_, bytes), run)) = self.heads.pop()?;
+        self.to_read = run..run + 1;
+        Some(Ok(bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn records_come_as_if_sorted_in_memory_and_no_more_than_a_run_is_held(
+            mut records in vec((0..50_u128, vec(any::<u8>(), 0..20)), 0..100),
+            run_bytes_max in 0..2000_usize,
+        ) {
+            let mut sorter = Sorter::new(run_bytes_max);
+            for (key, bytes) in records.clone() {
+                sorter.push(key, bytes).unwrap();
+                prop_assert!(size_of_val(&sorter.held[..]) <= run_bytes_max);
+            }
+            records.sort();
+            let expected: Vec<_> = records.into_iter().map(|(_, bytes)| bytes).collect();
+            prop_assert_eq!(sorter.finish().collect::<io::Result<Vec<_>>>().unwrap(), expected);
+        }
+    }
+}
