@@ -109,6 +109,11 @@ pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("DOLDAM_BIN") {
         Some(path) => PathBuf::from(path),
+        // With all packages, and a target that needs what tests need, crates have the features that they have in
+        // `cargo test --workspace`: after that there is nothing to build. The simulator forbids it for a release.
+        None if cfg!(debug_assertions) => {
+            built("doldam", &["--workspace", "--bin", "doldam", "--example", "readme"])
+        }
         None => built("doldam", &["--package", "doldam"]),
     })
 }

@@ -1,0 +1,75 @@
+//! A reader that goes away, as `head` does: who only prints ends early, who changes something finishes it in silence,
+//! and no failure becomes a success.
+
+use std::process::{Command, Stdio};
+
+use crate::support::{Cluster, noise, tree};
+
+#[test]
+fn who_only_prints_ends_early_and_that_is_no_error() {
+    let cluster = Cluster::start();
+    cluster.store("/a", noise(7, 16 << 20));
+    cluster.store("/private", "never opened, as nobody reads it");
+    cluster.run(&["chmod", "600", "/private"]).ok();
+    for arguments in [&["cat", "/a"][..], &["get", "/a", "-"], &["getmerge", "/a", "/private", "-"]]
+    {
+        let ended = cluster.run_unread(&[&["--user", "bob"], arguments].concat()).ok();
+        assert_eq!(ended.stderr, "", "{arguments:?}");
+    }
+    for path in ["/d/x", "/d/y"] {
+        cluster.store(path, path);
+    }
+    for command in ["ls", "find", "du", "count", "stat", "checksum", "head", "tail", "text"] {
+        let ended = cluster.run_unread(&[command, "/d/*"]).ok();
+        assert_eq!(ended.stderr, "", "{command}");
+    }
+    cluster.run_unread(&["cat", "/none", "/a"]).expect(4).says(&["cannot read /none"]);
+}
+
+#[test]
+fn who_changes_something_finishes_it_and_tells_by_the_exit_code() {
+    const FILES: usize = 260;
+    let cluster = Cluster::with_datanodes(1);
+    let home = cluster.home();
+    for index in 0..FILES {
+        // Names so long that no buffer holds what there is to tell.
+        home.write(&format!("t/{index:0250}"), "x");
+    }
+    let count = |path: &str| cluster.run(&["ls", path]).ok().text().lines().count();
+    cluster.run(&["mkdir", "/d"]).ok();
+    cluster.run_unread(&["--json", "put", "t", "missing", "/d"]).expect(4).says(&["missing"]);
+    cluster.run_unread(&["--json", "cp", "-r", "/d/t", "/copied"]).ok();
+    cluster.run_unread(&["--json", "sync", "t", ":/synced"]).ok();
+    assert_eq!(["/d/t", "/copied", "/synced"].map(count), [FILES; 3]);
+    cluster.run_unread(&["--json", "get", "/d/t", "back"]).ok();
+    assert!(tree(&home.path("t")) == tree(&home.path("back")));
+
+    cluster.run_unread(&["--json", "fsck", "--all"]).ok();
+    cluster.run(&["setrep", "-R", "2", "/d"]).ok();
+    for arguments in [&["fsck"][..], &["--json", "fsck"], &["--json", "fsck", "--all"]] {
+        cluster.run_unread(arguments).expect(1);
+    }
+    cluster.run_unread(&["--json", "rm", "/d/t/*", "/missing"]).expect(4).says(&["/missing"]);
+    assert_eq!(count("/d/t"), 0);
+}
+
+#[test]
+fn what_a_full_disk_breaks_off_locks_no_path() {
+    let cluster = Cluster::with_datanodes(1);
+    let home = cluster.home();
+    for index in 0..260 {
+        home.write(&format!("t/{index:0250}"), "x");
+    }
+    let pipe = home.path("pipe");
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    // Nothing ever comes out of it: the file it goes to is open when the rest fails.
+    let _end = std::fs::File::options().read(true).write(true).open(&pipe).unwrap();
+    cluster.run(&["mkdir", "/d"]).ok();
+    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+    let mut command = cluster.command();
+    let put = command.args(["--json", "put", "pipe", "t", "/d"]).stdout(full);
+    let process = put.stderr(Stdio::piped()).spawn().unwrap();
+    let finished = crate::support::Finished::from(process.wait_with_output().unwrap()).expect(2);
+    finished.says(&["cannot write to standard output"]);
+    cluster.store("/d/pipe", "at once");
+}

@@ -1,0 +1,134 @@
+//! The Tab key: what a shell gets to hear.
+
+use std::process::Command;
+
+use crate::support::terminal::Terminal;
+use crate::support::{Cluster, Home, finish};
+
+/// How long the cluster may take, on a machine that has much else to do.
+const LONG: &str = "1m";
+
+/// The candidates for the last of `words`.
+fn completed(mut command: Command, words: &[&str]) -> Vec<String> {
+    command.env("COMPLETE", "bash").env("_CLAP_IFS", "\n");
+    command.env("_CLAP_COMPLETE_INDEX", (words.len() - 1).to_string());
+    let finished = finish(command.arg("--").args(words), b"").ok();
+    assert_eq!(finished.stderr, "");
+    finished.text().lines().map(ToOwned::to_owned).collect()
+}
+
+#[test]
+fn paths_in_the_cluster_are_completed_step_by_step() {
+    let cluster = Cluster::start();
+    for path in ["/logs/a.log", "/logs/b.log", "/lib/x", "/other", "/My Documents/plan"] {
+        cluster.store(path, "");
+    }
+    cluster.home().write("local.txt", "");
+    cluster.home().write("my notes.txt", "");
+    let complete = |words: &[&str]| {
+        let mut command = cluster.command();
+        command.env("DOLDAM_COMPLETE_TIMEOUT", LONG);
+        completed(command, words)
+    };
+    assert_eq!(complete(&["doldam", "ls", "/l"]), ["/lib/", "/logs/"]);
+    assert_eq!(complete(&["doldam", "cat", "/logs/"]), ["/logs/a.log", "/logs/b.log"]);
+    assert_eq!(complete(&["doldam", "get", "/logs/a"]), ["/logs/a.log"]);
+    assert_eq!(complete(&["doldam", "put", "loc"]), ["local.txt"]);
+    assert_eq!(complete(&["doldam", "put", "local.txt", "/ot"]), ["/other"]);
+    for nested in [["snapshot", "create"], ["quota", "set"], ["defaults", "set"]] {
+        let words = ["doldam", nested[0], nested[1], "/l"];
+        assert_eq!(complete(&words), ["/lib/", "/logs/"], "{nested:?}");
+    }
+    assert_eq!(complete(&["doldam", "sync", "loc"]), ["local.txt"]);
+    assert_eq!(complete(&["doldam", "sync", "t", ":/l"]), [":/lib/", ":/logs/"]);
+    // As bash takes it apart.
+    assert_eq!(complete(&["doldam", "sync", "t", ":", "/l"]), ["/lib/", "/logs/"]);
+    // Quoted as it was typed.
+    assert_eq!(complete(&["doldam", "ls", r"/My\ Do"]), ["/My Documents/"]);
+    assert_eq!(complete(&["doldam", "cat", r#""/My Documents/"p"#]), ["/My Documents/plan"]);
+    assert_eq!(complete(&["doldam", "put", r"my\ n"]), ["my notes.txt"]);
+    assert_eq!(complete(&["doldam", "setr"]), ["setrep"]);
+    assert!(complete(&["doldam", "put", "--resu"]).contains(&"--resume".to_owned()));
+}
+
+#[test]
+fn without_a_cluster_nothing_is_shown_and_nothing_is_said() {
+    let home = Home::new();
+    let mut command = home.command();
+    command.env("DOLDAM_NAMENODE", "127.0.0.1:1");
+    assert_eq!(completed(command, &["doldam", "ls", "/l"]), Vec::<String>::new());
+}
+
+/// Paths that are there to be completed, and what `cat` prints of them.
+const FILES: [(&str, &str); 2] =
+    [("/logs/today", "all went well"), ("/My Documents/to do", "quote names")];
+const PROMPT: &str = "ready> ";
+
+/// A shell that was told how to complete, in front of a cluster with [`FILES`]; `None` if it is not on this machine.
+fn shell(cluster: &Cluster, words: &[&str], told: &str) -> Option<Terminal> {
+    let installed = Command::new(words[0]).arg("-c").arg("exit").status().is_ok();
+    if !installed {
+        let is_required =
+            std::env::var_os("DOLDAM_TEST_SANDBOX").is_some_and(|it| it == "required");
+        assert!(!is_required, "{} is needed", words[0]);
+        eprintln!("SKIPPED: there is no {} here", words[0]);
+        return None;
+    }
+    for (path, content) in FILES {
+        cluster.store(path, content);
+    }
+    let home = cluster.home().path("");
+    let programs = env!("CARGO_BIN_EXE_doldam").trim_end_matches("/doldam");
+    // In a session of its own, whose terminal this is: fish wants to be in charge of it.
+    let mut shell = Command::new("setsid");
+    shell.args(["--ctty", "--wait"]).args(words).env_clear().env("HOME", &home).current_dir(&home);
+    shell.env("PATH", format!("{programs}:/usr/bin:/bin"));
+    shell.env("DOLDAM_NAMENODE", &cluster.address).env("DOLDAM_COMPLETE_TIMEOUT", LONG);
+    shell.env("PS1", PROMPT);
+    let mut terminal = Terminal::start(shell);
+    terminal.see(PROMPT);
+    terminal.press(told);
+    terminal.see(PROMPT);
+    // First the directory, then what is in it.
+    for (keys, (_, content)) in
+        ["doldam cat /lo\tto\t\r", "doldam cat /My\tto\t\r"].iter().zip(FILES)
+    {
+        terminal.press(keys);
+        terminal.see(content);
+        terminal.see(PROMPT);
+    }
+    Some(terminal)
+}
+
+#[test]
+fn bash_completes_a_path_in_the_cluster_at_the_tab_key() {
+    let cluster = Cluster::start();
+    let bash = ["bash", "--norc", "--noprofile"];
+    let Some(mut terminal) = shell(&cluster, &bash, "source <(doldam completions bash)\r") else {
+        return;
+    };
+    terminal.press("doldam cat \"/My\tto\t\rexit\r");
+    let shown = terminal.finish().ok();
+    assert_eq!(shown.text().matches("quote names").count(), 2, "{}", shown.text());
+}
+
+#[test]
+fn zsh_completes_a_path_in_the_cluster_at_the_tab_key() {
+    let cluster = Cluster::start();
+    let told = "autoload -U compinit; compinit -u -D; source <(doldam completions zsh)\r";
+    if let Some(mut terminal) = shell(&cluster, &["zsh", "-f"], told) {
+        terminal.press("exit\r");
+        terminal.finish().ok();
+    }
+}
+
+#[test]
+fn fish_completes_a_path_in_the_cluster_at_the_tab_key() {
+    let cluster = Cluster::start();
+    let prompt = "function fish_prompt; echo -n $PS1; end";
+    let fish = ["fish", "--no-config", "--init-command", prompt];
+    if let Some(mut terminal) = shell(&cluster, &fish, "doldam completions fish | source\r") {
+        terminal.press("exit\r");
+        terminal.finish().ok();
+    }
+}

@@ -1,0 +1,206 @@
+//! `get`: what arrives on this machine, where, and what a failure leaves.
+
+use std::process::Stdio;
+
+use crate::support::stalled::Stalled;
+use crate::support::{Cluster, Home, Server, finish, interrupt, noise, read_all, signal, tree};
+
+#[test]
+fn files_arrive_under_the_name_that_cp_would_give_them() {
+    let cluster = Cluster::start();
+    let home = cluster.home();
+    let content = noise(1, 500_000);
+    cluster.store("/d/a.bin", &content);
+    cluster.store("/d/b", "b");
+
+    let fetched = cluster.run(&["get", "/d/a.bin", "renamed"]).ok();
+    assert!(fetched.text().starts_with("fetched /d/a.bin: 488.3 KiB in "), "{}", fetched.text());
+    assert!(std::fs::read(home.path("renamed")).unwrap() == content);
+    cluster.run(&["get", "/d/a.bin", "."]).ok();
+    assert!(std::fs::read(home.path("a.bin")).unwrap() == content);
+    std::fs::create_dir(home.path("into")).unwrap();
+    cluster.run(&["get", "/d/a.bin", "/d/b", "into/"]).ok();
+    assert_eq!(std::fs::read(home.path("into/b")).unwrap(), b"b");
+
+    cluster.run(&["get", "/d/a.bin", "/d/b", "nowhere"]).expect(2).says(&["no such directory"]);
+    cluster.run(&["get", "/d/missing", "x"]).expect(2).says(&["/d/missing", "no such file"]);
+    assert!(!home.path("x").exists());
+    cluster.run(&["get", "/d/b", "no/parent"]).expect(2).says(&["no/parent"]);
+}
+
+#[test]
+fn a_local_file_is_replaced_only_on_request() {
+    let cluster = Cluster::start();
+    cluster.store("/a", "new");
+    let target = cluster.home().write("a", "old");
+    cluster.run(&["get", "/a", "a"]).expect(2).says(&["a: already exists", "help: "]);
+    assert_eq!(std::fs::read(&target).unwrap(), b"old");
+    cluster.run(&["get", "--overwrite", "/a", "."]).ok();
+    assert_eq!(std::fs::read(&target).unwrap(), b"new");
+    // Nor by another source.
+    cluster.store("/d/a", "other");
+    let refused = cluster.run(&["get", "-f", "/a", "/d/a", "."]).expect(4);
+    refused.says(&["cannot get /d/a to ./a: /a goes there already"]);
+    assert_eq!(std::fs::read(&target).unwrap(), b"new");
+}
+
+#[test]
+fn sources_that_want_one_name_are_told_before_the_first_has_arrived() {
+    let stalled = Stalled::start();
+    stalled.run(&["mkdir", "-p", "/d/a"]).ok();
+    // Nothing comes, and there is no room for the second file: what is behind it is not looked for.
+    let get = ["get", "--parallel", "1", "/a", "/empty", "/d/a", "into"];
+    let said = interrupt(stalled.begin(&get));
+    assert!(said.contains("cannot get /d/a to into/a: /a goes there already"), "{said}");
+}
+
+#[test]
+fn a_tree_comes_back_as_it_was() {
+    let cluster = Cluster::start();
+    let home = cluster.home();
+    for (name, content) in [("t/a", "1"), ("t/sub/b", ""), ("t/sub/deep/c", "3"), ("t/ü ö", "4")]
+    {
+        home.write(name, content);
+    }
+    home.write("t/large", noise(5, 3 << 20));
+    std::fs::create_dir(home.path("t/empty")).unwrap();
+    // The slash says that a directory is meant, which need not be there.
+    cluster.run(&["put", "--block-size", "1MiB", "t", "/t/"]).ok();
+    let fetched = cluster.run(&["get", "--parallel", "3", "/t", "back/"]).ok();
+    assert!(fetched.text().starts_with("fetched 5 files, "), "{}", fetched.text());
+    assert!(tree(&home.path("t")) == tree(&home.path("back")));
+    cluster.run(&["get", "-r", "/", "everything"]).ok();
+    assert!(tree(&home.path("t")) == tree(&home.path("everything/t")));
+    // What is there already is told file by file.
+    cluster.run(&["get", "/t/.", "back"]).expect(2);
+    cluster.run(&["get", "/t", "/t/a", "back"]).expect(4).says(&["already exists"]);
+}
+
+#[test]
+fn patterns_are_expanded_in_the_cluster() {
+    let cluster = Cluster::start();
+    for name in ["/l/1/a.gz", "/l/1/b.txt", "/l/2/c.gz", "/l/2/deep/d.gz", "/l/[x].gz"] {
+        cluster.store(name, name);
+    }
+    let home = cluster.home();
+    std::fs::create_dir(home.path("got")).unwrap();
+    cluster.run(&["get", "/l/?/*.gz", "got"]).ok();
+    let names: Vec<String> = tree(&home.path("got")).into_iter().map(|(name, _)| name).collect();
+    assert_eq!(names, ["a.gz", "c.gz"]);
+    cluster.run(&["get", "-f", "/l/**/*.gz", "got"]).ok();
+    assert_eq!(tree(&home.path("got")).len(), 4);
+    // A name that looks like a pattern means itself.
+    cluster.run(&["get", "/l/[x].gz", "literal"]).ok();
+    assert_eq!(std::fs::read(home.path("literal")).unwrap(), b"/l/[x].gz");
+    cluster.run(&["get", "/l/*.zip", "got"]).expect(2).says(&["nothing in the cluster matches"]);
+}
+
+#[test]
+fn what_is_left_is_rescued_however_much_is_lost_before_it() {
+    let home = Home::new();
+    let listen = ["--listen", "127.0.0.1:0"];
+    let namenode = Server::start(&home, &[&["namenode", "--dir", "nn"], &listen[..]].concat());
+    let at = ["--namenode", &namenode.address];
+    let datanode = |folder| {
+        Server::start(&home, &[&["datanode", "--dir", folder], &listen[..], &at[..]].concat())
+    };
+    let run = |arguments: &[&str]| home.run(&[&at, arguments].concat());
+    let lost = datanode("lost");
+    for number in 0..64 {
+        home.write(&format!("t/{number:02}"), "lost");
+    }
+    run(&["put", "--replication", "1", "t", "/t"]).ok();
+    let _left = datanode("left");
+    lost.stop();
+    home.write("z", "left");
+    run(&["put", "--replication", "1", "z", "/t/z"]).ok();
+    run(&["get", "--parallel", "32", "/t", "back"]).expect(4).says(&["cannot get /t/00"]);
+    assert_eq!(std::fs::read(home.path("back/z")).unwrap(), b"left");
+}
+
+#[test]
+fn standard_output_gets_the_bytes_and_nothing_else() {
+    let cluster = Cluster::start();
+    let content = noise(6, 3 << 20);
+    cluster.store("/a", &content);
+    cluster.store("/b", "b");
+    let mut both = content.clone();
+    both.push(b'b');
+    assert!(cluster.run(&["get", "/a", "/b", "-"]).ok().stdout == both);
+    assert!(cluster.run(&["--json", "get", "/a", "-"]).ok().stdout == content);
+    cluster.run(&["get", "/", "-"]).expect(2).says(&["it is a directory"]);
+}
+
+#[test]
+fn a_full_disk_is_told() {
+    let cluster = Cluster::start();
+    cluster.store("/a", noise(8, 1 << 20));
+    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+    let mut command = cluster.command();
+    let process = command.args(["cat", "/a"]).stdout(full).stderr(Stdio::piped()).spawn().unwrap();
+    let finished = process.wait_with_output().unwrap();
+    let said = String::from_utf8_lossy(&finished.stderr);
+    assert_eq!(finished.status.code(), Some(2), "{said}");
+    assert!(said.contains("cannot write to standard output: "), "{said}");
+}
+
+#[test]
+fn json_tells_what_was_verified() {
+    let cluster = Cluster::start();
+    cluster.store("/a", noise(9, 100_000));
+    let fetched = &finish(cluster.command().args(["--json", "get", "/a", "x"]), b"").ok().json()[0];
+    assert_eq!(fetched["path"], "/a");
+    assert_eq!(fetched["target"], "x");
+    assert_eq!(fetched["bytes_verified"], 100_000);
+    assert_eq!(fetched["digest"], blake3::hash(&noise(9, 100_000)).to_string());
+    assert_eq!(fetched["bad_replicas"], serde_json::json!([]));
+    let hedges = |name: &str| fetched[name].as_u64().unwrap();
+    assert!(hedges("hedges") >= hedges("hedges_won"), "{fetched}");
+    cluster.run(&["get", "--hedge", "off", "/a", "y"]).ok();
+    cluster.run(&["get", "--hedge", "9ms..1ms", "/a", "z"]).expect(2).says(&["50ms..400ms"]);
+}
+
+#[test]
+fn a_get_that_is_ended_leaves_neither_the_file_nor_a_part_of_it() {
+    let stalled = Stalled::start();
+    for (names, told) in
+        [(&["INT"][..], "interrupted"), (&["TERM"], "terminated"), (&["HUP", "HUP"], "hung up")]
+    {
+        // Nothing comes: it cannot be done before it is ended.
+        let mut process = stalled.begin_on_terminal("default", &["get", "/a", "into"]);
+        for name in names {
+            signal(&process, name);
+        }
+        let status = process.wait().unwrap();
+        let said = read_all(process.stderr.take().unwrap());
+        assert_eq!(status.code(), Some(130), "{said}");
+        assert!(said.contains(&format!("{told}: 0 of 1 file done")), "{said}");
+        assert!(stalled.begun().is_empty(), "{told}");
+    }
+}
+
+#[test]
+fn the_end_of_a_terminal_ends_nothing_that_is_to_outlive_it() {
+    let stalled = Stalled::start();
+    // As `nohup` has it.
+    let mut process = stalled.begin_on_terminal("ignore", &["get", "/a", "into"]);
+    signal(&process, "HUP");
+    stalled.datanode.thaw();
+    let said = read_all(process.stderr.take().unwrap());
+    assert_eq!(process.wait().unwrap().code(), Some(0), "{said}");
+    assert!(std::fs::read(stalled.home.path("into/a")).unwrap() == noise(10, 1 << 20));
+}
+
+#[test]
+fn what_a_killed_one_leaves_is_never_stored() {
+    let stalled = Stalled::start();
+    for arguments in [&["get", "/a", "into"][..], &["getmerge", "/a", "into/all"]] {
+        let mut process = stalled.begin(arguments);
+        process.kill().unwrap();
+        process.wait().unwrap();
+    }
+    assert_eq!(stalled.begun().len(), 2);
+    stalled.datanode.thaw();
+    stalled.run(&["put", "into", "/copy"]).ok();
+    assert_eq!(stalled.run(&["ls", "/copy"]).ok().text(), "");
+}

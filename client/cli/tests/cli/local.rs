@@ -1,0 +1,87 @@
+//! `local`, `namenode` and `datanode`: starting and stopping.
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use crate::support::{Home, Server, read_all, signal};
+
+#[test]
+fn it_says_how_to_reach_it_and_stops_on_ctrl_c() {
+    let home = Home::new();
+    let mut command = home.command();
+    command.args(["local", "--dir", "data", "--listen", "127.0.0.1:0", "--datanodes", "2"]);
+    let mut process = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
+    let said: Vec<String> = lines.by_ref().take(10).map(Result::unwrap).collect();
+    assert_eq!(said[0], "Doldam is running.");
+    let address = said[1].split_whitespace().last().unwrap().to_owned();
+    assert_eq!(said[2].split_whitespace().count(), 3, "{said:?}");
+    assert!(said[3].contains("page       http://127.0.0.1:"), "{said:?}");
+    assert!(said[6].contains(&format!("doldam --namenode {address} put ")), "{said:?}");
+    home.run(&["--namenode", &address, "mkdir", "/a"]).ok();
+
+    // A second one on the same folder is refused, and the first goes on.
+    let second = ["local", "--dir", "data", "--listen", "127.0.0.1:0"];
+    home.run(&second).expect(3).says(&["cannot use data: another process runs a cluster in it"]);
+    // And so is one on the same address.
+    let taken = ["local", "--dir", "other", "--listen", &address];
+    home.run(&taken).expect(3).says(&["cannot start the namenode", &address, "--listen"]);
+    home.run(&["--namenode", &address, "test", "-d", "/a"]).ok();
+
+    signal(&process, "INT");
+    let status = process.wait().unwrap();
+    assert_eq!(status.code(), Some(0), "{}", read_all(process.stderr.take().unwrap()));
+}
+
+#[test]
+fn separate_processes_make_a_cluster_too() {
+    let home = Home::new();
+    let listen = ["--listen", "127.0.0.1:0"];
+    let http = ["--http", "127.0.0.1:0"];
+    let start = [&["namenode", "--dir", "nn"], &listen[..], &http[..]].concat();
+    let namenode = Server::start(&home, &start);
+    let at = ["--namenode", &namenode.address];
+    // Nobody to keep blocks yet: an empty file needs none, others are refused by name.
+    home.run(&[&at, &["touch", "/empty"][..]].concat()).ok();
+    home.write("x", "x");
+    let put = [&at, &["put", "x", "/x"][..]].concat();
+    home.run(&put).expect(3).says(&["cannot store /x", "datanode", "help: "]);
+
+    let with = ["--dir", "dn1", "--dir", "dn2", "--rack", "/r1"];
+    let start = [&["datanode"], &listen[..], &with[..], &at[..]].concat();
+    let datanode = Server::start(&home, &start);
+    let put = [&at, &["put", "--replication", "1", "x", "/x"][..]].concat();
+    home.run(&put).ok();
+    assert_eq!(home.run(&[&at, &["cat", "/x"][..]].concat()).ok().text(), "x");
+    let report = &home.run(&[&at, &["--json", "admin", "report"][..]].concat()).ok().json()[0];
+    assert_eq!(report["datanodes"][0]["rack"], "/r1");
+    assert_eq!(report["datanodes"][0]["address"], datanode.address);
+
+    // Two processes never share a folder.
+    home.run(&["namenode", "--dir", "nn", "--listen", "127.0.0.1:0"])
+        .expect(3)
+        .says(&["cannot start the namenode", "help: "]);
+    let start = [&["datanode", "--dir", "dn2"], &listen[..], &at[..]].concat();
+    home.run(&start).expect(3).says(&["cannot start the datanode", "help: "]);
+    datanode.stop();
+    namenode.stop();
+}
+
+#[test]
+fn each_line_of_a_log_for_collectors_is_an_object() {
+    let home = Home::new();
+    for (flag, variable) in [(&["--log-format", "json"][..], "text"), (&[], "json")] {
+        let mut command = home.command();
+        command.args(["namenode", "--dir", "nn", "--listen", "127.0.0.1:0"]).args(flag);
+        command.env("DOLDAM_LOG_FORMAT", variable).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut process = command.spawn().unwrap();
+        // It serves when it says where.
+        BufReader::new(process.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
+        signal(&process, "TERM");
+        let log = read_all(process.stderr.take().unwrap());
+        assert_eq!(process.wait().unwrap().code(), Some(0), "{log}");
+        let read = |line| serde_json::from_str(line).unwrap_or_else(|_| panic!("{line}"));
+        let lines: Vec<serde_json::Value> = log.lines().map(read).collect();
+        assert!(lines.iter().any(|line| line["message"] == "the namenode serves"), "{log}");
+    }
+}

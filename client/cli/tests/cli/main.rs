@@ -1,0 +1,35 @@
+//! The real binary, a module for each subcommand. They are one program, so that what they share is built once.
+
+#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+
+mod admin;
+mod append;
+mod cat;
+mod closed_pipe;
+mod command_line;
+mod completion;
+mod concat;
+mod cp;
+mod find;
+mod follow;
+mod get;
+mod getmerge;
+mod local;
+mod ls;
+mod mv;
+mod namenode_settings;
+mod patterns;
+mod permissions;
+mod preserve;
+mod put;
+mod quota;
+mod restart;
+mod resume;
+mod rm;
+mod snapshot;
+mod stat;
+mod support;
+mod sync;
+mod traces;
+mod trash;
+mod watching;

@@ -1,0 +1,61 @@
+//! What the section `[namenode]` of the configuration file sets: who may do what, what is noted of
+//! it, and how long the trash keeps what was deleted.
+
+use crate::support::{Cluster, Home};
+
+const SETTINGS: &str = r#"
+[namenode]
+superusers = ["sue"]
+superuser_group = "wheel"
+audit_log = "audit.log"
+access_time_precision = "1h"
+trash_keep = "1s"
+
+[namenode.groups]
+wheel = ["eve"]
+staff = ["ann", "bob"]
+"#;
+
+#[test]
+fn groups_superusers_audit_log_access_times_and_trash_are_as_configured() {
+    let home = Home::new();
+    home.write("settings.toml", SETTINGS);
+    let cluster = Cluster::in_home(home, &["--config", "settings.toml", "--datanodes", "1"]);
+    cluster.store("/read", "x");
+    cluster.store("/deleted", "x");
+    cluster.run(&["cat", "/read"]).ok();
+    let deleted = cluster.run(&["--json", "rm", "/deleted"]).ok().json().remove(0);
+    let in_trash = deleted["trash_path"].as_str().unwrap();
+
+    let by = |user: &str, arguments: &[&str]| {
+        let user = ["--user", user];
+        cluster.run(&[&user, arguments].concat())
+    };
+    by("ann", &["mkdir", "/ann"]).ok();
+    by("ann", &["chgrp", "devs", "/ann"]).expect(5);
+    by("ann", &["chgrp", "staff", "/ann"]).ok();
+    by("ann", &["chmod", "770", "/ann"]).ok();
+    for (user, adds, limits) in [("bob", 0, 5), ("dan", 5, 5), ("sue", 0, 0), ("eve", 0, 0)] {
+        by(user, &["mkdir", &format!("/ann/{user}")]).expect(adds);
+        by(user, &["quota", "set", "/ann", "--names", "9"]).expect(limits);
+    }
+
+    // The namenode comes to both by itself, within seconds.
+    while cluster.run(&["test", "-e", in_trash]).code == Some(0) {}
+    assert_eq!(cluster.run(&["trash", "ls"]).ok().text(), "");
+    while cluster.run(&["--json", "stat", "/read"]).ok().json()[0]["accessed_ms"].is_null() {}
+
+    let log = std::fs::read_to_string(cluster.stop().path("audit.log")).unwrap();
+    let lines: Vec<serde_json::Value> =
+        log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let told = |user: &str| {
+        let found = lines.iter().find(|line| line["user"] == user && line["call"] == "Mkdir");
+        let line = found.unwrap();
+        (line["paths"][0].as_str().unwrap(), line["result"].as_str().unwrap())
+    };
+    assert_eq!(told("bob"), ("/ann/bob", "ok"));
+    assert_eq!(told("dan"), ("/ann/dan", "ACCESS_DENIED"));
+    // What is changed waits for the journal's disk.
+    let mut made = lines.iter().filter(|line| line["call"] == "Mkdir" && line["result"] == "ok");
+    assert!(made.all(|line| line["took_us"].as_u64() > Some(0)), "{log}");
+}

@@ -1,0 +1,91 @@
+//! `--preserve`: permissions and times, of files and of directories, on their way in and out.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use crate::support::{Cluster, Home};
+
+/// Names below the root of a tree, their permissions and last change. A directory comes behind what is in it.
+const TREE: [(&str, u32, u64); 4] = [
+    ("closed/read-only", 0o444, 1_500_000_000_001),
+    ("closed", 0o550, 1_500_000_000_002),
+    ("script", 0o750, 1_500_000_000_003),
+    (".", 0o711, 1_500_000_000_004),
+];
+
+fn make_tree(home: &Home, root: &str) {
+    for name in ["closed/read-only", "script"] {
+        home.write(&format!("{root}/{name}"), name);
+    }
+    for (name, permissions, modified_ms) in TREE {
+        let path = home.path(root).join(name);
+        let modified = UNIX_EPOCH + Duration::from_millis(modified_ms);
+        File::open(&path).unwrap().set_modified(modified).unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(permissions)).unwrap();
+    }
+}
+
+/// What a tree on this machine has kept, in the order of [`TREE`].
+fn kept_here(root: &Path) -> Vec<(u32, u64)> {
+    let kept = |name: &str| {
+        let found = fs::metadata(root.join(name)).unwrap();
+        let modified = found.modified().unwrap().duration_since(UNIX_EPOCH).unwrap();
+        (found.permissions().mode() & 0o7777, u64::try_from(modified.as_millis()).unwrap())
+    };
+    TREE.map(|(name, ..)| kept(name)).to_vec()
+}
+
+/// The same of one in the cluster.
+fn kept_in(cluster: &Cluster, root: &str) -> Vec<(u32, u64)> {
+    let kept = |name: &str| {
+        let path = format!("{root}/{name}");
+        let path = path.trim_end_matches("/.");
+        let line = cluster.run(&["stat", "--format", "%a %Y", path]).ok();
+        let (permissions, modified_ms) = line.text().trim().split_once(' ').unwrap();
+        (u32::from_str_radix(permissions, 8).unwrap(), modified_ms.parse().unwrap())
+    };
+    TREE.map(|(name, ..)| kept(name)).to_vec()
+}
+
+#[test]
+fn a_tree_keeps_its_permissions_and_times_there_and_back() {
+    let cluster = Cluster::start();
+    let home = cluster.home();
+    make_tree(home, "t");
+    let expected = TREE.map(|(_, permissions, modified_ms)| (permissions, modified_ms));
+    // No superuser: what is closed takes nothing from her. The second time all is there already.
+    for _ in 0..2 {
+        cluster.run(&["--user", "ann", "put", "--preserve", "--resume", "t", "/t"]).ok();
+        assert_eq!(kept_in(&cluster, "/t"), expected);
+    }
+    for _ in 0..2 {
+        cluster.run(&["get", "--preserve", "--resume", "/t", "back"]).ok();
+        assert_eq!(kept_here(&home.path("back")), expected);
+    }
+
+    // What is missing in a closed directory is added to it all the same.
+    cluster.run(&["rm", "/t/closed/read-only"]).ok();
+    cluster.run(&["--user", "ann", "put", "--preserve", "--resume", "t", "/t"]).ok();
+    assert_eq!(kept_in(&cluster, "/t"), expected);
+    let closed = home.path("back/closed");
+    fs::set_permissions(&closed, Permissions::from_mode(0o700)).unwrap();
+    fs::remove_file(closed.join("read-only")).unwrap();
+    fs::set_permissions(&closed, Permissions::from_mode(0o550)).unwrap();
+    cluster.run(&["get", "--preserve", "--resume", "/t", "back"]).ok();
+    assert_eq!(kept_here(&home.path("back")), expected);
+
+    // A directory that only takes the content of another is no copy of it.
+    cluster.run(&["mkdir", "/flat"]).ok();
+    cluster.run(&["put", "--preserve", "t/.", "/flat"]).ok();
+    let flat = kept_in(&cluster, "/flat");
+    assert_eq!(flat[..3], expected[..3]);
+    assert_eq!(flat[3].0, 0o755);
+
+    // So that they can be deleted.
+    for root in ["t", "back"] {
+        let closed = home.path(root).join("closed");
+        fs::set_permissions(closed, Permissions::from_mode(0o700)).unwrap();
+    }
+}

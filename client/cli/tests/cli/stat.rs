@@ -1,0 +1,182 @@
+//! `stat`, `test`, `checksum`, `fsck`, `setrep`: what the cluster knows about files.
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::Stdio;
+
+use crate::support::{Cluster, noise, read_all, signal};
+
+#[test]
+fn stat_shows_everything_and_where_the_blocks_are() {
+    let cluster = Cluster::start();
+    let content = noise(1, 150_000);
+    cluster.run_with(&["put", "--block-size", "64KiB", "-", "/a"], &content).ok();
+    let text = cluster.run(&["stat", "/a"]).ok();
+    let digest = blake3::hash(&content).to_string();
+    for part in ["kind         file", "150,000 bytes", "64.0 KiB", "durability   all", &digest] {
+        assert!(text.text().contains(part), "{part}: {}", text.text());
+    }
+    let status = &cluster.run(&["--json", "stat", "--blocks", "/a"]).ok().json()[0];
+    let blocks = status["blocks"].as_array().unwrap();
+    assert_eq!(blocks.len(), 3);
+    for (index, block) in blocks.iter().enumerate() {
+        assert_eq!(block["index"], index);
+        assert_eq!(block["live"], 3);
+        assert_eq!(block["health"], "healthy");
+        assert_eq!(block["replicas"].as_array().unwrap().len(), 3);
+    }
+    let directory = cluster.run(&["stat", "/"]).ok();
+    assert!(directory.text().contains("kind         directory"), "{}", directory.text());
+    cluster.run(&["stat", "/none"]).expect(2).says(&["cannot stat /none"]);
+    cluster.run(&["stat", "--format", "%n", "/none", "/a"]).expect(4);
+    assert_eq!(
+        cluster.run(&["stat", "--blocks", "/a"]).ok().text().matches("\n  block ").count(),
+        4
+    );
+}
+
+#[test]
+fn test_answers_by_its_exit_code() {
+    let cluster = Cluster::start();
+    cluster.store("/full", "x");
+    cluster.store("/empty", "");
+    for (flag, path, code) in [
+        ("-e", "/full", 0),
+        ("-e", "/", 0),
+        ("-e", "/none", 1),
+        ("-f", "/full", 0),
+        ("-f", "/", 1),
+        ("-d", "/", 0),
+        ("-d", "/full", 1),
+        ("-s", "/full", 0),
+        ("-s", "/empty", 1),
+        ("-z", "/empty", 0),
+        ("-z", "/full", 1),
+        ("-z", "/none", 1),
+        ("-e", "/full/below", 1),
+        ("-e", "/*", 0),
+        ("-s", "/f*", 0),
+        ("-s", "/*", 1),
+        ("-e", "/x*", 1),
+        ("-e", "/full/x*", 1),
+    ] {
+        let finished = cluster.run(&["test", flag, path]);
+        assert_eq!((finished.code, finished.stderr.as_str()), (Some(code), ""), "{flag} {path}");
+    }
+    let answer = cluster.run(&["--json", "test", "-d", "/full"]).expect(1).json();
+    assert_eq!(answer[0], serde_json::json!({"path": "/full", "answer": false}));
+}
+
+#[test]
+fn checksums_are_those_of_b3sum() {
+    let cluster = Cluster::start();
+    let mut expected = String::new();
+    for (path, bytes) in [("/d/a", 0), ("/d/b", 70_000), ("/d/sub/c", 200_000)] {
+        let content = noise(bytes as u8, bytes);
+        cluster.run_with(&["put", "-p", "--block-size", "64KiB", "-", path], &content).ok();
+        expected += &format!("{}  {path}\n", blake3::hash(&content));
+    }
+    let listed = cluster.run(&["checksum", "-r", "/d"]).ok();
+    assert_eq!(listed.text(), expected);
+    let one = cluster.run(&["checksum", "/d/a"]).ok();
+    assert_eq!(one.text(), format!("{}  /d/a\n", blake3::hash(b"")));
+    cluster.run(&["checksum", "/d"]).expect(2).says(&["it is a directory"]);
+    cluster.run(&["checksum", "/d/a", "/none"]).expect(4);
+
+    cluster.home().write("d.b3", &expected);
+    let checked = cluster.run(&["checksum", "--check", "d.b3"]).ok();
+    assert_eq!(checked.text(), "/d/a: OK\n/d/b: OK\n/d/sub/c: OK\n");
+    cluster.store("/d/b", "changed");
+    cluster.run(&["rm", "/d/a"]).ok();
+    let checked = cluster.run_with(&["checksum", "--check", "-"], expected.as_bytes()).expect(1);
+    assert_eq!(checked.text(), "/d/a: FAILED (no such file)\n/d/b: FAILED\n/d/sub/c: OK\n");
+    cluster
+        .run_with(&["checksum", "-c", "-"], b"what\n")
+        .expect(2)
+        .says(&["-:1: no line of b3sum"]);
+    cluster.run_with(&["checksum", "-c", "-"], b"\n").expect(2).says(&["nothing was compared"]);
+}
+
+#[test]
+fn a_list_of_checksums_is_checked_line_by_line_as_it_comes() {
+    let cluster = Cluster::start();
+    let line = |path: &str| format!("{}  {path}\n", blake3::hash(path.as_bytes()));
+    for path in ["/a", "/closed/b", "/c"] {
+        cluster.store(path, path);
+    }
+    cluster.run(&["chmod", "700", "/closed"]).ok();
+    let list = format!("{}{}what\n{}", line("/a"), line("/closed/b"), line("/c"));
+    let check = ["--user", "bob", "checksum", "--check", "-"];
+    let checked = cluster.run_with(&check, list.as_bytes()).expect(4);
+    assert_eq!(checked.text(), "/a: OK\n/c: OK\n");
+    checked.says(&["cannot checksum /closed/b: ", "bob may not", "-:3: no line of b3sum"]);
+
+    // The first answers are there before the list has ended.
+    let path = format!("/{}", "n".repeat(200));
+    cluster.store(&path, &path);
+    let mut command = cluster.command();
+    let command = command.args(["checksum", "--check", "-"]);
+    let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut stdin = process.stdin.take().unwrap();
+    stdin.write_all(line(&path).repeat(1000).as_bytes()).unwrap();
+    let mut answers = BufReader::new(process.stdout.take().unwrap()).lines();
+    assert_eq!(answers.next().unwrap().unwrap(), format!("{path}: OK"));
+    drop(stdin);
+    assert_eq!(answers.count(), 999);
+    assert!(process.wait().unwrap().success());
+}
+
+#[test]
+fn who_interrupts_a_command_hears_what_it_changed() {
+    let cluster = Cluster::with_datanodes(1);
+    cluster.store("/a", "a");
+    cluster.store("/b", "b");
+    // Nobody can take so many replicas: it waits for them when it has changed both.
+    let mut command = cluster.command();
+    command.args(["setrep", "-w", "5", "/a", "/b"]).stderr(Stdio::piped());
+    let mut process = command.spawn().unwrap();
+    while cluster.run(&["--json", "stat", "/b"]).ok().json()[0]["replication"] != 5 {
+        assert!(process.try_wait().unwrap().is_none());
+    }
+    signal(&process, "INT");
+    assert_eq!(process.wait().unwrap().code(), Some(130));
+    let said = read_all(process.stderr.take().unwrap());
+    assert!(said.starts_with("doldam: setrep: warning: interrupted: "), "{said}");
+    assert!(said.ends_with(" changed so far\n"), "{said}");
+}
+
+#[test]
+fn replication_changes_and_fsck_tells_the_debt() {
+    let cluster = Cluster::start();
+    cluster.run_with(&["put", "--replication", "1", "-", "/a"], b"a").ok();
+    assert_eq!(cluster.run(&["fsck"]).ok().text(), "/ is healthy: every block has its replicas\n");
+    cluster.run(&["setrep", "-w", "3", "/a"]).ok();
+    let block = &cluster.run(&["--json", "stat", "--blocks", "/a"]).ok().json()[0]["blocks"][0];
+    assert_eq!(block["live"], 3, "{block}");
+    cluster.run(&["setrep", "-w", "2", "/a"]).ok();
+    let changed = cluster.run(&["--json", "setrep", "5", "/a"]).ok().json();
+    assert_eq!(changed[0], serde_json::json!({"path": "/a", "previous": 2, "replication": 5}));
+
+    let found = cluster.run(&["fsck", "/"]).expect(1);
+    assert!(found.text().starts_with("/a: under-replicated (1 block, replication 5)\n  under-"));
+    assert!(
+        found.text().ends_with("/: findings in 1 file: 1 under-replicated\n"),
+        "{}",
+        found.text()
+    );
+    let finding = &cluster.run(&["--json", "fsck", "/a"]).expect(1).json()[0];
+    assert_eq!(finding["health"], "under_replicated");
+    assert_eq!(finding["block_count"], 1);
+    let short = ["setrep", "-w", "--wait-max", "1s", "4", "/a"];
+    cluster.run(&short).expect(3).says(&["0 of 1 blocks have exactly 4 live replicas", "help: "]);
+
+    cluster.store("/d/x", "x");
+    cluster.run(&["setrep", "1", "/d"]).expect(2).says(&["it is a directory"]);
+    cluster.run(&["setrep", "-R", "1", "/d"]).ok();
+    assert_eq!(cluster.run(&["--json", "stat", "/d/x"]).ok().json()[0]["replication"], 1);
+    cluster.run(&["setrep", "-R", "-w", "2", "/d"]).ok();
+    let block = &cluster.run(&["--json", "stat", "--blocks", "/d/x"]).ok().json()[0]["blocks"][0];
+    assert_eq!(block["live"], 2, "{block}");
+    cluster.run(&["fsck", "/none"]).expect(2).says(&["cannot check /none"]);
+    let all = cluster.run(&["--json", "fsck", "--all", "/d"]).ok().json();
+    assert_eq!(all[0]["path"], "/d/x");
+}

@@ -1,0 +1,178 @@
+//! `explain`, `doctor` and `top`: what is where and why, what is wrong, and what happens now.
+
+use crate::support::terminal::Terminal;
+use crate::support::{Cluster, Home, Server, noise};
+
+#[test]
+fn each_block_is_explained_with_its_replicas_and_what_it_is_verified_against() {
+    let cluster = Cluster::start();
+    let content = noise(1, 150_000);
+    cluster.run_with(&["put", "--block-size", "64KiB", "-", "/file"], &content).ok();
+    let blocks = cluster.run(&["--json", "explain", "/file"]).ok().json();
+    let facts: Vec<_> = blocks.iter().map(|block| (&block["index"], &block["length"])).collect();
+    let length = |index: u32, bytes: u32| (index.into(), bytes.into());
+    let due: [(serde_json::Value, serde_json::Value); 3] =
+        [length(0, 65_536), length(1, 65_536), length(2, 18_928)];
+    assert_eq!(facts, due.iter().map(|(index, bytes)| (index, bytes)).collect::<Vec<_>>());
+    for block in &blocks {
+        assert_eq!((&block["path"], &block["wanted"]), (&"/file".into(), &3.into()));
+        assert_eq!((&block["live"], &block["health"]), (&3.into(), &"healthy".into()));
+        assert_eq!(block["replicas"].as_array().unwrap().len(), 3);
+        assert_eq!(block["value"].as_str().unwrap().len(), 64);
+        assert!(block["waiting"].is_null(), "{block}");
+    }
+    let one = cluster.run(&["explain", "--block", "2", "/file"]).ok();
+    assert!(one.text().contains("in 3 blocks of up to 64.0 KiB, 3 replicas wanted"));
+    assert!(one.text().contains("block 2: healthy, 3 of 3 live, 18.5 KiB"), "{}", one.text());
+    assert!(!one.text().contains("block 1:"), "{}", one.text());
+    assert!(one.text().contains("stands     all on rack /"), "{}", one.text());
+    cluster.run(&["explain", "--block", "3", "/file"]).expect(2).says(&["3 blocks", "from 0"]);
+    cluster.run(&["explain", "/nothing"]).expect(2).says(&["/nothing", "no such file"]);
+    cluster.run(&["explain", "/"]).expect(2).says(&["directory"]);
+}
+
+#[test]
+fn a_block_that_waits_says_what_for_and_long_files_are_cut() {
+    let cluster = Cluster::with_datanodes(2);
+    cluster.run_with(&["put", "--block-size", "64KiB", "-", "/file"], &noise(1, 12 << 16)).ok();
+    cluster.run(&["setrep", "3", "/file"]).ok();
+    let why = "repair     no datanode can take another replica; again in ";
+    let text = loop {
+        let text = cluster.run(&["explain", "/file"]).ok();
+        if text.text().contains(why) {
+            break text;
+        }
+    };
+    assert!(text.text().contains("block 9: under-replicated, 2 of 3 live"), "{}", text.text());
+    assert!(text.text().contains(": has the block already\n"), "{}", text.text());
+    assert!(text.text().contains("and 2 more blocks: --all shows"), "{}", text.text());
+    assert_eq!(cluster.run(&["--json", "explain", "--all", "/file"]).ok().json().len(), 12);
+}
+
+#[test]
+fn a_healthy_cluster_needs_nobody_and_every_server_is_tried() {
+    let cluster = Cluster::start();
+    cluster.store("/file", "content");
+    let found = loop {
+        // The room of the machine that runs this may be short, which is a finding.
+        let found = cluster.run(&["--json", "doctor"]).json().remove(0);
+        let is_measured =
+            |node: &serde_json::Value| node["volumes"][0]["sync_us"].as_u64() > Some(0);
+        let has_looked = found["report"]["namenode_capacity"].as_u64() > Some(0);
+        let nodes = found["report"]["datanodes"].as_array().filter(|_| has_looked);
+        if nodes.is_some_and(|nodes| nodes.len() == 3 && nodes.iter().all(is_measured)) {
+            break found;
+        }
+    };
+    assert!(found["namenodes"][0]["answer_us"].as_u64().unwrap() > 0);
+    assert!(found["namenodes"][0]["clock_ahead_ms"].as_i64().unwrap().abs() < 60_000);
+    for datanode in found["datanodes"].as_array().unwrap() {
+        assert!(datanode["failure"].is_null(), "{datanode}");
+        assert!(datanode["answer_us"].as_u64().unwrap() > 0);
+    }
+    assert!(found["report"]["journal_sync_us"].as_u64().unwrap() > 0);
+    let folder = &found["report"]["datanodes"][0]["volumes"][0];
+    assert!(folder["capacity"].as_u64() > Some(0), "{folder}");
+    let text = cluster.run(&["doctor"]);
+    assert!(text.text().contains("reached at"), "{}", text.text());
+    let protocol = format!("speaks protocol {}, as all do", found["protocol_version"]);
+    assert!(text.text().contains(&protocol), "{}", text.text());
+    assert!(!text.text().contains("DANGER"), "{}", text.text());
+}
+
+#[test]
+fn who_cannot_be_reached_is_named_with_the_step_that_failed_and_what_to_do() {
+    let home = Home::new();
+    // Nobody may listen at port 1 without being root.
+    let found = home.run(&["--namenode", "127.0.0.1:1", "doctor"]).expect(3);
+    assert!(found.text().contains("NO: no connection"), "{}", found.text());
+    assert!(found.text().contains("1. DANGER: namenode 127.0.0.1:1: "), "{}", found.text());
+    assert!(found.text().contains("-> start it, or look for a wrong address"), "{}", found.text());
+}
+
+#[test]
+fn a_datanode_that_only_the_namenode_reaches_is_named_with_what_to_do() {
+    let home = Home::new();
+    let listen = ["--listen", "127.0.0.1:0"];
+    let namenode = Server::start(&home, &[&["namenode", "--dir", "nn"], &listen[..]].concat());
+    let at = ["--namenode", &namenode.address];
+    // Nobody may listen at port 1 without being root.
+    let elsewhere = ["--advertise", "127.0.0.1:1"];
+    let start = [&["datanode", "--dir", "dn"], &listen[..], &elsewhere[..], &at[..]].concat();
+    let _datanode = Server::start(&home, &start);
+    let found = loop {
+        // The namenode may not have heard of it yet.
+        let found = home.run(&[&at, &["doctor"][..]].concat());
+        if found.text().contains("the namenode hears them") {
+            break found.expect(1);
+        }
+    };
+    let what = "DANGER: the namenode hears them, we do not: no connection: 127.0.0.1:1 (";
+    assert!(found.text().contains(what), "{}", found.text());
+    assert!(found.text().contains("-> open the way for clients, or "), "{}", found.text());
+    // Unless the namenode has not heard of it for a moment.
+    while !home.run(&[&at, &["top", "--once"][..]].concat()).ok().text().contains("CUT OFF") {}
+}
+
+#[test]
+fn one_look_is_printed_where_there_is_no_terminal() {
+    let cluster = Cluster::start();
+    cluster.store("/file", "content");
+    // Until every datanode has been heard of twice, which takes a second, it looks five times at the most.
+    let look = &cluster.run(&["--json", "top", "--every", "2s"]).ok().json()[0];
+    assert_eq!((&look["live"], &look["files"]), (&3.into(), &1.into()));
+    let datanodes = look["datanodes"].as_array().unwrap();
+    assert_eq!(datanodes.len(), 3);
+    assert!(datanodes.iter().all(|node| node["sent_per_sec"].is_u64()), "{look}");
+    assert!(datanodes.iter().all(|node| node["answer_us"].as_u64() > Some(0)), "{look}");
+    let text = cluster.run(&["top", "--once"]).ok();
+    assert!(text.text().starts_with("datanodes  3 live of 3, "), "{}", text.text());
+    assert!(!text.text().contains('\x1b'), "{}", text.text());
+}
+
+#[test]
+fn on_a_terminal_it_goes_on_until_q_and_gives_everything_back() {
+    let cluster = Cluster::start();
+    let mut command = cluster.command();
+    command.args(["top", "--every", "100ms"]);
+    let mut terminal = Terminal::start(command);
+    terminal.see("3 live of 3, ");
+    terminal.see(", 0 files");
+    assert!(!terminal.takes_lines(), "keys come at once, and are not shown");
+    cluster.store("/file", "content");
+    terminal.see(", 1 file");
+    terminal.press("q");
+    let shown = terminal.finish().ok();
+    // To a screen of its own, and back to the one before.
+    assert!(shown.text().starts_with("\x1b[?1049h"), "{:?}", shown.text());
+    assert!(shown.text().ends_with("\x1b[?1049l"), "{:?}", shown.text());
+    assert!(terminal.takes_lines());
+}
+
+#[test]
+fn a_copy_that_is_under_way_is_shown_with_both_ends() {
+    let cluster = Cluster::with_datanodes(2);
+    let options = ["--replication", "1", "--block-size", "1MiB"];
+    cluster.run_with(&[&["put", "-", "/file"], &options[..]].concat(), &noise(1, 64 << 20)).ok();
+    // Until one look falls into the short time that the copies take.
+    let look = loop {
+        let mut healing = cluster.command();
+        let mut healing = healing.args(["setrep", "--wait", "2", "/file"]).spawn().unwrap();
+        let seen = loop {
+            let look = cluster.run(&["top", "--once"]).ok();
+            if look.text().contains(" -> ") {
+                break Some(look);
+            }
+            if healing.try_wait().unwrap().is_some() {
+                break None;
+            }
+        };
+        assert!(healing.wait().unwrap().success());
+        if let Some(look) = seen {
+            break look;
+        }
+        cluster.run(&["setrep", "--wait", "1", "/file"]).ok();
+    };
+    assert!(look.text().contains(" running, "), "{}", look.text());
+    assert!(look.text().contains(": 1.0 MiB for "), "{}", look.text());
+}

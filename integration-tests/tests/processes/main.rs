@@ -1,0 +1,25 @@
+//! Whole clusters on real sockets and disks, a module for each kind of trouble.
+//!
+//! They are one program: what they share is built once, and a test that waits holds up none of another module.
+
+#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+
+mod bit_rot;
+mod clock_jumps;
+mod cluster;
+mod crash;
+mod drain;
+mod examples;
+mod flushed;
+mod full_disk;
+mod http;
+mod kill_storm;
+mod lost_folder;
+mod monitoring;
+mod partition;
+mod power_loss;
+mod readme;
+mod small_windows;
+mod stalled_node;
+mod stopped;
+mod tree;

@@ -1,0 +1,546 @@
+//! What the documents show is what the programs take. The quick start itself is run by `.ci/quickstart`, and containers
+//! by `.ci/containers`.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+
+use doldam_client::{Client, ClientError};
+use doldam_datanode::DatanodeConfig;
+use doldam_integration_tests::cluster::layout::Layout;
+use doldam_integration_tests::cluster::process::Server;
+use doldam_integration_tests::cluster::{Cluster, process, sandbox};
+use doldam_namenode::NamenodeConfig;
+use serde_json::Value;
+
+fn document(name: &str) -> String {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    fs::read_to_string(root.join(name)).unwrap()
+}
+
+/// The code blocks of a document in `language`.
+fn code(text: &str, language: &str) -> Vec<String> {
+    let mut blocks = Vec::new();
+    let mut block: Option<String> = None;
+    for line in text.lines() {
+        match (line.strip_prefix("```"), &mut block) {
+            (Some(_), Some(_)) => blocks.extend(block.take()),
+            (Some(found), None) => block = (found == language).then(String::new),
+            // What goes on behind a backslash is one command.
+            (None, Some(block)) => match line.strip_suffix('\\') {
+                Some(begun) => *block += begun,
+                None => *block += &format!("{line}\n"),
+            },
+            (None, None) => {}
+        }
+    }
+    blocks
+}
+
+#[test]
+fn the_sample_settings_are_accepted_and_the_defaults_are_as_told() {
+    let sample = code(&document("docs/operations.md"), "toml").remove(0);
+    let mut sample: toml::Table = sample.parse().unwrap();
+    let namenode: NamenodeConfig = sample.remove("namenode").unwrap().try_into().unwrap();
+    assert_eq!(namenode, NamenodeConfig::default());
+    let mut datanode: DatanodeConfig = sample.remove("datanode").unwrap().try_into().unwrap();
+    datanode.dirs.push("/disk1".into());
+    datanode.check().unwrap();
+    let told = (datanode.scrub_bytes_per_sec, datanode.scrub_interval, datanode.streams_max);
+    let default = DatanodeConfig::default();
+    assert_eq!(told, (default.scrub_bytes_per_sec, default.scrub_interval, default.streams_max));
+    assert_eq!(datanode.reserve_bytes, default.reserve_bytes);
+}
+
+#[test]
+fn the_settings_for_systemd_are_accepted() {
+    let blocks = code(&document("docs/operations.md"), "sh");
+    let files = blocks.iter().filter_map(|block| {
+        let (_, text) = block.split_once("<<'END'\n")?;
+        text.split_once("END\n").map(|(file, _)| file)
+    });
+    let mut sections: toml::Table = files.collect::<String>().parse().unwrap();
+    let namenode: NamenodeConfig = sections.remove("namenode").unwrap().try_into().unwrap();
+    let datanode: DatanodeConfig = sections.remove("datanode").unwrap().try_into().unwrap();
+    datanode.check().unwrap();
+    assert_eq!(namenode.listen, datanode.namenodes[0]);
+}
+
+#[test]
+fn ci_runs_the_test_command_of_the_readme() {
+    let readme = document("README.md");
+    let command = "cargo test --workspace";
+    assert!(code(&readme, "sh").contains(&format!("{command}\n")));
+    assert!(document(".ci/run").lines().any(|line| line.contains(command)));
+    for mark in [
+        "<!-- quick start: first terminal -->",
+        "<!-- quick start: second terminal -->",
+        "<!-- break it -->",
+    ] {
+        assert_eq!(readme.lines().filter(|line| *line == mark).count(), 1, "{mark}");
+    }
+}
+
+/// Every `doldam ...` line of the documents: its subcommand and long options are there.
+#[test]
+fn every_command_shown_is_one_that_the_binary_knows() {
+    let mut checked = 0;
+    for name in [
+        "README.md",
+        "docs/architecture.md",
+        "docs/operations.md",
+        "docs/reliability.md",
+        "docs/testing.md",
+    ] {
+        let blocks = code(&document(name), "sh");
+        let lines = blocks.iter().flat_map(|block| block.lines());
+        for line in lines.filter_map(|line| line.strip_prefix("doldam ")) {
+            let line = line.split('#').next().unwrap();
+            let words: Vec<&str> = line.split_whitespace().collect();
+            let subcommand: Vec<&str> = match words[0] {
+                "admin" | "bench" | "defaults" | "quota" | "snapshot" | "trash" => {
+                    words[..2].to_vec()
+                }
+                _ => words[..1].to_vec(),
+            };
+            let mut command = Command::new(process::binary());
+            let help = command.args(&subcommand).arg("--help").output().unwrap();
+            let help = String::from_utf8(help.stdout).unwrap();
+            assert!(help.contains("Usage:"), "{name}: doldam {line}");
+            for option in words.iter().filter(|word| word.starts_with("--")) {
+                assert!(help.contains(option), "{name}: {option} of doldam {line}");
+            }
+            checked += 1;
+        }
+    }
+    assert!(checked > 10, "{checked} commands");
+}
+
+/// What is in the cluster before each command.
+const REMOTE: &[&str] = &[
+    "a.csv",
+    "all",
+    "archive/2025/x",
+    "backups/a",
+    "data/x",
+    "home/ann/x",
+    "jobs/done",
+    "logs/app.log",
+    "output/1",
+    "output/2",
+    "part-1",
+    "part-2",
+    "projects/a/x",
+    "projects/plan",
+    "reports/r",
+    "scratch/x",
+];
+
+/// The commands in the second column of the tables for switchers.
+fn of_tables(text: &str) -> Vec<String> {
+    let cells = text.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").nth(1));
+    let code = cells.filter_map(|cell| cell.strip_prefix('`')?.split('`').next());
+    code.filter(|code| code.starts_with("doldam ")).map(str::to_owned).collect()
+}
+
+/// The commands for a running cluster in the shell blocks of a document.
+fn of_blocks(text: &str) -> Vec<String> {
+    let blocks = code(text, "sh");
+    let lines = blocks.iter().flat_map(|block| block.lines());
+    let starts_a_server = ["doldam namenode", "doldam datanode", "doldam admin health"];
+    lines
+        .filter(|line| line.starts_with("doldam "))
+        .filter(|line| !starts_a_server.iter().any(|start| line.starts_with(start)))
+        .map(str::to_owned)
+        .collect()
+}
+
+struct Stage {
+    cluster: Cluster,
+}
+
+impl Stage {
+    /// Runs `line` in a shell; returns whether it succeeded, and what it printed.
+    fn run(&self, line: &str) -> (bool, String) {
+        let output = self.shell(line).output().unwrap();
+        let text = [output.stdout, output.stderr].concat();
+        (output.status.success(), String::from_utf8_lossy(&text).into_owned())
+    }
+
+    fn shell(&self, line: &str) -> Command {
+        let mut shell = Command::new("sh");
+        let programs = process::binary().parent().unwrap().display();
+        let path = format!("{programs}:{}", std::env::var("PATH").unwrap());
+        process::clean_environment(&mut shell)
+            .args(["-c", line])
+            .current_dir(self.folder())
+            .env("PATH", path)
+            .env("DOLDAM_NAMENODE", self.cluster.address());
+        shell
+    }
+
+    fn folder(&self) -> PathBuf {
+        self.cluster.folder().join("here")
+    }
+
+    /// Both sides as they were before any command.
+    fn prepare(&self, line: &str) {
+        _ = fs::remove_dir_all(self.folder());
+        for path in REMOTE.iter().map(|path| format!("remote/{path}")) {
+            self.write(&path);
+        }
+        self.write("logs/app.log");
+        self.write("today.log");
+        self.run("gzip -c logs/app.log > remote/logs/app.gz");
+        // What has a snapshot stays.
+        self.run("doldam rm -r --skip-trash '/*'");
+        let (is_done, said) = self.run("doldam put -f remote/. /");
+        assert!(is_done, "{said}");
+        if line.starts_with("doldam put") {
+            self.write("a.csv");
+        }
+        if line.starts_with("doldam put a.csv") {
+            self.run("doldam rm --skip-trash /a.csv");
+        }
+        if line.starts_with("doldam snapshot diff") {
+            self.run("doldam snapshot create /projects monday");
+        }
+        if line.contains("/.snapshot/") {
+            self.run("doldam rm -r --skip-trash /projects/a");
+        }
+    }
+
+    fn write(&self, path: &str) {
+        let path = self.folder().join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, "hello\n".repeat(1000)).unwrap();
+    }
+
+    /// Of a command that goes on for ever: that it prints something.
+    fn begins(&self, line: &str) -> bool {
+        let mut child = self.shell(&format!("exec {line}")).stdout(Stdio::piped()).spawn().unwrap();
+        let read = child.stdout.as_mut().unwrap().read(&mut [0; 1]).unwrap();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        read > 0
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_command_that_is_shown_for_a_running_cluster_does_what_it_should() {
+    let logs = tempfile::tempdir().unwrap();
+    let settings = format!("audit_log = \"{}/audit.log\"", logs.path().display());
+    let layout = Layout::new(4).settings(&settings);
+    let mut stage = Stage { cluster: Cluster::start_as(layout).await };
+    let mut commands = of_tables(&document("docs/switching.md"));
+    assert!(commands.len() > 50, "{commands:#?}");
+    commands.extend(of_blocks(&document("docs/operations.md")));
+    commands.extend(of_blocks(&document("docs/json.md")));
+    // `.ci/run` sees to it that there is one.
+    let has_jq = Command::new("jq").arg("--version").output().is_ok();
+    commands.retain(|command| has_jq || !command.contains("| jq "));
+    let mut failed = Vec::new();
+    for command in &commands {
+        stage.prepare(command);
+        let line = command.replace("10.0.0.11:8030", &stage.cluster.datanodes[3].address);
+        if line.contains("fsck") {
+            stage.cluster.wait_until_healed("/").await;
+        }
+        let (is_done, said) = match line.as_str() {
+            endless if line.contains("tail -f") || line.contains("--watch") => {
+                (stage.begins(endless), String::new())
+            }
+            line if line.starts_with("doldam doctor") => {
+                // That this machine is slow or full is a finding as well, though no danger.
+                let (is_done, said) = stage.run(&format!("{line}\ntest $? -le 1"));
+                (is_done && !said.contains("DANGER"), said)
+            }
+            line => stage.run(line),
+        };
+        if !is_done {
+            failed.push(format!("{command}\n{said}"));
+        }
+    }
+    failed.extend(fields_not_documented(&stage));
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    // The audit log is whole once its writer has ended.
+    assert!(stage.cluster.namenode.stop());
+    let blocks = code(&document("docs/operations.md"), "sh");
+    let question = blocks.iter().find(|block| block.starts_with("jq ")).unwrap();
+    let (is_done, told) = stage.run(&format!("cd {} && {question}", logs.path().display()));
+    assert!(!has_jq || (is_done && told.contains("\tTrash\t/")), "{told}");
+}
+
+/// Commands that print records, to be run one after the other.
+const PRINTING: &str = "\
+put a /b
+append a /b
+get /b b
+getmerge /output c
+sync remote :/copied
+ls --live /
+stat --blocks /b
+find /output
+touch /b
+mkdir /d
+rmdir /d
+cp /b /c
+mv /c /d
+concat /all /part-1 /part-2
+truncate 1KiB /all
+du /
+df
+quota set /home --names 1000 --space 1GiB
+quota ls /home
+count -Q /home
+quota clear /home
+defaults set /home --replication 2 --block-size 1MiB
+defaults ls /home
+defaults clear /home
+snapshot create /projects friday
+snapshot ls /projects
+rm /projects/plan
+snapshot diff /projects friday
+snapshot delete /projects friday
+trash ls
+trash restore /projects/plan
+trash empty
+test -e /b
+setrep 2 /b
+chmod 600 /b
+chgrp analysts /b
+chown ann /b
+setfattr -n user.source -v import /b
+getfattr -d /b
+checksum /b
+checksum --check sums
+fsck --all /b
+explain /b
+doctor
+top --every 200ms
+admin report
+admin repair
+admin recommission 10.0.0.11:8030
+admin balance --status
+admin discard-unknown
+bench io --size 1MiB --runs 1
+bench pread --size 1MiB --ops 10 --readers 2
+bench meta --ops 10 --clients 2 --entries 2
+bench small --files 10 --clients 2
+bench load --seconds 1 --rate 10 --files 1
+bench faults --size 16MiB --block-size 1MiB --files 100 --dead-after 5s --runs 1
+ls /missing";
+
+/// What commands print and docs/json.md does not have where it tells of them.
+fn fields_not_documented(stage: &Stage) -> Vec<String> {
+    let page = document("docs/json.md");
+    stage.prepare("");
+    stage.run("echo hello > a; doldam checksum /a.csv > sums");
+    let mut found = Vec::new();
+    for command in PRINTING.lines() {
+        let line = command.replace("10.0.0.11:8030", &stage.cluster.datanodes[3].address);
+        let (_, said) = stage.run(&format!("doldam --json {line}"));
+        let record = said.lines().next().and_then(|line| serde_json::from_str(line).ok());
+        let record: Value = record.unwrap_or_else(|| panic!("{command}: {said}"));
+        let is_error = record.get("error").is_some();
+        assert_eq!(is_error, command == "ls /missing", "{command}: {said}");
+        let section = if is_error { page.as_str() } else { section(&page, command) };
+        let mut inner = BTreeSet::new();
+        for (name, value) in record.as_object().unwrap() {
+            if !section.contains(&format!("\n| `{name}` |")) {
+                found.push(format!("docs/json.md lacks `{name}` of `{command}`"));
+            }
+            // Users choose the names of attributes.
+            if name != "attributes" {
+                add_names(&mut inner, value);
+            }
+        }
+        for name in inner {
+            // Alone, or behind the names of what it is in.
+            if !["`", "."].iter().any(|start| page.contains(&format!("{start}{name}` |"))) {
+                found.push(format!("docs/json.md lacks `{name}` in what `{command}` prints"));
+            }
+        }
+    }
+    found
+}
+
+/// What `page` has of what `command` prints; all of it where that leads to another section.
+fn section<'a>(page: &'a str, command: &str) -> &'a str {
+    let words: Vec<&str> = command.split(' ').collect();
+    let names = [words[..words.len().min(2)].join(" "), words[0].to_owned()];
+    let found = names.iter().find_map(|name| {
+        let (title, mut sections) = (format!("`{name}`"), page.split("\n## "));
+        sections.find(|section| section.lines().next().is_some_and(|line| line.contains(&title)))
+    });
+    let found = found.unwrap_or_else(|| panic!("docs/json.md has nothing of `{command}`"));
+    if found.contains("\n| ") { found } else { page }
+}
+
+/// Adds the names of all fields in `value`, however deep.
+fn add_names(names: &mut BTreeSet<String>, value: &Value) {
+    for value in value.as_array().into_iter().flatten() {
+        add_names(names, value);
+    }
+    for (name, value) in value.as_object().into_iter().flatten() {
+        names.insert(name.clone());
+        add_names(names, value);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_commands_that_start_an_old_copy_of_the_namespace_bring_it_back() {
+    let mut stage = Stage { cluster: Cluster::start(3).await };
+    stage.prepare("");
+    assert!(stage.cluster.namenode.stop());
+    let (is_copied, said) = stage.run("mkdir ../backup && cp -a ../namenode ../backup/");
+    assert!(is_copied, "{said}");
+    stage.cluster.namenode.restart();
+    let (is_moved, said) = stage.run("doldam mv /a.csv /later");
+    assert!(is_moved, "{said}");
+    let blocks = code(&document("docs/operations.md"), "sh");
+    let block = blocks.iter().find(|block| block.starts_with("systemctl stop")).unwrap();
+    for line in block.lines() {
+        match line {
+            "systemctl stop doldam-namenode" => assert!(stage.cluster.namenode.stop()),
+            "systemctl start doldam-namenode" => {
+                stage.cluster.namenode.restart();
+                stage.cluster.wait_until_healed("/").await;
+            }
+            line => {
+                // Its folders are those of this cluster.
+                let line = line.replace("/var/lib/", "../").replace("/backup/", "../backup/");
+                let (is_done, said) = stage.run(&line.replace("doldam-namenode", "namenode"));
+                assert!(is_done, "{line}: {said}");
+            }
+        }
+    }
+    let (is_back, said) = stage.run("doldam test -f /a.csv");
+    assert!(is_back, "{said}");
+}
+
+/// The addresses of two machines, on this one: nobody else sees them.
+fn take_addresses(addresses: &[&str]) {
+    let ip = |arguments: &[&str]| {
+        let output = Command::new("ip").args(arguments).output().unwrap();
+        assert!(output.status.success(), "ip {arguments:?}: {output:?}");
+    };
+    ip(&["link", "set", "lo", "up"]);
+    for address in addresses {
+        ip(&["address", "add", address, "dev", "lo"]);
+    }
+}
+
+/// Waits until the namenode answers and knows so many datanodes; returns whether it does in time.
+async fn until_there_are(datanodes: usize, namenode: &str) -> bool {
+    let are_there = async || {
+        let report = Client::connect(namenode).await?.report().await?;
+        Ok::<_, ClientError>(report.datanodes.len() >= datanodes)
+    };
+    let until = async {
+        while !are_there().await.unwrap_or(false) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(90), until).await.is_ok()
+}
+
+/// Begins a script that ends with the first command that fails, also if that is a `curl` that gets an error.
+const CURL: &str = "set -e\ncurl() { command curl -sSf \"$@\"; }";
+
+#[test]
+fn the_commands_for_several_machines_make_a_cluster() {
+    sandbox::run(sandbox::NETWORK, || async {
+        take_addresses(&["10.0.0.1", "10.0.0.11"]);
+        let readme = document("README.md");
+        let (_, section) = readme.split_once("\n## A cluster of several machines\n").unwrap();
+        let commands = code(section, "sh").remove(0);
+        let operations = code(&document("docs/operations.md"), "sh");
+        assert!(commands.starts_with(&operations[0]), "both documents start the same cluster");
+        let lines = operations.iter().flat_map(|block| block.lines());
+        let asks_a_page =
+            |line: &&str| line.starts_with("doldam admin health") || line.starts_with("curl ");
+        let pages: Vec<&str> = lines.filter(asks_a_page).collect();
+        assert_eq!(pages.len(), 2);
+        let folder = tempfile::tempdir().unwrap();
+        let shell = |line: &str| {
+            let mut shell = Command::new("sh");
+            let programs = process::binary().parent().unwrap().display();
+            let path = format!("{programs}:{}", std::env::var("PATH").unwrap());
+            process::clean_environment(&mut shell).args(["-c", line]).env("PATH", path);
+            shell.current_dir(folder.path());
+            shell
+        };
+        fs::create_dir(folder.path().join("backup")).unwrap();
+        fs::write(folder.path().join("backup/a"), "hello").unwrap();
+        fs::write(folder.path().join("report.pdf"), "figures").unwrap();
+        // Its folders are made here, not in the root of this machine.
+        let commands = commands.replace("--dir /", "--dir ./");
+        let is_server = |line: &&str| {
+            line.starts_with("doldam namenode") || line.starts_with("doldam datanode")
+        };
+        let (servers, others): (Vec<&str>, Vec<&str>) = commands.lines().partition(is_server);
+        let start = |line: &&str| {
+            let name = line[7..15].to_owned();
+            let log = folder.path().join(&name);
+            Server::start(&name, shell(&format!("exec {line}")), &log)
+        };
+        let servers: Vec<Server> = servers.iter().map(start).collect();
+        assert_eq!(servers.len(), 2);
+        assert!(until_there_are(1, "10.0.0.1:8020").await, "{}", servers[1].log());
+        let others = [others, pages].concat().join("\n");
+        let rest = format!("{CURL}\n{others}\ndoldam cat /backups/a");
+        let output = shell(&rest).output().unwrap();
+        assert!(output.status.success(), "{output:?}\n{}\n{}", servers[0].log(), servers[1].log());
+        assert!(output.stdout.ends_with(b"\nhello"), "{output:?}");
+        // The same files over HTTP, at the address of this cluster.
+        let requests = code(&document("docs/http.md"), "sh").remove(0);
+        let output = shell(&format!("{CURL}\n{requests}")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(fs::read(folder.path().join("copy.pdf")).unwrap(), b"figures");
+    });
+}
+
+/// A shell in the system that `readme/system.sh` makes, in the clone there.
+fn in_other_system(script: &str) -> Output {
+    let path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+    let script = format!("cd /clone\n{script}");
+    let mut shell = Command::new("chroot");
+    shell.args(["/media/system", "sh", "-ec", &script]).env_clear().env("PATH", path);
+    shell.output().unwrap()
+}
+
+#[test]
+fn the_commands_for_systemd_install_servers_that_work() {
+    sandbox::run(sandbox::NETWORK, || async {
+        take_addresses(&["10.0.0.1", "10.0.0.11"]);
+        let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", include_str!("readme/system.sh")]);
+        shell.env("REPOSITORY", repository).env("DOLDAM", process::binary());
+        let made = shell.output().unwrap();
+        assert!(made.status.success(), "{made:?}");
+
+        let operations = document("docs/operations.md");
+        let (_, section) = operations.split_once("\n### Under systemd\n").unwrap();
+        let blocks = code(section.split("\n### ").next().unwrap(), "sh");
+        let [build, install, namenode, datanode] = &blocks[..] else { panic!("{blocks:#?}") };
+        assert!(document(".ci/run").contains(build.trim_end()), "the binary is built there");
+        let log = || in_other_system("cat /var/log/doldam-*.log");
+        // On one machine both write their settings to the same file: the namenode has read it before it is replaced.
+        for (script, datanodes) in [(&format!("{install}{namenode}"), 0), (datanode, 1)] {
+            let done = in_other_system(script);
+            assert!(done.status.success(), "{done:?}");
+            assert!(until_there_are(datanodes, "10.0.0.1:8020").await, "{:?}", log());
+        }
+        let stored = in_other_system(
+            "export DOLDAM_NAMENODE=10.0.0.1:8020\n\
+             doldam put deploy/systemd/doldam-namenode.service /unit\n\
+             doldam cat /unit | cmp - deploy/systemd/doldam-namenode.service",
+        );
+        assert!(stored.status.success(), "{stored:?}\n{:?}", log());
+    });
+}
