@@ -1,8 +1,9 @@
 //! Ctrl-C, SIGTERM and a terminal that goes away.
 
+use std::io;
 use std::time::Duration;
 
-use doldam_runtime::tasks::spawn_detached;
+use doldam_runtime::tasks::run_blocking;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::error::CommandError;
@@ -25,13 +26,7 @@ impl Signals {
     /// # Errors
     /// If the system takes no handler.
     pub(crate) fn listen() -> Result<Self, CommandError> {
-        let listen = |kind| {
-            signal(kind).map_err(|source| CommandError::Server {
-                what: "cannot listen for signals".to_owned(),
-                next_step: "check the limits of this process".to_owned(),
-                source: Some(Box::new(source)),
-            })
-        };
+        let listen = |kind| signal(kind).map_err(cannot_listen);
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
@@ -75,14 +70,28 @@ fn ends_with_terminal() -> bool {
 /// # Errors
 /// If the system takes no handler.
 pub(crate) fn leave_when_stuck() -> Result<(), CommandError> {
-    let mut signals = Signals::listen()?;
-    drop(spawn_detached("signals", async move {
-        signals.next().await;
-        tokio::select! {
-            () = tokio::time::sleep(PATIENCE) => {}
-            _ = signals.next() => {}
-        }
-        std::process::exit(ExitCode::Interrupted as i32);
+    // In a thread and a runtime of its own: the one that is stuck may be all that the command has.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    // It lasts as long as the process, and may not be dropped within the other.
+    let runtime = &*Box::leak(Box::new(runtime.map_err(cannot_listen)?));
+    let mut signals = {
+        let _inside = runtime.enter();
+        Signals::listen()?
+    };
+    drop(run_blocking(move || {
+        runtime.block_on(async {
+            signals.next().await;
+            _ = tokio::time::timeout(PATIENCE, signals.next()).await;
+        });
+        std::process::exit(ExitCode::Interrupted as i32)
     }));
     Ok(())
+}
+
+fn cannot_listen(source: io::Error) -> CommandError {
+    CommandError::Server {
+        what: "cannot listen for signals".to_owned(),
+        next_step: "check the limits of this process".to_owned(),
+        source: Some(Box::new(source)),
+    }
 }

@@ -1,7 +1,10 @@
 //! `ls`: what is listed, and how.
 
-use crate::support::Cluster;
+use std::io::Read;
+use std::process::Stdio;
+
 use crate::support::terminal::Terminal;
+use crate::support::{Cluster, finish, signal};
 
 #[test]
 fn names_come_in_byte_order_and_directories_with_a_slash() {
@@ -88,4 +91,42 @@ fn directories_are_coloured_on_a_terminal_unless_somebody_objects() {
     };
     assert_eq!(shown("ANY_OTHER"), "\x1b[1;34md\x1b[0m/\r\n");
     assert_eq!(shown("NO_COLOR"), "d/\r\n");
+}
+
+/// Makes files whose whole paths are 10 MB together; returns their pattern and these paths, in order.
+fn many_long_paths(cluster: &Cluster) -> (String, Vec<String>) {
+    let folder = format!("/{}", "d".repeat(250)).repeat(15);
+    cluster.run(&["mkdir", "-p", &folder]).ok();
+    let paths: Vec<_> = (0..2700).map(|index| format!("{folder}/{index:04}")).collect();
+    for some in paths.chunks(100) {
+        finish(cluster.command().arg("touch").args(some), &[]).ok();
+    }
+    (format!("{folder}/*"), paths)
+}
+
+#[test]
+fn more_than_memory_is_to_hold_is_sorted_through_a_file_or_not_at_all() {
+    let cluster = Cluster::start();
+    let (pattern, paths) = many_long_paths(&cluster);
+    assert!(cluster.run(&["ls", "-r", &pattern]).ok().text().lines().eq(paths.iter().rev()));
+
+    let without_room =
+        |path| finish(cluster.command().env("TMPDIR", "/nowhere").args(["ls", "-r", path]), &[]);
+    without_room("/").ok();
+    let refused = without_room(&pattern).says(&["cannot sort", "TMPDIR", "/nowhere"]);
+    assert_ne!(refused.code, Some(0));
+    assert_eq!(refused.text(), "");
+}
+
+#[test]
+fn an_interrupt_ends_a_command_whose_only_thread_waits_for_a_reader() {
+    let cluster = Cluster::start();
+    let (pattern, _) = many_long_paths(&cluster);
+    let mut command = cluster.command();
+    // Once it is sorted, all is printed without a wait for anything else.
+    command.args(["--threads", "1", "ls", "-r", &pattern]).stdout(Stdio::piped());
+    let mut process = command.spawn().unwrap();
+    process.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    signal(&process, "INT");
+    assert_eq!(process.wait().unwrap().code(), Some(130));
 }
