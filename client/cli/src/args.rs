@@ -105,7 +105,7 @@ pub(crate) struct GlobalArgs {
     #[arg(long, global = true, env = "DOLDAM_RACK", value_name = "RACK")]
     pub(crate) client_rack: Option<String>,
 
-    /// Threads of a client command [default: as many as processors, 4 at most; 1 to change names].
+    /// Threads of a client command [default: as many as processors, 4 at most].
     #[arg(long, global = true, env = "DOLDAM_THREADS", value_name = "COUNT", hide = true)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) threads: Option<u8>,

@@ -175,25 +175,6 @@ impl Command {
         matches!(self, Self::Local(_) | Self::Namenode(_) | Self::Datanode(_) | Self::Web(_))
     }
 
-    /// Whether it makes a call for each of many names, and nothing else. One thread does that faster than
-    /// several, which would hand each call to and fro and wait for each other at the connection.
-    pub(crate) fn is_about_names(&self) -> bool {
-        matches!(
-            self,
-            Self::Mkdir(_)
-                | Self::Rm(_)
-                | Self::Rmdir(_)
-                | Self::Mv(_)
-                | Self::Touch(_)
-                | Self::Setrep(_)
-                | Self::Chmod(_)
-                | Self::Chown(_)
-                | Self::Chgrp(_)
-                | Self::Setfattr(_)
-                | Self::Bench(bench::BenchCommand::Meta(_))
-        )
-    }
-
     /// Whether it runs a whole cluster.
     pub(crate) fn is_cluster(&self) -> bool {
         matches!(self, Self::Local(_))

@@ -127,8 +127,7 @@ fn runtime(
     global: &GlobalArgs,
 ) -> Result<tokio::runtime::Runtime, CommandError> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let useful = if command.is_about_names() { 1 } else { cores.min(CLIENT_THREADS_MAX) };
-    let threads = global.threads.map_or(useful, usize::from);
+    let threads = global.threads.map_or(cores.min(CLIENT_THREADS_MAX), usize::from);
     let mut builder = if command.is_server() {
         tokio::runtime::Builder::new_multi_thread()
     } else if threads == 1 {

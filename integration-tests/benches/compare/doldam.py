@@ -124,8 +124,9 @@ class Doldam(System):
 
     def meta(self):
         """Operations on names by 32 clients, each change synced before it is answered."""
-        # HDFS's client lists directories of ten.
-        report = self.bench_json("meta", "--clients", 32, "--ops", self.bench.count(META_OPS), "--entries", 10)
+        # HDFS's client lists directories of ten. A second thread of ours would only take from the namenode's core.
+        how = ["--clients", 32, "--entries", 10, "--threads", 1]
+        report = self.bench_json("meta", *how, "--ops", self.bench.count(META_OPS))
         for operation in report["operations"]:
             self.figures.add(f"Doldam {operation['operation']}", "/s", operation["per_second"])
 
