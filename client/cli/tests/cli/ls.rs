@@ -93,14 +93,12 @@ fn directories_are_coloured_on_a_terminal_unless_somebody_objects() {
     assert_eq!(shown("NO_COLOR"), "d/\r\n");
 }
 
-/// Makes files whose whole paths are 10 MB together; returns their pattern and these paths, in order.
+/// Makes files whose whole paths are more than a pipe holds; returns their pattern and these paths, in order.
 fn many_long_paths(cluster: &Cluster) -> (String, Vec<String>) {
     let folder = format!("/{}", "d".repeat(250)).repeat(15);
     cluster.run(&["mkdir", "-p", &folder]).ok();
-    let paths: Vec<_> = (0..2700).map(|index| format!("{folder}/{index:04}")).collect();
-    for some in paths.chunks(100) {
-        finish(cluster.command().arg("touch").args(some), &[]).ok();
-    }
+    let paths: Vec<_> = (0..100).map(|index| format!("{folder}/{index:04}")).collect();
+    finish(cluster.command().arg("touch").args(&paths), &[]).ok();
     (format!("{folder}/*"), paths)
 }
 
@@ -108,12 +106,16 @@ fn many_long_paths(cluster: &Cluster) -> (String, Vec<String>) {
 fn more_than_memory_is_to_hold_is_sorted_through_a_file_or_not_at_all() {
     let cluster = Cluster::start();
     let (pattern, paths) = many_long_paths(&cluster);
-    assert!(cluster.run(&["ls", "-r", &pattern]).ok().text().lines().eq(paths.iter().rev()));
+    // 10 MB.
+    let long = [&["ls", "-r"][..], &[pattern.as_str(); 27]].concat();
+    let expected = paths.iter().rev().cycle().take(27 * paths.len());
+    assert!(cluster.run(&long).ok().text().lines().eq(expected));
 
-    let without_room =
-        |path| finish(cluster.command().env("TMPDIR", "/nowhere").args(["ls", "-r", path]), &[]);
-    without_room("/").ok();
-    let refused = without_room(&pattern).says(&["cannot sort", "TMPDIR", "/nowhere"]);
+    let without_room = |arguments: &[&str]| {
+        finish(cluster.command().env("TMPDIR", "/nowhere").args(arguments), &[])
+    };
+    without_room(&["ls", "-r", &pattern]).ok();
+    let refused = without_room(&long).says(&["cannot sort", "TMPDIR", "/nowhere"]);
     assert_ne!(refused.code, Some(0));
     assert_eq!(refused.text(), "");
 }

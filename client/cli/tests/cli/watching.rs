@@ -1,5 +1,7 @@
 //! `explain`, `doctor` and `top`: what is where and why, what is wrong, and what happens now.
 
+use std::net::TcpListener;
+
 use crate::support::terminal::Terminal;
 use crate::support::{Cluster, Home, Server, noise};
 
@@ -151,28 +153,17 @@ fn on_a_terminal_it_goes_on_until_q_and_gives_everything_back() {
 
 #[test]
 fn a_copy_that_is_under_way_is_shown_with_both_ends() {
-    let cluster = Cluster::with_datanodes(2);
-    let options = ["--replication", "1", "--block-size", "1MiB"];
-    cluster.run_with(&[&["put", "-", "/file"], &options[..]].concat(), &noise(1, 64 << 20)).ok();
-    // Until one look falls into the short time that the copies take.
-    let look = loop {
-        let mut healing = cluster.command();
-        let mut healing = healing.args(["setrep", "--wait", "2", "/file"]).spawn().unwrap();
-        let seen = loop {
-            let look = cluster.run(&["top", "--once"]).ok();
-            if look.text().contains(" -> ") {
-                break Some(look);
-            }
-            if healing.try_wait().unwrap().is_some() {
-                break None;
-            }
-        };
-        assert!(healing.wait().unwrap().success());
-        if let Some(look) = seen {
-            break look;
-        }
-        cluster.run(&["setrep", "--wait", "1", "/file"]).ok();
-    };
+    let cluster = Cluster::with_datanodes(1);
+    cluster.run_with(&["put", "--replication", "1", "-", "/file"], &noise(1, 1 << 20)).ok();
+    // A copy to where nobody answers lasts, and is begun again; any other may be over between two looks.
+    let deaf = TcpListener::bind("127.0.0.1:0").unwrap();
+    let target = deaf.local_addr().unwrap().to_string();
+    let start = ["datanode", "--dir", "deaf", "--listen", "127.0.0.1:0"];
+    let others = ["--namenode", &cluster.address, "--advertise", &target];
+    let _datanode = Server::start(cluster.home(), &[&start[..], &others[..]].concat());
+    cluster.run(&["setrep", "2", "/file"]).ok();
+    let mut looks = (0..1000).map(|_| cluster.run(&["top", "--once"]).ok());
+    let look = looks.find(|look| look.text().contains(" -> ")).expect("a copy is shown");
     assert!(look.text().contains(" running, "), "{}", look.text());
     assert!(look.text().contains(": 1.0 MiB for "), "{}", look.text());
 }
