@@ -61,10 +61,11 @@ fn main() -> std::process::ExitCode {
     let progress = Progress::new(draw);
     let messages = Messages::new(command.name(), &global, progress.clone());
     let result = server::init_logging(&global, &command).and_then(|tracing| {
-        let runtime = runtime(&command, &global)?;
+        // Not dropped by a panic either: that would wait for the thread that listens for signals.
+        let runtime = std::mem::ManuallyDrop::new(runtime(&command, &global)?);
         let result = runtime.block_on(tracing.during(&messages, run(command, &global, &progress)));
         // What blocks for ever, such as a read of standard input, is left behind.
-        runtime.shutdown_background();
+        std::mem::ManuallyDrop::into_inner(runtime).shutdown_background();
         result
     });
     progress.finish();
