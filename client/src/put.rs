@@ -127,6 +127,8 @@ struct Kept {
     blocks: u32,
     finished: AtomicU32,
     told: AtomicU32,
+    /// Those that were finished when the present flush was first wanted: it may be under way when the next is.
+    telling: AtomicU32,
     /// No other block will be asked for.
     is_last_begun: AtomicBool,
 }
@@ -141,6 +143,7 @@ impl Kept {
             blocks: (bytes - length).div_ceil(block_bytes) as u32,
             finished: AtomicU32::new(0),
             told: AtomicU32::new(0),
+            telling: AtomicU32::new(0),
             is_last_begun: AtomicBool::new(false),
         })
     }
@@ -148,14 +151,24 @@ impl Kept {
     /// What is to be told before the end of the file is, which tells everything.
     fn next(&self) -> Option<WriteEvent> {
         let finished = self.finished.load(Ordering::Acquire);
-        let is_new = finished > self.told.load(Ordering::Acquire);
+        let told = self.told.load(Ordering::Acquire);
         let is_due = !self.is_shown.load(Ordering::Acquire)
-            || (is_new && self.is_last_begun.load(Ordering::Acquire));
+            || (finished > told && self.is_last_begun.load(Ordering::Acquire));
+        if is_due && self.telling.load(Ordering::Acquire) == told {
+            self.telling.store(finished, Ordering::Release);
+        }
         is_due.then_some(WriteEvent::FlushWanted { length: self.shown, sync: false })
     }
 
+    fn flushed(&self) {
+        self.is_shown.store(true, Ordering::Release);
+        self.told.store(self.telling.load(Ordering::Acquire), Ordering::Release);
+    }
+
+    /// Not before a part is visible, also if the first block was the last to be finished: the end may fail, too.
     fn is_finished(&self) -> bool {
         self.finished.load(Ordering::Acquire) == self.blocks
+            && self.is_shown.load(Ordering::Acquire)
     }
 }
 
@@ -194,13 +207,43 @@ impl Supply for FileSupply {
 
     fn flushed(&self, _length: u64, _sync: bool) {
         if let Some(kept) = &self.kept {
-            kept.is_shown.store(true, Ordering::Release);
-            // One that was finished while the namenode was being told is told at the end, or with the next.
-            kept.told.store(kept.finished.load(Ordering::Acquire), Ordering::Release);
+            kept.flushed();
         }
     }
 
     fn check(&self) -> Result<(), ClientError> {
         self.file.check_unchanged()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of_three_blocks(finished: u32) -> Kept {
+        let kept = Kept::behind(0, 30, 10).unwrap();
+        kept.is_last_begun.store(true, Ordering::Release);
+        kept.finished.store(finished, Ordering::Release);
+        kept
+    }
+
+    #[test]
+    fn a_block_that_is_finished_during_a_flush_is_told_by_another() {
+        let kept = of_three_blocks(1);
+        assert!(kept.next().is_some());
+        kept.finished.store(2, Ordering::Release);
+        assert!(kept.next().is_some(), "the same, which is under way");
+        kept.flushed();
+        assert!(kept.next().is_some());
+        kept.flushed();
+        assert!(kept.next().is_none());
+    }
+
+    #[test]
+    fn blocks_that_are_all_finished_at_once_are_kept_before_the_end_is_tried() {
+        let kept = of_three_blocks(3);
+        assert!(!kept.is_finished() && kept.next().is_some());
+        kept.flushed();
+        assert!(kept.is_finished());
     }
 }

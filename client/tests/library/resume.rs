@@ -3,12 +3,15 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use doldam_client::{Client, ClientError, FsError, GetOptions, PutOptions, Resume, WriteReport};
+use doldam_client::{
+    Client, ClientConfig, ClientError, FsError, GetOptions, PutOptions, Resume, WriteReport,
+};
 use tempfile::TempDir;
 
 use crate::fakes::namenode::Call;
-use crate::fakes::{Answer, BLOCK, FakeCluster, b3sum, bytes};
+use crate::fakes::{Answer, BLOCK, FakeCluster, Fault, b3sum, bytes, config};
 
 const PART: &str = "/.f.doldam-part";
 
@@ -66,12 +69,29 @@ async fn the_namenode_hears_of_each_finished_block_before_the_last_is() {
     let source = setting.path("source");
     fs::write(&source, bytes(5 * BLOCK as usize)).unwrap();
     let options = PutOptions { parallel: 1, resume: Resume::Later, ..PutOptions::default() };
-    setting.client.put_file(&source, "/f", options).await.unwrap();
-    let untold = setting.cluster.namenode.calls().into_iter().find_map(|call| match call {
-        Call::Complete(complete) => Some(complete.commits.len()),
-        _ => None,
-    });
-    assert_eq!(untold, Some(1));
+    let cluster = &setting.cluster;
+    for _ in 0..4 {
+        cluster.datanode(1).next_is_well();
+    }
+    cluster.datanode(1).next_fails(Fault::NeverDone);
+    let told = |call| match call {
+        Call::Allocate(request) => request.commits.len(),
+        Call::Flush(request) => request.commits.len(),
+        _ => 0,
+    };
+    let four_are_told = async {
+        while cluster.namenode.calls().into_iter().map(told).sum::<usize>() < 4 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let hour = Duration::from_hours(1);
+    let patient =
+        ClientConfig { write_timeout: hour, sync_timeout: hour, probe_after: hour, ..config() };
+    let client = cluster.client_with(patient).await;
+    tokio::select! {
+        ended = client.put_file(&source, "/f", options) => panic!("it ended: {ended:?}"),
+        told = tokio::time::timeout(Duration::from_secs(90), four_are_told) => told.unwrap(),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
