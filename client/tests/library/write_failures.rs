@@ -11,11 +11,15 @@ use crate::fakes::{Answer, FakeCluster, Fault, b3sum, bytes, config};
 
 const BLOCK_BYTES: u64 = 4 << 20;
 
+/// Panics long before the deadlines of a [`patient`] client, by which a write would go on in the end, too.
 async fn write(client: &Client, content: &[u8]) -> Result<WriteReport, ClientError> {
-    let mut file = client.create("/f").block_bytes(BLOCK_BYTES).open().await?;
-    // An error here comes again from `close`.
-    _ = file.write_all(content).await;
-    file.close().await
+    let writing = async {
+        let mut file = client.create("/f").block_bytes(BLOCK_BYTES).open().await?;
+        // An error here comes again from `close`.
+        _ = file.write_all(content).await;
+        file.close().await
+    };
+    tokio::time::timeout(Duration::from_secs(90), writing).await.expect("the write hangs")
 }
 
 /// Writes two blocks and a bit while datanode 1 misbehaves once, and checks the end; returns who was excluded.
