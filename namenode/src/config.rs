@@ -1,6 +1,7 @@
 //! Settings of the namenode: read from file, environment and flags, checked once.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,6 +18,12 @@ use crate::engine::cluster::LivenessLimits;
 use crate::engine::repair::RepairLimits;
 use crate::engine::repair::budget::BudgetLimits;
 use crate::engine::repair::pause::PauseLimits;
+use crate::journal::JournalOptions;
+
+/// Lengths of a segment of the journal. The shortest holds the largest record. A simulation has only small records, and
+/// must fill segments within seconds.
+const JOURNAL_SEGMENT_BYTES: RangeInclusive<u64> =
+    (if cfg!(feature = "simulation") { 16 << 10 } else { 5 << 20 })..=1 << 30;
 
 /// Settings of one namenode. What is left out has the value of [`default`](Self::default).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +55,8 @@ pub struct NamenodeConfig {
     pub overlay_bytes: ByteSize,
     /// Memory for pages of the metadata store.
     pub cache_bytes: ByteSize,
+    /// Length of each new file of the journal, from 5 MiB to 1 GiB. Two are on disk from the start.
+    pub journal_segment_bytes: ByteSize,
     /// Longest time between two checkpoints, and so about the most that a restart replays.
     pub checkpoint_interval: HumanDuration,
     /// Copies that one datanode sends, and that one receives, for repair at once.
@@ -107,6 +116,7 @@ impl Default for NamenodeConfig {
             default_block_bytes: ByteSize(BLOCK_BYTES_DEFAULT),
             overlay_bytes: ByteSize(64 << 20),
             cache_bytes: ByteSize(128 << 20),
+            journal_segment_bytes: ByteSize(JournalOptions::default().segment_bytes),
             checkpoint_interval: HumanDuration(Duration::from_mins(5)),
             repair_copies_per_node: 8,
             repair_bytes_per_node: ByteSize(512 << 20),
@@ -181,6 +191,11 @@ impl NamenodeConfig {
             );
             return refuse("default_block_bytes", why);
         }
+        if !JOURNAL_SEGMENT_BYTES.contains(&self.journal_segment_bytes.0) {
+            let (min, max) = JOURNAL_SEGMENT_BYTES.into_inner();
+            let (bytes, min, max) = (self.journal_segment_bytes, ByteSize(min), ByteSize(max));
+            return refuse("journal_segment_bytes", format!("{bytes} is not from {min} to {max}"));
+        }
         let positive = [
             ("repair_copies_per_node", self.repair_copies_per_node as u64),
             ("repair_bytes_per_node", self.repair_bytes_per_node.0),
@@ -208,6 +223,11 @@ impl NamenodeConfig {
             check_account(name).map_err(refuse)?;
         }
         Ok(())
+    }
+
+    /// What the journal needs of it.
+    pub(crate) fn journal(&self) -> JournalOptions {
+        JournalOptions { segment_bytes: self.journal_segment_bytes.0, ..JournalOptions::default() }
     }
 
     /// What liveness needs of it.
@@ -262,6 +282,10 @@ mod tests {
         let odd = ByteSize(BLOCK_BYTES_MIN + 1);
         assert_eq!(refused(|config| config.default_block_bytes = odd), "default_block_bytes");
         assert_eq!(refused(|config| config.repair_copies_per_node = 0), "repair_copies_per_node");
+        for odd in [ByteSize(4096), ByteSize(2 << 30)] {
+            let named = refused(|config| config.journal_segment_bytes = odd);
+            assert_eq!(named, "journal_segment_bytes");
+        }
         assert_eq!(refused(|config| config.superusers = vec!["a b".to_owned()]), "superusers");
         let odd = [("analysts".to_owned(), vec!["a,b".to_owned()])].into();
         assert_eq!(refused(|config| config.groups = odd), "groups");

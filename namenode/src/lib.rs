@@ -157,6 +157,7 @@ pub async fn run_with(
         overlay_bytes: config.overlay_bytes.0 as usize,
         cache_bytes: config.cache_bytes.0 as usize,
         checkpoint_interval: config.checkpoint_interval.0,
+        journal: config.journal(),
         ..DriverOptions::new(&config.dir)
     };
     let driver = Driver::start(options, seams.clone(), tasks, Arc::clone(&metrics)).await?;

@@ -4,9 +4,13 @@ use std::path::PathBuf;
 
 use super::network::Network;
 
-/// Timings of the test clusters: short, but with room for a busy machine.
+/// Timings of the test clusters: short, but with room for a busy machine. Logs are small: each is written in full
+/// when it is made, and a test is to reach its end.
 const SETTINGS: &str = "\
+[datanode]
+small_log_bytes = \"2MiB\"
 [namenode]
+journal_segment_bytes = \"5MiB\"
 heartbeat = \"250ms\"
 suspect_after = \"2s\"
 dead_after = \"4s\"
@@ -44,16 +48,22 @@ impl Layout {
         }
     }
 
-    /// Adds lines to the settings; the section `[namenode]` is open.
+    /// Adds lines to the section `[namenode]` of the settings.
     pub fn settings(mut self, lines: &str) -> Self {
         self.settings.push_str(lines);
         self.settings.push('\n');
         self
     }
 
-    /// With the timings that servers have unless they are told otherwise, in place of short ones.
+    /// Adds lines to the section `[datanode]` of the settings.
+    pub fn datanode_settings(mut self, lines: &str) -> Self {
+        self.settings = self.settings.replace("[namenode]", &format!("{lines}\n[namenode]"));
+        self
+    }
+
+    /// With the settings that servers have unless they are told otherwise.
     pub fn as_shipped(mut self) -> Self {
-        "[namenode]\n".clone_into(&mut self.settings);
+        "[datanode]\n[namenode]\n".clone_into(&mut self.settings);
         self
     }
 

@@ -457,6 +457,8 @@ fn namenode_config() -> NamenodeConfig {
         default_block_bytes: ByteSize(BLOCK_BYTES),
         checkpoint_interval: secs(10),
         cache_bytes: ByteSize(1 << 20),
+        // So that faults also meet the step from one to the next, and the removal of old ones.
+        journal_segment_bytes: ByteSize(32 << 10),
         repair_copy_timeout: secs(10),
         repair_pause_window: secs(20),
         access_time_precision: secs(2),

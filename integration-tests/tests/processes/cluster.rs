@@ -246,8 +246,8 @@ async fn without_datanodes_a_write_says_so_and_leaves_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joined_block_is_on_stable_storage_wherever_it_is_made() {
     // Each node makes the block by itself and may be the only one that is done in time, whoever was to sync it.
-    let nobody_syncs_late = "[datanode]\nlate_sync_after = \"1h\"";
-    let cluster = Cluster::start_as(Layout::new(3).settings(nobody_syncs_late)).await;
+    let nobody_syncs_late = "late_sync_after = \"1h\"";
+    let cluster = Cluster::start_as(Layout::new(3).datanode_settings(nobody_syncs_late)).await;
     let client = cluster.client().await;
     for (path, seed) in [("/f", 1), ("/more", 2)] {
         let create = client.create(path).block_bytes(8 * MIB).durability(Durability::One);

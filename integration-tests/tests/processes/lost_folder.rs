@@ -20,8 +20,8 @@ const FILE_BYTES: usize = 24 << 20;
 /// Where the first datanode has its two folders; the first of them is about to be lost.
 fn layout(folders: [PathBuf; 2]) -> Layout {
     // A lost folder shows when it is looked at: by a reader, a writer, or the scrubber.
-    let settings = "[datanode]\nscrub_interval = \"2s\"\nscrub_bytes_per_sec = \"1GB\"";
-    Layout::new(DATANODES).settings(settings).datanode_dirs(vec![folders.to_vec()])
+    let settings = "scrub_interval = \"2s\"\nscrub_bytes_per_sec = \"1GB\"";
+    Layout::new(DATANODES).datanode_settings(settings).datanode_dirs(vec![folders.to_vec()])
 }
 
 async fn put(client: &Client, path: &str, seed: u64) {

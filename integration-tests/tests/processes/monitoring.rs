@@ -74,12 +74,9 @@ async fn until_shown(cluster: &Cluster, port: &ReservedPort, line: &str) {
 
 /// A namenode and a datanode that have their pages at these ports.
 async fn start_with_pages(namenode: &ReservedPort, datanode: &ReservedPort) -> Cluster {
-    let settings = format!(
-        "http = \"127.0.0.1:{}\"\n[datanode]\nhttp = \"127.0.0.1:{}\"",
-        namenode.number(),
-        datanode.number()
-    );
-    Cluster::start_as(Layout::new(1).settings(&settings)).await
+    let page = |port: &ReservedPort| format!("http = \"127.0.0.1:{}\"", port.number());
+    let layout = Layout::new(1).settings(&page(namenode)).datanode_settings(&page(datanode));
+    Cluster::start_as(layout).await
 }
 
 /// Both pages with all metrics: one that has labels is there once it has a series.
@@ -200,8 +197,8 @@ fn metrics_are_named_by_convention() {
 #[tokio::test]
 async fn a_datanode_tells_whether_it_has_a_namenode() {
     let datanode = ReservedPort::take();
-    let settings = format!("[datanode]\nhttp = \"127.0.0.1:{}\"", datanode.number());
-    let mut cluster = Cluster::start_as(Layout::new(1).settings(&settings)).await;
+    let settings = format!("http = \"127.0.0.1:{}\"", datanode.number());
+    let mut cluster = Cluster::start_as(Layout::new(1).datanode_settings(&settings)).await;
     until_shown(&cluster, &datanode, "doldam_datanode_registered 1").await;
     cluster.namenode.kill();
     until_shown(&cluster, &datanode, "doldam_datanode_registered 0").await;
@@ -211,8 +208,8 @@ async fn a_datanode_tells_whether_it_has_a_namenode() {
 async fn what_the_scrubber_verifies_and_finds_bad_is_counted() {
     let datanode = ReservedPort::take();
     let scrubber = "scrub_interval = \"1s\"\nscrub_bytes_per_sec = \"1GB\"";
-    let settings = format!("[datanode]\nhttp = \"127.0.0.1:{}\"\n{scrubber}", datanode.number());
-    let cluster = Cluster::start_as(Layout::new(1).settings(&settings)).await;
+    let settings = format!("http = \"127.0.0.1:{}\"\n{scrubber}", datanode.number());
+    let cluster = Cluster::start_as(Layout::new(1).datanode_settings(&settings)).await;
     let file = cluster.folder().join("file");
     fs::write(&file, vec![7_u8; 300_000]).unwrap();
     cluster.doldam_ok(&["put", file.to_str().unwrap(), "/file"]);

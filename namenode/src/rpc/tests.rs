@@ -24,7 +24,7 @@ use doldam_proto::wire::admin_service_client::AdminServiceClient;
 use doldam_proto::wire::client_service_client::ClientServiceClient;
 use doldam_runtime::Seams;
 use doldam_runtime::clock::ManualClock;
-use doldam_runtime::config::HumanDuration;
+use doldam_runtime::config::{ByteSize, HumanDuration};
 use doldam_runtime::disk::RealDisk;
 use doldam_runtime::grpc::Channel;
 use doldam_runtime::net::RealNet;
@@ -72,6 +72,7 @@ impl Server {
             // Who does not say who they are, as most clients here.
             superusers: vec![NOBODY.to_owned()],
             audit_log: Some(dir.path().join("audit.log")),
+            journal_segment_bytes: ByteSize(5 << 20),
             ..NamenodeConfig::default()
         };
         let tasks = BackgroundTasks::default();

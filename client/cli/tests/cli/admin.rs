@@ -1,6 +1,6 @@
 //! `admin`, `df` and `bench`: the cluster as a whole, and datanodes that leave it.
 
-use crate::support::Cluster;
+use crate::support::{Cluster, until};
 
 #[test]
 fn the_report_counts_and_names_every_datanode() {
@@ -22,13 +22,11 @@ fn the_report_counts_and_names_every_datanode() {
 fn the_report_tells_within_what_time_everything_was_verified() {
     let cluster = Cluster::start();
     cluster.store("/file", "content");
-    let verified = loop {
+    let verified = until(|| {
         let report = cluster.run(&["--json", "admin", "report"]).ok().json().remove(0);
         let datanodes = report["datanodes"].as_array().unwrap().clone();
-        if datanodes.iter().all(|node| node["scrub_passes"].as_u64().unwrap() > 0) {
-            break datanodes;
-        }
-    };
+        datanodes.iter().all(|node| node["scrub_passes"].as_u64().unwrap() > 0).then_some(datanodes)
+    });
     assert!(verified.iter().all(|node| node["scrub_oldest_secs"].is_u64()));
     let text = cluster.run(&["admin", "report"]).ok();
     assert!(text.text().contains("verified") && text.text().contains("  in "), "{}", text.text());
@@ -182,12 +180,10 @@ fn repair_is_shown_with_what_waits_and_why() {
     assert!(calm.text().contains("at risk      nothing"), "{}", calm.text());
     assert!(calm.text().contains("balance      not balancing"), "{}", calm.text());
     cluster.run(&["setrep", "3", "/file"]).ok();
-    let waiting = loop {
+    let waiting = until(|| {
         let repair = cluster.run(&["--json", "admin", "repair"]).ok().json().remove(0);
-        if repair["blocks"][0]["retry_ms"].is_number() {
-            break repair;
-        }
-    };
+        repair["blocks"][0]["retry_ms"].is_number().then_some(repair)
+    });
     assert_eq!(waiting["blocks"][0]["path"], "/file");
     assert_eq!(waiting["at_risk"][0], serde_json::json!({ "live": 2, "blocks": 1 }));
     let text = cluster.run(&["admin", "repair"]).ok();

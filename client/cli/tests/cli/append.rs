@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::Stdio;
 
 use crate::support::terminal::Terminal;
-use crate::support::{Cluster, interrupt, noise};
+use crate::support::{Cluster, interrupt, noise, runs_until};
 
 #[test]
 fn files_and_standard_input_are_added_in_order_and_the_digest_is_that_of_the_whole() {
@@ -83,9 +83,7 @@ fn a_file_that_is_being_appended_to_is_told_from_others_and_locked() {
     let mut writer = command.spawn().unwrap();
     // Its lease shows as soon as it has opened the file.
     let written = |line: &str| line.contains("(being written)");
-    while !written(cluster.run(&["ls", "-l", "/"]).ok().text()) {
-        assert!(writer.try_wait().unwrap().is_none(), "it waits for its input");
-    }
+    runs_until(&mut writer, || written(cluster.run(&["ls", "-l", "/"]).ok().text()));
     let stat = cluster.run(&["stat", "/a"]).ok();
     assert!(stat.text().contains("state        being written"), "{}", stat.text());
     let other = cluster.run_with(&["append", "-", "/a"], b"other");

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixListener;
 use std::process::Stdio;
 
 use crate::support::stalled::Stalled;
-use crate::support::{Cluster, interrupt};
+use crate::support::{Cluster, interrupt, runs_until};
 
 #[test]
 fn several_files_become_one() {
@@ -57,9 +57,7 @@ fn an_interrupted_getmerge_leaves_nothing_and_says_how_far_it_came() {
     let arguments = ["getmerge", "--nl", "/empty", "/a", "into/all"];
     let mut process = stalled.begin(&arguments);
     // The line break behind the empty file is all that comes.
-    while stalled.begun()[0].metadata().unwrap().len() == 0 {
-        assert!(process.try_wait().unwrap().is_none(), "it ended before it was interrupted");
-    }
+    runs_until(&mut process, || stalled.begun()[0].metadata().unwrap().len() > 0);
     let said = interrupt(process);
     assert!(said.starts_with("doldam: getmerge: warning: interrupted: "), "{said}");
     assert!(stalled.begun().is_empty());

@@ -1,7 +1,7 @@
 //! What the section `[namenode]` of the configuration file sets: who may do what, what is noted of
 //! it, and how long the trash keeps what was deleted.
 
-use crate::support::{Cluster, Home};
+use crate::support::{Cluster, Home, until};
 
 const SETTINGS: &str = r#"
 [namenode]
@@ -41,9 +41,9 @@ fn groups_superusers_audit_log_access_times_and_trash_are_as_configured() {
     }
 
     // The namenode comes to both by itself, within seconds.
-    while cluster.run(&["test", "-e", in_trash]).code == Some(0) {}
+    until(|| cluster.run(&["test", "-e", in_trash]).code.filter(|code| *code != 0));
     assert_eq!(cluster.run(&["trash", "ls"]).ok().text(), "");
-    while cluster.run(&["--json", "stat", "/read"]).ok().json()[0]["accessed_ms"].is_null() {}
+    until(|| cluster.run(&["--json", "stat", "/read"]).ok().json()[0]["accessed_ms"].as_u64());
 
     let log = std::fs::read_to_string(cluster.stop().path("audit.log")).unwrap();
     let lines: Vec<serde_json::Value> =

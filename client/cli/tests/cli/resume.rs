@@ -1,10 +1,9 @@
 //! `--resume`: transfers that were really ended in the middle, and what the second try sends.
 
 use std::path::Path;
-use std::process::Child;
 
 use crate::support::wired::Wired;
-use crate::support::{Cluster, Home, noise, read_all, signal, tree};
+use crate::support::{Cluster, Home, noise, read_all, runs_until, signal, tree};
 
 const MIB: usize = 1 << 20;
 /// Where transfers are ended: in the middle of the fifth of eight blocks.
@@ -12,21 +11,11 @@ const MIDDLE: usize = 4 * MIB + MIB / 2;
 
 /// For a cluster of one datanode that takes files from writers soon after these are gone.
 fn home() -> Home {
-    let home = Home::new();
-    let settings = "[namenode]\nlease_soft = \"1s\"\ndefault_replication = 1\n";
-    home.write(".config/doldam/config.toml", settings);
-    home
+    Home::of_servers("lease_soft = \"1s\"\ndefault_replication = 1\n")
 }
 
 fn cluster() -> Cluster {
     Cluster::in_home(home(), &["--datanodes", "1"])
-}
-
-/// Fails the test if `process` ends before `reached`.
-fn wait_until(process: &mut Child, reached: impl Fn() -> bool) {
-    while !reached() {
-        assert!(process.try_wait().unwrap().is_none(), "it ended by itself");
-    }
 }
 
 fn is_there(cluster: &Wired, path: &str) -> bool {
@@ -41,7 +30,7 @@ fn holds(path: &Path, bytes: usize) -> bool {
 /// Begins a transfer and kills it in the middle, when it has `reached` what is waited for.
 fn begin_and_kill(cluster: &Wired, arguments: &[&str], reached: impl Fn() -> bool) {
     let mut process = cluster.begin(arguments, MIDDLE);
-    wait_until(&mut process, reached);
+    runs_until(&mut process, reached);
     process.kill().unwrap();
     process.wait().unwrap();
     cluster.let_through();
@@ -93,7 +82,7 @@ fn an_interrupted_put_of_a_tree_says_how_to_go_on_and_does() {
     home.write("t/sub/b", "2");
     let put = ["put", "--resume", "--block-size", "1MiB", "--parallel", "1", "t", "/copy"];
     let mut first = cluster.begin(&put, MIDDLE);
-    wait_until(&mut first, || is_there(&cluster, "/copy/.large.doldam-part"));
+    runs_until(&mut first, || is_there(&cluster, "/copy/.large.doldam-part"));
     signal(&first, "INT");
     assert_eq!(first.wait().unwrap().code(), Some(130));
     cluster.let_through();

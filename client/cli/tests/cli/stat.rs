@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
-use crate::support::{Cluster, noise, read_all, signal};
+use crate::support::{Cluster, noise, read_all, runs_until, signal};
 
 #[test]
 fn stat_shows_everything_and_where_the_blocks_are() {
@@ -134,9 +134,9 @@ fn who_interrupts_a_command_hears_what_it_changed() {
     let mut command = cluster.command();
     command.args(["setrep", "-w", "5", "/a", "/b"]).stderr(Stdio::piped());
     let mut process = command.spawn().unwrap();
-    while cluster.run(&["--json", "stat", "/b"]).ok().json()[0]["replication"] != 5 {
-        assert!(process.try_wait().unwrap().is_none());
-    }
+    runs_until(&mut process, || {
+        cluster.run(&["--json", "stat", "/b"]).ok().json()[0]["replication"] == 5
+    });
     signal(&process, "INT");
     assert_eq!(process.wait().unwrap().code(), Some(130));
     let said = read_all(process.stderr.take().unwrap());

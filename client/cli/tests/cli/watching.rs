@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 
 use crate::support::terminal::Terminal;
-use crate::support::{Cluster, Home, Server, noise};
+use crate::support::{Cluster, Home, Server, noise, until};
 
 #[test]
 fn each_block_is_explained_with_its_replicas_and_what_it_is_verified_against() {
@@ -39,12 +39,10 @@ fn a_block_that_waits_says_what_for_and_long_files_are_cut() {
     cluster.run_with(&["put", "--block-size", "64KiB", "-", "/file"], &noise(1, 12 << 16)).ok();
     cluster.run(&["setrep", "3", "/file"]).ok();
     let why = "repair     no datanode can take another replica; again in ";
-    let text = loop {
+    let text = until(|| {
         let text = cluster.run(&["explain", "/file"]).ok();
-        if text.text().contains(why) {
-            break text;
-        }
-    };
+        text.text().contains(why).then_some(text)
+    });
     assert!(text.text().contains("block 9: under-replicated, 2 of 3 live"), "{}", text.text());
     assert!(text.text().contains(": has the block already\n"), "{}", text.text());
     assert!(text.text().contains("and 2 more blocks: --all shows"), "{}", text.text());
@@ -55,17 +53,17 @@ fn a_block_that_waits_says_what_for_and_long_files_are_cut() {
 fn a_healthy_cluster_needs_nobody_and_every_server_is_tried() {
     let cluster = Cluster::start();
     cluster.store("/file", "content");
-    let found = loop {
+    let found = until(|| {
         // The room of the machine that runs this may be short, which is a finding.
         let found = cluster.run(&["--json", "doctor"]).json().remove(0);
         let is_measured =
             |node: &serde_json::Value| node["volumes"][0]["sync_us"].as_u64() > Some(0);
         let has_looked = found["report"]["namenode_capacity"].as_u64() > Some(0);
         let nodes = found["report"]["datanodes"].as_array().filter(|_| has_looked);
-        if nodes.is_some_and(|nodes| nodes.len() == 3 && nodes.iter().all(is_measured)) {
-            break found;
-        }
-    };
+        nodes
+            .is_some_and(|nodes| nodes.len() == 3 && nodes.iter().all(is_measured))
+            .then_some(found)
+    });
     assert!(found["namenodes"][0]["answer_us"].as_u64().unwrap() > 0);
     assert!(found["namenodes"][0]["clock_ahead_ms"].as_i64().unwrap().abs() < 60_000);
     for datanode in found["datanodes"].as_array().unwrap() {
@@ -102,18 +100,17 @@ fn a_datanode_that_only_the_namenode_reaches_is_named_with_what_to_do() {
     let elsewhere = ["--advertise", "127.0.0.1:1"];
     let start = [&["datanode", "--dir", "dn"], &listen[..], &elsewhere[..], &at[..]].concat();
     let _datanode = Server::start(&home, &start);
-    let found = loop {
+    let found = until(|| {
         // The namenode may not have heard of it yet.
         let found = home.run(&[&at, &["doctor"][..]].concat());
-        if found.text().contains("the namenode hears them") {
-            break found.expect(1);
-        }
-    };
+        found.text().contains("the namenode hears them").then(|| found.expect(1))
+    });
     let what = "DANGER: the namenode hears them, we do not: no connection: 127.0.0.1:1 (";
     assert!(found.text().contains(what), "{}", found.text());
     assert!(found.text().contains("-> open the way for clients, or "), "{}", found.text());
     // Unless the namenode has not heard of it for a moment.
-    while !home.run(&[&at, &["top", "--once"][..]].concat()).ok().text().contains("CUT OFF") {}
+    let top = || home.run(&[&at, &["top", "--once"][..]].concat()).ok();
+    until(|| top().text().contains("CUT OFF").then_some(()));
 }
 
 #[test]

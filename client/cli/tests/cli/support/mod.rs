@@ -8,9 +8,40 @@ pub(crate) mod wired;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
 
+use doldam_runtime::clock::{Clock, SystemClock};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use tempfile::TempDir;
+
+/// Longest wait for what takes a few seconds at most; generous, since machines are busy.
+const DEADLINE: Duration = Duration::from_secs(90);
+
+/// Asks `question` again and again until it has an answer; fails the test if it has none in time.
+#[track_caller]
+#[expect(clippy::disallowed_methods, reason = "between two looks, the cores are the servers'")]
+pub(crate) fn until<T>(mut question: impl FnMut() -> Option<T>) -> T {
+    let clock = SystemClock::default();
+    let end = clock.now() + DEADLINE;
+    loop {
+        if let Some(answer) = question() {
+            return answer;
+        }
+        assert!(clock.now() < end, "not within {DEADLINE:?}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Fails the test if `process` ends before `reached`.
+#[track_caller]
+pub(crate) fn runs_until(process: &mut Child, reached: impl Fn() -> bool) {
+    until(|| {
+        let ended = process.try_wait().unwrap();
+        let is_reached = reached();
+        assert!(is_reached || ended.is_none(), "it ended by itself: {ended:?}");
+        is_reached.then_some(())
+    });
+}
 
 /// What a finished command left.
 #[derive(Debug)]
@@ -85,6 +116,16 @@ impl Home {
         Self { folder: tempfile::tempdir().unwrap() }
     }
 
+    /// One for servers, with more lines for the section `[namenode]` of their settings. Their logs are small: each is
+    /// written in full when it is made.
+    pub(crate) fn of_servers(lines: &str) -> Self {
+        let small =
+            "[datanode]\nsmall_log_bytes = '1MiB'\n[namenode]\njournal_segment_bytes = '5MiB'";
+        let home = Self::new();
+        home.write(".config/doldam/config.toml", format!("{small}\n{lines}"));
+        home
+    }
+
     /// A path in it.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
@@ -144,7 +185,7 @@ impl Cluster {
 
     /// Starts one with `count` datanodes.
     pub(crate) fn with_datanodes(count: u32) -> Self {
-        Self::in_home(Home::new(), &["--datanodes", &count.to_string()])
+        Self::in_home(Home::of_servers(""), &["--datanodes", &count.to_string()])
     }
 
     /// Starts one in the folder `cluster` of `home`.

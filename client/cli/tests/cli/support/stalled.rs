@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use super::{Finished, Home, Server, noise};
+use super::{Finished, Home, Server, noise, runs_until};
 
 /// It holds the files `/a`, of 1 MiB, and `/empty`. Its datanode is frozen.
 pub(crate) struct Stalled {
@@ -17,7 +17,7 @@ pub(crate) struct Stalled {
 impl Stalled {
     /// Starts it.
     pub(crate) fn start() -> Self {
-        let home = Home::new();
+        let home = Home::of_servers("");
         let listen = ["--listen", "127.0.0.1:0"];
         let namenode = Server::start(&home, &[&["namenode", "--dir", "nn"], &listen[..]].concat());
         let at = ["--namenode", &namenode.address];
@@ -71,9 +71,7 @@ impl Stalled {
     ) -> Child {
         command.args(["--namenode", &self.namenode.address]).args(arguments);
         let mut process = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        while !has_begun() {
-            assert!(process.try_wait().unwrap().is_none(), "it ended before it began to write");
-        }
+        runs_until(&mut process, has_begun);
         process
     }
 
