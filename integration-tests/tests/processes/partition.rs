@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_client::{Client, ClientConfig, ClientError, ErrorKind, GetOptions};
+use doldam_client::{Client, ClientConfig, ClientError, ErrorKind, GetOptions, WriteReport};
 use doldam_integration_tests::cluster::content::{b3sum, write_file};
 use doldam_integration_tests::cluster::layout::{Layout, SHORT_LEASES};
 use doldam_integration_tests::cluster::midway::{Midway, put_options};
@@ -205,7 +205,7 @@ fn a_copy_within_the_cluster_sends_nothing_over_the_wire_of_its_client() {
 
 /// For how long small operations are looked at after a cut.
 const WATCHED_FOR: Duration = Duration::from_secs(12);
-/// One that takes longer has met it.
+/// A read that takes longer is taken to have met it. A write knows whether it did.
 const SLOW: Duration = Duration::from_millis(250);
 const SMALL_FILES: usize = 48;
 
@@ -224,13 +224,20 @@ fn how_soon_a_datanode_is_avoided_that_nothing_answers_for() {
             }
             cut_off(&cluster, Host::Datanode(0));
             let cut = clock.now();
-            let writes = last_slow(clock, cut, |index| {
+            let writes = last_met(clock, cut, |index| {
                 let (writer, path) = (writer.clone(), format!("/new/{}", index % SMALL_FILES));
-                async move { write_small(&writer, &path).await }
+                async move {
+                    let report = write_small(&writer, &path).await.unwrap();
+                    report.rewritten_blocks + report.recovered_blocks > 0
+                }
             });
-            let reads = last_slow(clock, cut, |index| {
+            let reads = last_met(clock, cut, |index| {
                 let (reader, path) = (reader.clone(), format!("/small/{}", index % SMALL_FILES));
-                async move { reader.open(&path).await?.read_at(0, 1 << 16).await.map(drop) }
+                let slow = clock.now() + SLOW;
+                async move {
+                    reader.open(&path).await.unwrap().read_at(0, 1 << 16).await.unwrap();
+                    clock.now() > slow
+                }
             });
             let (writes, reads) = tokio::join!(writes, reads);
             eprintln!("avoided by writes after {writes:.2?}, by reads after {reads:.2?}");
@@ -248,29 +255,24 @@ fn cut_off(cluster: &Cluster, one: Host) {
     }
 }
 
-async fn write_small(client: &Client, path: &str) -> Result<(), ClientError> {
+async fn write_small(client: &Client, path: &str) -> Result<WriteReport, ClientError> {
     let mut file = client.create(path).parents(true).overwrite(true).open().await?;
     // A failure is kept, and told by `close`.
     let _ = file.write_all(&vec![7; 1 << 16]).await;
-    file.close().await.map(drop)
+    file.close().await
 }
 
-/// Does one small operation after another; returns when the last slow or failed one ended, counted from the cut.
-async fn last_slow<F: Future<Output = Result<(), ClientError>>>(
+/// Does one small operation after another; returns when the last one ended that says it met the cut, counted from that.
+async fn last_met<F: Future<Output = bool>>(
     clock: &SystemClock,
     cut: Uptime,
     operation: impl Fn(usize) -> F,
 ) -> Duration {
+    let since = || clock.now().saturating_sub(cut);
     let mut last = Duration::ZERO;
-    for index in 0.. {
-        let begun = clock.now().saturating_sub(cut);
-        if begun >= WATCHED_FOR {
-            break;
-        }
-        let done = operation(index).await;
-        let ended = clock.now().saturating_sub(cut);
-        if done.is_err() || ended.saturating_sub(begun) > SLOW {
-            last = ended;
+    for index in (0..).take_while(|_| since() < WATCHED_FOR) {
+        if operation(index).await {
+            last = since();
         }
     }
     last

@@ -1,7 +1,6 @@
 //! A cluster of processes of its own, that a measurement may kill and stop. All of them end when it is dropped.
 
 use std::io;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use doldam_client::{Client, ClientConfig, ClusterReport, NodeState};
 use doldam_runtime::clock::Uptime;
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::net::TcpSocket;
 
 use crate::error::CommandError;
 use crate::session::Session;
@@ -78,6 +78,7 @@ pub(super) struct Cluster<'a> {
     namenode: Server,
     datanodes: Vec<Server>,
     folder: PathBuf,
+    _ports: Vec<TcpSocket>,
 }
 
 impl<'a> Cluster<'a> {
@@ -101,7 +102,8 @@ impl<'a> Cluster<'a> {
             command.arg("--config").arg(&config).arg(kind).arg("--dir").arg(folder.join(dir));
             command
         };
-        let mut addresses = free_addresses(datanodes + 1)?;
+        let held: io::Result<(Vec<_>, Vec<_>)> = (0..=datanodes).map(|_| hold_port()).collect();
+        let (ports, mut addresses) = held.map_err(CommandError::local("listen at", "127.0.0.1"))?;
         let address = addresses.remove(0);
         let mut namenode = command("namenode", "namenode");
         namenode.args(["--listen", &address]);
@@ -115,7 +117,7 @@ impl<'a> Cluster<'a> {
         }
         let folder = folder.to_owned();
         let datanodes = servers;
-        let cluster = Self { session, address, namenode, datanodes, folder };
+        let cluster = Self { session, address, namenode, datanodes, folder, _ports: ports };
         cluster.wait_until_live(cluster.datanodes.len()).await?;
         Ok(cluster)
     }
@@ -214,12 +216,12 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// Addresses of this machine: taken and given up again; nobody else gets them within the moment until the servers do.
-fn free_addresses(count: usize) -> Result<Vec<String>, CommandError> {
-    let taken: io::Result<Vec<TcpListener>> =
-        (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
-    let addresses = taken.and_then(|taken| {
-        taken.iter().map(|listener| listener.local_addr().map(|it| it.to_string())).collect()
-    });
-    addresses.map_err(CommandError::local("listen at", "127.0.0.1"))
+/// A port of this machine, with its `HOST:PORT`, that no other program is given while its server is dead. The server
+/// may listen there: both say that they share, and this socket does not listen.
+fn hold_port() -> io::Result<(TcpSocket, String)> {
+    let held = TcpSocket::new_v4()?;
+    held.set_reuseaddr(true)?;
+    held.bind(([127, 0, 0, 1], 0).into())?;
+    let address = held.local_addr()?.to_string();
+    Ok((held, address))
 }

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use doldam_client::{Client, ClientError, ClusterReport, GetOptions, PutOptions, WriteOptions};
+use doldam_client::{
+    Client, ClientError, ClusterReport, GetOptions, PutOptions, WriteOptions, WriteReport,
+};
 use doldam_runtime::clock::Uptime;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use tokio::io::AsyncWriteExt;
@@ -22,8 +24,10 @@ pub(super) type Series = (String, &'static str, Vec<f64>);
 
 /// How long small operations go on after a failure.
 const WATCHED_FOR: Duration = Duration::from_secs(12);
-/// A small operation that takes longer has met the failure.
+/// A small read that takes longer is taken to have met the failure. A write knows whether it did.
 const SLOW: Duration = Duration::from_millis(250);
+/// Between two small operations: they are to feel the failure, not a load of their own making.
+const SMALL_PAUSE: Duration = Duration::from_millis(50);
 const SMALL_BYTES: usize = 64 << 10;
 const SMALL_FILES: usize = 48;
 /// Files made at once.
@@ -142,19 +146,21 @@ impl<'a> Measurements<'a> {
             let until = start + WATCHED_FOR;
             self.cluster.hurt(0, fault)?;
             let session = self.session;
-            let writes = last_slow(session, until, |index| {
+            let writes = one_after_another(session, until, |index| {
                 let (writer, path) = (writer.clone(), format!("/new/{}", index % SMALL_FILES));
-                async move { write_small(&writer, &path).await }
+                async move { !write_small(&writer, &path).await.is_ok_and(|it| is_unbroken(&it)) }
             });
-            let reads = last_slow(session, until, |index| {
+            let reads = one_after_another(session, until, |index| {
                 let (reader, path) = (reader.clone(), format!("/small/{}", index % SMALL_FILES));
-                async move { read_small(&reader, &path).await }
+                let slow = session.now() + SLOW;
+                async move { read_small(&reader, &path).await.is_err() || session.now() > slow }
             });
             let (writes, reads) = tokio::join!(writes, reads);
-            let since = |last: Uptime| last.saturating_sub(start).as_secs_f64();
-            let (writes, reads) = (writes.map_or(0.0, since), reads.map_or(0.0, since));
-            self.note(format!("writes avoid a {name} datanode after"), "s", writes);
-            self.note(format!("reads avoid a {name} datanode after"), "s", reads);
+            let since = |felt: &Felt| felt.last_met.saturating_sub(start).as_secs_f64();
+            self.note(format!("writes avoid a {name} datanode after"), "s", since(&writes));
+            let longest = writes.longest_other.as_secs_f64();
+            self.note(format!("longest write that avoids a {name} datanode"), "s", longest);
+            self.note(format!("reads avoid a {name} datanode after"), "s", since(&reads));
             self.cluster.mend(0, fault).await?;
         }
         Ok(())
@@ -361,32 +367,47 @@ fn copy_synced(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// Does one small operation after another until then; returns when the last slow or failed one ended.
-async fn last_slow<F: Future<Output = Result<(), ClientError>>>(
+/// What small operations felt of a failure.
+#[derive(Debug, Default)]
+struct Felt {
+    /// When the last one ended that met it.
+    last_met: Uptime,
+    /// How long the slowest of the others took.
+    longest_other: Duration,
+}
+
+/// Does one small operation after another until then; each tells whether it met the failure.
+async fn one_after_another<F: Future<Output = bool>>(
     session: &Session,
     until: Uptime,
     operation: impl Fn(usize) -> F,
-) -> Option<Uptime> {
-    let mut last = None;
+) -> Felt {
+    let mut felt = Felt::default();
     for index in 0.. {
         let begun = session.now();
         if begun >= until {
             break;
         }
-        let done = operation(index).await;
-        let ended = session.now();
-        if done.is_err() || ended.saturating_sub(begun) > SLOW {
-            last = Some(ended);
+        if operation(index).await {
+            felt.last_met = session.now();
+        } else {
+            felt.longest_other = felt.longest_other.max(session.now().saturating_sub(begun));
         }
+        tokio::time::sleep(SMALL_PAUSE).await;
     }
-    last
+    felt
 }
 
-async fn write_small(client: &Client, path: &str) -> Result<(), ClientError> {
+/// Whether each block was taken by the first pipeline that it was sent to.
+fn is_unbroken(report: &WriteReport) -> bool {
+    report.rewritten_blocks + report.recovered_blocks == 0
+}
+
+async fn write_small(client: &Client, path: &str) -> Result<WriteReport, ClientError> {
     let mut file = client.create(path).parents(true).overwrite(true).open().await?;
     // A failure is kept, and told by `close`.
     let _ = file.write_all(&vec![7; SMALL_BYTES]).await;
-    file.close().await.map(drop)
+    file.close().await
 }
 
 async fn read_small(client: &Client, path: &str) -> Result<(), ClientError> {
