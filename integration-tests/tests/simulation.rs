@@ -119,6 +119,14 @@ fn the_command_replays_a_seed_with_all_that_happened() {
     assert_eq!(replayed.status.success(), run.result.is_ok());
 }
 
+#[test]
+fn the_command_passes_nothing_that_it_did_not_run_as_asked() {
+    for words in ["--seeds 5..5", "--seeds 9..5", "--seed 1 --bug Typo", "--typo --seed 1"] {
+        let ran = Command::new(env!("CARGO_BIN_EXE_doldam-sim")).args(words.split(' ')).output();
+        assert_eq!(ran.unwrap().status.code(), Some(2), "{words}");
+    }
+}
+
 fn assert_found(bug: Bug, promises: &[&str]) {
     for seed in BUG_SEEDS {
         let found = run(Options { bug: Some(bug), ..Options::new(seed) }).result.err();

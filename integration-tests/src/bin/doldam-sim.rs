@@ -1,5 +1,6 @@
 //! Runs simulations by hand: `doldam-sim --seed N [--trace]` replays one, `--seeds A..B` runs many.
 
+use std::ops::Range;
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -15,27 +16,40 @@ doldam-sim: a whole cluster under one seed
   --bug NAME     plant a bug: AckBeforeSync, ForgottenGeneration, DeleteOnHint, DroppedAck, AnswerBeforeJournal
 ";
 
-fn main() -> ExitCode {
-    let mut arguments = std::env::args().skip(1);
-    let (mut seeds, mut trace, mut bug) = (None, false, None);
-    while let Some(argument) = arguments.next() {
-        let mut value = || arguments.next().unwrap_or_default();
-        match argument.as_str() {
-            "--seed" => seeds = value().parse().ok().map(|seed: u64| seed..seed + 1),
+/// What the command line asks for.
+struct Asked {
+    seeds: Range<u64>,
+    trace: bool,
+    bug: Option<Bug>,
+}
+
+/// `None` for anything that is not understood: a run of no seeds, or without the bug that was meant, would pass.
+fn parse(mut words: impl Iterator<Item = String>) -> Option<Asked> {
+    let mut asked = Asked { seeds: 0..0, trace: false, bug: None };
+    while let Some(word) = words.next() {
+        match word.as_str() {
+            "--seed" => {
+                let seed: u64 = words.next()?.parse().ok()?;
+                asked.seeds = seed..seed.checked_add(1)?;
+            }
             "--seeds" => {
-                let text = value();
-                let bounds = text.split_once("..");
-                seeds = bounds.and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
+                let text = words.next()?;
+                let (from, to) = text.split_once("..")?;
+                asked.seeds = from.parse().ok()?..to.parse().ok()?;
             }
-            "--trace" => trace = true,
+            "--trace" => asked.trace = true,
             "--bug" => {
-                let name = value();
-                bug = Bug::ALL.into_iter().find(|bug| format!("{bug:?}") == name);
+                let name = words.next()?;
+                asked.bug = Some(Bug::ALL.into_iter().find(|bug| format!("{bug:?}") == name)?);
             }
-            _ => seeds = None,
+            _ => return None,
         }
     }
-    let Some(seeds) = seeds else {
+    (!asked.seeds.is_empty()).then_some(asked)
+}
+
+fn main() -> ExitCode {
+    let Some(Asked { seeds, trace, bug }) = parse(std::env::args().skip(1)) else {
         eprint!("{USAGE}");
         return ExitCode::from(2);
     };
