@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use crate::simulation::Violation;
+use crate::simulation::disk::Seen;
 use crate::simulation::world::World;
 
 /// Checks what must hold at any time.
@@ -50,54 +51,62 @@ pub fn logged_copies(world: &World) -> BTreeSet<[u8; 32]> {
     let mut logged = BTreeSet::new();
     let mut known = world.logged.borrow_mut();
     for server in world.servers.borrow().iter().skip(1) {
-        for (path, (file, version)) in server.machine.files_below(Path::new("/")) {
-            let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            if !name.starts_with("LOG.") {
-                continue;
+        let see = |seen: &Seen<'_>| {
+            if !seen.name.starts_with("LOG.") {
+                return;
             }
-            if known.get(&file).is_none_or(|(seen, _)| *seen != version) {
-                let bytes = server.machine.file(&path).map(|file| file.bytes).unwrap_or_default();
-                let blocks = doldam_datanode::inspect::log_segment(&bytes).into_iter();
-                let hashes = blocks.map(|block| *blake3::hash(&block.data).as_bytes()).collect();
-                known.insert(file, (version, hashes));
+            let (file, version) = seen.version();
+            if known.get(&file).is_none_or(|(before, _)| *before != version) {
+                let blocks = doldam_datanode::inspect::log_segment(&seen.bytes(u64::MAX));
+                let hashes = blocks.iter().map(|block| *blake3::hash(&block.data).as_bytes());
+                known.insert(file, (version, hashes.collect()));
             }
             logged.extend(known.get(&file).into_iter().flat_map(|(_, hashes)| hashes));
-        }
+        };
+        server.machine.each_file(|_| true, see);
     }
     logged
+}
+
+/// The hashes of all replicas on all disks, good or in quarantine.
+pub fn replica_hashes(world: &World) -> BTreeSet<[u8; 32]> {
+    let mut hashes = BTreeSet::new();
+    each_replica(world, |_, _, _, hash| _ = hashes.insert(*hash.as_bytes()));
+    hashes
 }
 
 /// All replicas on all disks, good or in quarantine, by their names.
 pub fn replica_copies(world: &World) -> BTreeMap<String, Vec<Copy>> {
     let mut copies: BTreeMap<String, Vec<Copy>> = BTreeMap::new();
     let contents = world.contents.borrow();
+    each_replica(world, |server, seen, length, hash| {
+        copies.entry(seen.name.trim_end_matches(".data").to_owned()).or_default().push(Copy {
+            server,
+            path: seen.path(),
+            file: seen.version().0,
+            hash,
+            is_good: contents.is_block(&hash),
+            is_durable: seen.is_durable(length),
+        });
+    });
+    copies
+}
+
+/// Shows of each replica its server, its file, its length and the hash of its bytes.
+fn each_replica(world: &World, mut see: impl FnMut(usize, &Seen<'_>, u64, blake3::Hash)) {
+    let has_replicas = |folder: &Path| {
+        folder.iter().nth(2).is_some_and(|place| place == "blocks" || place == "quarantine")
+    };
+    let mut cache = world.hashes.borrow_mut();
     for (index, server) in world.servers.borrow().iter().enumerate().skip(1) {
-        for (path, key) in server.machine.files_below(Path::new("/")) {
-            let place = path.iter().nth(2).and_then(|place| place.to_str());
-            let is_data = path.extension().is_some_and(|extension| extension == "data");
-            if !is_data || !matches!(place, Some("blocks" | "quarantine")) {
-                continue;
-            }
-            let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        server.machine.each_file(has_replicas, |seen| {
+            let Some(stem) = seen.name.strip_suffix(".data") else { return };
             // What was appended to it may be in the same file behind its end.
             let length = stem.rsplit('_').next().and_then(|length| length.parse().ok());
             let length: u64 = length.unwrap_or(u64::MAX);
-            let mut cache = world.hashes.borrow_mut();
-            let hash = *cache.entry((key.0, key.1, length)).or_insert_with(|| {
-                let file = server.machine.file(&path).map(|file| file.bytes).unwrap_or_default();
-                blake3::hash(&file[..file.len().min(length as usize)])
-            });
-            let is_durable = server.machine.is_durable(&path, length);
-            let is_good = contents.is_block(&hash);
-            copies.entry(stem).or_default().push(Copy {
-                server: index,
-                path,
-                file: key.0,
-                hash,
-                is_good,
-                is_durable,
-            });
-        }
+            let (file, version) = seen.version();
+            let known = cache.entry((file, version, length));
+            see(index, seen, length, *known.or_insert_with(|| blake3::hash(&seen.bytes(length))));
+        });
     }
-    copies
 }

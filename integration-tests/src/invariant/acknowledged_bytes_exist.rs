@@ -7,7 +7,7 @@
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
-use super::{logged_copies, replica_copies};
+use super::{logged_copies, replica_hashes};
 use crate::simulation::Violation;
 use crate::simulation::oracle::content::ContentId;
 use crate::simulation::oracle::tree::{Node, Tree};
@@ -15,12 +15,7 @@ use crate::simulation::world::World;
 
 /// Checks it.
 pub(super) fn check(world: &World) -> Result<(), Violation> {
-    let there: BTreeSet<[u8; 32]> = replica_copies(world)
-        .values()
-        .flatten()
-        .filter(|copy| copy.is_good)
-        .map(|copy| *copy.hash.as_bytes())
-        .collect();
+    let there = replica_hashes(world);
     let logged = OnceCell::new();
     let contents = world.contents.borrow();
     for content in certain_contents(world) {

@@ -6,6 +6,7 @@
 
 mod content;
 mod names;
+mod seen;
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -19,6 +20,7 @@ use parking_lot::Mutex;
 
 use self::content::Content;
 use self::names::{Entry, Inode, Names};
+pub use self::seen::Seen;
 use super::pace;
 use super::process::Incarnation;
 use super::trace::{Fault, Trace};
@@ -58,17 +60,6 @@ struct State {
     locks: BTreeMap<PathBuf, Arc<Incarnation>>,
     faults: Faults,
     has_failed: bool,
-}
-
-/// A file as the simulator sees it from outside.
-#[derive(Debug, Clone)]
-pub struct Found {
-    /// Where.
-    pub path: PathBuf,
-    /// Its bytes.
-    pub bytes: Vec<u8>,
-    /// Whether a power loss would change nothing.
-    pub is_durable: bool,
 }
 
 impl Machine {
@@ -123,33 +114,24 @@ impl Machine {
 
     /// The paths of all files below `folder`, in order, each with what is equal only if its bytes are.
     pub fn files_below(&self, folder: &Path) -> Vec<(PathBuf, (u64, u64))> {
-        let state = self.state.lock();
         let mut found = Vec::new();
-        // Most are empty.
-        let filled = state.names.folders().filter(|(_, names)| !names.is_empty());
-        for (path, names) in filled.filter(|(path, _)| path.starts_with(folder)) {
-            for (name, entry) in names {
-                if let Entry::File(inode) = entry {
-                    let content = inode.lock();
-                    found.push((path.join(name), (content.id, content.version)));
-                }
-            }
-        }
+        let is_below = |path: &Path| path.starts_with(folder);
+        self.each_file(is_below, |file| found.push((file.path(), file.version())));
         found
     }
 
-    /// The file at `path`.
-    pub fn file(&self, path: &Path) -> Option<Found> {
-        let inode = self.inode(path)?;
-        let content = inode.lock();
-        let mut bytes = vec![0; content.len() as usize];
-        content.read(&mut bytes, 0);
-        Some(Found { path: path.to_owned(), bytes, is_durable: content.is_durable() })
-    }
-
-    /// Whether a power loss would change nothing of the first `length` bytes of the file at `path`.
-    pub fn is_durable(&self, path: &Path, length: u64) -> bool {
-        self.inode(path).is_some_and(|inode| inode.lock().is_durable_to(length))
+    /// Shows the files of the folders that are wanted, in order. Nothing is copied: this is done after every step.
+    pub fn each_file(&self, is_wanted: impl Fn(&Path) -> bool, mut see: impl FnMut(&Seen<'_>)) {
+        let state = self.state.lock();
+        // Most are empty.
+        let filled = state.names.folders().filter(|(_, names)| !names.is_empty());
+        for (folder, names) in filled.filter(|(folder, _)| is_wanted(folder)) {
+            for (name, entry) in names {
+                if let Entry::File(inode) = entry {
+                    see(&Seen { folder, name, content: &inode.lock() });
+                }
+            }
+        }
     }
 
     /// Flips a bit of the file at `path`; whether there was one.

@@ -18,8 +18,15 @@ fn machine_with_file() -> (Arc<Machine>, SimDisk, Box<dyn DiskFile>) {
     (machine, disk, file)
 }
 
+fn ask_file<T>(machine: &Machine, ask: impl Fn(&Seen<'_>) -> T) -> T {
+    let mut answers = Vec::new();
+    let is_it = |file: &Seen<'_>| file.path() == Path::new(FILE);
+    machine.each_file(|_| true, |file| answers.extend(is_it(file).then(|| ask(file))));
+    answers.remove(0)
+}
+
 fn bytes_on(machine: &Machine) -> Vec<u8> {
-    machine.file(Path::new(FILE)).unwrap().bytes
+    ask_file(machine, |file| file.bytes(u64::MAX))
 }
 
 #[test]
@@ -43,10 +50,10 @@ fn what_a_failed_sync_was_to_keep_is_lost_with_the_power_whatever_was_synced_sin
     file.sync_data().unwrap_err();
     file.sync_data().unwrap();
     assert_eq!(bytes_on(&machine), b"new");
-    assert!(!machine.is_durable(Path::new(FILE), 3));
+    assert!(!ask_file(&machine, |file| file.is_durable(3)));
     machine.lose_power();
     assert_eq!(bytes_on(&machine), b"old");
-    assert!(machine.is_durable(Path::new(FILE), 3));
+    assert!(ask_file(&machine, |file| file.is_durable(3)));
 }
 
 #[test]

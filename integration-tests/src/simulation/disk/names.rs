@@ -57,8 +57,7 @@ impl Names {
     }
 
     pub(super) fn get(&self, path: &Path) -> Option<&Entry> {
-        let (folder, name) = split(path)?;
-        self.folders.get(&folder)?.get(&name)
+        self.folders.get(path.parent()?)?.get(&*path.file_name()?.to_string_lossy())
     }
 
     /// Gives `entry` the name `path`; its folder exists.
