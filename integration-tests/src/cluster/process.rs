@@ -109,11 +109,6 @@ pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("DOLDAM_BIN") {
         Some(path) => PathBuf::from(path),
-        // With all packages, and a target that needs what tests need, crates have the features that they have in
-        // `cargo test --workspace`: after that there is nothing to build. The simulator forbids it for a release.
-        None if cfg!(debug_assertions) => {
-            built("doldam", &["--workspace", "--bin", "doldam", "--example", "readme"])
-        }
         None => built("doldam", &["--package", "doldam"]),
     })
 }
@@ -133,8 +128,6 @@ fn built(path: &str, what: &[&str]) -> PathBuf {
     // One test builds, the others wait for it.
     let lock = File::create(profile_dir.join(".doldam-test-build.lock")).unwrap();
     lock.lock().unwrap();
-    // A run of all tests has made it already, with features that differ from those of a build of it alone, which
-    // would thus take minutes.
     if is_up_to_date(&binary) {
         return binary;
     }
@@ -143,6 +136,10 @@ fn built(path: &str, what: &[&str]) -> PathBuf {
         Some(name) => name.to_owned(),
         None => panic!("no profile in {}", test.display()),
     };
+    // With all packages, and targets that need what tests need, crates have the features that they have in
+    // `cargo test --workspace`: after that there is nothing to build. The simulator forbids it for a release.
+    let as_for_tests = ["--workspace", "--bin", "doldam", "--examples"];
+    let what = if cfg!(debug_assertions) { &as_for_tests[..] } else { what };
     let status = Command::new(env!("CARGO"))
         .args(["build", "--quiet", "--profile", &profile])
         .args(what)
