@@ -4,8 +4,10 @@
 //! Replicas come in the order in which they are to be tried ([`super::latency`]). One that fails without having
 //! delivered anything since it was last turned to is out; one that delivered first goes to the end of the line, since
 //! a connection may break for a reader that paused. So every turn either makes progress or shortens the line, and the
-//! plan always ends. When the line is empty the locations are asked for again, once; after that the plan gives up with
-//! the cause at each node.
+//! plan always ends. When the line is empty the locations are asked for again. The first time those that failed get
+//! a second turn, later only nodes that were never tried. The plan gives up, with the cause at each node, when an
+//! answer names nobody to try. So the namenode has the last word: replicas that are gone because their file was deleted
+//! or their block moved a moment ago are not taken for lost.
 //!
 //! While a piece is waited for, a *second* replica may be asked beside the *current* one. The first that delivers is
 //! the current one from there on, and the other goes back into the line. There are never more than these two.
@@ -66,6 +68,8 @@ pub(crate) struct ReadPlan {
     /// Whose data was wrong: never tried again, whatever the namenode says.
     bad: BTreeSet<NodeId>,
     relocated: bool,
+    /// The last answer of the namenode named nobody to try.
+    exhausted: bool,
 }
 
 /// A replica that was turned to.
@@ -92,6 +96,7 @@ impl ReadPlan {
             failures: Vec::new(),
             bad: BTreeSet::new(),
             relocated: false,
+            exhausted: false,
         };
         plan.queue(replicas);
         plan
@@ -103,6 +108,7 @@ impl ReadPlan {
         line.retain(|node| !self.bad.contains(&node.id) && seen.insert(node.id));
         let failed: BTreeSet<NodeId> =
             self.failures.iter().filter_map(|failure| Some(failure.node.as_ref()?.id)).collect();
+        line.retain(|node| !self.relocated || !failed.contains(&node.id));
         // Stable: the order that was given otherwise.
         line.sort_by_key(|node| failed.contains(&node.id));
         self.line = line.into();
@@ -114,7 +120,7 @@ impl ReadPlan {
             self.current = Some(Turn::to(node.clone()));
             return ReadStep::Read(node);
         }
-        if self.relocated {
+        if self.exhausted {
             return ReadStep::GiveUp(self.failures.clone());
         }
         ReadStep::Relocate
@@ -214,15 +220,15 @@ impl ReadPlan {
         self.failures.push(NodeFailure { node: Some(node), cause, bad_data });
     }
 
-    /// Whether some node failed in a way that time may mend.
+    /// Whether some node failed in a way that time may mend, and will get another turn.
     pub(crate) fn may_recover(&self) -> bool {
-        self.failures.iter().any(|failure| !failure.bad_data)
+        !self.relocated && self.failures.iter().any(|failure| !failure.bad_data)
     }
 
     /// The answer to [`ReadStep::Relocate`], best first.
     pub(crate) fn relocate(&mut self, replicas: Vec<NodeAddress>) {
-        self.relocated = true;
         self.queue(replicas);
+        (self.relocated, self.exhausted) = (true, self.line.is_empty());
     }
 }
 

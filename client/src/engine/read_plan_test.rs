@@ -29,7 +29,7 @@ fn read(id: u32) -> ReadStep {
 }
 
 #[test]
-fn replicas_are_tried_in_their_order_then_asked_for_once_more_then_given_up() {
+fn replicas_are_tried_in_their_order_then_once_more_then_given_up() {
     let mut plan = plan(&[3, 1]);
     assert_eq!(plan.next(), read(3));
     assert_eq!(plan.current(), Some(&node(3)));
@@ -45,8 +45,21 @@ fn replicas_are_tried_in_their_order_then_asked_for_once_more_then_given_up() {
     plan.failed(Side::Current, "broke".into(), false);
     assert_eq!(plan.next(), read(3));
     plan.failed(Side::Current, "broke".into(), false);
+    assert_eq!((plan.next(), plan.may_recover()), (ReadStep::Relocate, false));
+    plan.relocate(nodes(&[1, 3, 2]));
     let tried = vec![failure(1, true), failure(2, false), failure(3, false)];
     assert_eq!(plan.next(), ReadStep::GiveUp(tried));
+}
+
+#[test]
+fn a_block_that_moves_again_and_again_is_followed() {
+    let mut plan = plan(&[1]);
+    for id in 1..5 {
+        assert_eq!(plan.next(), read(id));
+        plan.failed(Side::Current, "not here".into(), true);
+        assert_eq!(plan.next(), ReadStep::Relocate);
+        plan.relocate(nodes(&[id + 1]));
+    }
 }
 
 #[test]
@@ -253,7 +266,7 @@ proptest! {
         }
         let all: BTreeSet<NodeId> =
             first.iter().chain(&second).copied().map(NodeId).collect();
-        prop_assert_eq!(relocations, 1);
+        prop_assert!((1..=2).contains(&relocations));
         prop_assert_eq!(tried, all);
     }
 }

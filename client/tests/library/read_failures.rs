@@ -1,11 +1,11 @@
 //! Reading from replicas that are gone, silent, rotten or lying.
 
-use doldam_client::{Client, ClientError, ErrorKind, Verification};
+use doldam_client::{Client, ClientError, ErrorKind, FsError, Verification};
 use doldam_proto::wire::block_failure::Code;
 use tokio::io::AsyncReadExt;
 
 use crate::fakes::namenode::Call;
-use crate::fakes::{FakeCluster, Fault, bytes};
+use crate::fakes::{Answer, FakeCluster, Fault, bytes};
 
 const BLOCK_BYTES: u64 = 4 << 20;
 
@@ -19,7 +19,7 @@ async fn read(client: &Client) -> (Vec<u8>, Verification) {
 /// Reads a file while datanode 1 misbehaves in its first exchange; returns what was seen and who was reported.
 async fn survives(fault: Fault) -> (Verification, Vec<u32>) {
     let content = bytes(BLOCK_BYTES as usize + 100_000);
-    let cluster = FakeCluster::start(3).await;
+    let cluster = FakeCluster::start_for(&fault, 3).await;
     cluster.add_file("/f", &content, BLOCK_BYTES, &[1, 2, 3]);
     let client = cluster.client().await;
     cluster.datanode(1).next_fails(fault.clone());
@@ -98,10 +98,14 @@ async fn a_replica_of_another_generation_proves_itself_or_is_left_without_an_acc
     }
 }
 
-#[tokio::test]
-async fn silence_and_nonsense_end_a_stream() {
+#[tokio::test(start_paused = true)]
+async fn silence_ends_a_stream() {
     survives(Fault::Stall { frame: 0 }).await;
     survives(Fault::Stall { frame: 2 }).await;
+}
+
+#[tokio::test]
+async fn nonsense_ends_a_stream() {
     survives(Fault::RepeatFrame).await;
     survives(Fault::WrongAnswer).await;
 }
@@ -156,9 +160,9 @@ async fn a_block_that_nobody_can_send_names_every_node_with_its_cause() {
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(error.to_string().contains("Connection refused"), "{error}");
     assert!(error.next_step().unwrap().contains("doldam fsck /f"));
-    // The locations were asked for once more before giving up.
+    // The locations were asked for after each of two rounds.
     let located = cluster.namenode.call_names().into_iter().filter(|name| *name == "locate");
-    assert_eq!(located.count(), 2);
+    assert_eq!(located.count(), 3);
     // What failed may work later.
     cluster.datanode(3).next_is_well();
     assert_eq!(file.read_at(0, 10).await.unwrap(), bytes(100)[..10]);
@@ -190,4 +194,18 @@ async fn a_pooled_connection_that_died_is_no_failure_of_its_node() {
     cluster.datanode(1).break_connections();
     assert_eq!(file.read_at(0, 9).await.unwrap(), content[..9]);
     assert_eq!(file.verification().failovers, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_is_replaced_during_the_last_try_is_not_called_damaged() {
+    let cluster = FakeCluster::start_virtual(1).await;
+    cluster.add_file("/f", b"old", BLOCK_BYTES, &[1]);
+    let file = cluster.client().await.open("/f").await.unwrap();
+    cluster.datanode(1).next_fails(Fault::Fail { frame: 0, code: Code::Stopping, node: 0 });
+    cluster.datanode(1).next_fails(Fault::Fail { frame: 0, code: Code::NotFound, node: 0 });
+    let changed = FsError::FileChanged { path: "/f".to_owned() };
+    cluster.namenode.answer_next("locate", Answer::Well);
+    cluster.namenode.answer_next("locate", Answer::Refuse(changed.clone()));
+    assert_eq!(file.read_at(0, 3).await.unwrap_err().refusal(), Some(&changed));
+    assert_eq!(cluster.datanode(1).requests().1, 2);
 }

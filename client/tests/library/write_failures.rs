@@ -19,12 +19,12 @@ async fn write(client: &Client, content: &[u8]) -> Result<WriteReport, ClientErr
         _ = file.write_all(content).await;
         file.close().await
     };
-    tokio::time::timeout(Duration::from_secs(90), writing).await.expect("the write hangs")
+    tokio::time::timeout(Duration::from_mins(5), writing).await.expect("the write hangs")
 }
 
 /// Writes two blocks and a bit while datanode 1 misbehaves once, and checks the end; returns who was excluded.
 async fn survives(fault: Fault) -> Vec<u32> {
-    let cluster = FakeCluster::start(4).await;
+    let cluster = FakeCluster::start_for(&fault, 4).await;
     let client = cluster.client().await;
     let content = bytes(2 * BLOCK_BYTES as usize + 100_000);
     cluster.datanode(1).next_fails(fault.clone());
@@ -67,7 +67,7 @@ async fn a_failure_in_the_pipeline_excludes_the_node_it_names() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_datanode_that_falls_silent_is_given_up_at_its_deadline() {
     assert_eq!(survives(Fault::Stall { frame: 2 }).await, [1]);
     assert_eq!(survives(Fault::NeverDone).await, [1]);
@@ -75,14 +75,14 @@ async fn a_datanode_that_falls_silent_is_given_up_at_its_deadline() {
 
 /// Waits for long, but soon asks who is alive.
 fn patient() -> ClientConfig {
-    let minutes = Duration::from_mins(5);
+    let hour = Duration::from_hours(1);
     let probe_after = Duration::from_millis(50);
-    ClientConfig { write_timeout: minutes, sync_timeout: minutes, probe_after, ..config() }
+    ClientConfig { write_timeout: hour, sync_timeout: hour, probe_after, ..config() }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn in_a_silent_pipeline_the_datanode_that_is_stuck_is_found_and_blamed() {
-    let cluster = FakeCluster::start(4).await;
+    let cluster = FakeCluster::start_virtual(4).await;
     let client = cluster.client_with(patient()).await;
     // The first node waits for the third, and cannot know why.
     cluster.datanode(1).next_fails(Fault::NeverDone);
@@ -93,9 +93,9 @@ async fn in_a_silent_pipeline_the_datanode_that_is_stuck_is_found_and_blamed() {
     assert_eq!(request.excluded_nodes, [3]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_first_datanode_that_takes_the_connection_and_says_nothing_is_found() {
-    let cluster = FakeCluster::start(4).await;
+    let cluster = FakeCluster::start_virtual(4).await;
     let hour = Duration::from_hours(1);
     let config = ClientConfig { datanode_connect_timeout: hour, ..patient() };
     let client = cluster.client_with(config).await;
@@ -105,9 +105,9 @@ async fn a_first_datanode_that_takes_the_connection_and_says_nothing_is_found() 
     assert_eq!(request.excluded_nodes, [1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_did_not_answer_one_write_gets_no_block_of_the_next_unless_there_is_no_other() {
-    let cluster = FakeCluster::start(4).await;
+    let cluster = FakeCluster::start_virtual(4).await;
     let client = cluster.client_with(patient()).await;
     cluster.datanode(1).freeze();
     write(&client, b"hello").await.unwrap();
@@ -126,9 +126,9 @@ async fn who_did_not_answer_one_write_gets_no_block_of_the_next_unless_there_is_
     assert_eq!((created(calls), created(calls + 1)), (vec![1], vec![]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pipeline_that_is_only_slow_is_waited_for() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = FakeCluster::start_virtual(3).await;
     let client = cluster.client_with(patient()).await;
     cluster.datanode(1).next_fails(Fault::NeverDone);
     let writing = write(&client, b"hello");
@@ -136,7 +136,7 @@ async fn a_pipeline_that_is_only_slow_is_waited_for() {
         // Each was connected to, more than once, and greeted; the block is still waited for.
         for id in 1..=3 {
             while cluster.datanode(id).connections() < 3 {
-                tokio::task::yield_now().await;
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
     };

@@ -117,7 +117,7 @@ async fn a_sync_is_refused_where_it_would_promise_too_much() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_flush_survives_a_pipeline_that_fails_at_any_point() {
     let faults = [
         Fault::Reset { frame: 0 },
@@ -126,7 +126,7 @@ async fn a_flush_survives_a_pipeline_that_fails_at_any_point() {
         Fault::Stall { frame: 1 },
     ];
     for fault in faults {
-        let cluster = FakeCluster::start(4).await;
+        let cluster = FakeCluster::start_virtual(4).await;
         let client = cluster.client().await;
         let content = bytes(100_000);
         cluster.datanode(1).next_fails(fault);

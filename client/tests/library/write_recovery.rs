@@ -178,7 +178,7 @@ async fn written_with_little_memory(replication: u32, fault: Fault) -> Result<()
     let mut file = options.open().await?;
     _ = file.write_all(&content).await;
     file.close().await?;
-    assert_eq!(cluster.state.content_on("/f", 2).unwrap(), content);
+    assert!(cluster.state.content_on("/f", 2).unwrap() == content);
     Ok(())
 }
 

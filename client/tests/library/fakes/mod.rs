@@ -61,6 +61,15 @@ impl FakeCluster {
         Self { state, namenode, datanodes: started, virtual_net, _ports: ports }
     }
 
+    /// Virtual for a fault that is found by silence, else real.
+    pub(crate) async fn start_for(fault: &Fault, datanodes: u32) -> Self {
+        if matches!(fault, Fault::Stall { .. } | Fault::NeverDone) {
+            Self::start_virtual(datanodes).await
+        } else {
+            Self::start(datanodes).await
+        }
+    }
+
     /// The network of a virtual cluster.
     pub(crate) fn net(&self) -> &MemoryNet {
         self.virtual_net.as_ref().unwrap()
@@ -95,17 +104,17 @@ impl FakeCluster {
     }
 }
 
-/// Short deadlines, so that tests of silence are quick, and no hedges: on a busy machine an honest node is late now and
-/// then. They have tests in virtual time.
+/// Long deadlines and no hedges: on a busy machine an honest node is late now and then. Silence is tested in virtual
+/// time.
 pub(crate) fn config() -> ClientConfig {
+    let long = Duration::from_secs(30);
     ClientConfig {
-        connect_timeout: Duration::from_secs(2),
-        operation_timeout: Duration::from_secs(5),
         placement_timeout: Duration::from_millis(100),
-        read_timeout: Duration::from_secs(1),
-        write_timeout: Duration::from_secs(1),
-        sync_timeout: Duration::from_secs(1),
-        stall_timeout: Duration::from_millis(900),
+        read_timeout: long,
+        write_timeout: long,
+        sync_timeout: long,
+        probe_after: long / 2,
+        stall_timeout: long / 2,
         hedged_reads: false,
         ..ClientConfig::default()
     }
