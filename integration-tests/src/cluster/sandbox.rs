@@ -41,6 +41,9 @@ pub fn run<F: Future<Output = ()>>(needs: &[(&str, &str)], test: impl FnOnce() -
     command.arg(std::env::current_exe().unwrap());
     command.args([&name, "--exact", "--include-ignored", "--nocapture", "--test-threads=1"]);
     command.env("DOLDAM_BIN", process::binary()).env(VARIABLE, &name);
+    // Inside, a folder cannot be removed while a disk is mounted in it.
+    let temporary = tempfile::Builder::new().prefix("doldam-sandbox-").tempdir().unwrap();
+    command.env("TMPDIR", temporary.path());
     let output = command.stderr(Stdio::inherit()).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{name}: {}\n{printed}", output.status);
