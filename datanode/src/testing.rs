@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::DirEntryExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use doldam_proto::digest::BlockTree;
 use doldam_proto::digest::block::BlockDigest;
@@ -21,7 +21,8 @@ use parking_lot::{Condvar, Mutex};
 use tempfile::TempDir;
 
 use crate::blocks::StoreError;
-use crate::blocks::startup::{open_folders, scan};
+use crate::blocks::layout::Layout;
+use crate::blocks::startup::{open_layouts, scan};
 use crate::blocks::store::BlockStore;
 use crate::engine::inventory::Inventory;
 use crate::engine::replica::ReplicaKey;
@@ -29,7 +30,14 @@ use crate::news::News;
 
 /// Bytes that differ from group to group.
 pub(crate) fn bytes(length: usize) -> Vec<u8> {
-    (0..length).map(|i| ((i >> 16) * 37 + i * 31 + i / 251) as u8).collect()
+    fn byte(at: usize) -> u8 {
+        ((at >> 16) * 37 + at * 31 + at / 251) as u8
+    }
+    // Some tests ask a hundred thousand times.
+    static FIRST: LazyLock<Vec<u8>> = LazyLock::new(|| (0..1 << 20).map(byte).collect());
+    let mut bytes = FIRST[..length.min(FIRST.len())].to_vec();
+    bytes.extend((bytes.len()..length).map(byte));
+    bytes
 }
 
 /// An empty folder, in memory where the system has such a place: for tests that fill thousands of them.
@@ -51,9 +59,11 @@ pub(crate) fn tree_of(file_offset: u64, bytes: &[u8]) -> (BlockTree, BlockDigest
 
 /// A store over `dirs`, as a start makes it.
 pub(crate) fn open_store(disk: Arc<dyn Disk>, dirs: &[&Path]) -> Arc<BlockStore> {
-    let seams = Seams { disk, ..Seams::system() };
-    let dirs: Vec<_> = dirs.iter().map(|dir| dir.to_path_buf()).collect();
-    let (volumes, _) = open_folders(&seams, &dirs, 0).unwrap();
+    store_over(disk, dirs.iter().map(|dir| Layout::new(dir.to_path_buf())))
+}
+
+fn store_over(disk: Arc<dyn Disk>, layouts: impl IntoIterator<Item = Layout>) -> Arc<BlockStore> {
+    let (volumes, _) = open_layouts(&Seams { disk, ..Seams::system() }, layouts, 0).unwrap();
     let (mut inventory, mut open) = (Inventory::new(), Vec::new());
     for volume in &volumes {
         let found = scan(volume).unwrap();
@@ -123,6 +133,13 @@ fn copy_below(from: &Path, to: &Path, known: &mut BTreeMap<u64, PathBuf>) {
             known.insert(entry.ino(), target);
         }
     }
+}
+
+/// A disk without faults, whose syncs cost nothing and whose room does not depend on the machine.
+pub(crate) fn healthy_disk() -> Arc<dyn Disk> {
+    let disk = FaultyDisk::default();
+    disk.set_available(1 << 39);
+    disk.handle()
 }
 
 /// Where a fault strikes.

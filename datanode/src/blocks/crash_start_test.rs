@@ -6,7 +6,7 @@ use super::*;
 #[test]
 fn a_crash_anywhere_in_a_start_is_made_up_for_by_the_next() {
     let leftovers = |world: &World| {
-        let layout = Layout::new(dirs(world.root.path())[0].clone());
+        let layout = layouts(world.root.path()).remove(0);
         let copy = |from: PathBuf, to: PathBuf| std::fs::copy(from, to).unwrap();
         let held = ReplicaName::whole(key(HELD), content(HELD).len() as u64);
         let source = |kind| layout.file(Place::Blocks, &held, kind);
@@ -126,7 +126,7 @@ fn a_crash_anywhere_in_the_adoption_of_folders_leaves_folders_that_start() {
             let (root, disk, adopted) = adopt(Some(Fault::Crash { at }));
             assert_eq!(adopted.is_some(), at == count);
             disk.lose_power(names, bytes).unwrap();
-            let seams = Seams { disk: healthy(root.path()), ..Seams::system() };
+            let seams = Seams { disk: healthy_disk(), ..Seams::system() };
             let again = open_folders(&seams, &dirs(root.path()), 0);
             let (volumes, identity) = again.unwrap_or_else(|(path, cause)| {
                 panic!("crash at {at}, {names:?} {bytes:?}: {}: {cause}", path.display())

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use super::StoreError;
 use super::layout::{FileKind, Layout, ReplicaName};
 use super::scrub_file::{load_position, save_position};
-use super::startup::{Refused, open_folders, scan};
+use super::startup::{Refused, open_folders, open_layouts, scan};
 use super::store::BlockStore;
 use super::takeover::Start;
 use super::twin::Twin;
@@ -28,7 +28,7 @@ use crate::engine::startup_plan::Place;
 use crate::start::take_in;
 use crate::testing::cluster::key;
 use crate::testing::open::LOSSES;
-use crate::testing::{bytes, folder, tree_of, try_store_block};
+use crate::testing::{bytes, folder, healthy_disk, tree_of, try_store_block};
 
 /// Synced and acknowledged before anything happens.
 const HELD: u64 = 1;
@@ -315,9 +315,13 @@ fn dirs(root: &Path) -> Vec<PathBuf> {
     if two.exists() { vec![one, two] } else { vec![one] }
 }
 
+fn layouts(root: &Path) -> Vec<Layout> {
+    dirs(root).into_iter().map(Layout::with_two_shards).collect()
+}
+
 /// As a node starts, in one thread.
 fn start(disk: Arc<dyn Disk>, root: &Path) -> Result<Arc<BlockStore>, Refused> {
-    let (volumes, _) = open_folders(&Seams { disk, ..Seams::system() }, &dirs(root), 0)?;
+    let (volumes, _) = open_layouts(&Seams { disk, ..Seams::system() }, layouts(root), 0)?;
     let mut found = Vec::new();
     for volume in &volumes {
         if !volume.has_failed() {
@@ -335,12 +339,7 @@ fn start(disk: Arc<dyn Disk>, root: &Path) -> Result<Arc<BlockStore>, Refused> {
 }
 
 fn restart(root: &Path) -> Arc<BlockStore> {
-    start(healthy(root), root).expect("a start needs no help")
-}
-
-/// A disk without faults, whose syncs cost nothing.
-fn healthy(root: &Path) -> Arc<dyn Disk> {
-    Arc::new(UnreliableDisk::over(root).unwrap())
+    start(healthy_disk(), root).expect("a start needs no help")
 }
 
 fn world(folders: usize) -> World {
@@ -395,11 +394,7 @@ fn replicas(store: &BlockStore) -> BTreeMap<ReplicaKey, Replica> {
 /// All files of replicas, in any place of any folder.
 fn files(root: &Path) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
-    let places = |dir: PathBuf| {
-        let layout = Layout::new(dir);
-        layout.folders().into_iter()
-    };
-    for folder in dirs(root).into_iter().flat_map(places) {
+    for folder in layouts(root).iter().flat_map(Layout::folders) {
         for entry in std::fs::read_dir(folder).into_iter().flatten() {
             let path = entry.unwrap().path();
             if path.is_file() {

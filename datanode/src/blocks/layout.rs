@@ -31,7 +31,7 @@ use crate::engine::startup_plan::Place;
 
 /// Number of folders below `blocks`: enough that a hundred thousand replicas make folders of a few
 /// thousand names, and few enough that setting up a data folder costs nothing.
-pub(crate) const SHARDS: u32 = 64;
+const SHARDS: u32 = 64;
 
 /// What a file of a replica holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -129,12 +129,19 @@ impl fmt::Display for ReplicaName {
 #[derive(Debug, Clone)]
 pub(crate) struct Layout {
     root: PathBuf,
+    shards: u32,
 }
 
 impl Layout {
     /// Of the data folder `root`.
     pub(crate) fn new(root: PathBuf) -> Self {
-        Self { root }
+        Self { root, shards: SHARDS }
+    }
+
+    /// For tests that set up thousands of data folders, and would spend their time on empty shards.
+    #[cfg(test)]
+    pub(crate) fn with_two_shards(root: PathBuf) -> Self {
+        Self { root, shards: 2 }
     }
 
     /// The data folder.
@@ -172,15 +179,19 @@ impl Layout {
         })
     }
 
-    /// One of the folders of replicas.
-    pub(crate) fn shard(&self, shard: u32) -> PathBuf {
+    /// The folders of replicas.
+    pub(crate) fn shards(&self) -> impl Iterator<Item = PathBuf> {
+        (0..self.shards).map(|shard| self.shard(shard))
+    }
+
+    fn shard(&self, shard: u32) -> PathBuf {
         self.place(Place::Blocks).join(format!("{shard:02x}"))
     }
 
     /// The folder in which the files of a block lie in a place.
     pub(crate) fn folder(&self, place: Place, block: BlockId) -> PathBuf {
         match place {
-            Place::Blocks => self.shard((block.0 % u64::from(SHARDS)) as u32),
+            Place::Blocks => self.shard((block.0 % u64::from(self.shards)) as u32),
             Place::Quarantine | Place::Writing | Place::Trash => self.place(place),
         }
     }
@@ -194,7 +205,7 @@ impl Layout {
     pub(crate) fn folders(&self) -> Vec<PathBuf> {
         let places = [Place::Blocks, Place::Quarantine, Place::Writing, Place::Trash];
         let places = places.map(|place| self.place(place)).into_iter();
-        places.chain((0..SHARDS).map(|shard| self.shard(shard))).collect()
+        places.chain(self.shards()).collect()
     }
 }
 

@@ -15,7 +15,7 @@ use doldam_proto::limits::{BLOCK_BYTES_MAX, GROUP_BYTES};
 use doldam_runtime::Seams;
 use tracing::{info, warn};
 
-use super::layout::{FileKind, ReplicaName, SHARDS};
+use super::layout::{FileKind, Layout, ReplicaName};
 use super::log_replay::replay;
 use super::removal::{empty_trash, move_files};
 use super::sidecar::sidecar_bytes;
@@ -80,16 +80,28 @@ pub(crate) fn open_folders(
     dirs: &[PathBuf],
     reserve_bytes: u64,
 ) -> Result<(Vec<Arc<Volume>>, FolderIdentity), Refused> {
+    open_layouts(seams, dirs.iter().cloned().map(Layout::new), reserve_bytes)
+}
+
+/// As [`open_folders`], with the names in each folder given.
+///
+/// # Errors
+/// The same.
+pub(crate) fn open_layouts(
+    seams: &Seams,
+    layouts: impl IntoIterator<Item = Layout>,
+    reserve_bytes: u64,
+) -> Result<(Vec<Arc<Volume>>, FolderIdentity), Refused> {
     let mut opened = Vec::new();
-    for (dir, index) in dirs.iter().zip(0..) {
+    for (layout, index) in layouts.into_iter().zip(0..) {
         let disk = Arc::clone(&seams.disk);
         let (index, stand_in) = (VolumeIndex(index), Arc::clone(&disk));
-        opened.push(match Volume::open(disk, dir, index, reserve_bytes) {
+        opened.push(match Volume::open(disk, layout.clone(), index, reserve_bytes) {
             Ok(volume) => volume,
             Err(cause) if cause.is_broken_disk() => {
-                (Volume::broken(stand_in, dir, index, &cause), None)
+                (Volume::broken(stand_in, layout, index, &cause), None)
             }
-            Err(cause) => return Err((dir.clone(), cause)),
+            Err(cause) => return Err((layout.root().to_owned(), cause)),
         });
     }
     let mut node: Option<NodeUuid> = None;
@@ -156,8 +168,7 @@ pub(crate) fn scan(volume: &Volume) -> io::Result<Scan> {
     for place in [Place::Quarantine, Place::Writing, Place::Trash] {
         list(volume, place, &volume.layout().place(place), &mut aside, &mut scan)?;
     }
-    for shard in 0..SHARDS {
-        let folder = volume.layout().shard(shard);
+    for folder in volume.layout().shards() {
         let mut files = BTreeMap::new();
         list(volume, Place::Blocks, &folder, &mut files, &mut scan)?;
         for (key, mut files) in files {

@@ -124,44 +124,45 @@ pub(crate) struct Volume {
 }
 
 impl Volume {
-    /// Locks the folder at `root`, creates it if need be, and reads whose it is.
+    /// Locks the folder, creates it if need be, and reads whose it is.
     ///
     /// # Errors
     /// If it cannot be served.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
-        root: &Path,
+        layout: Layout,
         index: VolumeIndex,
         reserve_bytes: u64,
     ) -> Result<(Self, Option<FolderIdentity>), FolderError> {
+        let root = layout.root();
         create_dir_durably(&*disk, root).map_err(FolderError::io("creating the folder"))?;
         let lock = disk.lock_dir(root).map_err(|source| match source.kind() {
             io::ErrorKind::WouldBlock => FolderError::InUse,
             _ => FolderError::Io { during: "locking the folder", source },
         })?;
-        let identity = read_identity(&*disk, &Layout::new(root.to_owned()))?;
-        let volume = Self { _lock: Some(lock), ..Self::of(disk, root, index, reserve_bytes) };
+        let identity = read_identity(&*disk, &layout)?;
+        let volume = Self { _lock: Some(lock), ..Self::of(disk, layout, index, reserve_bytes) };
         volume.space(); // So that it is known before anybody looks again.
         Ok((volume, identity))
     }
 
-    /// Stands in for the folder at `root`, whose disk is broken: it holds nothing and takes nothing,
+    /// Stands in for a folder whose disk is broken: it holds nothing and takes nothing,
     /// and is reported as failed.
     pub(crate) fn broken(
         disk: Arc<dyn Disk>,
-        root: &Path,
+        layout: Layout,
         index: VolumeIndex,
         cause: &FolderError,
     ) -> Self {
-        let volume = Self::of(disk, root, index, 0);
+        let volume = Self::of(disk, layout, index, 0);
         volume.give_up(cause);
         volume
     }
 
-    fn of(disk: Arc<dyn Disk>, root: &Path, index: VolumeIndex, reserve_bytes: u64) -> Self {
+    fn of(disk: Arc<dyn Disk>, layout: Layout, index: VolumeIndex, reserve_bytes: u64) -> Self {
         Self {
             index,
-            layout: Layout::new(root.to_owned()),
+            layout,
             disk,
             reserve_bytes,
             promised_bytes: Mutex::new(0),

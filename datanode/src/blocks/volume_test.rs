@@ -15,7 +15,8 @@ struct Fixture {
 fn with_room(bytes: u64) -> Fixture {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     disk.set_available(bytes);
-    let (volume, _) = Volume::open(disk.handle(), dir.path(), VolumeIndex(0), RESERVE).unwrap();
+    let layout = Layout::new(dir.path().to_owned());
+    let (volume, _) = Volume::open(disk.handle(), layout, VolumeIndex(0), RESERVE).unwrap();
     Fixture { _dir: dir, disk, volume: Arc::new(volume) }
 }
 

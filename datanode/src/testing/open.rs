@@ -10,8 +10,9 @@ use doldam_proto::id::{BlockId, Generation};
 use doldam_runtime::disk::unreliable::{Bytes, Fault, Names, UnreliableDisk};
 use tempfile::TempDir;
 
-use super::{FaultyDisk, folder, open_store, tree_of};
+use super::{FaultyDisk, folder, healthy_disk, open_store, store_over, tree_of};
 use crate::blocks::StoreError;
+use crate::blocks::layout::Layout;
 use crate::blocks::partial::PartialReplica;
 use crate::blocks::recovery::{Recovered, RecoveredCopy};
 use crate::blocks::sidecar::groups_of;
@@ -181,15 +182,15 @@ pub(crate) fn at_every_step<T>(
         for step in 0.. {
             let dir = folder();
             let disk = UnreliableDisk::over(dir.path()).unwrap();
-            let store = open_store(Arc::new(disk.clone()), &[dir.path()]);
+            let layout = Layout::with_two_shards(dir.path().to_owned());
+            let store = store_over(Arc::new(disk.clone()), [layout.clone()]);
             setup(&store);
             disk.plan(Fault::Crash { at: step });
             let promised = work(&store);
             let has_stopped = disk.has_crashed();
             drop(store); // It has the folder for itself.
             disk.lose_power(lost.0, lost.1).unwrap();
-            let healthy = UnreliableDisk::over(dir.path()).unwrap();
-            let store = open_store(Arc::new(healthy), &[dir.path()]);
+            let store = store_over(healthy_disk(), [layout]);
             check(&store, promised, Stop { step, lost });
             if !has_stopped {
                 assert!(step >= 3, "{step} steps");
