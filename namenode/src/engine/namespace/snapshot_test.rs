@@ -13,11 +13,11 @@ use doldam_proto::wire::{
 };
 
 use super::garbage::ITEMS_MAX;
+use super::view;
 use super::world::{
     BLOCK, World, append_command, appended, commit, complete, create, delete, flush, mkdir, path,
     rename, without_why,
 };
-use super::{apply, view};
 use crate::engine::tables::{StoreError, Table, Tables, Visit};
 
 pub(super) fn snapshot(path: &str, name: &str) -> Change {
@@ -243,11 +243,7 @@ fn who_has_the_snapshots_that_forbid_a_deletion_is_named() {
     };
     assert_eq!(refusal(&mut world, "/d"), "/d: /d/b/c has snapshots; delete them first");
     assert_eq!(refusal(&mut world, "/d/b/c"), "/d/b/c: it has snapshots; delete them first");
-    for name in 0..1000 {
-        let command = world.command(1, mkdir(&format!("/d/{name:03}"), false));
-        let changes = apply(&world.tables, &command).unwrap().changes;
-        world.tables.apply_changes(changes);
-    }
+    world.fill((0..1000).map(|name| mkdir(&format!("/d/{name:03}"), false)));
     let vague = "/d: a directory below /d has snapshots; delete them first";
     assert_eq!(refusal(&mut world, "/d"), vague, "nobody waits until all is looked through");
 }
@@ -281,15 +277,12 @@ impl Tables for Counting<'_> {
 fn what_other_directories_have_kept_does_not_slow_a_listing_down() {
     let mut world = World::new();
     for directory in ["/a", "/b"] {
-        for name in 0..400 {
-            world.mkdir(&format!("{directory}/{name:03}"));
-        }
+        world.fill((0..400).map(|name| mkdir(&format!("{directory}/{name:03}"), true)));
         world.request(1, snapshot(directory, "s")).unwrap();
     }
-    for name in (0..400).filter(|name| name % 3 > 0) {
-        world.request(1, delete(&format!("/a/{name:03}"), false)).unwrap();
-        world.request(1, delete(&format!("/b/{name:03}"), false)).unwrap();
-    }
+    let in_both =
+        |name| ["/a", "/b"].map(|directory| delete(&format!("{directory}/{name:03}"), false));
+    world.fill((0..400).filter(|name| name % 3 > 0).flat_map(in_both));
     let all: Vec<String> = (0..400).map(|name| format!("{name:03}")).collect();
     assert_eq!(names(&world, "/a/.snapshot/s"), all);
     assert_eq!(names(&world, "/b/.snapshot/s"), all);

@@ -6,7 +6,7 @@ use doldam_proto::wire::command::Change;
 
 use super::NamespaceError;
 use super::view::{self, WalkCursor};
-use super::world::{BLOCK, World, create, create_command, delete, path, rename};
+use super::world::{BLOCK, World, create, create_command, delete, mkdir, path, rename};
 
 fn refusal<T: std::fmt::Debug>(answer: Result<T, NamespaceError>) -> FsError {
     match answer {
@@ -54,12 +54,7 @@ fn a_listing_comes_in_pages_in_byte_order() {
 #[test]
 fn a_page_is_never_longer_than_the_protocol_allows() {
     let mut world = World::new();
-    for number in 0..1001 {
-        // Without the checks of `World`, which read the whole state after each command.
-        let command = world.command(1, super::world::mkdir(&format!("/{number:04}"), false));
-        let changes = super::apply(&world.tables, &command).unwrap().changes;
-        world.tables.apply_changes(changes);
-    }
+    world.fill((0..1001).map(|number| mkdir(&format!("/{number:04}"), false)));
     for asked in [0, 1000, u32::MAX] {
         let (names, more) = page(&world, "/", "", asked);
         assert_eq!((names.len(), more), (1000, true));

@@ -81,6 +81,20 @@ impl World {
         self.run(command)
     }
 
+    /// Runs many requests and checks after the last only: a check reads the whole namespace.
+    pub(super) fn fill(&mut self, changes: impl IntoIterator<Item = Change>) {
+        for change in changes {
+            self.time_ms += 1;
+            let command = self.command(1, change);
+            let Applied { outcome, changes } = apply(&self.tables, &command).unwrap();
+            self.tables.apply_changes(changes);
+            self.note_replicas(&outcome.unwrap());
+            self.history.push(command);
+        }
+        let violations = invariant::check(&self.tables);
+        assert!(violations.is_empty(), "{violations:#?}");
+    }
+
     /// A new request of `client`, which waits for no other, not run yet.
     pub(super) fn command(&mut self, client: u8, change: Change) -> Command {
         let sequence = self.sequences.entry(client).or_default();
