@@ -8,14 +8,18 @@ use proptest::prelude::*;
 
 use super::record::Record;
 use super::test_disk::{CrashDisk, Fault};
-use super::test_journal::{FOLDER, read_all, record_of, segment_path, start_small};
-use super::{CommitLoop, JournalWriter};
+use super::test_journal::{
+    FOLDER, read_all, record_of, segment_path, small, start_small, start_with,
+};
+use super::{CommitLoop, JournalOptions, JournalWriter};
 
 #[derive(Debug, Clone)]
 enum Step {
     /// Payload lengths of a batch.
     Append(Vec<usize>),
     Mark,
+    /// Segments are to have so many bytes from the next start on.
+    Configure(u64),
     /// Removes segments before this share of what is acknowledged, in percent.
     Remove(u64),
     /// A batch whose write or a sync on the way fails, then the machine crashes.
@@ -54,6 +58,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         10 => batch().prop_map(Step::Append),
         2 => Just(Step::Mark),
+        1 => (2..5_u64).prop_map(|pages| Step::Configure(pages * 4096)),
         1 => (0..=100_u64).prop_map(Step::Remove),
         4 => (batch(), after_syncs(), fault(), any::<u64>()).prop_map(
             |(batch, after_syncs, fault, seed)| {
@@ -77,6 +82,8 @@ struct World {
     acknowledged: usize,
     /// The first record that is still wanted.
     from: u64,
+    /// Of the next start.
+    segment_bytes: u64,
 }
 
 impl World {
@@ -84,7 +91,8 @@ impl World {
         let disk = CrashDisk::with_folder(FOLDER);
         let (_, end) = read_all(&disk, 1).unwrap();
         let (writer, commit_loop, _) = start_small(end).unwrap();
-        Self { disk, writer, commit_loop, appended: Vec::new(), acknowledged: 0, from: 1 }
+        let (appended, segment_bytes) = (Vec::new(), small().segment_bytes);
+        Self { disk, writer, commit_loop, appended, acknowledged: 0, from: 1, segment_bytes }
     }
 
     fn append(&mut self, batch: &[usize]) {
@@ -119,7 +127,8 @@ impl World {
         assert!(read_all(&again, self.from).unwrap().0 == found, "found once and lost after");
         self.appended.truncate(total);
         self.acknowledged = total;
-        let (writer, commit_loop, _) = start_small(end).unwrap();
+        let options = JournalOptions { segment_bytes: self.segment_bytes, ..small() };
+        let (writer, commit_loop, _) = start_with(end, options).unwrap();
         (self.writer, self.commit_loop) = (writer, commit_loop);
     }
 
@@ -131,6 +140,7 @@ impl World {
         match step {
             Step::Append(batch) => self.append(&batch),
             Step::Mark => self.commit_loop.appender.mark().unwrap(),
+            Step::Configure(bytes) => self.segment_bytes = bytes,
             Step::Remove(percent) => self.remove(percent),
             Step::CrashInAppend { batch, after_syncs, fault, seed } => {
                 self.disk.fail_after_syncs(after_syncs, fault);

@@ -46,7 +46,15 @@ pub(super) fn read_all(
 pub(super) fn start_small(
     end: JournalEnd,
 ) -> Result<(JournalWriter, CommitLoop, SegmentKeeper), JournalError> {
-    start(end, Epoch(1), small(), Arc::new(ManualClock::default()), Box::new(|_| ()))
+    start_with(end, small())
+}
+
+/// The same with other options.
+pub(super) fn start_with(
+    end: JournalEnd,
+    options: JournalOptions,
+) -> Result<(JournalWriter, CommitLoop, SegmentKeeper), JournalError> {
+    start(end, Epoch(1), options, Arc::new(ManualClock::default()), Box::new(|_| ()))
 }
 
 /// A journal of the batches given by the payload lengths of their records. All are acknowledged;
