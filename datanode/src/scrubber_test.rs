@@ -179,25 +179,3 @@ async fn while_a_client_is_served_a_replica_takes_four_times_as_long() {
     node.tasks.stop();
     tokio::time::timeout(LONG, running).await.unwrap().unwrap().unwrap();
 }
-
-/// Not a test of anything: prints how fast this machine verifies.
-#[test]
-#[ignore = "measures; to be run alone, in a release build"]
-fn time_to_scrub() {
-    const BLOCKS: u64 = 32;
-    let dir = tempfile::tempdir().unwrap();
-    let disk = Arc::new(doldam_runtime::disk::RealDisk);
-    let store = crate::testing::open_store(disk, &[dir.path()]);
-    let content = bytes(32 << 20);
-    for block in 1..=BLOCKS {
-        store_block(&store, key(block), &content, true);
-    }
-    let clock = doldam_runtime::clock::SystemClock::default();
-    let began = doldam_runtime::clock::Clock::now(&clock);
-    for block in 1..=BLOCKS {
-        store.verify(key(block), None).unwrap();
-    }
-    let took = doldam_runtime::clock::Clock::now(&clock).saturating_sub(began);
-    let mib = BLOCKS * 32;
-    println!("{mib} MiB verified in {took:?}: {:.0} MiB/s", mib as f64 / took.as_secs_f64());
-}
