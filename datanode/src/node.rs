@@ -1,6 +1,6 @@
 //! What all parts of a running datanode share.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use doldam_proto::id::{ClusterId, NodeId, NodeUuid};
@@ -14,6 +14,10 @@ use crate::blocks::store::BlockStore;
 use crate::config::DatanodeConfig;
 use crate::metrics::Metrics;
 use crate::stream::buffers::BufferPool;
+
+/// How long a client counts as being at work after its last request, in milliseconds. One that reads small pieces, or
+/// one block here and the next elsewhere, is between two requests most of the time.
+const CLIENT_LINGER_MS: u64 = 500;
 
 /// A running datanode.
 pub(crate) struct Node {
@@ -31,6 +35,8 @@ pub(crate) struct Node {
     pub(crate) streams: Arc<Semaphore>,
     /// Repair copies among them.
     pub(crate) repairs: Repairs,
+    /// The uptime until which the last client counts as being at work, in milliseconds.
+    pub(crate) clients_until_ms: AtomicU64,
     /// Who it is, as far as it knows.
     pub(crate) membership: Membership,
     /// Cancelled when it is to stop.
@@ -44,9 +50,24 @@ impl Node {
     }
 
     /// Of those, the ones that clients wait for.
-    pub(crate) fn foreground_streams(&self) -> usize {
+    fn foreground_streams(&self) -> usize {
         let repairs = self.repairs.sending() + self.repairs.receiving();
         self.active_streams().saturating_sub(repairs)
+    }
+
+    /// Notes that a request of a client ends.
+    pub(crate) fn served_client(&self) {
+        self.clients_until_ms.store(self.uptime_ms() + CLIENT_LINGER_MS, Ordering::Relaxed);
+    }
+
+    /// Whether clients are at work here, so that repair and the scrubber are to give way.
+    pub(crate) fn has_clients(&self) -> bool {
+        self.foreground_streams() > 0
+            || self.uptime_ms() < self.clients_until_ms.load(Ordering::Relaxed)
+    }
+
+    fn uptime_ms(&self) -> u64 {
+        self.seams.clock.now().as_millis() as u64
     }
 }
 

@@ -143,8 +143,11 @@ impl Scrubber {
             total += read;
             self.node.metrics.scrubbed(read);
             let took = self.node.seams.clock.now().saturating_sub(began);
-            let busy = self.node.foreground_streams() > 0;
-            self.pause(self.limits.pause_after(read, took, busy)).await;
+            let pause = self.limits.pause_after(read, took, self.node.has_clients());
+            // Even a sleep of no time lasts until the timer's next millisecond.
+            if !pause.is_zero() {
+                self.pause(pause).await;
+            }
             if self.node.stopping.is_cancelled() {
                 return Verified::Stopped;
             }

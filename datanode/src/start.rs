@@ -164,6 +164,7 @@ pub async fn run(
         metrics,
         buffers: BufferPool::default(),
         repairs: Repairs::default(),
+        clients_until_ms: 0.into(),
         membership,
         stopping: tasks.stopping(),
     });

@@ -171,8 +171,8 @@ async fn send_frames(
         offset = end;
         if !last {
             let took = node.seams.clock.now().saturating_sub(began);
-            let (others, copies) = (node.foreground_streams(), node.repairs.sending());
-            let pause = share.pause_after(count, took, others, copies);
+            let (has_clients, copies) = (node.has_clients(), node.repairs.sending());
+            let pause = share.pause_after(count, took, has_clients, copies);
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }

@@ -12,7 +12,7 @@ use super::*;
 use crate::config::DatanodeConfig;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::VolumeIndex;
-use crate::testing::cluster::{TestNode, key};
+use crate::testing::cluster::{TestNode, key, read_verified};
 use crate::testing::virtual_time::VirtualNet;
 use crate::testing::{bytes, store_block, tree_of};
 
@@ -130,26 +130,43 @@ async fn a_target_that_cannot_take_it_is_named_and_the_source_stays_good() {
     assert_eq!(copy(&source, nobody).await.unwrap_err().code, Code::NotFound);
 }
 
-/// Virtual time that a copy of four frames takes while `busy` serves a client, if that is one of its two nodes. Each
-/// frame has 100 ms by its least rate, and nothing would let it have less.
-async fn copy_beside_a_client_of(busy: Option<u32>) -> Duration {
-    let net = VirtualNet::default();
-    let node = async |id| {
-        let limit = |config: &mut DatanodeConfig| {
-            config.repair_share_percent = 1;
-            config.repair_bytes_per_sec_min = ByteSize(10 * MIB as u64);
+/// A source with a block of four frames and a target, in virtual time. Beside a client each frame has 100 ms by its
+/// least rate, and nothing would let it have less.
+struct Pair {
+    net: VirtualNet,
+    source: TestNode,
+    target: TestNode,
+    block: Vec<u8>,
+}
+
+impl Pair {
+    async fn start() -> Self {
+        let net = VirtualNet::default();
+        let node = async |id| {
+            let limit = |config: &mut DatanodeConfig| {
+                config.repair_share_percent = 1;
+                config.repair_bytes_per_sec_min = ByteSize(10 * MIB as u64);
+            };
+            net.start(id, Duration::from_millis(2), limit).await
         };
-        net.start(id, Duration::from_millis(2), limit).await
-    };
-    let (source, target) = (node(1).await, node(2).await);
-    let client = [&source, &target].into_iter().find(|it| Some(it.address().id.0) == busy);
-    let _client = client.map(|it| Arc::clone(&it.node.streams).try_acquire_owned().unwrap());
-    let block = bytes(4 * MIB);
-    store_block(&source.store, key(1), &block, true);
-    let began = Instant::now();
-    copy(&source, order(&block, &[&target])).await.unwrap();
-    target.store.verify(key(1), None).unwrap();
-    began.elapsed()
+        let (source, target, block) = (node(1).await, node(2).await, bytes(4 * MIB));
+        store_block(&source.store, key(1), &block, true);
+        Self { net, source, target, block }
+    }
+
+    /// A client reads a byte at the source, and leaves.
+    async fn read(&self) {
+        let mut connection = self.net.connect(&self.source).await;
+        read_verified(&mut connection, key(1), &tree_of(0, &self.block).1, 0, 1).await.unwrap();
+        self.source.until(|source| source.node.active_streams() == 0).await;
+    }
+
+    async fn time_of_copy(&self) -> Duration {
+        let began = Instant::now();
+        copy(&self.source, order(&self.block, &[&self.target])).await.unwrap();
+        self.target.store.verify(key(1), None).unwrap();
+        began.elapsed()
+    }
 }
 
 /// Three pauses: none behind the last frame.
@@ -159,15 +176,37 @@ fn assert_gave_way(took: Duration) {
 
 #[tokio::test(start_paused = true)]
 async fn a_copy_gives_way_to_a_client_of_its_source() {
-    assert_gave_way(copy_beside_a_client_of(Some(1)).await);
+    let pair = Pair::start().await;
+    let _client = pair.source.node.streams.try_acquire().unwrap();
+    assert_gave_way(pair.time_of_copy().await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_copy_gives_way_to_a_client_of_its_target() {
-    assert_gave_way(copy_beside_a_client_of(Some(2)).await);
+    let pair = Pair::start().await;
+    let _client = pair.target.node.streams.try_acquire().unwrap();
+    assert_gave_way(pair.time_of_copy().await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_copy_waits_for_nobody_if_there_is_nobody_else() {
-    assert_eq!(copy_beside_a_client_of(None).await, Duration::ZERO);
+    let pair = Pair::start().await;
+    assert_eq!(pair.time_of_copy().await, Duration::ZERO);
+    pair.target.until(|target| target.node.active_streams() == 0).await;
+    assert!(!pair.target.node.has_clients(), "the next copy would give way to this one");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_gives_way_to_a_client_that_is_between_two_requests() {
+    let pair = Pair::start().await;
+    pair.read().await;
+    assert_gave_way(pair.time_of_copy().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_does_not_wait_for_a_client_that_left_a_second_ago() {
+    let pair = Pair::start().await;
+    pair.read().await;
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert_eq!(pair.time_of_copy().await, Duration::ZERO);
 }

@@ -104,14 +104,19 @@ async fn serve_request(
             };
         }
     };
-    match request.operation {
-        BlockOperation::Write(write) => {
-            let _repair = write.repair.is_some().then(|| node.repairs.receive());
-            serve_write(node, connection, write, trace).await
-        }
+    let repair = match &request.operation {
+        BlockOperation::Write(write) if write.repair.is_some() => Some(node.repairs.receive()),
+        _ => None,
+    };
+    let after = match request.operation {
+        BlockOperation::Write(write) => serve_write(node, connection, write, trace).await,
         BlockOperation::Read(read) => serve_read(node, connection, read).await,
         BlockOperation::Compose(compose) => serve_compose(node, connection, compose, trace).await,
+    };
+    if repair.is_none() {
+        node.served_client();
     }
+    after
 }
 
 /// Tells the peer that a read fails before its first byte: it sends nothing meanwhile, so another

@@ -386,8 +386,8 @@ impl Incoming<'_> {
 
 /// A repair copy lets go first what clients wait for, here as at its source.
 async fn give_way(node: &Node, bytes: u64, took: Duration) {
-    let (others, copies) = (node.foreground_streams(), node.repairs.receiving());
-    let pause = node.config.repair_share().pause_after(bytes, took, others, copies);
+    let (has_clients, copies) = (node.has_clients(), node.repairs.receiving());
+    let pause = node.config.repair_share().pause_after(bytes, took, has_clients, copies);
     if !pause.is_zero() {
         tokio::time::sleep(pause).await;
     }

@@ -91,6 +91,7 @@ impl TestNode {
             metrics: Metrics::new().0,
             buffers: BufferPool::default(),
             repairs: Repairs::default(),
+            clients_until_ms: 0.into(),
             membership,
             stopping: tasks.stopping(),
         });
