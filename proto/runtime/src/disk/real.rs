@@ -110,10 +110,21 @@ impl Disk for RealDisk {
             .truncate(false)
             .open(path.join(LOCK_NAME))?;
         match file.try_lock() {
-            Ok(()) => Ok(Box::new(file)),
+            Ok(()) => Ok(Box::new(Locked(file))),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(cause)) => Err(cause),
         }
+    }
+}
+
+/// The lock of a folder. To close the file does not free it while a child process, which any thread may be starting,
+/// still has a copy of the descriptor.
+struct Locked(File);
+
+impl Drop for Locked {
+    fn drop(&mut self) {
+        // If this fails, the lock goes with the last copy.
+        drop(self.0.unlock());
     }
 }
 
@@ -174,6 +185,17 @@ impl DiskFile for RealFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_folder_is_free_though_a_copy_of_its_lock_is_still_open() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = File::create(dir.path().join(LOCK_NAME)).unwrap();
+        file.lock().unwrap();
+        let _inherited = file.try_clone().unwrap();
+        assert!(RealDisk.lock_dir(dir.path()).is_err());
+        drop(Locked(file));
+        assert!(RealDisk.lock_dir(dir.path()).is_ok());
+    }
 
     #[test]
     fn a_file_that_another_program_has_locked_is_there() {
