@@ -10,7 +10,6 @@ use doldam_proto::wire::{
 
 use super::assess::Assessment;
 use super::drops::{Drop, DropReason, Key};
-use super::moves::BalanceEnd;
 use super::queue::Place;
 use super::{
     Action, Doubt, Event, OrderEnd, RepairPlanner, SHORT_ORDER_TIMEOUT, Surroundings, trim,
@@ -41,7 +40,7 @@ impl RepairPlanner {
             Event::BalanceStarted { threshold_ppm, bytes_per_sec } => {
                 self.start_balance(now, threshold_ppm, bytes_per_sec);
             }
-            Event::BalanceStopped => self.end_balance(now, BalanceEnd::Stopped),
+            Event::BalanceStopped => self.stop_balance(now),
             Event::NodeSuspect(node) => {
                 self.end_tasks_of(node, around)?;
                 self.scans.start_node(node);

@@ -59,7 +59,7 @@ pub struct BalanceStatus {
     pub moved: Copied,
     /// Since its start.
     pub elapsed: Duration,
-    /// What is to be done right now.
+    /// What is to be done right now; of one that ended by itself, what it found last.
     pub balance: Balance,
 }
 
@@ -71,6 +71,8 @@ pub(super) struct Balancing {
     started: Uptime,
     look_at: Uptime,
     ended: Option<(Uptime, BalanceEnd)>,
+    /// What made it end by itself. It stops right at the threshold, so later figures would soon belie that end.
+    at_end: Option<Balance>,
     moved: Copied,
     /// Where to go on with each giver.
     cursors: BTreeMap<NodeId, Cursor>,
@@ -113,15 +115,16 @@ impl RepairPlanner {
             started: now,
             look_at: now,
             ended: None,
+            at_end: None,
             moved: Copied::default(),
             cursors: BTreeMap::new(),
             fruitless: BTreeSet::new(),
         });
     }
 
-    pub(super) fn end_balance(&mut self, now: Uptime, end: BalanceEnd) {
+    pub(super) fn stop_balance(&mut self, now: Uptime) {
         if let Some(balancing) = &mut self.balancing {
-            balancing.ended.get_or_insert((now, end));
+            balancing.ended.get_or_insert((now, BalanceEnd::Stopped));
         }
     }
 
@@ -158,6 +161,7 @@ impl RepairPlanner {
     pub fn balance_status(&self, now: Uptime, cluster: &Cluster) -> BalanceStatus {
         let Some(balancing) = &self.balancing else { return BalanceStatus::default() };
         let end = balancing.ended.map_or(now, |(at, _)| at);
+        let weigh = || balance::weigh(&self.fills(cluster), balancing.threshold_ppm);
         BalanceStatus {
             is_running: balancing.ended.is_none(),
             ended: balancing.ended.map(|(_, end)| end),
@@ -166,7 +170,7 @@ impl RepairPlanner {
             moves_running: self.moves_running(),
             moved: balancing.moved,
             elapsed: end.saturating_sub(balancing.started),
-            balance: balance::weigh(&self.fills(cluster), balancing.threshold_ppm),
+            balance: balancing.at_end.clone().unwrap_or_else(weigh),
         }
     }
 
@@ -193,13 +197,12 @@ impl RepairPlanner {
         for giver in givers {
             self.move_some_of(now, giver, &mut balance, around)?;
         }
-        if is_done && balance.is_reached() {
-            self.end_balance(now, BalanceEnd::Reached);
-        } else if is_done {
-            self.end_balance(now, BalanceEnd::NothingFits);
-        } else if let Some(balancing) =
-            self.balancing.as_mut().filter(|_| self.moves.len() == moves_before)
-        {
+        let Some(balancing) = self.balancing.as_mut() else { return Ok(()) };
+        if is_done {
+            let end =
+                if balance.is_reached() { BalanceEnd::Reached } else { BalanceEnd::NothingFits };
+            (balancing.ended, balancing.at_end) = (Some((now, end)), Some(balance));
+        } else if self.moves.len() == moves_before {
             balancing.look_at = now + LOOK_EVERY;
         }
         Ok(())

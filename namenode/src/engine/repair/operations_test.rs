@@ -288,6 +288,9 @@ fn a_new_empty_node_gets_blocks_until_all_are_about_equally_full_and_none_are_lo
     assert_eq!(counts.iter().sum::<u64>(), 120);
     assert!(counts.iter().all(|count| (28..=32).contains(count)), "{counts:?}");
     assert_eq!(status.moved.copies, counts[3]);
+    world.join("/a");
+    world.beat_all();
+    assert_eq!(world.balance(), status, "who asks late is told the same");
 }
 
 #[test]
