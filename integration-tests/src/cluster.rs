@@ -180,8 +180,9 @@ impl Cluster {
     ) -> String {
         let output = self.doldam(arguments);
         let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "doldam {arguments:?}: {}\n{errors}", output.status);
-        String::from_utf8(output.stdout).unwrap()
+        let (status, printed) = (output.status, String::from_utf8(output.stdout).unwrap());
+        assert!(status.success(), "doldam {arguments:?}: {status}\n{printed:.2000}{errors}");
+        printed
     }
 
     /// What the namenode reports, or `None` while it does not answer.

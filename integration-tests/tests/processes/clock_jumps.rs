@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use doldam_client::{Client, NodeState};
 use doldam_datanode::DatanodeConfig;
@@ -12,6 +13,7 @@ use doldam_integration_tests::cluster::content::bytes;
 use doldam_namenode::NamenodeConfig;
 use doldam_runtime::Seams;
 use doldam_runtime::clock::{Clock, SystemClock, Uptime};
+use doldam_runtime::config::ByteSize;
 use doldam_runtime::tasks::BackgroundTasks;
 use tokio::io::AsyncWriteExt;
 
@@ -47,6 +49,7 @@ async fn start(dir: &Path, seams: &Seams) -> InProcess {
     let config = NamenodeConfig {
         dir: dir.join("namenode"),
         listen: listen.clone(),
+        journal_segment_bytes: ByteSize(5 << 20),
         ..NamenodeConfig::default()
     };
     let namenode = doldam_namenode::run(config, seams.clone(), &tasks).await.unwrap();
@@ -79,7 +82,7 @@ impl InProcess {
 async fn wait_for_namenode_to_age(client: &Client, by_ms: u64) {
     let started = client.report().await.unwrap().uptime_ms;
     while client.report().await.unwrap().uptime_ms < started + by_ms {
-        tokio::task::yield_now().await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
