@@ -156,7 +156,7 @@ pub struct NodeReason {
     pub reason: String,
 }
 
-/// The latest balancing, and what is left for it.
+/// The latest balancing, and what is left for it; of one that ended by itself, the figures at its end.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct BalanceReport {
     /// Whether it is under way.
