@@ -486,6 +486,9 @@ mod convergence_test;
 #[path = "repair/joins_test.rs"]
 mod joins_test;
 #[cfg(test)]
+#[path = "repair/moves_test.rs"]
+mod moves_test;
+#[cfg(test)]
 #[path = "repair/open_part_test.rs"]
 mod open_part_test;
 #[cfg(test)]

@@ -4,6 +4,10 @@
 //! It is done only while no block waits for repair. A move is a copy like any other; when it is confirmed the block
 //! has one replica too many, and the one on the fuller node is trimmed. What of it is forgotten in a restart is trimmed
 //! by the ordinary rule.
+//!
+//! It ends only while no move is under way and no node is between live and dead. That nothing fits is said only after
+//! all blocks were looked at in such a time: until then the figures are bounds, and blocks are passed over that are
+//! merely busy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -78,6 +82,21 @@ pub(super) struct Balancing {
     cursors: BTreeMap<NodeId, Cursor>,
     /// Givers of which all blocks were looked at since the last move began.
     fruitless: BTreeSet<NodeId>,
+    /// Whether something was under way meanwhile, so that they may have something to give after all.
+    is_unsure: bool,
+}
+
+impl Balancing {
+    /// No giver is left and nothing is under way: it ends, or looks at all of them once more.
+    fn conclude(&mut self, now: Uptime, balance: Balance) {
+        let end = if balance.is_reached() { BalanceEnd::Reached } else { BalanceEnd::NothingFits };
+        if end == BalanceEnd::NothingFits && std::mem::take(&mut self.is_unsure) {
+            self.fruitless.clear();
+            self.cursors.clear();
+        } else {
+            (self.ended, self.at_end) = (Some((now, end)), Some(balance));
+        }
+    }
 }
 
 /// How far the blocks of a giver were looked at.
@@ -119,6 +138,7 @@ impl RepairPlanner {
             moved: Copied::default(),
             cursors: BTreeMap::new(),
             fruitless: BTreeSet::new(),
+            is_unsure: false,
         });
     }
 
@@ -193,15 +213,16 @@ impl RepairPlanner {
             .take(GIVERS_AT_ONCE)
             .collect();
         let moves_before = self.moves.len();
-        let is_done = givers.is_empty() && self.moves.is_empty();
+        let are_all_known = around.cluster.takers().count() == around.cluster.nodes_in_service();
+        let is_calm = self.moves.is_empty() && are_all_known;
+        let is_done = givers.is_empty() && is_calm;
         for giver in givers {
             self.move_some_of(now, giver, &mut balance, around)?;
         }
         let Some(balancing) = self.balancing.as_mut() else { return Ok(()) };
+        balancing.is_unsure |= !is_calm;
         if is_done {
-            let end =
-                if balance.is_reached() { BalanceEnd::Reached } else { BalanceEnd::NothingFits };
-            (balancing.ended, balancing.at_end) = (Some((now, end)), Some(balance));
+            balancing.conclude(now, balance);
         } else if self.moves.len() == moves_before {
             balancing.look_at = now + LOOK_EVERY;
         }
@@ -223,9 +244,11 @@ impl RepairPlanner {
         }
         let mut cursor = balancing.cursors.get(&from).copied().unwrap_or_default();
         let blocks = view::blocks_of_node(around.tables, from, cursor.after, SLICE_BLOCKS)?;
-        let mut is_stopped = false;
+        let (mut is_stopped, mut met_busy) = (false, false);
         for id in &blocks {
-            if let Some(block) = self.movable(*id, around)? {
+            if self.is_busy(*id, balance) {
+                met_busy = true;
+            } else if let Some(block) = movable(*id, around)? {
                 match self.try_move(now, &block, giver, balance, around) {
                     Try::Moved => cursor.has_moved = true,
                     Try::Unfit => {}
@@ -240,6 +263,7 @@ impl RepairPlanner {
         }
         let is_at_end = blocks.len() < SLICE_BLOCKS && !is_stopped;
         if let Some(balancing) = self.balancing.as_mut() {
+            balancing.is_unsure |= met_busy;
             if is_at_end && !cursor.has_moved {
                 balancing.fruitless.insert(from);
             }
@@ -249,18 +273,13 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// The block, if it is as it should be and nothing is under way with it.
-    fn movable(&self, id: BlockId, around: &Surroundings<'_>) -> Result<Option<Block>, StoreError> {
-        let is_busy = self.tasks.of_block(id).next().is_some()
+    /// Whether something is under way with the block, which ends by itself.
+    fn is_busy(&self, id: BlockId, balance: &Balance) -> bool {
+        self.tasks.of_block(id).next().is_some()
             || self.removing.contains_key(&id)
             || self.moves.contains_key(&id)
-            || self.is_doubted(id);
-        if is_busy {
-            return Ok(None);
-        }
-        let block = view::block(around.tables, id)?.filter(|block| !block.unlinked);
-        let is_settled = |block: &Block| Assessment::of(block, around.cluster).is_settled();
-        Ok(block.filter(|block| block.length > 0 && is_settled(block)))
+            || self.is_doubted(id)
+            || balance.takers.iter().any(|taker| self.drops.is_ordered(taker.node, id))
     }
 
     fn try_move(
@@ -282,7 +301,6 @@ impl RepairPlanner {
             taker.bytes >= bytes
                 && available.saturating_sub(around.reserved.on(to)) >= bytes
                 && !block.good.contains(&to)
-                && !self.drops.is_ordered(to, block.id)
                 && rack_repair::keeps_spread(&block.good, from, to, cluster)
         };
         let fitting: Vec<usize> =
@@ -325,4 +343,11 @@ impl RepairPlanner {
         };
         cluster.takers().map(fill).collect()
     }
+}
+
+/// The block, if it is as it should be.
+fn movable(id: BlockId, around: &Surroundings<'_>) -> Result<Option<Block>, StoreError> {
+    let block = view::block(around.tables, id)?.filter(|block| !block.unlinked);
+    let is_settled = |block: &Block| Assessment::of(block, around.cluster).is_settled();
+    Ok(block.filter(|block| block.length > 0 && is_settled(block)))
 }

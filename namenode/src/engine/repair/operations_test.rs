@@ -1,4 +1,4 @@
-//! Tests of what administrators ask for: draining, maintenance, racks, balancing, and the answer to "why does it wait".
+//! Tests of what administrators ask for: draining, maintenance, racks, and the answer to "why does it wait".
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,6 @@ use doldam_proto::wire::command::Change;
 
 use super::drops::DROPS_ORDERED_MAX;
 use super::explain::{Explanation, Why};
-use super::moves::BalanceEnd;
 use super::plan::PARKED_FOR;
 use super::test_world::{LENGTH, LIMITS, LIVENESS, World, copies, drops, proposals};
 use super::{Event, OrderEnd};
@@ -261,60 +260,6 @@ fn of_very_many_nodes_the_first_are_named_and_the_others_counted() {
     let explanation = explain(&world, block);
     assert_eq!(explanation.why, Why::NoTarget);
     assert_eq!((explanation.nodes.len(), explanation.more_nodes), (100, 30));
-}
-
-#[test]
-fn a_new_empty_node_gets_blocks_until_all_are_about_equally_full_and_none_are_lost_on_the_way() {
-    let mut world = World::new(&["/a", "/a", "/a"]);
-    world.measure_disks();
-    let blocks: Vec<BlockId> =
-        (0..40).map(|file| world.file(&format!("/f{file}"), 3, &[1, 2, 3])).collect();
-    world.beat_all();
-    world.poll();
-    world.join("/a");
-    world.event(Event::BalanceStarted { threshold_ppm: 20_000, bytes_per_sec: 0 });
-    for _ in 0..200 {
-        settle(&mut world);
-        assert!(blocks.iter().all(|block| world.good(*block).len() >= 3));
-        world.advance_to(world.now + Duration::from_secs(1));
-        if world.balance().ended.is_some() {
-            break;
-        }
-    }
-    let status = world.balance();
-    assert_eq!(status.ended, Some(BalanceEnd::Reached), "{status:?}");
-    assert!(blocks.iter().all(|block| world.good(*block).len() == 3));
-    let counts: Vec<u64> = (1..=4).map(|node| world.replicas_on(node)).collect();
-    assert_eq!(counts.iter().sum::<u64>(), 120);
-    assert!(counts.iter().all(|count| (28..=32).contains(count)), "{counts:?}");
-    assert_eq!(status.moved.copies, counts[3]);
-    world.join("/a");
-    world.beat_all();
-    assert_eq!(world.balance(), status, "who asks late is told the same");
-}
-
-#[test]
-fn balancing_keeps_to_its_limit_yields_to_repair_and_stops_when_told() {
-    let mut world = World::new(&["/a", "/a", "/a"]);
-    world.measure_disks();
-    for file in 0..40 {
-        world.file(&format!("/f{file}"), 3, &[1, 2, 3]);
-    }
-    world.beat_all();
-    world.poll();
-    world.join("/a");
-    world.poll();
-    world.event(Event::BalanceStarted { threshold_ppm: 20_000, bytes_per_sec: LENGTH });
-    let first = copies(&world.poll());
-    assert_eq!(first.len(), 1, "one a second");
-    world.advance_to(Duration::from_millis(900));
-    assert_eq!(copies(&world.poll()), []);
-    world.advance_to(Duration::from_secs(1));
-    assert_eq!(copies(&world.poll()).len(), 1);
-    world.event(Event::BalanceStopped);
-    world.advance_to(Duration::from_secs(5));
-    assert_eq!(copies(&world.poll()), []);
-    assert_eq!(world.balance().ended, Some(BalanceEnd::Stopped));
 }
 
 #[test]
