@@ -95,6 +95,7 @@ fn seeds_that_failed_once_keep_every_promise() {
 
 #[test]
 fn one_seed_has_one_trace_byte_for_byte() {
+    let mut hashes = BTreeSet::new();
     // In the last three the namenode stops, by an operator or by itself, while it is asked something.
     for seed in [3, 4, 360, 10324, 56823] {
         let whole = Options { whole_trace: true, ..Options::new(seed) };
@@ -103,7 +104,7 @@ fn one_seed_has_one_trace_byte_for_byte() {
         assert_eq!(differing, None, "seed {seed}");
         assert_eq!(first.trace.len(), second.trace.len());
         assert_eq!(first.hash, second.hash);
-        assert_ne!(first.hash, run(Options::new(seed + 1)).hash, "another seed, another run");
+        assert!(hashes.insert(first.hash), "another seed, another run");
     }
 }
 

@@ -158,6 +158,15 @@ fn of_blocks(text: &str) -> Vec<String> {
         .collect()
 }
 
+/// Whether the files of the cluster are as before, once `line` was prepared for and run.
+fn leaves_files(line: &str) -> bool {
+    const VERBS: &str =
+        "admin cat checksum count df doctor du find fsck get getmerge head ls stat tail test text";
+    let is_harmless =
+        |rest: &str| VERBS.split(' ').any(|verb| rest.split(' ').next() == Some(verb));
+    line.split("doldam ").skip(1).all(is_harmless) && !line.contains("/.snapshot/")
+}
+
 struct Stage {
     cluster: Cluster,
 }
@@ -186,8 +195,8 @@ impl Stage {
         self.cluster.folder().join("here")
     }
 
-    /// Both sides as they were before any command.
-    fn prepare(&self, line: &str) {
+    /// Both sides as they were before any command; that of the cluster only if it `was_changed`.
+    fn prepare(&self, line: &str, was_changed: bool) {
         _ = fs::remove_dir_all(self.folder());
         for path in REMOTE.iter().map(|path| format!("remote/{path}")) {
             self.write(&path);
@@ -195,10 +204,12 @@ impl Stage {
         self.write("logs/app.log");
         self.write("today.log");
         self.run("gzip -c logs/app.log > remote/logs/app.gz");
-        // What has a snapshot stays.
-        self.run("doldam rm -r --skip-trash '/*'");
-        let (is_done, said) = self.run("doldam put -f remote/. /");
-        assert!(is_done, "{said}");
+        if was_changed {
+            // What has a snapshot stays.
+            self.run("doldam rm -r --skip-trash '/*'");
+            let (is_done, said) = self.run("doldam put -f remote/. /");
+            assert!(is_done, "{said}");
+        }
         if line.starts_with("doldam put") {
             self.write("a.csv");
         }
@@ -242,9 +253,10 @@ async fn every_command_that_is_shown_for_a_running_cluster_does_what_it_should()
     // `.ci/run` sees to it that there is one.
     let has_jq = Command::new("jq").arg("--version").output().is_ok();
     commands.retain(|command| has_jq || !command.contains("| jq "));
-    let mut failed = Vec::new();
+    let (mut failed, mut was_changed) = (Vec::new(), true);
     for command in &commands {
-        stage.prepare(command);
+        stage.prepare(command, was_changed);
+        was_changed = !leaves_files(command);
         let line = command.replace("10.0.0.11:8030", &stage.cluster.datanodes[3].address);
         if line.contains("fsck") {
             stage.cluster.wait_until_healed("/").await;
@@ -337,7 +349,7 @@ ls /missing";
 /// What commands print and docs/json.md does not have where it tells of them.
 fn fields_not_documented(stage: &Stage) -> Vec<String> {
     let page = document("docs/json.md");
-    stage.prepare("");
+    stage.prepare("", true);
     stage.run("echo hello > a; doldam checksum /a.csv > sums");
     let mut found = Vec::new();
     for command in PRINTING.lines() {
@@ -394,7 +406,7 @@ fn add_names(names: &mut BTreeSet<String>, value: &Value) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_that_start_an_old_copy_of_the_namespace_bring_it_back() {
     let mut stage = Stage { cluster: Cluster::start(3).await };
-    stage.prepare("");
+    stage.prepare("", true);
     assert!(stage.cluster.namenode.stop());
     let (is_copied, said) = stage.run("mkdir ../backup && cp -a ../namenode ../backup/");
     assert!(is_copied, "{said}");
