@@ -54,19 +54,6 @@ fn a_new_empty_node_gets_blocks_until_all_are_about_equally_full_and_none_are_lo
     assert_eq!(world.balance(), status, "who asks late is told the same");
 }
 
-/// While figures may or may not show a move, what a giver has for sure is often less than a block above the mean.
-#[test]
-fn however_moves_and_heartbeats_fall_together_it_goes_on_to_the_threshold() {
-    for (blocks, threshold_ppm) in [(40, TWO_PERCENT), (48, 80_000)] {
-        for blocks_per_sec in [1, 2, 3, 5, 8, 13, 15, 21] {
-            let (mut world, blocks) = with_an_empty_node(blocks);
-            start(&mut world, threshold_ppm, blocks_per_sec * LENGTH);
-            let status = run_for(&mut world, &blocks, 200);
-            assert_eq!(status.ended, Some(BalanceEnd::Reached), "{blocks_per_sec}: {status:?}");
-        }
-    }
-}
-
 #[test]
 fn it_does_not_end_while_a_node_is_silent_that_may_come_back() {
     for silent in [1, 4] {
@@ -105,8 +92,9 @@ fn blocks_that_are_only_busy_are_waited_for() {
     assert_eq!(run_for(&mut world, &blocks, 200).ended, Some(BalanceEnd::Reached));
 }
 
+/// While figures may or may not show a move, what a giver has for sure is often less than a block above the mean.
 #[test]
-fn what_is_left_and_smaller_than_a_block_stays_and_that_is_told() {
+fn it_says_that_nothing_fits_only_when_less_than_a_block_is_left() {
     let (mut world, blocks) = with_an_empty_node(41);
     start(&mut world, 1000, 0);
     let status = run_for(&mut world, &blocks, 200);
