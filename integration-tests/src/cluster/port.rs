@@ -1,6 +1,9 @@
 //! Ports that no other test takes, although servers give them up and take them again at every restart.
 
-use std::net::{TcpListener, UdpSocket};
+use std::io;
+use std::net::UdpSocket;
+
+use tokio::net::TcpSocket;
 
 /// Below the range from which systems give out ports by themselves.
 const FIRST: u16 = 20_000;
@@ -27,7 +30,7 @@ impl ReservedPort {
 
     fn try_take(number: u16) -> Option<Self> {
         let held = UdpSocket::bind(("127.0.0.1", number)).ok()?;
-        TcpListener::bind(("127.0.0.1", number)).ok()?;
+        probe(number).ok()?;
         Some(Self { number, _held: held })
     }
 
@@ -37,8 +40,19 @@ impl ReservedPort {
     }
 }
 
+/// Fails if somebody listens at the port. It does not listen itself: a child that another thread is starting has a
+/// copy of the socket until it runs its program, and would keep our server out for so long.
+fn probe(number: u16) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(([127, 0, 0, 1], number).into())?;
+    Ok(socket)
+}
+
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
 
     #[test]
@@ -49,5 +63,13 @@ mod tests {
         for _restart in 0..2 {
             TcpListener::bind(("127.0.0.1", first.number())).unwrap();
         }
+    }
+
+    #[test]
+    fn a_probe_that_lingers_keeps_no_server_out_and_a_server_is_noticed() {
+        let port = ReservedPort::take();
+        let _lingering = probe(port.number()).unwrap();
+        let _server = TcpListener::bind(("127.0.0.1", port.number())).unwrap();
+        assert!(probe(port.number()).is_err());
     }
 }
