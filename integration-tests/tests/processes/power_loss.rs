@@ -199,23 +199,32 @@ fn a_power_cut_of_a_lazy_file_system_ends_flushed_files_where_they_were_synced_o
     sandbox::run(sandbox::DISKS, || cut_flushed_files("data=writeback,commit=900,noauto_da_alloc"));
 }
 
+/// Cuts the power of a new disk, which must keep what was synced; returns whether all the rest is gone.
+fn cut_takes_what_was_not_synced() -> bool {
+    let folder = tempfile::tempdir().unwrap();
+    let image = folder.path().join("image");
+    let disk = Disk::ext4(folder.path().join("disk"), image, 64 << 20, "defaults");
+    let path = |name: &str| disk.path().join(name);
+    fs::write(path("kept"), "synced").unwrap();
+    File::open(path("kept")).unwrap().sync_all().unwrap();
+    let mut longer = File::options().append(true).open(path("kept")).unwrap();
+    longer.write_all(b" and not synced").unwrap();
+    fs::write(path("lost"), "not synced").unwrap();
+    disk.cut_power();
+    assert!(fs::write(path("late"), "too late").is_err());
+    drop(longer);
+    disk.power_on("defaults");
+    let kept = fs::read_to_string(path("kept")).unwrap();
+    assert!(kept.starts_with("synced"), "{kept:?}");
+    assert!(!path("late").exists());
+    kept == "synced" && !path("lost").exists()
+}
+
+/// One cut may lose nothing: the kernel writes back when it likes, and so does anybody's `sync` on this machine. A cut
+/// that itself wrote back, and so let the tests above pass for nothing, would never lose anything.
 #[test]
 fn a_power_cut_takes_what_was_not_synced_and_nothing_else() {
     sandbox::run(sandbox::DISKS, || async {
-        let folder = tempfile::tempdir().unwrap();
-        let image = folder.path().join("image");
-        let disk = Disk::ext4(folder.path().join("disk"), image, 64 << 20, "defaults");
-        let path = |name: &str| disk.path().join(name);
-        fs::write(path("kept"), "synced").unwrap();
-        File::open(path("kept")).unwrap().sync_all().unwrap();
-        let mut longer = File::options().append(true).open(path("kept")).unwrap();
-        longer.write_all(b" and not synced").unwrap();
-        fs::write(path("lost"), "not synced").unwrap();
-        disk.cut_power();
-        assert!(fs::write(path("late"), "too late").is_err());
-        drop(longer);
-        disk.power_on("defaults");
-        assert_eq!(fs::read_to_string(path("kept")).unwrap(), "synced");
-        assert!(!path("lost").exists() && !path("late").exists());
+        assert!((0..CUTS).any(|_| cut_takes_what_was_not_synced()), "{CUTS} cuts lost nothing");
     });
 }
