@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use doldam_client::{Client, ClientError, Durability};
+use doldam_client::{Client, ClientError, Durability, ErrorKind};
 use doldam_runtime::random::SeededRandom;
 use doldam_runtime::tasks::spawn_detached;
 use tokio::task::JoinHandle;
@@ -59,6 +59,8 @@ struct Shared {
     changes: AtomicU64,
     reads: AtomicU64,
     failures: AtomicU64,
+    /// How often disks began or ceased to fail under running servers: odd while they do.
+    disk_outages: AtomicU64,
 }
 
 impl Workload {
@@ -89,6 +91,14 @@ impl Workload {
         for streamer in Streamer::all(streams, seed, client).await {
             self.actors.push(spawn_detached("streamer", streamer.run(Arc::clone(&self.shared))));
         }
+    }
+
+    /// Runs `outage`, in which disks fail under servers that still answer. A read that overlaps it may be told with
+    /// reason that no good replica was found; what any read returns is judged as ever.
+    pub fn during_disk_outage(&self, outage: impl FnOnce()) {
+        self.shared.disk_outages.fetch_add(1, Ordering::SeqCst);
+        outage();
+        self.shared.disk_outages.fetch_add(1, Ordering::SeqCst);
     }
 
     /// How many changes were acknowledged so far.
@@ -150,6 +160,25 @@ impl Shared {
 
     fn violation(&self, path: &str, what: String) {
         self.check(Err(Violation { path: path.to_owned(), what }));
+    }
+
+    /// What is at `path`, if that can be read right now. To be told that it is damaged is a violation.
+    async fn try_read(&self, client: &Client, path: &str) -> Option<Content> {
+        let outages = || self.disk_outages.load(Ordering::SeqCst);
+        let before = outages();
+        let disks_worked = || before.is_multiple_of(2) && outages() == before;
+        match read(client, path).await {
+            Ok(content) => {
+                count(&self.reads);
+                return Some(content);
+            }
+            Err(error) if error.kind() == ErrorKind::Damaged && disks_worked() => {
+                self.violation(path, format!("a reader was told: {error}"));
+            }
+            // Too many nodes may be down, or the file was replaced or deleted under the reader.
+            Err(_) => count(&self.failures),
+        }
+        None
     }
 
     fn done(&self, ticket: Ticket) {

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use doldam_client::{Client, ErrorKind};
+use doldam_client::Client;
 use doldam_runtime::random::{Random, SeededRandom};
 
-use super::{Shared, count, read};
+use super::Shared;
 
 /// Reads any file of anybody, again and again.
 pub(super) async fn run(client: Client, random: SeededRandom, shared: Arc<Shared>) {
@@ -20,15 +20,9 @@ pub(super) async fn run(client: Client, random: SeededRandom, shared: Arc<Shared
             tokio::task::yield_now().await;
             continue;
         };
-        match read(&client, begun.path()).await {
-            Ok(content) => {
-                let verdict = shared.history().seen(&begun, &content);
-                shared.check(verdict);
-                count(&shared.reads);
-            }
-            // Too many nodes may be down, or the file was replaced or deleted under the reader.
-            Err(error) if error.kind() != ErrorKind::Damaged => count(&shared.failures),
-            Err(error) => shared.violation(begun.path(), format!("a reader was told: {error}")),
+        if let Some(content) = shared.try_read(&client, begun.path()).await {
+            let verdict = shared.history().seen(&begun, &content);
+            shared.check(verdict);
         }
     }
 }

@@ -6,7 +6,7 @@ use doldam_client::{Client, ClientError, CopyOptions, ErrorKind, FsError};
 use doldam_runtime::random::{Random, SeededRandom};
 use tokio::io::AsyncWriteExt;
 
-use super::{Load, Shared, count, read};
+use super::{Load, Shared, count};
 use crate::cluster::content::bytes;
 use crate::oracle::{Change, Content, Ticket};
 
@@ -191,22 +191,10 @@ impl Writer {
 
     /// Reads a file of its own, with no change under way; tells whether there was an answer.
     async fn look(&self, shared: &Shared, path: &str) -> bool {
-        match read(&self.client, path).await {
-            Ok(content) => {
-                let verdict = shared.history().observed(path, &content);
-                shared.check(verdict);
-                count(&shared.reads);
-                true
-            }
-            Err(error) if error.kind() == ErrorKind::Damaged => {
-                shared.violation(path, format!("its writer was told: {error}"));
-                true
-            }
-            Err(_) => {
-                count(&shared.failures);
-                false
-            }
-        }
+        let Some(content) = shared.try_read(&self.client, path).await else { return false };
+        let verdict = shared.history().observed(path, &content);
+        shared.check(verdict);
+        true
     }
 }
 

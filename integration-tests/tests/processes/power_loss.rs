@@ -109,7 +109,7 @@ async fn cut_again_and_again(options: &'static str) {
             1 => vec![1 + random.below(DATANODES as u64) as usize],
             _ => vec![0],
         };
-        machines.cut_power(&victims);
+        workload.during_disk_outage(|| machines.cut_power(&victims));
         machines.power_on(&victims);
     }
     let_work(&machines, &workload, STEPS_MIN).await;
