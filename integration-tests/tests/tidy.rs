@@ -20,9 +20,9 @@ const PACKAGES: &[(&str, &str, &[&str])] = &[
     ("namenode", "doldam-namenode", &["doldam-proto", "doldam-runtime"]),
     ("datanode", "doldam-datanode", &["doldam-proto", "doldam-runtime"]),
     ("client", "doldam-client", &["doldam-proto", "doldam-runtime"]),
-    ("client/web", "doldam-web", &["doldam-proto", "doldam-runtime", "doldam-client"]),
+    ("gateway/web", "doldam-web", &["doldam-proto", "doldam-runtime", "doldam-client"]),
     (
-        "client/cli",
+        "cli",
         "doldam",
         &[
             "doldam-proto",

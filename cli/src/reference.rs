@@ -21,7 +21,7 @@ const GENERATED: &str =
     "<!-- Made from the code: DOLDAM_WRITE_DOCS=1 cargo test -p doldam reference -->";
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 fn compare(name: &str, expected: &str) {
@@ -131,7 +131,7 @@ fn the_reference_of_settings_is_what_the_structs_say() {
     );
     let namenode = toml_of(&NamenodeConfig::default());
     let datanode = toml_of(&DatanodeConfig::default());
-    section(&mut page, "client", "client/cli/src/config.rs", "ClientSection", &toml::Table::new());
+    section(&mut page, "client", "cli/src/config.rs", "ClientSection", &toml::Table::new());
     section(&mut page, "namenode", "namenode/src/config.rs", "NamenodeConfig", &namenode);
     section(&mut page, "datanode", "datanode/src/config.rs", "DatanodeConfig", &datanode);
     compare("configuration.md", &page);

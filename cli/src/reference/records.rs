@@ -169,7 +169,7 @@ struct Sources(Vec<String>);
 impl Sources {
     fn read() -> Self {
         let mut sources = Self(Vec::new());
-        for folder in ["client/cli/src", "client/src", "client/web/src", "proto/src"] {
+        for folder in ["cli/src", "client/src", "gateway/web/src", "proto/src"] {
             sources.add(&root().join(folder));
         }
         sources

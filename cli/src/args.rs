@@ -432,7 +432,7 @@ mod tests {
 
     #[test]
     fn every_command_of_the_table_for_switchers_is_understood() {
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/switching.md");
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/switching.md");
         let table = std::fs::read_to_string(path).unwrap();
         let commands = commands_for_switchers(&table);
         assert!(commands.len() > 40, "{commands:?}");
