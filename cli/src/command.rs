@@ -2,8 +2,7 @@
 
 use clap::Subcommand;
 
-use crate::error::CommandError;
-use crate::exit_code::ExitCode;
+use crate::error::CommandResult;
 use crate::server::LogFormatChoice;
 use crate::session::Session;
 
@@ -113,9 +112,6 @@ pub(crate) enum Command {
     Man(man::ManArgs),
 }
 
-/// What a command comes to.
-pub(crate) type CommandResult = Result<ExitCode, CommandError>;
-
 impl Command {
     /// The word it was called by.
     pub(crate) fn name(&self) -> &'static str {
@@ -205,11 +201,15 @@ impl Command {
         }
     }
 
-    /// Does it.
+    /// Runs the command. `syntax` describes the whole command line, for the manual pages.
     ///
     /// # Errors
     /// As the subcommand.
-    pub(crate) async fn run(self, session: &mut Session) -> CommandResult {
+    pub(crate) async fn run(
+        self,
+        session: &mut Session,
+        syntax: fn() -> clap::Command,
+    ) -> CommandResult {
         match self {
             Self::Put(args) => put::run(session, args).await,
             Self::Append(args) => append::run(session, args).await,
@@ -257,7 +257,7 @@ impl Command {
             Self::Web(args) => web::run(session, args).await,
             Self::Bench(command) => bench::run(session, command).await,
             Self::Completions(args) => completions::run(session, args),
-            Self::Man(args) => man::run(session, args),
+            Self::Man(args) => man::run(session, args, syntax()),
         }
     }
 }

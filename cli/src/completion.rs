@@ -10,7 +10,7 @@ use clap::{Arg, Command};
 use clap_complete::engine::{
     ArgValueCompleter, CompletionCandidate, PathCompleter, ValueCompleter,
 };
-use clap_complete::env::{CompleteEnv, Shells};
+use clap_complete::env::CompleteEnv;
 use doldam_client::{Client, ClientConfig, ClientError, is_partial};
 use futures::StreamExt;
 
@@ -24,16 +24,6 @@ const PATIENCE: Duration = Duration::from_millis(1500);
 const PATIENCE_VARIABLE: &str = "DOLDAM_COMPLETE_TIMEOUT";
 /// More are of no help.
 const CANDIDATES_MAX: usize = 500;
-/// The end of what bash calls. It quotes names with blanks and the like only if they are said to be names of files.
-/// That is not said of all words, for it would take the command `get` for a folder here that is called so.
-const QUOTING_IN_BASH: &str = r#"
-    local candidate quoted
-    for candidate in "${COMPREPLY[@]}"; do
-        printf -v quoted %q "$candidate"
-        [[ $quoted == "$candidate" ]] || compopt -o filenames 2> /dev/null
-    done
-}
-"#;
 
 /// Answers the shell and leaves, if that is why this process was started.
 pub(crate) fn complete_if_asked() {
@@ -64,26 +54,6 @@ fn unquoted(word: OsString) -> OsString {
         plain.insert(place, quote);
     }
     plain.into()
-}
-
-/// What registers the completions with a shell; `None` if it is not one of those that can.
-pub(crate) fn registration(shell: &str) -> Option<Vec<u8>> {
-    // Called by its name if it was found by that, so that the next release is found as well.
-    let called = std::env::args().next().unwrap_or_default();
-    let binary = match std::env::current_exe() {
-        Ok(path) if called.contains('/') => path.display().to_string(),
-        _ => "doldam".to_owned(),
-    };
-    let (shells, mut script) = (Shells::builtins(), Vec::new());
-    let completer = shells.completer(shell)?;
-    let written =
-        completer.write_registration("COMPLETE", "doldam", "doldam", &binary, &mut script);
-    written.ok()?;
-    if shell != "bash" {
-        return Some(script);
-    }
-    let script = String::from_utf8(script).ok()?;
-    Some(script.replacen("\n}\n", QUOTING_IN_BASH, 1).into_bytes())
 }
 
 /// The command line, with somebody to ask for each path.

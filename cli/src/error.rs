@@ -9,6 +9,9 @@ use serde::Serialize;
 
 use crate::exit_code::ExitCode;
 
+/// The exit code of a command that ran, or the error that stopped it.
+pub(crate) type CommandResult = Result<ExitCode, CommandError>;
+
 /// A failure as a person or a script gets to see it. The cause is its [`source`](Error::source).
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommandError {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Command, CommandFactory};
 
-use crate::args::Cli;
+use crate::parser::Cli;
 
 /// Commands by what they are for, in the order in which one gets to know them. One that is in none comes last.
 const GROUPS: [(&str, &[&str]); 6] = [

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::{Command, CommandFactory, Parser};
 
-use crate::args::{Cli, spell_out};
+use crate::parser::{Cli, spell_out};
 
 /// The words of a line, as a shell takes them. What stands behind two blanks is an explanation.
 fn words(line: &str) -> Vec<String> {

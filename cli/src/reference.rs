@@ -14,7 +14,7 @@ use doldam_datanode::DatanodeConfig;
 use doldam_namenode::NamenodeConfig;
 use serde::Serialize;
 
-use crate::args::Cli;
+use crate::parser::Cli;
 
 /// Said above what is made.
 const GENERATED: &str =

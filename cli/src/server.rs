@@ -1,4 +1,4 @@
-//! What all server commands share: logging, readiness, and stopping on a signal.
+//! What all server commands share: options, readiness, and stopping on a signal.
 
 pub(crate) mod ready;
 
@@ -8,15 +8,11 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use doldam_runtime::tasks::BackgroundTasks;
-use doldam_runtime::telemetry::{LOG_VARIABLE, LogFormat, LogOptions};
 
-use crate::args::GlobalArgs;
-use crate::command::{Command, CommandResult};
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::session::Session;
 use crate::signals::Signals;
-use crate::traces::Tracing;
 
 /// How long a server may take to finish what is in flight and to write down what it knows.
 const STOP_GRACE: Duration = Duration::from_secs(10);
@@ -50,42 +46,6 @@ pub(crate) enum LogFormatChoice {
     Text,
     /// One JSON object per line.
     Json,
-}
-
-/// Starts the log: warnings for client commands, what happens for servers; -v says more. With a collector also the
-/// traces, which are to be sent to it.
-///
-/// # Errors
-/// If `DOLDAM_LOG` is no filter.
-pub(crate) fn init_logging(
-    global: &GlobalArgs,
-    command: &Command,
-) -> Result<Tracing, CommandError> {
-    let mut options = match (command.is_server(), command.is_cluster() || global.quiet) {
-        (true, false) => LogOptions::server(),
-        // A whole cluster in one process would talk over what it prints.
-        (true, true) | (false, _) => LogOptions::quiet(),
-    };
-    match global.verbose {
-        0 => {}
-        1 => options.filter = LogOptions::server().filter,
-        _ => {
-            options.filter = String::from(
-                "info,doldam=debug,doldam_namenode=debug,doldam_datanode=debug,\
-                 doldam_client=debug,doldam_runtime=debug",
-            );
-        }
-    }
-    if let Some(LogFormatChoice::Json) = command.log_format() {
-        options.format = LogFormat::Json;
-    }
-    let overriding = std::env::var(LOG_VARIABLE).ok();
-    Tracing::init(global, command, &options, overriding.as_deref()).map_err(|error| {
-        CommandError::request(
-            format!("{LOG_VARIABLE}: {error}"),
-            "write a level, or MODULE=LEVEL separated by commas, such as info,doldam_client=debug",
-        )
-    })
 }
 
 /// Serves until a signal or a failure, then stops `tasks`.

@@ -6,13 +6,11 @@ use std::time::Duration;
 use doldam_runtime::telemetry::{LogError, LogOptions};
 
 use crate::args::GlobalArgs;
-use crate::command::Command;
+#[cfg(feature = "otlp")]
+use crate::args::OTLP_ENDPOINT_VARIABLE;
 use crate::error::CommandError;
 use crate::messages::Messages;
 
-/// The variable by which all programs of a machine are told of its collector.
-#[cfg(feature = "otlp")]
-pub(crate) const ENDPOINT_VARIABLE: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 /// Longest wait of a client command for the collector to take its last spans: somebody waits for the prompt.
 #[cfg(feature = "otlp")]
 const CLIENT_PATIENCE: Duration = Duration::from_millis(500);
@@ -40,7 +38,8 @@ impl Tracing {
     /// If the filter cannot be read.
     pub(crate) fn init(
         global: &GlobalArgs,
-        command: &Command,
+        command: &str,
+        is_server: bool,
         options: &LogOptions,
         overriding: Option<&str>,
     ) -> Result<Self, LogError> {
@@ -50,8 +49,8 @@ impl Tracing {
             return init_logging(options, overriding).map(|()| Self(None));
         };
         let traces = init_logging_with_traces(options, overriding)?;
-        let service = format!("doldam {}", command.name());
-        let patience = if command.is_server() { SERVER_PATIENCE } else { CLIENT_PATIENCE };
+        let service = format!("doldam {command}");
+        let patience = if is_server { SERVER_PATIENCE } else { CLIENT_PATIENCE };
         Ok(Self(Some(Sending { traces, endpoint, service, patience })))
     }
 
@@ -72,8 +71,11 @@ impl Tracing {
         };
         let collector = match traces.send_to(&endpoint, service) {
             Ok(collector) => Some(collector),
-            Err(error) if std::env::var(ENDPOINT_VARIABLE).is_ok_and(|set| set == endpoint) => {
-                messages.warn(&format!("no traces are sent, see {ENDPOINT_VARIABLE}: {error}"));
+            Err(error)
+                if std::env::var(OTLP_ENDPOINT_VARIABLE).is_ok_and(|set| set == endpoint) =>
+            {
+                messages
+                    .warn(&format!("no traces are sent, see {OTLP_ENDPOINT_VARIABLE}: {error}"));
                 None
             }
             Err(error) => {
@@ -102,7 +104,8 @@ impl Tracing {
     /// If the filter cannot be read.
     pub(crate) fn init(
         _global: &GlobalArgs,
-        _command: &Command,
+        _command: &str,
+        _is_server: bool,
         options: &LogOptions,
         overriding: Option<&str>,
     ) -> Result<Self, LogError> {

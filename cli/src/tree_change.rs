@@ -7,8 +7,7 @@ use doldam_client::Client;
 use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::{Found, expand};
 use crate::remote_tree::{RemoteEntry, RemoteWalk};
 use crate::session::Session;

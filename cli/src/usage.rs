@@ -9,8 +9,7 @@ use doldam_proto::trash::TRASH_NAME;
 use futures::StreamExt;
 use serde::Serialize;
 
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand;
 use crate::remote_tree::{RemoteEntry, joined};
 use crate::session::Session;

@@ -12,7 +12,7 @@ pub(crate) mod report;
 
 use clap::Subcommand;
 
-use crate::command::CommandResult;
+use crate::error::CommandResult;
 use crate::session::Session;
 
 /// Look after the cluster: its state, repair, datanodes that leave or join.

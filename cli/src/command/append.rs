@@ -9,9 +9,8 @@ use doldam_proto::path::FsPath;
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
 use crate::destination::remote_path;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::local_tree::{self, LocalKind};
 use crate::output::raw_stdin;

@@ -13,8 +13,7 @@ use doldam_client::{Client, FsPath, WriteOptions};
 use doldam_proto::path::PathError;
 use tokio::io::AsyncWriteExt;
 
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 
 /// Random bytes that are written again and again; more than a disk might fold.

@@ -3,8 +3,7 @@
 use doldam_client::Client;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand_files;
 use crate::output::sink::Sink;
 use crate::remote_tree::RemoteEntry;

@@ -15,9 +15,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
 use crate::destination::remote_path;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::expansion::expand_files;
 use crate::output::raw_stdin;

@@ -1,8 +1,8 @@
 //! `chgrp`: which group files and directories belong to.
 
 use crate::args::parse_account;
-use crate::command::CommandResult;
 use crate::command::chown::{NewOwner, give};
+use crate::error::CommandResult;
 use crate::session::Session;
 use crate::tree_change::TreeArgs;
 

@@ -6,8 +6,7 @@ use std::str::FromStr;
 use serde::Serialize;
 
 use crate::args::parse_account;
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::tree_change::{TreeArgs, change_each};
 

@@ -1,12 +1,22 @@
 //! `completions`: what a shell needs to complete command lines.
 
 use clap_complete::Shell;
+use clap_complete::env::Shells;
 
-use crate::command::CommandResult;
-use crate::completion;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::session::Session;
+
+/// The end of what bash calls. It quotes names with blanks and the like only if they are said to be names of files.
+/// That is not said of all words, for it would take the command `get` for a folder here that is called so.
+const QUOTING_IN_BASH: &str = r#"
+    local candidate quoted
+    for candidate in "${COMPREPLY[@]}"; do
+        printf -v quoted %q "$candidate"
+        [[ $quoted == "$candidate" ]] || compopt -o filenames 2> /dev/null
+    done
+}
+"#;
 
 /// Print what makes a shell complete command lines, with paths on this machine and in the cluster.
 ///
@@ -32,9 +42,29 @@ pub(crate) struct CompletionsArgs {
 /// If standard output fails.
 pub(crate) fn run(session: &mut Session, args: CompletionsArgs) -> CommandResult {
     let name = args.shell.to_string();
-    let script = completion::registration(&name).ok_or_else(|| {
+    let script = registration(&name).ok_or_else(|| {
         CommandError::request(format!("there are no completions for {name}"), "use another shell")
     })?;
     session.output.bytes(&script)?;
     Ok(ExitCode::Done)
+}
+
+/// What registers the completions with a shell; `None` if it is not one of those that can.
+fn registration(shell: &str) -> Option<Vec<u8>> {
+    // Called by its name if it was found by that, so that the next release is found as well.
+    let called = std::env::args().next().unwrap_or_default();
+    let binary = match std::env::current_exe() {
+        Ok(path) if called.contains('/') => path.display().to_string(),
+        _ => "doldam".to_owned(),
+    };
+    let (shells, mut script) = (Shells::builtins(), Vec::new());
+    let completer = shells.completer(shell)?;
+    let written =
+        completer.write_registration("COMPLETE", "doldam", "doldam", &binary, &mut script);
+    written.ok()?;
+    if shell != "bash" {
+        return Some(script);
+    }
+    let script = String::from_utf8(script).ok()?;
+    Some(script.replacen("\n}\n", QUOTING_IN_BASH, 1).into_bytes())
 }

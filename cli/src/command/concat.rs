@@ -9,9 +9,8 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::{ParallelArgs, parse_remote};
-use crate::command::CommandResult;
 use crate::destination::remote_path;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::expansion::expand_files;
 use crate::output::size::{counted, human_bytes};

@@ -9,10 +9,9 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::{ParallelArgs, WriteArgs, parse_remote};
-use crate::command::CommandResult;
 use crate::command::put::existing;
 use crate::destination::{Names, place, remote_path};
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::{expand_files, for_target};
 use crate::output::size::human_bytes;
 use crate::progress::Progress;

@@ -6,8 +6,7 @@ use doldam_datanode::DatanodeConfig;
 use doldam_runtime::tasks::BackgroundTasks;
 
 use crate::args::parse_address;
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::server::ready::ReadyRecord;
 use crate::server::{self, ServerArgs};
 use crate::session::Session;

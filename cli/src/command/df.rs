@@ -6,8 +6,7 @@ use doldam_client::{ClusterReport, DatanodeReport};
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::output::size::{human_bytes, percent};
 use crate::session::Session;
 

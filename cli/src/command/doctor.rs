@@ -13,8 +13,7 @@ use doldam_web::{Alarm, Severity};
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
 
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::{human_bytes, human_millis};
 use crate::output::table::table;

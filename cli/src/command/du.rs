@@ -6,8 +6,7 @@ use doldam_client::Client;
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand;
 use crate::output::size::human_bytes;
 use crate::remote_tree::{RemoteEntry, RemoteWalk};

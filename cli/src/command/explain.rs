@@ -7,10 +7,9 @@ use doldam_client::{Client, ExplainedBlock, ExplainedFile, InodeId, NodeAddress,
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
 use crate::command::admin::repair::{purpose, reasons};
 use crate::command::fsck::word;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand;
 use crate::output::size::{counted, human_bytes, human_seconds};
 use crate::session::Session;

@@ -8,7 +8,7 @@ use doldam_proto::path::FsPath;
 use doldam_runtime::config::ByteSize;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
+use crate::error::CommandResult;
 use crate::expansion::expand;
 use crate::glob::name_matcher;
 use crate::glob::name_pattern::NamePattern;

@@ -10,9 +10,9 @@ use doldam_runtime::Seams;
 use serde::Serialize;
 
 use crate::args::{ParallelArgs, TreeHabit, parse_remote};
-use crate::command::{CommandResult, cat};
+use crate::command::cat;
 use crate::destination::{Existing, Names, Placement, place};
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand_files;
 use crate::output::size::{human_bytes, human_rate, human_seconds};
 use crate::preserve::{self, Kept};

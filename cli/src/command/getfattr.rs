@@ -6,8 +6,7 @@ use std::fmt;
 use doldam_client::Client;
 use serde::Serialize;
 
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand;
 use crate::remote_tree::{RemoteEntry, RemoteWalk};
 use crate::session::Session;

@@ -11,8 +11,7 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::expansion::expand_files;
 use crate::output::sink::Sink;

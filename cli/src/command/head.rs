@@ -4,8 +4,7 @@ use bytes::Bytes;
 use doldam_client::{Client, FsPath};
 
 use crate::args::{parse_bytes, parse_remote};
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand_files;
 use crate::output::sink::Sink;
 use crate::remote_tree::RemoteEntry;

@@ -13,9 +13,8 @@ use doldam_web::Web;
 use serde::Serialize;
 
 use crate::args::{parse_address, parse_duration};
-use crate::command::CommandResult;
 use crate::config::NAMENODE_DEFAULT;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::server::{self, HttpNames, ServerArgs};
 use crate::session::Session;
 use crate::signals::Signals;

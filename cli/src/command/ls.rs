@@ -6,8 +6,7 @@ use doldam_client::{Client, FileStatus};
 use futures::stream::{self, Stream, StreamExt};
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::{expand, second_look};
 use crate::output::entry::{EntryRecord, EntryStyle};
 use crate::remote_tree::{Order, RemoteEntry, RemoteWalk, SortKey, entries_of, is_trash, joined};

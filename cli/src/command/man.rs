@@ -4,11 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use clap::CommandFactory;
-
-use crate::args::Cli;
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::session::Session;
 
@@ -28,8 +24,11 @@ pub(crate) struct ManArgs {
 ///
 /// # Errors
 /// If standard output or the directory does not take the pages.
-pub(crate) fn run(session: &mut Session, args: ManArgs) -> CommandResult {
-    let mut command = Cli::command();
+pub(crate) fn run(
+    session: &mut Session,
+    args: ManArgs,
+    mut command: clap::Command,
+) -> CommandResult {
     command.build();
     match args.dir {
         None => session.output.bytes(&page(&command).map_err(CommandError::Output)?)?,

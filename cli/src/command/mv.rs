@@ -8,10 +8,9 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
 use crate::command::put::existing;
 use crate::destination::{Names, Placement, are_apart, below, place, remote_path};
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::{expand, for_target};
 use crate::remote_tree::RemoteEntry;
 use crate::session::Session;

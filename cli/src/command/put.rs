@@ -11,10 +11,9 @@ use futures::stream::{self, StreamExt};
 use serde::Serialize;
 
 use crate::args::{ParallelArgs, TreeHabit, WriteArgs, parse_remote};
-use crate::command::CommandResult;
 use crate::config::Settings;
 use crate::destination::{Existing, Names, Placement, place, remote_path};
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::local_tree::{self, FoundPaths, LocalKind};
 use crate::output::raw_stdin;
 use crate::output::size::{human_bytes, human_rate, human_seconds};

@@ -7,8 +7,7 @@ use doldam_client::PolicyChange;
 use serde::Serialize;
 
 use crate::args::{parse_bytes, parse_remote};
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand;
 use crate::output::size::{grouped, human_bytes};
 use crate::remote_tree::RemoteEntry;

@@ -11,8 +11,7 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand;
 use crate::remote_tree::RemoteEntry;
 use crate::session::Session;

@@ -5,8 +5,7 @@ use std::fmt;
 use doldam_client::XattrMode;
 use serde::Serialize;
 
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::tree_change::{TreeArgs, change_each};
 

@@ -10,8 +10,7 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::{parse_duration, parse_remote};
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::{expand, second_look};
 use crate::output::size::human_seconds;
 use crate::remote_tree::RemoteEntry;

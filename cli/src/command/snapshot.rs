@@ -11,9 +11,8 @@ use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
 use crate::destination::remote_path;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand;
 use crate::output::time::utc;
 use crate::remote_tree::{RemoteEntry, joined};

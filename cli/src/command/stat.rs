@@ -9,8 +9,7 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand;
 use crate::output::entry::{EntryRecord, or_dash};
 use crate::output::size::{grouped, human_bytes};

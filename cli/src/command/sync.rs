@@ -14,9 +14,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use doldam_client::FsPath;
 
 use crate::args::{ParallelArgs, WriteArgs};
-use crate::command::CommandResult;
 use crate::destination::remote_path;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::output::size::{counted, grouped, human_bytes};
 use crate::session::Session;
 use crate::sources::Outcomes;

@@ -9,9 +9,8 @@ use doldam_client::{Client, FileReader};
 use doldam_proto::limits::STAT_BATCH_MAX;
 
 use crate::args::{parse_bytes, parse_duration, parse_remote};
-use crate::command::CommandResult;
 use crate::command::head::title;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand_files;
 use crate::output::sink::Sink;
 use crate::remote_tree::RemoteEntry;

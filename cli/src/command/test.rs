@@ -8,9 +8,8 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
 use crate::destination::remote_path;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::expansion::expand;
 use crate::glob::is_pattern;

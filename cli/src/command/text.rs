@@ -11,8 +11,7 @@ use ruzstd::decoding::errors::ReadFrameHeaderError::SkipFrame;
 use tokio::sync::mpsc;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand_files;
 use crate::output::raw_stdout;
 use crate::remote_tree::RemoteEntry;

@@ -16,8 +16,7 @@ use self::rates::Rates;
 use self::screen::{Screen, quit_key};
 use self::view::{TopRecord, frame};
 use crate::args::parse_duration;
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::session::Session;
 

@@ -7,10 +7,9 @@ use doldam_client::{Client, FsPath};
 use futures::StreamExt;
 
 use crate::args::{WriteArgs, parse_remote};
-use crate::command::CommandResult;
 use crate::command::put::write_options;
 use crate::destination::remote_path;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand;
 use crate::glob::is_pattern;
 use crate::output::entry::{EntryRecord, EntryStyle};

@@ -6,7 +6,7 @@ mod restore;
 
 use clap::Subcommand;
 
-use crate::command::CommandResult;
+use crate::error::CommandResult;
 use crate::session::Session;
 
 /// See what `rm` moved to the trash, have it back, or delete it for good.

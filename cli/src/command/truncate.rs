@@ -9,8 +9,7 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::{parse_bytes, parse_remote};
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand_files;
 use crate::output::size::human_bytes;
 use crate::remote_tree::RemoteEntry;

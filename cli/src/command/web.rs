@@ -8,8 +8,7 @@ use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
 
 use crate::args::parse_address;
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::server::ready::ReadyRecord;
 use crate::server::{self, HttpNames, ServerArgs};
 use crate::session::Session;

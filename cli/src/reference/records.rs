@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use clap::{Command, CommandFactory};
 
 use super::{GENERATED, compare, root};
-use crate::args::Cli;
+use crate::parser::Cli;
 
 /// Said of a record that a command prints any number of times, ...
 const LINES: &str = " A line for each.";

@@ -7,8 +7,7 @@ use doldam_client::{BalanceReport, Client};
 use serde::Serialize;
 
 use crate::args::{parse_bytes, parse_duration};
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::{counted, human_bytes, human_seconds};
 use crate::session::Session;

@@ -1,8 +1,7 @@
 //! `admin decommission`: empties datanodes before they are taken away.
 
-use crate::command::CommandResult;
 use crate::command::admin::leaving::{NodesArgs, WaitArgs, change_all};
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 
 /// Empty datanodes before they are taken away.

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use crate::args::parse_duration;
-use crate::command::CommandResult;
 use crate::command::admin::leaving::{NodesArgs, WaitArgs, change_all};
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 
 /// Let datanodes be away for a while without copying what they hold.

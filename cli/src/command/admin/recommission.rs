@@ -1,8 +1,7 @@
 //! `admin recommission`: takes datanodes back into service.
 
-use crate::command::CommandResult;
 use crate::command::admin::leaving::{NodesArgs, change_all};
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 
 /// Take datanodes that are draining or in maintenance back into service.

@@ -7,10 +7,9 @@ use doldam_client::{CopyReason, RepairReport, RunningCopy, WaitingBlock};
 use serde::Serialize;
 
 use crate::args::parse_duration;
-use crate::command::CommandResult;
 use crate::command::admin::balance::BalanceRecord;
 use crate::command::admin::leaving::NodeRecord;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::{counted, grouped, human_bytes, human_rate, human_seconds};
 use crate::output::table::table;

@@ -5,9 +5,8 @@ use std::fmt;
 use doldam_client::{ClusterReport, NodeMode, NodeState};
 use serde::Serialize;
 
-use crate::command::CommandResult;
 use crate::command::admin::leaving::progress;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::{counted, grouped, human_bytes, human_seconds, percent};
 use crate::output::table::table;

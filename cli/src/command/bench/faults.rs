@@ -12,8 +12,7 @@ use serde::Serialize;
 
 use super::median;
 use crate::args::{parse_block_bytes, parse_bytes, parse_duration};
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::human_bytes;
 use crate::output::table::table;

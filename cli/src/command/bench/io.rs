@@ -11,9 +11,8 @@ use serde::Serialize;
 
 use super::{Workplace, median, pattern, write_file};
 use crate::args::{ParallelArgs, WriteArgs, parse_bytes, parse_duration, parse_remote};
-use crate::command::CommandResult;
 use crate::command::put::write_options;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::{human_bytes, megabytes_per_second};
 use crate::output::table::table;

@@ -8,8 +8,7 @@ use doldam_proto::path::FsPath;
 use futures::StreamExt;
 use serde::Serialize;
 
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::remote_tree::joined;
 use crate::session::Session;
 use crate::sources::Outcomes;

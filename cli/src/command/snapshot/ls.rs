@@ -8,8 +8,7 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use super::DirArgs;
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::expansion::expand;
 use crate::glob::is_pattern;
 use crate::output::size::{counted, human_bytes};

@@ -10,9 +10,8 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::parse_duration;
-use crate::command::CommandResult;
 use crate::destination::remote_path;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::counted;
 use crate::session::Session;

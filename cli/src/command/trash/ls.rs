@@ -6,8 +6,7 @@ use doldam_client::{Client, DeletedFile, FileKind};
 use futures::StreamExt;
 use serde::Serialize;
 
-use crate::command::CommandResult;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::{counted, human_bytes};
 use crate::output::time::utc;

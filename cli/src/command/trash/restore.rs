@@ -12,9 +12,8 @@ use futures::stream::{self, StreamExt};
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::command::CommandResult;
 use crate::destination::remote_path;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::glob::{self, Step};
 use crate::session::Session;
 use crate::sources::Outcomes;

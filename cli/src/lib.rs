@@ -1,0 +1,187 @@
+//! The `doldam` command: every client command and the servers in one binary.
+//!
+//! Imports run one way. The [`parser`] knows the list of [`command`]s, the commands use the other modules, and those
+//! know neither. Results go to standard output and all other messages to standard error ([`output`]).
+
+mod args;
+mod command;
+mod completion;
+mod config;
+mod destination;
+mod error;
+mod exit_code;
+mod expansion;
+mod glob;
+mod hedge;
+mod help;
+#[cfg(test)]
+mod help_examples_test;
+mod local_tree;
+mod messages;
+mod output;
+mod parser;
+mod permission_change;
+mod preserve;
+mod progress;
+#[cfg(test)]
+mod reference;
+mod remote_tree;
+mod resume;
+mod server;
+mod session;
+mod signals;
+mod slow;
+mod sources;
+mod streaming;
+mod summary;
+mod traces;
+mod transfer;
+mod tree_change;
+mod usage;
+
+use clap::CommandFactory;
+use doldam_runtime::telemetry::{LOG_VARIABLE, LogFormat, LogOptions};
+
+use self::args::GlobalArgs;
+use self::command::Command;
+use self::error::{CommandError, CommandResult};
+use self::exit_code::ExitCode;
+use self::messages::Messages;
+use self::parser::Cli;
+use self::progress::Progress;
+use self::server::LogFormatChoice;
+use self::session::Session;
+use self::signals::Signals;
+use self::traces::Tracing;
+
+/// Threads that a client command uses at most: more would not fill a network any faster.
+const CLIENT_THREADS_MAX: usize = 4;
+
+/// Runs the command line of this process and returns its exit code.
+pub fn main() -> std::process::ExitCode {
+    completion::complete_if_asked();
+    let Cli { mut global, command } = Cli::from_command_line();
+    global.logs_json = command.log_format() == Some(LogFormatChoice::Json);
+    let draw = !global.quiet
+        && !global.json
+        && !command.is_server()
+        && std::io::IsTerminal::is_terminal(&std::io::stderr());
+    let progress = Progress::new(draw);
+    let messages = Messages::new(command.name(), &global, progress.clone());
+    let result = init_logging(&global, &command).and_then(|tracing| {
+        // Not dropped by a panic either: that would wait for the thread that listens for signals.
+        let runtime = std::mem::ManuallyDrop::new(runtime(&command, &global)?);
+        let result = runtime.block_on(tracing.during(&messages, run(command, &global, &progress)));
+        // What blocks for ever, such as a read of standard input, is left behind.
+        std::mem::ManuallyDrop::into_inner(runtime).shutdown_background();
+        result
+    });
+    progress.finish();
+    exit(&messages, result).into()
+}
+
+/// Starts the log: warnings for client commands, what happens for servers; -v says more. With a collector also the
+/// traces, which are to be sent to it.
+///
+/// # Errors
+/// If `DOLDAM_LOG` is no filter.
+fn init_logging(global: &GlobalArgs, command: &Command) -> Result<Tracing, CommandError> {
+    let mut options = match (command.is_server(), command.is_cluster() || global.quiet) {
+        (true, false) => LogOptions::server(),
+        // A whole cluster in one process would talk over what it prints.
+        (true, true) | (false, _) => LogOptions::quiet(),
+    };
+    match global.verbose {
+        0 => {}
+        1 => options.filter = LogOptions::server().filter,
+        _ => {
+            options.filter = String::from(
+                "info,doldam=debug,doldam_namenode=debug,doldam_datanode=debug,\
+                 doldam_client=debug,doldam_runtime=debug",
+            );
+        }
+    }
+    if let Some(LogFormatChoice::Json) = command.log_format() {
+        options.format = LogFormat::Json;
+    }
+    let overriding = std::env::var(LOG_VARIABLE).ok();
+    Tracing::init(global, command.name(), command.is_server(), &options, overriding.as_deref()).map_err(|error| {
+        CommandError::request(
+            format!("{LOG_VARIABLE}: {error}"),
+            "write a level, or MODULE=LEVEL separated by commas, such as info,doldam_client=debug",
+        )
+    })
+}
+
+/// Says what is to be said about a failure.
+fn exit(messages: &Messages, result: CommandResult) -> ExitCode {
+    match result {
+        Ok(code) => code,
+        Err(error) if error.is_closed_pipe() => ExitCode::Done,
+        Err(error) => {
+            messages.error(&error);
+            error.exit_code()
+        }
+    }
+}
+
+async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> CommandResult {
+    let mut session = Session::open(command.name(), global, progress)?;
+    if command.is_server() {
+        return Box::pin(command.run(&mut session, Cli::command)).await;
+    }
+    let mut signals = Signals::listen()?;
+    signals::leave_when_stuck()?;
+    let (messages, resumption) = (session.messages.clone(), command.resumption());
+    let result = tokio::select! {
+        result = Box::pin(command.run(&mut session, Cli::command)) => Some(result),
+        signal = signals.next() => {
+            progress.finish();
+            let done = progress.what_is_done().into_iter();
+            let told: Vec<String> = done.chain(resumption.map(ToOwned::to_owned)).collect();
+            // Silent if nothing was changed: who ends `tail -f` needs to hear nothing.
+            if !told.is_empty() {
+                messages.warn(&format!("{signal}: {}", told.join("; ")));
+            }
+            None
+        }
+    };
+    if !matches!(result, Some(Ok(ExitCode::Done))) {
+        // Leaving the command has dropped it, and with it what it was writing. It may also have given up by itself.
+        session.settle().await;
+    }
+    let Some(result) = result else { return Ok(ExitCode::Interrupted) };
+    // What the command came to does not change if nobody reads the end of what it says.
+    session.output.outlive_reader();
+    let flushed = session.output.flush();
+    let code = match result {
+        // Who has read enough does not make good what failed until then.
+        Err(error) if error.is_closed_pipe() && messages.have_told_error() => ExitCode::Partial,
+        result => result?,
+    };
+    flushed?;
+    Ok(code)
+}
+
+/// The executor for `command`.
+fn runtime(
+    command: &Command,
+    global: &GlobalArgs,
+) -> Result<tokio::runtime::Runtime, CommandError> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = global.threads.map_or(cores.min(CLIENT_THREADS_MAX), usize::from);
+    let mut builder = if command.is_server() {
+        tokio::runtime::Builder::new_multi_thread()
+    } else if threads == 1 {
+        tokio::runtime::Builder::new_current_thread()
+    } else {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        builder.worker_threads(threads);
+        builder
+    };
+    builder.enable_all().build().map_err(|source| CommandError::Server {
+        what: "cannot start threads".to_owned(),
+        next_step: "raise the limit of processes (`ulimit -u`)".to_owned(),
+        source: Some(Box::new(source)),
+    })
+}
