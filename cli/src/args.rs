@@ -3,6 +3,9 @@
 //! A flag overrides the environment (`DOLDAM_*`), which overrides the configuration file ([`crate::config`]), which
 //! overrides the defaults.
 
+pub(crate) mod hedge;
+pub(crate) mod permission_change;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use doldam_proto::limits::REPLICATION_MAX;
 use doldam_proto::path::{FsPath, PathError};
 use doldam_runtime::config::{ByteSize, HumanDuration};
 
-use crate::hedge::HedgeChoice;
+use crate::args::hedge::HedgeChoice;
 
 /// The standard OpenTelemetry variable that names the trace collector.
 #[cfg(feature = "otlp")]

@@ -24,9 +24,9 @@ use doldam_proto::limits::REPLICATION_MAX;
 use doldam_runtime::config::{ByteSize, HumanDuration, find_config, load_toml};
 use serde::Deserialize;
 
+use crate::args::hedge::HedgeChoice;
 use crate::args::{GlobalArgs, ParallelArgs, WriteArgs, parse_address, parse_umask};
 use crate::error::CommandError;
-use crate::hedge::HedgeChoice;
 
 /// Where the namenode is if nobody says.
 pub(crate) const NAMENODE_DEFAULT: &str = "127.0.0.1:8020";

@@ -5,39 +5,18 @@
 
 mod args;
 mod command;
-mod completion;
 mod config;
-mod destination;
 mod error;
 mod exit_code;
-mod expansion;
-mod glob;
-mod hedge;
-mod help;
-#[cfg(test)]
-mod help_examples_test;
-mod local_tree;
-mod messages;
+mod outliers;
 mod output;
 mod parser;
-mod permission_change;
-mod preserve;
-mod progress;
-#[cfg(test)]
-mod reference;
-mod remote_tree;
-mod resume;
 mod server;
 mod session;
 mod signals;
-mod slow;
-mod sources;
-mod streaming;
-mod summary;
 mod traces;
 mod transfer;
-mod tree_change;
-mod usage;
+mod tree;
 
 use clap::CommandFactory;
 use doldam_runtime::telemetry::{LOG_VARIABLE, LogFormat, LogOptions};
@@ -46,9 +25,10 @@ use self::args::GlobalArgs;
 use self::command::Command;
 use self::error::{CommandError, CommandResult};
 use self::exit_code::ExitCode;
-use self::messages::Messages;
+use self::output::messages::Messages;
+use self::output::progress::Progress;
 use self::parser::Cli;
-use self::progress::Progress;
+use self::parser::completion;
 use self::server::LogFormatChoice;
 use self::session::Session;
 use self::signals::Signals;

@@ -6,8 +6,11 @@
 //! so that a directory of a million entries is neither held in memory nor waited for.
 
 pub(crate) mod entry;
+pub(crate) mod messages;
+pub(crate) mod progress;
 pub(crate) mod sink;
 pub(crate) mod size;
+pub(crate) mod summary;
 pub(crate) mod table;
 pub(crate) mod time;
 

@@ -1,5 +1,8 @@
 //! Parses the command line into the global options and one [`Command`].
 
+pub(crate) mod completion;
+pub(crate) mod help;
+
 use std::cell::LazyCell;
 use std::ffi::OsString;
 
@@ -9,7 +12,7 @@ use crate::args::GlobalArgs;
 use crate::command::Command;
 use crate::error::ErrorRecord;
 use crate::exit_code::EXIT_CODES_HELP;
-use crate::help;
+use crate::parser::help;
 
 /// Doldam, a distributed file system: store, fetch and manage files, and run the servers.
 ///
@@ -244,3 +247,8 @@ mod tests {
         }
     }
 }
+
+#[cfg(test)]
+mod help_examples_test;
+#[cfg(test)]
+pub(crate) mod reference;

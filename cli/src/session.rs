@@ -13,9 +13,9 @@ use serde::Serialize;
 use crate::args::{ColorChoice, GlobalArgs};
 use crate::config::{ConfigFile, Settings};
 use crate::error::CommandError;
-use crate::messages::{Messages, no_color};
+use crate::output::messages::{Messages, no_color};
+use crate::output::progress::Progress;
 use crate::output::{Format, Output};
-use crate::progress::Progress;
 
 /// How long an interrupted command may take to give up what it was writing.
 const SETTLE_WITHIN: Duration = Duration::from_secs(2);

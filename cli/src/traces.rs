@@ -9,7 +9,7 @@ use crate::args::GlobalArgs;
 #[cfg(feature = "otlp")]
 use crate::args::OTLP_ENDPOINT_VARIABLE;
 use crate::error::CommandError;
-use crate::messages::Messages;
+use crate::output::messages::Messages;
 
 /// Longest wait of a client command for the collector to take its last spans: somebody waits for the prompt.
 #[cfg(feature = "otlp")]

@@ -3,13 +3,18 @@
 //! A source of jobs is read as fast as they are done, never ahead; small files share the slots, a
 //! large one takes half of them, since it has several blocks in flight by itself.
 
+pub(crate) mod destination;
+pub(crate) mod preserve;
+pub(crate) mod resume;
+pub(crate) mod streaming;
+
 use std::future::Future;
 
 use futures::stream::{FuturesUnordered, Stream, StreamExt};
 
 use crate::error::CommandError;
 use crate::exit_code::Tally;
-use crate::messages::Messages;
+use crate::output::messages::Messages;
 
 /// Small files in flight if nobody says.
 pub(crate) const SLOTS_DEFAULT: usize = 16;
@@ -128,7 +133,7 @@ mod tests {
 
     use super::*;
     use crate::exit_code::ExitCode;
-    use crate::messages::testing::silent;
+    use crate::output::messages::testing::silent;
 
     struct Bytes(u64);
 

@@ -16,23 +16,23 @@ use doldam_runtime::pool::{ConnectionPool, PoolLimits};
 use tokio_util::task::TaskTracker;
 
 use crate::admin::{ClusterReport, FsckStream};
-use crate::append::AppendOptions;
 use crate::block_stream::Streams;
-use crate::concat::ConcatOptions;
+use crate::compose::concat::ConcatOptions;
+use crate::compose::copy::CopyOptions;
 use crate::config::ClientConfig;
-use crate::copy::CopyOptions;
-use crate::create::CreateOptions;
 use crate::engine::slow_node::SlowNodeLimits;
 use crate::error::ClientError;
-use crate::get::{GetOptions, ReadReport};
-use crate::listing::{ListPage, ListStream};
 use crate::metadata::{Attributes, Hello, Metadata};
-use crate::open_file::OpenFile;
-use crate::put::PutOptions;
-use crate::reader::FileReader;
-use crate::replica_choice::ReplicaChoice;
-use crate::walk::WalkStream;
-use crate::writer::WriteReport;
+use crate::namespace::listing::{ListPage, ListStream};
+use crate::namespace::walk::WalkStream;
+use crate::read::get::{GetOptions, ReadReport};
+use crate::read::open_file::OpenFile;
+use crate::read::reader::FileReader;
+use crate::read::replica_choice::ReplicaChoice;
+use crate::write::append::AppendOptions;
+use crate::write::create::CreateOptions;
+use crate::write::put::PutOptions;
+use crate::write::writer::WriteReport;
 
 /// A connection to a cluster. Cheap to clone; clones share everything.
 ///
@@ -414,7 +414,7 @@ impl Client {
         path: impl AsRef<str>,
         length: u64,
     ) -> Result<WriteReport, ClientError> {
-        crate::append::truncate(&self.inner, parse(path.as_ref())?, length).await
+        crate::write::append::truncate(&self.inner, parse(path.as_ref())?, length).await
     }
 
     /// Opens a file for reading. Cancel-safe.
@@ -442,7 +442,7 @@ impl Client {
         target: impl AsRef<str>,
         options: PutOptions,
     ) -> Result<WriteReport, ClientError> {
-        crate::put::put_file(&self.inner, source, parse(target.as_ref())?, options).await
+        crate::write::put::put_file(&self.inner, source, parse(target.as_ref())?, options).await
     }
 
     /// Copies the file `source` to `target`, whole or not at all, as it was when this began. The datanodes that have
@@ -461,7 +461,7 @@ impl Client {
         options: CopyOptions,
     ) -> Result<WriteReport, ClientError> {
         let (source, target) = (parse(source.as_ref())?, parse(target.as_ref())?);
-        crate::copy::copy(&self.inner, source, target, options).await
+        crate::compose::copy::copy(&self.inner, source, target, options).await
     }
 
     /// Appends the files `sources` to `target` and deletes them, in one step: until then every file is what it was. The
@@ -479,7 +479,7 @@ impl Client {
         options: ConcatOptions,
     ) -> Result<WriteReport, ClientError> {
         let sources = sources.iter().map(|path| parse(path.as_ref())).collect::<Result<_, _>>()?;
-        crate::concat::concat(&self.inner, parse(target.as_ref())?, sources, options).await
+        crate::compose::concat::concat(&self.inner, parse(target.as_ref())?, sources, options).await
     }
 
     /// Fetches `source` into the local file `target`, whole or not at all: the bytes go to a temporary file beside
@@ -493,7 +493,7 @@ impl Client {
         target: &Path,
         options: GetOptions,
     ) -> Result<ReadReport, ClientError> {
-        crate::get::get_file(&self.inner, parse(source.as_ref())?, target, options).await
+        crate::read::get::get_file(&self.inner, parse(source.as_ref())?, target, options).await
     }
 
     /// The namenode's side.

@@ -4,6 +4,9 @@
 //! time. A block is made by nodes that have the most of it, if any of them can; others fetch what they lack. Each node
 //! makes its replica by itself, so what one cannot do is a debt that the cluster heals, not an error.
 
+pub(crate) mod concat;
+pub(crate) mod copy;
+
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
@@ -29,8 +32,8 @@ use crate::block_stream::compose::{NewBlock, compose_block};
 use crate::client::Inner;
 use crate::engine::write_pipeline::Allocation;
 use crate::error::{ClientError, NodeFailure};
-use crate::open_file::OpenFile;
-use crate::session::OpenWrite;
+use crate::read::open_file::OpenFile;
+use crate::write::driver::OpenWrite;
 
 /// Nodes that a block may be read from, besides the one that makes a new one of it.
 const SOURCES_MAX: usize = 3;

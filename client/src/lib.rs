@@ -66,51 +66,28 @@
 //! connections. What comes of a future that is dropped half-way is said at [`Client`], and at each method.
 
 pub mod admin;
-mod append;
-mod block_reader;
 mod block_stream;
-mod byte_stream;
 mod client;
 mod compose;
-mod concat;
 mod config;
-mod copy;
-mod create;
-mod empty;
 mod engine;
 mod error;
-mod feed;
-mod get;
-mod listing;
 mod metadata;
-mod open_file;
-mod policy;
-mod put;
-mod reader;
-mod replica_choice;
+mod namespace;
+mod read;
 mod resume;
-mod rooms;
-mod session;
-mod snapshot;
-mod source;
-mod trash;
-mod walk;
 mod whole;
-mod writer;
-mod xattr;
+mod write;
 
 pub use admin::{
     AtRisk, BalanceReport, BlockHealth, ClusterReport, CopyReason, DatanodeReport, ExplainedBlock,
     ExplainedFile, FsckBlock, FsckFile, FsckStream, NodeMode, NodeReason, Probe, ProbeFailure,
     ProbeStep, RepairReport, RunningCopy, StuckFile, VolumeReport, WaitingBlock,
 };
-pub use append::AppendOptions;
-pub use byte_stream::ByteStream;
 pub use client::{Client, ClientBuilder};
-pub use concat::ConcatOptions;
+pub use compose::concat::ConcatOptions;
+pub use compose::copy::CopyOptions;
 pub use config::ClientConfig;
-pub use copy::CopyOptions;
-pub use create::{CreateOptions, WriteOptions};
 pub use doldam_proto::FsError;
 pub use doldam_proto::digest::FileDigest;
 pub use doldam_proto::error::ErrorKind;
@@ -120,16 +97,19 @@ pub use doldam_proto::node::{NodeAddress, NodeState};
 pub use doldam_proto::path::{FsPath, PathError};
 pub use doldam_proto::permissions::{Access, Permissions};
 pub use error::{ClientError, NamenodeFailure, NodeFailure};
-pub use get::{GetOptions, ReadReport};
-pub use listing::{ListPage, ListStream};
-pub use policy::PolicyChange;
-pub use put::PutOptions;
-pub use reader::{BadReplica, FileReader, Verification};
+pub use namespace::listing::{ListPage, ListStream};
+pub use namespace::policy::PolicyChange;
+pub use namespace::trash::{DeletedFile, TrashStream};
+pub use namespace::walk::WalkStream;
+pub use namespace::xattr::XattrMode;
+pub use read::byte_stream::ByteStream;
+pub use read::get::{GetOptions, ReadReport};
+pub use read::reader::{BadReplica, FileReader, Verification};
 pub use resume::{Resume, is_partial, local_digest};
-pub use trash::{DeletedFile, TrashStream};
-pub use walk::WalkStream;
-pub use writer::{FileWriter, WriteReport};
-pub use xattr::XattrMode;
+pub use write::append::AppendOptions;
+pub use write::create::{CreateOptions, WriteOptions};
+pub use write::put::PutOptions;
+pub use write::writer::{FileWriter, WriteReport};
 
 /// Told how many more bytes of a transfer are done, from any thread; must return quickly.
 ///

@@ -15,8 +15,8 @@ use doldam_runtime::tasks::run_blocking;
 use futures::stream::{self, Stream, StreamExt};
 
 use crate::error::ClientError;
-use crate::open_file::OpenFile;
-use crate::source::LocalFile;
+use crate::read::open_file::OpenFile;
+use crate::write::source::LocalFile;
 
 /// How the names of partial files end; they start with a dot.
 const PARTIAL_SUFFIX: &str = ".doldam-part";

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use crate::client::Client;
-use crate::create::WriteOptions;
 use crate::error::ClientError;
-use crate::writer::WriteReport;
+use crate::write::create::WriteOptions;
+use crate::write::writer::WriteReport;
 
 impl Client {
     /// All bytes of the file at `path`, verified. For files that fit into memory; [`open`](Self::open) reads others.

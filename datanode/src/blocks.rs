@@ -25,32 +25,14 @@
 //! Everything in here blocks. What touches no more than the page cache is called inline by the
 //! block streams; whatever waits for a disk (syncs, verification) runs in blocking threads.
 
-pub(crate) mod anew;
-pub(crate) mod assembly;
-pub(crate) mod kept;
-pub(crate) mod kept_open;
-pub(crate) mod late_sync;
-pub(crate) mod layout;
-pub(crate) mod left;
-pub(crate) mod log_format;
-pub(crate) mod log_replay;
-pub(crate) mod open;
-pub(crate) mod partial;
-pub(crate) mod publish;
-pub(crate) mod readable;
-pub(crate) mod recovery;
+pub(crate) mod format;
+pub(crate) mod read;
 pub(crate) mod removal;
-pub(crate) mod scrub_file;
-pub(crate) mod sidecar;
-pub(crate) mod small_log;
 pub(crate) mod startup;
 pub(crate) mod store;
-pub(crate) mod taken_out;
-pub(crate) mod takeover;
-pub(crate) mod twin;
-pub(crate) mod verify;
-pub(crate) mod version_file;
+pub(crate) mod sync;
 pub(crate) mod volume;
+pub(crate) mod write;
 
 #[cfg(test)]
 mod crash_test;

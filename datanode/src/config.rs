@@ -8,7 +8,7 @@ use doldam_runtime::config::{ByteSize, HumanDuration};
 use doldam_runtime::connection::Deadlines;
 use serde::{Deserialize, Serialize};
 
-use crate::engine::repair_share::RepairShare;
+use crate::engine::repair_throttle::RepairShare;
 
 /// Address at which a datanode listens if it is not told.
 pub const LISTEN_DEFAULT: &str = "127.0.0.1:8030";

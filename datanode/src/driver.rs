@@ -4,7 +4,7 @@
 //! what to do; and does it. Copies run on the data runtimes, what waits for a disk runs in blocking
 //! threads, so the loop itself never waits for an order.
 
-mod recovery;
+mod lease_recovery;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -25,7 +25,7 @@ use crate::blocks::StoreError;
 use crate::engine::orders::{Action, OrderBook, OrderLimits};
 use crate::engine::receive::Ordered;
 use crate::engine::replica::ReplicaKey;
-use crate::news::Report;
+use crate::incremental_block_report::Report;
 use crate::node::Node;
 use crate::stream::copy::copy_replica;
 use crate::stream::failure::chain;
@@ -184,15 +184,15 @@ impl Driver {
                         dropped.map(|_was_here| ()).map_err(|cause| chain(&cause))
                     });
                 } else {
-                    self.in_task("drop", end, left, recovery::drop_replica(node, key, until));
+                    self.in_task("drop", end, left, lease_recovery::drop_replica(node, key, until));
                 }
             }
             OrderKind::Recover(recover) => {
-                let recovering = recovery::recover(node, order.id, recover);
+                let recovering = lease_recovery::recover(node, order.id, recover);
                 self.in_task("recover", end, left, recovering);
             }
             OrderKind::Finish(finish) => {
-                self.in_task("finish", end, left, recovery::finish(node, finish));
+                self.in_task("finish", end, left, lease_recovery::finish(node, finish));
             }
             OrderKind::Verify(verify) => {
                 self.in_blocking_thread("verify", end, move || verify_replica(&node, verify));

@@ -18,15 +18,15 @@
 
 #![cfg_attr(not(test), deny(clippy::wildcard_enum_match_arm))]
 
+pub(crate) mod failed_volume_grace;
 pub(crate) mod inventory;
-pub(crate) mod let_go;
-pub(crate) mod log_segments;
 pub(crate) mod open_blocks;
 pub(crate) mod orders;
 pub(crate) mod outbox;
 pub(crate) mod receive;
-pub(crate) mod repair_share;
+pub(crate) mod repair_throttle;
 pub(crate) mod replica;
 pub(crate) mod scrub_plan;
 pub(crate) mod startup_plan;
 pub(crate) mod volume_choice;
+pub(crate) mod wal_segments;

@@ -5,11 +5,13 @@ use doldam_proto::digest::block::{stored_nodes, subtree_value};
 use doldam_proto::digest::{ChainingValue, VALUE_BYTES};
 use doldam_proto::id::{BlockId, ClusterId, Generation, NodeUuid};
 
-use crate::blocks::layout::ReplicaName;
-use crate::blocks::log_format::{Record, read_segment};
-use crate::blocks::scrub_file::{decode_position, encode_position};
-use crate::blocks::sidecar::{SIDECAR_HEADER_BYTES, SidecarError, SidecarHeader, sidecar_bytes};
-use crate::blocks::version_file::{FolderIdentity, VersionFileError};
+use crate::blocks::format::layout::ReplicaName;
+use crate::blocks::format::scrub_file::{decode_position, encode_position};
+use crate::blocks::format::sidecar::{
+    SIDECAR_HEADER_BYTES, SidecarError, SidecarHeader, sidecar_bytes,
+};
+use crate::blocks::format::version_file::{FolderIdentity, VersionFileError};
+use crate::blocks::sync::wal::format::{Record, read_segment};
 
 /// What a sidecar says of its replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,7 +114,7 @@ pub fn replica_file(name: &str) -> Option<(BlockId, Generation, Option<u64>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::blocks::sidecar::encode_sidecar;
+    use crate::blocks::format::sidecar::encode_sidecar;
     use crate::engine::replica::ReplicaKey;
     use crate::testing::{bytes, tree_of};
 

@@ -28,22 +28,22 @@ mod blocks;
 mod config;
 mod driver;
 mod engine;
-mod folder_watch;
+mod incremental_block_report;
 pub mod inspect;
-mod late_syncer;
 mod metrics;
 mod namenode_link;
-mod news;
 mod node;
 mod pages;
 mod scrubber;
 mod start;
 mod stream;
+mod sync_worker;
+mod volume_checker;
 
 #[cfg(test)]
 mod testing;
 
-pub use blocks::version_file::VersionFileError;
+pub use blocks::format::version_file::VersionFileError;
 pub use blocks::volume::FolderError;
 pub use config::{BadSetting, DatanodeConfig, LISTEN_DEFAULT};
 pub use namenode_link::LinkError;

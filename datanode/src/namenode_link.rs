@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use tonic::{Code, Request, Status};
 use tracing::{info, warn};
 
-use crate::blocks::version_file::FolderIdentity;
+use crate::blocks::format::version_file::FolderIdentity;
 use crate::blocks::volume::FolderError;
 use crate::driver::LinkEvent;
 use crate::node::Node;
@@ -277,5 +277,4 @@ fn tell_what_may_go(node: &Node) {
 }
 
 #[cfg(test)]
-#[path = "namenode_link/link_test.rs"]
 mod tests;

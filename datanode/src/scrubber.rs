@@ -16,9 +16,9 @@ use futures::future::join_all;
 use tracing::{info, warn};
 
 use crate::blocks::StoreError;
-use crate::blocks::scrub_file::{load_position, save_position};
+use crate::blocks::format::scrub_file::{load_position, save_position};
+use crate::blocks::read::verify::Verification;
 use crate::blocks::store::BlockStore;
-use crate::blocks::verify::Verification;
 use crate::blocks::volume::Volume;
 use crate::engine::replica::{ReplicaKey, VolumeIndex};
 use crate::engine::scrub_plan::{ScrubLimits, ScrubPosition, Step};
@@ -225,5 +225,4 @@ fn next_good(
 }
 
 #[cfg(test)]
-#[path = "scrubber_test.rs"]
 mod tests;

@@ -14,27 +14,27 @@ use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes, run_blocking};
 use tokio::sync::Semaphore;
 use tracing::{info, warn};
 
+use crate::blocks::format::version_file::FolderIdentity;
 use crate::blocks::startup::{
     Duplicate, Scan, judge_duplicate, open_folders, remove_duplicate, require_one, scan,
 };
 use crate::blocks::store::BlockStore;
-use crate::blocks::version_file::FolderIdentity;
 use crate::blocks::volume::{FolderError, Volume};
 use crate::config::{BadSetting, DatanodeConfig};
 use crate::driver::Driver;
 use crate::engine::inventory::Inventory;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
-use crate::folder_watch::watch_folders;
-use crate::late_syncer::sync_late;
+use crate::incremental_block_report::News;
 use crate::metrics::Metrics;
 use crate::namenode_link::{LinkError, keep_link};
-use crate::news::News;
 use crate::node::{Membership, Node, Repairs};
 use crate::pages::pages;
 use crate::scrubber::scrub_folders;
 use crate::stream::buffers::BufferPool;
 use crate::stream::failure::chain;
 use crate::stream::listener::listen;
+use crate::sync_worker::sync_late;
+use crate::volume_checker::watch_folders;
 
 /// Blocking threads of each data runtime: syncs that may run at the same time.
 const BLOCKING_THREADS: usize = 16;
@@ -351,5 +351,4 @@ fn settle_duplicate(store: &Arc<BlockStore>, key: ReplicaKey, mut second: Replic
 }
 
 #[cfg(test)]
-#[path = "start_test.rs"]
 mod tests;

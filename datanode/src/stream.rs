@@ -20,13 +20,8 @@
 pub(crate) mod buffers;
 pub(crate) mod compose;
 pub(crate) mod copy;
-pub(crate) mod exchange;
 pub(crate) mod failure;
-pub(crate) mod feed;
-pub(crate) mod forward;
 pub(crate) mod listener;
-pub(crate) mod piece;
 pub(crate) mod read;
-pub(crate) mod resume;
 pub(crate) mod serve;
 pub(crate) mod write;

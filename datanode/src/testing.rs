@@ -21,12 +21,12 @@ use parking_lot::{Condvar, Mutex};
 use tempfile::TempDir;
 
 use crate::blocks::StoreError;
-use crate::blocks::layout::Layout;
+use crate::blocks::format::layout::Layout;
 use crate::blocks::startup::{open_layouts, scan};
 use crate::blocks::store::BlockStore;
 use crate::engine::inventory::Inventory;
 use crate::engine::replica::ReplicaKey;
-use crate::news::News;
+use crate::incremental_block_report::News;
 
 /// Bytes that differ from group to group.
 pub(crate) fn bytes(length: usize) -> Vec<u8> {

@@ -19,7 +19,7 @@ pub mod stream;
 pub mod visibility;
 
 #[cfg(test)]
-mod oracle_test;
+mod tests;
 
 pub use history::{Change, Content, History, Ticket};
 

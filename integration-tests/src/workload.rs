@@ -4,8 +4,8 @@
 //! anybody. What they do follows from a seed; when, from the machine. Files that are flushed, synced, written on and
 //! cut have clients of their own, which may be killed: [`streams`].
 
-pub mod hand;
 mod reader;
+pub mod scripted_client;
 pub mod streams;
 pub mod verdict;
 mod writer;

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::engine::cluster::LivenessLimits;
 use crate::engine::repair::RepairLimits;
-use crate::engine::repair::budget::BudgetLimits;
-use crate::engine::repair::pause::PauseLimits;
+use crate::engine::repair::copy::budget::BudgetLimits;
+use crate::engine::repair::policy::pause::PauseLimits;
 use crate::journal::JournalOptions;
 
 /// Lengths of a segment of the journal. The shortest holds the largest record. A simulation has only small records, and

@@ -3,14 +3,14 @@
 //! The engine's planners decide; this loop tells them what happened, and does what they say through the
 //! [`driver`](crate::driver) and the [`links`] to the datanodes. It is one task: everything it owns has one owner.
 
-pub(crate) mod hub;
+pub(crate) mod access_times;
+mod block_reports;
 pub(crate) mod leases;
 pub(crate) mod links;
-pub(crate) mod questions;
-pub(crate) mod reads;
-mod reports;
+pub(crate) mod periodic;
+pub(crate) mod repair_queries;
+pub(crate) mod shared_state;
 mod trash;
-pub(crate) mod upkeep;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -29,15 +29,15 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tracing::{error, info, warn};
 
-use self::hub::{Hub, NodeMessage};
-use self::questions::Question;
-use self::upkeep::Upkeep;
+use self::periodic::Upkeep;
+use self::repair_queries::Question;
+use self::shared_state::{Hub, NodeMessage};
 use crate::driver::{Driver, News};
-use crate::engine::cluster::inventory::Inventory;
+use crate::engine::cluster::block_report::Inventory;
 use crate::engine::cluster::{Transition, Uptime};
+use crate::engine::lease_recovery::{RecoveryPlanner, RecoveryStats};
 use crate::engine::namespace::view;
 use crate::engine::placement::Chance;
-use crate::engine::recovery::{RecoveryPlanner, RecoveryStats};
 use crate::engine::repair::{
     Action, Event, OrderEnd, ProposalEnd, RepairLimits, RepairPlanner, RepairStats, Surroundings,
 };

@@ -12,9 +12,9 @@
 //! told that it is lost, not that nothing was done.
 
 mod checkpoint;
+mod durable_index;
 pub mod identity;
 mod open;
-mod progress;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -34,8 +34,8 @@ use prost::Message;
 use tokio::sync::{Notify, oneshot};
 use tracing::error;
 
+use self::durable_index::Progress;
 pub use self::open::{DriverOptions, StartError};
-use self::progress::Progress;
 use self::queue::{Proposal, ProposalQueue, Refused};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::tables::Tables;

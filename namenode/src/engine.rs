@@ -8,9 +8,9 @@
 
 pub mod cluster;
 pub mod invariant;
+pub mod lease_recovery;
 pub mod namespace;
 pub mod placement;
 pub mod records;
-pub mod recovery;
 pub mod repair;
 pub mod tables;

@@ -7,7 +7,7 @@ use doldam_proto::node::NodeState;
 use doldam_runtime::http::{Health, Pages, escape_html};
 use prometheus_client::registry::Registry;
 
-use crate::control::hub::Hub;
+use crate::control::shared_state::Hub;
 use crate::driver::Driver;
 use crate::engine::cluster::Mode;
 

@@ -29,14 +29,10 @@ mod crash_test;
 #[cfg(test)]
 mod damage_test;
 mod group_commit;
-#[cfg(test)]
-mod group_commit_test;
-mod keeper;
 mod record;
-#[cfg(test)]
-mod record_test;
 mod replay;
 mod segment;
+mod segment_allocator;
 mod tail;
 #[cfg(test)]
 pub(crate) mod test_disk;
@@ -52,9 +48,9 @@ use std::time::Duration;
 use doldam_proto::id::JournalIndex;
 
 pub use self::group_commit::{AppendDone, CommitLoop, JournalWriter, OnBatch, WrittenBatch, start};
-pub use self::keeper::SegmentKeeper;
 pub use self::record::{Record, RecordRef};
 pub use self::replay::{CutTail, JournalEnd, Replay};
+pub use self::segment_allocator::SegmentKeeper;
 
 /// Why the journal cannot go on.
 #[derive(Debug, thiserror::Error)]

@@ -10,12 +10,12 @@ mod client_service;
 mod datanode_service;
 mod explain;
 mod fsck;
+mod heartbeat;
 mod locate;
 mod node_mode;
-mod old_copy;
 mod policy;
 mod repair;
-mod report;
+mod restore_guard;
 mod services;
 mod snapshot;
 #[cfg(test)]
@@ -41,11 +41,11 @@ use tonic::{Response, Status};
 use crate::audit::AuditLog;
 use crate::callers::Callers;
 use crate::config::NamenodeConfig;
-use crate::control::hub::Hub;
+use crate::control::shared_state::Hub;
 use crate::driver::{Asked, Driver};
 use crate::engine::namespace::view;
 use crate::engine::placement::Chance;
-use crate::engine::repair::rack_repair;
+use crate::engine::repair::policy::rack_repair;
 use crate::metrics::{CallOutcome, Method, Metrics};
 pub(crate) use services::Services;
 

@@ -19,7 +19,7 @@ mod conformance_test;
 mod database;
 mod overlay;
 #[cfg(test)]
-mod store_test;
+mod tests;
 
 use std::cell::Cell;
 use std::ops::Bound;

@@ -16,9 +16,7 @@ pub mod group;
 pub mod proof;
 
 #[cfg(test)]
-mod digest_test;
-#[cfg(test)]
-mod proof_test;
+mod tests;
 
 use std::fmt;
 

@@ -5,7 +5,7 @@
 pub mod status;
 
 #[cfg(test)]
-mod error_test;
+mod tests;
 
 use serde::{Deserialize, Serialize};
 

@@ -9,7 +9,7 @@ pub mod handshake;
 pub mod header;
 
 #[cfg(test)]
-mod frame_test;
+mod tests;
 
 /// What a peer sent is not the protocol.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -9,15 +9,15 @@ use doldam_proto::path::FsPath;
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::destination::remote_path;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
-use crate::local_tree::{self, LocalKind};
+use crate::output::progress::Advance;
 use crate::output::raw_stdin;
 use crate::output::size::{human_bytes, human_rate, human_seconds};
-use crate::progress::Advance;
 use crate::session::Session;
-use crate::streaming::{self, StreamFailure};
+use crate::transfer::destination::remote_path;
+use crate::transfer::streaming::{self, StreamFailure};
+use crate::tree::local_tree::{self, LocalKind};
 
 /// Add local files to the end of a file in the cluster.
 ///

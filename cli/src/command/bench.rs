@@ -56,7 +56,7 @@ impl Workplace {
     /// Makes it below `parent`.
     async fn make(session: &Session, client: &Client, parent: &str) -> Result<Self, CommandError> {
         let name = format!("doldam-bench-{:016x}", session.seams.random.next_u64());
-        let path = crate::destination::remote_path(parent)?;
+        let path = crate::transfer::destination::remote_path(parent)?;
         let path = path.join(&name).map_err(|error| bad_parent(parent, &error))?;
         let made = client.mkdir(&path, true).await;
         made.map_err(CommandError::cluster("create the directory", &path))?;

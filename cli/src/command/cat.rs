@@ -4,12 +4,12 @@ use doldam_client::Client;
 
 use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand_files;
 use crate::output::sink::Sink;
-use crate::remote_tree::RemoteEntry;
+use crate::output::summary::VerificationRecord;
 use crate::session::Session;
-use crate::sources::{Outcomes, must_be_file};
-use crate::summary::VerificationRecord;
+use crate::tree::expansion::expand_files;
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::{Outcomes, must_be_file};
 
 /// Print the content of files, every byte verified.
 #[derive(Debug, clap::Args)]

@@ -15,14 +15,14 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::args::parse_remote;
-use crate::destination::remote_path;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
-use crate::expansion::expand_files;
 use crate::output::raw_stdin;
-use crate::remote_tree::{RemoteEntry, RemoteWalk, look_at_all};
 use crate::session::Session;
-use crate::sources::{Outcomes, must_be_file};
+use crate::transfer::destination::remote_path;
+use crate::tree::expansion::expand_files;
+use crate::tree::remote_tree::{RemoteEntry, RemoteWalk, look_at_all};
+use crate::tree::sources::{Outcomes, must_be_file};
 
 /// Longest line of a list: a path, of which every byte may be escaped, behind a digest.
 const LINE_BYTES_MAX: u64 = 2 * PATH_BYTES_MAX as u64 + 100;

@@ -4,7 +4,7 @@ use crate::args::parse_account;
 use crate::command::chown::{NewOwner, give};
 use crate::error::CommandResult;
 use crate::session::Session;
-use crate::tree_change::TreeArgs;
+use crate::tree::tree_change::TreeArgs;
 
 /// Give files and directories to another group.
 ///

@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::args::permission_change::PermissionChange;
 use crate::error::{CommandError, CommandResult};
 use crate::output::entry::octal;
-use crate::permission_change::PermissionChange;
 use crate::session::Session;
-use crate::tree_change::{TreeArgs, change_each};
+use crate::tree::tree_change::{TreeArgs, change_each};
 
 /// Change who may read, write and enter files and directories.
 ///

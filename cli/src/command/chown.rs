@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::args::parse_account;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
-use crate::tree_change::{TreeArgs, change_each};
+use crate::tree::tree_change::{TreeArgs, change_each};
 
 /// Give files and directories to another owner, group or both.
 ///

@@ -9,13 +9,13 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::{ParallelArgs, parse_remote};
-use crate::destination::remote_path;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
-use crate::expansion::expand_files;
 use crate::output::size::{counted, human_bytes};
 use crate::session::Session;
-use crate::sources::must_be_file;
+use crate::transfer::destination::remote_path;
+use crate::tree::expansion::expand_files;
+use crate::tree::sources::must_be_file;
 
 /// Append files to another and delete them, in one step.
 ///

@@ -10,16 +10,16 @@ use serde::Serialize;
 
 use crate::args::{ParallelArgs, WriteArgs, parse_remote};
 use crate::command::put::existing;
-use crate::destination::{Names, place, remote_path};
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::{expand_files, for_target};
+use crate::output::progress::Progress;
 use crate::output::size::human_bytes;
-use crate::progress::Progress;
-use crate::remote_tree::RemoteEntry;
+use crate::output::summary::Summary;
 use crate::session::Session;
-use crate::sources::Outcomes;
-use crate::summary::Summary;
+use crate::transfer::destination::{Names, place, remote_path};
 use crate::transfer::{self, SLOTS_DEFAULT};
+use crate::tree::expansion::{expand_files, for_target};
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::Outcomes;
 use tree::{CopyJob, Tree};
 
 /// Copy files, and with -r directories, within the cluster.

@@ -9,12 +9,12 @@ use serde::Serialize;
 
 use crate::args::{parse_block_bytes, parse_remote};
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand;
 use crate::output::size::human_bytes;
-use crate::remote_tree::RemoteEntry;
 use crate::session::Session;
-use crate::sources::Outcomes;
-use crate::usage::{above, set_policy};
+use crate::tree::expansion::expand;
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::Outcomes;
+use crate::tree::usage::{above, set_policy};
 
 /// Choose replicas and block size of new files for whole directories.
 ///

@@ -7,12 +7,12 @@ use serde::Serialize;
 
 use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand;
 use crate::output::size::human_bytes;
-use crate::remote_tree::{RemoteEntry, RemoteWalk};
 use crate::session::Session;
-use crate::sources::Outcomes;
-use crate::usage::{usage_of, without_trash};
+use crate::tree::expansion::expand;
+use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
+use crate::tree::sources::Outcomes;
+use crate::tree::usage::{usage_of, without_trash};
 
 /// Show how much is in directories.
 ///

@@ -10,10 +10,10 @@ use crate::args::parse_remote;
 use crate::command::admin::repair::{purpose, reasons};
 use crate::command::fsck::word;
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand;
 use crate::output::size::{counted, human_bytes, human_seconds};
 use crate::session::Session;
-use crate::sources::Outcomes;
+use crate::tree::expansion::expand;
+use crate::tree::sources::Outcomes;
 
 /// Blocks asked for at once.
 const PAGE_BLOCKS: u32 = 256;

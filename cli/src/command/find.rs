@@ -9,13 +9,13 @@ use doldam_runtime::config::ByteSize;
 
 use crate::args::parse_remote;
 use crate::error::CommandResult;
-use crate::expansion::expand;
-use crate::glob::name_matcher;
-use crate::glob::name_pattern::NamePattern;
 use crate::output::entry::EntryRecord;
-use crate::remote_tree::{RemoteEntry, RemoteWalk};
 use crate::session::Session;
-use crate::sources::Outcomes;
+use crate::tree::expansion::expand;
+use crate::tree::glob::name_matcher;
+use crate::tree::glob::name_pattern::NamePattern;
+use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
+use crate::tree::sources::Outcomes;
 
 const DAY_MS: u64 = 86_400_000;
 

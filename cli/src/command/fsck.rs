@@ -9,13 +9,13 @@ use serde::Serialize;
 
 use crate::args::parse_remote;
 use crate::command::stat::BlockLine;
-use crate::destination::remote_path;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
-use crate::expansion::expand;
 use crate::output::size::counted;
 use crate::session::Session;
-use crate::sources::Outcomes;
+use crate::transfer::destination::remote_path;
+use crate::tree::expansion::expand;
+use crate::tree::sources::Outcomes;
 
 /// Check that every block of every file has its replicas.
 ///

@@ -11,18 +11,18 @@ use serde::Serialize;
 
 use crate::args::{ParallelArgs, TreeHabit, parse_remote};
 use crate::command::cat;
-use crate::destination::{Existing, Names, Placement, place};
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand_files;
+use crate::output::progress::Progress;
 use crate::output::size::{human_bytes, human_rate, human_seconds};
-use crate::preserve::{self, Kept};
-use crate::progress::Progress;
-use crate::remote_tree::RemoteEntry;
-use crate::resume::{self, earlier_copy};
+use crate::output::summary::{Summary, VerificationRecord};
 use crate::session::Session;
-use crate::sources::Outcomes;
-use crate::summary::{Summary, VerificationRecord};
+use crate::transfer::destination::{Existing, Names, Placement, place};
+use crate::transfer::preserve::{self, Kept};
+use crate::transfer::resume::{self, earlier_copy};
 use crate::transfer::{self, SLOTS_DEFAULT};
+use crate::tree::expansion::expand_files;
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::Outcomes;
 use tree::{GetJob, Tree};
 
 /// Fetch files and directories from the cluster.

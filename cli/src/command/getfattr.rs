@@ -7,11 +7,11 @@ use doldam_client::Client;
 use serde::Serialize;
 
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand;
-use crate::remote_tree::{RemoteEntry, RemoteWalk};
 use crate::session::Session;
-use crate::sources::Outcomes;
-use crate::tree_change::TreeArgs;
+use crate::tree::expansion::expand;
+use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
+use crate::tree::sources::Outcomes;
+use crate::tree::tree_change::TreeArgs;
 
 /// Show what is noted about files and directories: extended attributes.
 ///

@@ -13,12 +13,12 @@ use serde::Serialize;
 use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
-use crate::expansion::expand_files;
 use crate::output::sink::Sink;
 use crate::output::size::{counted, human_bytes};
-use crate::remote_tree::{RemoteEntry, joined};
 use crate::session::Session;
-use crate::sources::Outcomes;
+use crate::tree::expansion::expand_files;
+use crate::tree::remote_tree::{RemoteEntry, joined};
+use crate::tree::sources::Outcomes;
 
 /// Fetch several files as one.
 ///

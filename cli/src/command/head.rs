@@ -5,11 +5,11 @@ use doldam_client::{Client, FsPath};
 
 use crate::args::{parse_bytes, parse_remote};
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand_files;
 use crate::output::sink::Sink;
-use crate::remote_tree::RemoteEntry;
 use crate::session::Session;
-use crate::sources::{Outcomes, must_be_file};
+use crate::tree::expansion::expand_files;
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::{Outcomes, must_be_file};
 
 /// Bytes fetched at a time.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -7,11 +7,13 @@ use futures::stream::{self, Stream, StreamExt};
 
 use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::{expand, second_look};
 use crate::output::entry::{EntryRecord, EntryStyle};
-use crate::remote_tree::{Order, RemoteEntry, RemoteWalk, SortKey, entries_of, is_trash, joined};
 use crate::session::Session;
-use crate::sources::Outcomes;
+use crate::tree::expansion::{expand, second_look};
+use crate::tree::remote_tree::{
+    Order, RemoteEntry, RemoteWalk, SortKey, entries_of, is_trash, joined,
+};
+use crate::tree::sources::Outcomes;
 
 /// Files whose replicas are asked for at once.
 const QUESTIONS_MAX: usize = 16;

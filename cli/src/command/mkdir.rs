@@ -5,10 +5,10 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::destination::remote_path;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
-use crate::sources::Outcomes;
+use crate::transfer::destination::remote_path;
+use crate::tree::sources::Outcomes;
 
 /// Create directories.
 #[derive(Debug, clap::Args)]

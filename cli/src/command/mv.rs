@@ -9,13 +9,13 @@ use serde::Serialize;
 
 use crate::args::parse_remote;
 use crate::command::put::existing;
-use crate::destination::{Names, Placement, are_apart, below, place, remote_path};
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::{expand, for_target};
-use crate::remote_tree::RemoteEntry;
 use crate::session::Session;
-use crate::sources::Outcomes;
-use crate::tree_change::{CHANGES_MAX, change_apart};
+use crate::transfer::destination::{Names, Placement, are_apart, below, place, remote_path};
+use crate::tree::expansion::{expand, for_target};
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::Outcomes;
+use crate::tree::tree_change::{CHANGES_MAX, change_apart};
 
 /// Rename files and directories.
 ///

@@ -12,19 +12,19 @@ use serde::Serialize;
 
 use crate::args::{ParallelArgs, TreeHabit, WriteArgs, parse_remote};
 use crate::config::Settings;
-use crate::destination::{Existing, Names, Placement, place, remote_path};
 use crate::error::{CommandError, CommandResult};
-use crate::local_tree::{self, FoundPaths, LocalKind};
+use crate::output::progress::Progress;
 use crate::output::raw_stdin;
 use crate::output::size::{human_bytes, human_rate, human_seconds};
-use crate::preserve::{self, Kept};
-use crate::progress::Progress;
-use crate::resume::{self, Patience, earlier_copy};
+use crate::output::summary::Summary;
 use crate::session::Session;
-use crate::sources::Outcomes;
-use crate::streaming::{self, StreamFailure};
-use crate::summary::Summary;
+use crate::transfer::destination::{Existing, Names, Placement, place, remote_path};
+use crate::transfer::preserve::{self, Kept};
+use crate::transfer::resume::{self, Patience, earlier_copy};
+use crate::transfer::streaming::{self, StreamFailure};
 use crate::transfer::{self, SLOTS_DEFAULT};
+use crate::tree::local_tree::{self, FoundPaths, LocalKind};
+use crate::tree::sources::Outcomes;
 use tree::{PutJob, Tree};
 
 /// Store local files and directories in the cluster.
@@ -361,7 +361,7 @@ impl Store {
         let source = source.map_err(CommandError::local("read", &job.source))?;
         let writer = self.client.create(&job.target).options(options.create.clone()).open().await;
         let writer = writer.map_err(CommandError::cluster("store", &job.target))?;
-        let nobody: crate::progress::Advance = std::sync::Arc::new(|_| ());
+        let nobody: crate::output::progress::Advance = std::sync::Arc::new(|_| ());
         let advance = options.progress.as_ref().unwrap_or(&nobody);
         streaming::store(source, writer, advance).await.map_err(|failure| match failure {
             StreamFailure::Local(error) => CommandError::local("read", &job.source)(error),

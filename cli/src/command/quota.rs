@@ -8,12 +8,12 @@ use serde::Serialize;
 
 use crate::args::{parse_bytes, parse_remote};
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand;
 use crate::output::size::{grouped, human_bytes};
-use crate::remote_tree::RemoteEntry;
 use crate::session::Session;
-use crate::sources::Outcomes;
-use crate::usage::{above, below, set_policy};
+use crate::tree::expansion::expand;
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::Outcomes;
+use crate::tree::usage::{above, below, set_policy};
 
 /// Limit how many names and how much space there may be below directories.
 ///

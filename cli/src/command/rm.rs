@@ -12,11 +12,11 @@ use serde::Serialize;
 
 use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand;
-use crate::remote_tree::RemoteEntry;
 use crate::session::Session;
-use crate::sources::Outcomes;
-use crate::tree_change::change_all;
+use crate::tree::expansion::expand;
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::Outcomes;
+use crate::tree::tree_change::change_all;
 
 /// Delete files, and with -r directories with all below.
 ///

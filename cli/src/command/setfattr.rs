@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
-use crate::tree_change::{TreeArgs, change_each};
+use crate::tree::tree_change::{TreeArgs, change_each};
 
 /// Note something about files and directories: set or remove an extended attribute.
 ///

@@ -11,12 +11,12 @@ use serde::Serialize;
 
 use crate::args::{parse_duration, parse_remote};
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::{expand, second_look};
 use crate::output::size::human_seconds;
-use crate::remote_tree::RemoteEntry;
 use crate::session::Session;
-use crate::sources::{Outcomes, must_be_file};
-use crate::tree_change::{change_all, walk_all};
+use crate::tree::expansion::{expand, second_look};
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::{Outcomes, must_be_file};
+use crate::tree::tree_change::{change_all, walk_all};
 
 /// Between two looks at a file that does not have its replicas yet.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

@@ -11,13 +11,13 @@ use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::destination::remote_path;
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand;
 use crate::output::time::utc;
-use crate::remote_tree::{RemoteEntry, joined};
 use crate::session::Session;
-use crate::sources::Outcomes;
+use crate::transfer::destination::remote_path;
+use crate::tree::expansion::expand;
+use crate::tree::remote_tree::{RemoteEntry, joined};
+use crate::tree::sources::Outcomes;
 
 /// Keep directories as they are now, to look at or get back from later.
 ///

@@ -10,13 +10,13 @@ use serde::Serialize;
 
 use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand;
 use crate::output::entry::{EntryRecord, or_dash};
 use crate::output::size::{grouped, human_bytes};
 use crate::output::time::utc;
-use crate::remote_tree::RemoteEntry;
 use crate::session::Session;
-use crate::sources::Outcomes;
+use crate::tree::expansion::expand;
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::Outcomes;
 
 /// Show everything about files and directories.
 #[derive(Debug, clap::Args)]

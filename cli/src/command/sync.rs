@@ -1,7 +1,7 @@
 //! `sync`: makes a directory like another one, of which one is in the cluster.
 
 mod change;
-mod ends;
+mod endpoints;
 mod filter;
 mod local_side;
 mod merge;
@@ -14,15 +14,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use doldam_client::FsPath;
 
 use crate::args::{ParallelArgs, WriteArgs};
-use crate::destination::remote_path;
 use crate::error::{CommandError, CommandResult};
 use crate::output::size::{counted, grouped, human_bytes};
+use crate::output::summary::Summary;
 use crate::session::Session;
-use crate::sources::Outcomes;
-use crate::summary::Summary;
+use crate::transfer::destination::remote_path;
 use crate::transfer::{self, SLOTS_DEFAULT};
+use crate::tree::sources::Outcomes;
 use change::{Action, ChangeRecord};
-use ends::{Ends, Towards};
+use endpoints::{Ends, Towards};
 use filter::Filter;
 use plan::Plan;
 

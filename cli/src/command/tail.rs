@@ -11,11 +11,11 @@ use doldam_proto::limits::STAT_BATCH_MAX;
 use crate::args::{parse_bytes, parse_duration, parse_remote};
 use crate::command::head::title;
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand_files;
 use crate::output::sink::Sink;
-use crate::remote_tree::RemoteEntry;
 use crate::session::Session;
-use crate::sources::{Outcomes, must_be_file};
+use crate::tree::expansion::expand_files;
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::{Outcomes, must_be_file};
 use follow::{Followed, follow};
 
 /// Bytes looked at in one step backwards, and fetched in one step forwards.

@@ -8,12 +8,12 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::destination::remote_path;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
-use crate::expansion::expand;
-use crate::glob::is_pattern;
 use crate::session::Session;
+use crate::transfer::destination::remote_path;
+use crate::tree::expansion::expand;
+use crate::tree::glob::is_pattern;
 
 /// Ask whether something is there; the answer is the exit code: 0 yes, 1 no.
 ///

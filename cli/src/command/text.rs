@@ -12,11 +12,11 @@ use tokio::sync::mpsc;
 
 use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand_files;
 use crate::output::raw_stdout;
-use crate::remote_tree::RemoteEntry;
 use crate::session::Session;
-use crate::sources::{Outcomes, must_be_file};
+use crate::tree::expansion::expand_files;
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::{Outcomes, must_be_file};
 
 /// Chunks that may wait to be unpacked.
 const CHUNKS_WAITING_MAX: usize = 4;

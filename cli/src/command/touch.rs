@@ -8,16 +8,16 @@ use futures::StreamExt;
 
 use crate::args::{WriteArgs, parse_remote};
 use crate::command::put::write_options;
-use crate::destination::remote_path;
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand;
-use crate::glob::is_pattern;
 use crate::output::entry::{EntryRecord, EntryStyle};
 use crate::output::time::parse_utc;
-use crate::remote_tree::RemoteEntry;
 use crate::session::Session;
-use crate::sources::Outcomes;
-use crate::tree_change::change_all;
+use crate::transfer::destination::remote_path;
+use crate::tree::expansion::expand;
+use crate::tree::glob::is_pattern;
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::Outcomes;
+use crate::tree::tree_change::change_all;
 
 /// Create empty files, or set the time of last change of existing ones.
 ///

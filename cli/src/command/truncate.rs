@@ -10,12 +10,12 @@ use serde::Serialize;
 
 use crate::args::{parse_bytes, parse_remote};
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand_files;
 use crate::output::size::human_bytes;
-use crate::remote_tree::RemoteEntry;
 use crate::session::Session;
-use crate::sources::{Outcomes, must_be_file};
-use crate::tree_change::change_apart;
+use crate::tree::expansion::expand_files;
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::{Outcomes, must_be_file};
+use crate::tree::tree_change::change_apart;
 
 /// Files cut at once: of each the block that is cut may have to be written again, and is held until then.
 const CUTS_MAX: usize = 4;

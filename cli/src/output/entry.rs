@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::output::size::human_bytes;
 use crate::output::time::utc;
-use crate::remote_tree::RemoteEntry;
+use crate::tree::remote_tree::RemoteEntry;
 
 /// The stable form with `--json`.
 #[derive(Debug, Clone, Serialize)]

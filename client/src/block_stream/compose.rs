@@ -10,7 +10,7 @@ use doldam_proto::node::NodeAddress;
 use doldam_proto::wire::{self, block_response::Kind};
 
 use super::{StreamFailure, Streams};
-use crate::session::OpenWrite;
+use crate::write::driver::OpenWrite;
 
 /// A block to be made.
 #[derive(Debug, Clone, Copy)]

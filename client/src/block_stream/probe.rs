@@ -2,7 +2,7 @@
 //!
 //! A pipeline may be silent for a good reason (a slow disk syncs a block) or because a node in it is frozen or cut
 //! off, and its first node may know no better. So each is connected to once more: who does not greet though others do
-//! is to blame ([`silence`](crate::engine::silence)), and if all do, waiting goes on.
+//! is to blame ([`silence`](crate::engine::stall_detector)), and if all do, waiting goes on.
 
 use doldam_proto::block::AllocatedBlock;
 use doldam_proto::node::NodeAddress;
@@ -11,7 +11,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
 use super::{StreamFailure, Streams, with_causes};
-use crate::engine::silence::Answers;
+use crate::engine::stall_detector::Answers;
 
 /// The first datanode of the block's pipeline that turns out not to answer; `None` if all do, or it cannot be told.
 pub(super) async fn find_stuck(streams: &Streams, block: &AllocatedBlock) -> Option<StreamFailure> {

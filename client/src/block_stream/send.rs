@@ -29,10 +29,10 @@ use tokio::time::{Instant, timeout};
 
 use super::probe::find_stuck;
 use super::{StreamFailure, Streams, is_disconnect};
-use crate::engine::silence::Silence;
+use crate::engine::stall_detector::Silence;
 use crate::engine::write_pipeline::ResumeAt;
 use crate::error::ClientError;
-use crate::source::{BlockSource, SourceFailure};
+use crate::write::source::{BlockSource, SourceFailure};
 use acknowledgements::receive_done;
 use frames::send_frames;
 use window::Window;

@@ -172,5 +172,4 @@ fn add_sample(average: &mut Option<u64>, sample: u64) {
 }
 
 #[cfg(test)]
-#[path = "latency_test.rs"]
 mod tests;

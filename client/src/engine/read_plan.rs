@@ -260,5 +260,4 @@ impl ReadAhead {
 }
 
 #[cfg(test)]
-#[path = "read_plan_test.rs"]
 mod tests;

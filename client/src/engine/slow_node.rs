@@ -135,5 +135,4 @@ fn judge(work: &[Work], elapsed: Duration, factor: u32) -> Option<SlowNode> {
 }
 
 #[cfg(test)]
-#[path = "slow_node_test.rs"]
 mod tests;

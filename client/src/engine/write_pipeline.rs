@@ -26,7 +26,7 @@
 mod block;
 mod flush;
 mod messages;
-mod renewal;
+mod replace_datanode;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -392,14 +392,10 @@ impl WritePipeline {
 }
 
 #[cfg(test)]
-#[path = "write_pipeline/model_test.rs"]
-mod model;
+mod model_test;
 #[cfg(test)]
-#[path = "write_pipeline/recovery_test.rs"]
-mod recovery;
+mod pipeline_recovery_test;
 #[cfg(test)]
-#[path = "write_pipeline/renewal_test.rs"]
-mod renewal_test;
+mod replace_datanode_test;
 #[cfg(test)]
-#[path = "write_pipeline_test.rs"]
 mod tests;

@@ -14,10 +14,10 @@ use doldam_proto::wire;
 use doldam_runtime::telemetry::TraceId;
 
 use super::{Metadata, Patience};
-use crate::create::WriteOptions;
 use crate::engine::write_pipeline::Allocation;
 use crate::error::ClientError;
-use crate::policy::PolicyChange;
+use crate::namespace::policy::PolicyChange;
+use crate::write::create::WriteOptions;
 
 /// A write that was begun.
 #[derive(Debug)]

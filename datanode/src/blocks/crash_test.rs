@@ -15,12 +15,12 @@ use doldam_runtime::disk::unreliable::{EIO, ENOSPC, Fault, UnreliableDisk};
 use tempfile::TempDir;
 
 use super::StoreError;
-use super::layout::{FileKind, Layout, ReplicaName};
-use super::scrub_file::{load_position, save_position};
+use super::format::layout::{FileKind, Layout, ReplicaName};
+use super::format::scrub_file::{load_position, save_position};
 use super::startup::{Refused, open_folders, open_layouts, scan};
 use super::store::BlockStore;
-use super::takeover::Start;
-use super::twin::Twin;
+use super::write::clone::Twin;
+use super::write::takeover::Start;
 use crate::engine::receive::Ordered;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
 use crate::engine::scrub_plan::ScrubPosition;
@@ -554,5 +554,4 @@ everywhere! {
     anywhere_in_saving_the_place_of_the_scrubber_keeps_every_promise: SCRUB_SAVE;
 }
 
-#[path = "crash_start_test.rs"]
 mod start_test;

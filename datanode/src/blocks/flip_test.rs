@@ -9,8 +9,8 @@ use doldam_runtime::disk::RealDisk;
 use doldam_runtime::disk::unreliable::flip_bit;
 
 use super::StoreError;
+use super::read::verify::Verification;
 use super::store::BlockStore;
-use super::verify::Verification;
 use crate::testing::cluster::{TestNode, key, read_verified};
 use crate::testing::{bytes, open_store, store_block, tree_of};
 

@@ -15,7 +15,7 @@ use doldam_runtime::planted::{Bug, is_planted};
 use tracing::warn;
 
 use super::StoreError;
-use super::layout::{FileKind, ReplicaName};
+use super::format::layout::{FileKind, ReplicaName};
 use super::store::{BlockStore, Claim, no_answer};
 use super::volume::Volume;
 use crate::engine::open_blocks::Claimed;
@@ -316,5 +316,4 @@ pub(super) fn empty_trash(volume: &Volume, name: &ReplicaName) {
 }
 
 #[cfg(test)]
-#[path = "removal_test.rs"]
 mod tests;

@@ -15,11 +15,11 @@ use doldam_proto::limits::{BLOCK_BYTES_MAX, GROUP_BYTES};
 use doldam_runtime::Seams;
 use tracing::{info, warn};
 
-use super::layout::{FileKind, Layout, ReplicaName};
-use super::log_replay::replay;
+use super::format::layout::{FileKind, Layout, ReplicaName};
+use super::format::sidecar::sidecar_bytes;
+use super::format::version_file::FolderIdentity;
 use super::removal::{empty_trash, move_files};
-use super::sidecar::sidecar_bytes;
-use super::version_file::FolderIdentity;
+use super::sync::wal::replay::replay;
 use super::volume::{FolderError, Volume};
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 use crate::engine::startup_plan::{Found, Place, Standing, plan};
@@ -417,5 +417,4 @@ pub(crate) fn remove_duplicate(volume: &Volume, key: ReplicaKey, replica: &Repli
 }
 
 #[cfg(test)]
-#[path = "startup_test.rs"]
 mod tests;

@@ -2,7 +2,7 @@
 //!
 //! One lock guards the inventory and what is known of open blocks; it is never held during I/O.
 //! A replica is in the inventory only while both its files are whole and published (see
-//! [`publish`](super::publish)), so whoever finds it there may open it.
+//! [`publish`](super::write::publish)), so whoever finds it there may open it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,20 +15,20 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::kept::KeptCopies;
-use super::kept_open::KeptOpen;
-use super::late_sync::LateSyncs;
-use super::layout::{FileKind, ReplicaName};
-use super::open::OpenFile;
-use super::partial::Purpose;
-use super::sidecar::Sidecar;
+use super::format::layout::{FileKind, ReplicaName};
+use super::format::sidecar::Sidecar;
+use super::read::handle_cache::KeptOpen;
+use super::sync::deferred::LateSyncs;
 use super::volume::Volume;
+use super::write::open::OpenFile;
+use super::write::partial::Purpose;
+use super::write::partial_copies::KeptCopies;
 use super::{StoreError, is_damage};
 use crate::engine::inventory::Inventory;
 use crate::engine::open_blocks::{Claimed, OpenBlocks};
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 use crate::engine::startup_plan::Place;
-use crate::news::News;
+use crate::incremental_block_report::News;
 
 /// The replicas of a node.
 pub(crate) struct BlockStore {

@@ -1,5 +1,7 @@
 //! One data folder: its identity, its space, its health.
 
+pub(crate) mod failure;
+
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -14,10 +16,10 @@ use doldam_runtime::recent::RecentTime;
 use parking_lot::Mutex;
 use tracing::error;
 
-use super::layout::Layout;
-use super::sidecar::sidecar_bytes;
-use super::small_log::SmallLog;
-use super::version_file::{FolderIdentity, VERSION_FILE_BYTES, VersionFileError};
+use super::format::layout::Layout;
+use super::format::sidecar::sidecar_bytes;
+use super::format::version_file::{FolderIdentity, VERSION_FILE_BYTES, VersionFileError};
+use super::sync::wal::SmallLog;
 use super::{StoreError, is_folder_failure};
 use crate::config::RESERVE_PERCENT_MAX;
 use crate::engine::replica::VolumeIndex;
@@ -465,5 +467,4 @@ fn holds_replicas(disk: &dyn Disk, layout: &Layout) -> Result<bool, FolderError>
 }
 
 #[cfg(test)]
-#[path = "volume_test.rs"]
 mod tests;

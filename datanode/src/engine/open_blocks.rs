@@ -277,5 +277,4 @@ pub(crate) fn to_recover(held: Vec<Held>, below: Generation) -> Vec<Held> {
 }
 
 #[cfg(test)]
-#[path = "open_blocks_test.rs"]
 mod tests;

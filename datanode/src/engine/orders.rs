@@ -284,5 +284,4 @@ fn lane(kind: &OrderKind) -> Lane {
 }
 
 #[cfg(test)]
-#[path = "orders_test.rs"]
 mod tests;

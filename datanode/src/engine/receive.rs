@@ -365,5 +365,4 @@ impl Progress {
 }
 
 #[cfg(test)]
-#[path = "receive_test.rs"]
 mod tests;

@@ -9,8 +9,8 @@ use super::Registration;
 use crate::engine::orders::Answer;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::ReplicaKey;
+use crate::incremental_block_report::{Bundle, Report};
 use crate::metrics::{FolderGauges, Gauges};
-use crate::news::{Bundle, Report};
 use crate::node::Node;
 
 /// A heartbeat with all there is to tell. Asks no disk, which might hang.

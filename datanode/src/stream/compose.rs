@@ -3,6 +3,8 @@
 //! Who asks has nothing to send meanwhile. It hears how far this is, and may so tell a node that works from one that is
 //! stuck.
 
+pub(crate) mod piece;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,12 +19,12 @@ use doldam_runtime::telemetry::TraceId;
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{debug, info};
 
+use self::piece::read_piece;
 use super::failure::{Code, Failure, chain};
-use super::piece::read_piece;
 use super::serve::{After, refuse};
 use crate::blocks::StoreError;
-use crate::blocks::assembly::{Assembled, Assembly};
-use crate::blocks::twin::Twin;
+use crate::blocks::write::assembly::{Assembled, Assembly};
+use crate::blocks::write::clone::Twin;
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Operation;
 use crate::node::Node;
@@ -222,5 +224,4 @@ async fn tell(connection: &mut BlockConnection, received: u64) -> Result<(), Sto
 }
 
 #[cfg(test)]
-#[path = "compose_test.rs"]
 mod tests;

@@ -19,9 +19,9 @@ use doldam_runtime::connection::ConnectionWriter;
 use doldam_runtime::telemetry::TraceId;
 use tracing::info;
 
-use super::exchange::Exchange;
 use super::failure::{Code, Failure};
-use super::forward::{self, Patience};
+use super::write::ack::Exchange;
+use super::write::forward::{self, Patience};
 use crate::blocks::StoreError;
 use crate::blocks::store::OpenReplica;
 use crate::engine::replica::ReplicaKey;
@@ -182,5 +182,4 @@ async fn send_frames(
 }
 
 #[cfg(test)]
-#[path = "copy_test.rs"]
 mod tests;

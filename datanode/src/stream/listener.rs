@@ -96,5 +96,4 @@ async fn start(
 }
 
 #[cfg(test)]
-#[path = "listener_test.rs"]
 mod tests;

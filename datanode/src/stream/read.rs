@@ -20,8 +20,8 @@ use super::buffers::PooledBuffer;
 use super::failure::{Code, Failure, chain};
 use super::serve::{After, refuse_read};
 use crate::blocks::StoreError;
-use crate::blocks::readable::Readable;
-use crate::blocks::sidecar::groups_of;
+use crate::blocks::format::sidecar::groups_of;
+use crate::blocks::read::readable::Readable;
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Operation;
 use crate::node::Node;
@@ -206,5 +206,4 @@ async fn send_error(node: &Node, connection: &mut BlockConnection, failure: &Fai
 }
 
 #[cfg(test)]
-#[path = "read_test.rs"]
 mod tests;

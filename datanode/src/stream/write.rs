@@ -7,6 +7,11 @@
 //! it is acknowledged; the block itself only once it is published here and there. If anything
 //! fails, what is verified of it stays, for a writer of a newer generation to go on with.
 
+pub(crate) mod ack;
+pub(crate) mod catch_up;
+pub(crate) mod forward;
+pub(crate) mod pipeline_recovery;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,15 +32,15 @@ use doldam_runtime::telemetry::TraceId;
 use futures::future::try_join;
 use tracing::{debug, info};
 
-use super::exchange::Exchange;
+use self::ack::Exchange;
+use self::catch_up::{Source, feed};
+use self::forward::{self, Patience};
+use self::pipeline_recovery::{Begun, begin, open_next};
 use super::failure::{Code, Failure, chain};
-use super::feed::{Source, feed};
-use super::forward::{self, Patience};
-use super::resume::{Begun, begin, open_next};
 use super::serve::{After, refuse};
 use crate::blocks::StoreError;
-use crate::blocks::open::OpenFile;
-use crate::blocks::partial::PartialReplica;
+use crate::blocks::write::open::OpenFile;
+use crate::blocks::write::partial::PartialReplica;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::receive::{BlockReceiver, Ordered};
 use crate::engine::replica::ReplicaKey;
@@ -412,5 +417,4 @@ fn tell_again_if_stored(node: &Node, key: ReplicaKey, ordered: Option<Ordered>, 
 }
 
 #[cfg(test)]
-#[path = "write_test.rs"]
 mod tests;

@@ -28,8 +28,8 @@ use tempfile::TempDir;
 use tokio::sync::Semaphore;
 
 use super::{FaultyDisk, open_store, tree_of};
+use crate::blocks::format::version_file::FolderIdentity;
 use crate::blocks::store::BlockStore;
-use crate::blocks::version_file::FolderIdentity;
 use crate::config::DatanodeConfig;
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Metrics;

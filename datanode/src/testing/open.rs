@@ -12,12 +12,12 @@ use tempfile::TempDir;
 
 use super::{FaultyDisk, folder, healthy_disk, open_store, store_over, tree_of};
 use crate::blocks::StoreError;
-use crate::blocks::layout::Layout;
-use crate::blocks::partial::PartialReplica;
-use crate::blocks::recovery::{Recovered, RecoveredCopy};
-use crate::blocks::sidecar::groups_of;
+use crate::blocks::format::layout::Layout;
+use crate::blocks::format::sidecar::groups_of;
 use crate::blocks::store::BlockStore;
-use crate::blocks::takeover::Start;
+use crate::blocks::write::lease_recovery::{Recovered, RecoveredCopy};
+use crate::blocks::write::partial::PartialReplica;
+use crate::blocks::write::takeover::Start;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::ReplicaKey;
 

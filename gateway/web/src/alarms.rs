@@ -197,5 +197,4 @@ fn be(count: u64, thing: &str) -> String {
 }
 
 #[cfg(test)]
-#[path = "alarms_test.rs"]
 mod tests;

@@ -17,8 +17,8 @@ mod error;
 mod files;
 mod guard;
 mod metrics;
-mod pace;
 mod page;
+mod upload_timeout;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -6,7 +6,7 @@ use doldam_proto::node::{host_of, is_on_host};
 use doldam_runtime::config::{ByteSize, HumanDuration};
 
 // The command line is a program and no library; this file of it stands alone.
-#[path = "../../../cli/src/glob/name_pattern.rs"]
+#[path = "../../../cli/src/tree/glob/name_pattern.rs"]
 mod name_pattern;
 
 /// A size, a duration, an address, an id: what is accepted reads the same when it is written again.

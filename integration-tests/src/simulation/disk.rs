@@ -415,7 +415,6 @@ impl DiskFile for SimFile {
 }
 
 #[cfg(test)]
-#[path = "disk/faults_test.rs"]
 mod faults_test;
 
 #[cfg(test)]

@@ -395,5 +395,4 @@ impl Incoming for Arrived {
 }
 
 #[cfg(test)]
-#[path = "net/net_test.rs"]
 mod tests;

@@ -1,6 +1,6 @@
 //! Files that are flushed, synced, written on and cut by clients that are killed, and read by others meanwhile.
 //!
-//! Each file has one client at a time that writes it, a process of its own ([`hand`](super::hand)); after its death the
+//! Each file has one client at a time that writes it, a process of its own ([`hand`](super::scripted_client)); after its death the
 //! next one goes on with the file, whatever state that is in. What may be seen of it is known to
 //! [`stream`](crate::oracle::stream), by the same rules as in the simulator. Here only processes die, so nothing that
 //! was flushed is ever lost.
@@ -13,7 +13,7 @@ use doldam_client::Client;
 use doldam_runtime::random::{Random, SeededRandom};
 use tokio::sync::Notify;
 
-use super::hand::{Answer, Hand, Order};
+use super::scripted_client::{Answer, Hand, Order};
 use super::verdict::patient_client;
 use super::{Shared, count};
 use crate::cluster::content::bytes;

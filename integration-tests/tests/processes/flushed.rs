@@ -6,7 +6,7 @@ use doldam_client::Client;
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::layout::{Layout, SHORT_LEASES};
-use doldam_integration_tests::workload::hand::{Answer, Hand, Order};
+use doldam_integration_tests::workload::scripted_client::{Answer, Hand, Order};
 use tokio::sync::Notify;
 
 /// Two whole blocks and a part of a third.

@@ -20,8 +20,8 @@ use tokio::sync::{Notify, oneshot};
 use tracing::{info, warn};
 
 use super::checkpoint::{checkpoints, policy};
+use super::durable_index::Progress;
 use super::identity::{self, IdentityError};
-use super::progress::Progress;
 use super::queue::ProposalQueue;
 use super::{Driver, News, Shared, writer};
 use crate::engine::namespace::{apply_again, view};

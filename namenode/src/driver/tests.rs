@@ -2,8 +2,8 @@
 //! once, and nobody sees what is not durable.
 
 mod crash_test;
+mod directory_test;
 mod durability_test;
-mod folder_test;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use doldam_proto::wire::{Command, Outcome};
 use doldam_runtime::planted::{Bug, is_planted};
 
 use super::checkpoint::Checkpoints;
-use super::progress::Held;
+use super::durable_index::Held;
 use super::queue::{Proposal, Taken};
 use super::{News, Shared, StartError};
 use crate::engine::namespace::{Refusals, apply};

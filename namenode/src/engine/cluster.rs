@@ -3,8 +3,8 @@
 //! Nothing here is journaled: it is what this run of the namenode has seen. Which nodes exist and what they hold
 //! is durable state; after a restart every known node is *awaited* until it registers again or its time is up.
 
+pub mod block_report;
 pub mod capacity;
-pub mod inventory;
 pub mod liveness;
 pub mod mode;
 pub mod node;

@@ -172,5 +172,4 @@ impl Snapshot {
 }
 
 #[cfg(test)]
-#[path = "invariant/invariant_test.rs"]
-mod invariant_test;
+mod tests;

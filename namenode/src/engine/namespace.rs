@@ -32,115 +32,24 @@
 //! * What goes to the trash is renamed; what expires there is deleted as any.
 //! * A last replica is never removed from its block, good or bad.
 
-mod access;
-mod append;
 pub mod apply;
-pub(in crate::engine) mod aside;
-mod attributes;
-mod block;
-mod complete;
-mod concat;
-mod content;
-mod count_totals;
-mod create;
-mod delete;
-mod draft;
-mod flush;
+pub(crate) mod attributes;
+mod block_map;
 mod format;
 mod garbage;
-mod history;
-mod lease;
-mod mkdir;
-mod node;
-pub(in crate::engine) mod open_block;
-mod past;
-mod policy;
-mod recover_block;
-mod recovery;
-mod refusals;
-mod release;
-mod rename;
-mod replica;
-mod replica_index;
-mod requests;
 mod resolve;
-mod sight;
-mod skipped;
-mod snapshot;
-pub(in crate::engine) mod totals;
-mod trash;
-pub(in crate::engine) mod versions;
+mod retry_cache;
+pub(crate) mod snapshot;
+mod transaction;
+mod tree;
 pub mod view;
-mod xattr;
-
-#[cfg(test)]
-mod access_test;
-#[cfg(test)]
-mod append_test;
-#[cfg(test)]
-mod attributes_test;
-#[cfg(test)]
-mod block_test;
-#[cfg(test)]
-mod changes_test;
-#[cfg(test)]
-mod complete_test;
-#[cfg(test)]
-mod concat_test;
-#[cfg(test)]
-mod create_test;
-#[cfg(test)]
-mod delete_test;
-#[cfg(test)]
-mod flush_test;
-#[cfg(test)]
-mod garbage_test;
-#[cfg(test)]
-mod model;
-#[cfg(test)]
-mod model_quotas;
-#[cfg(test)]
-mod model_snapshots;
-#[cfg(test)]
-mod model_test;
-#[cfg(test)]
-mod node_test;
-#[cfg(test)]
-mod open_history_test;
-#[cfg(test)]
-mod quota_test;
-#[cfg(test)]
-mod recover_block_test;
-#[cfg(test)]
-mod recovery_test;
-#[cfg(test)]
-mod rename_test;
-#[cfg(test)]
-mod replica_test;
-#[cfg(test)]
-mod requests_test;
-#[cfg(test)]
-mod skipped_test;
-#[cfg(test)]
-mod snapshot_test;
-#[cfg(test)]
-mod stream_model_test;
-#[cfg(test)]
-mod totals_test;
-#[cfg(test)]
-mod trash_test;
-#[cfg(test)]
-mod view_test;
-#[cfg(test)]
-pub(in crate::engine) mod world;
-#[cfg(test)]
-mod xattr_test;
+pub(crate) mod write;
 
 use doldam_proto::FsError;
 use doldam_proto::wire::Outcome;
 
 pub use apply::{apply, apply_again};
-pub use refusals::Refusals;
+pub use retry_cache::watermarks::Refusals;
 
 use super::tables::{Changes, StoreError};
 
@@ -165,3 +74,6 @@ pub enum NamespaceError {
     #[error(transparent)]
     Store(#[from] StoreError),
 }
+
+#[cfg(test)]
+pub(crate) mod testing;

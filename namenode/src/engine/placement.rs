@@ -4,17 +4,17 @@
 //! among the others. With fewer nodes than wanted replicas the answer is shorter; it is an error only when nobody
 //! is left. Chance is an argument, so that one input has one answer.
 
-pub mod chance;
 pub mod explain;
 pub mod policy;
 pub mod rack_aware;
+pub mod rng;
 
 use doldam_proto::error::Refusal;
 use doldam_proto::id::NodeId;
 
-pub use chance::Chance;
 pub use policy::{Candidate, PlacementPolicy};
 pub use rack_aware::RackAware;
+pub use rng::Chance;
 
 use super::cluster::Cluster;
 use super::cluster::capacity::Reserved;
@@ -53,5 +53,4 @@ pub fn place(
 }
 
 #[cfg(test)]
-#[path = "placement/placement_test.rs"]
-mod placement_test;
+mod tests;

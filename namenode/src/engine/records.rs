@@ -30,22 +30,22 @@
 pub(crate) mod block_owners;
 pub(crate) mod blocks;
 pub(crate) mod children;
-pub(crate) mod debts;
 pub(crate) mod fingerprints;
 pub(crate) mod garbage;
 pub(crate) mod history;
 pub(crate) mod inodes;
-pub(crate) mod kept;
 pub(crate) mod leases;
 pub(crate) mod meta;
+pub(crate) mod misreplicated;
+mod multi_get;
 pub(crate) mod names;
 pub(crate) mod node_uuids;
 pub(crate) mod nodes;
 pub(crate) mod pending;
 pub(crate) mod replicas;
-pub(crate) mod requests;
+pub(crate) mod retry_cache;
+pub(crate) mod snapshot_refs;
 pub(crate) mod snapshots;
-mod together;
 pub(crate) mod totals;
 pub(crate) mod xattrs;
 
@@ -114,4 +114,4 @@ fn scan(
 }
 
 #[cfg(test)]
-mod records_test;
+mod tests;

@@ -16,26 +16,15 @@
 
 pub mod assess;
 pub mod balance;
-pub mod budget;
-mod cancel;
-pub mod drain;
-pub mod drops;
+pub mod copy;
+mod events;
 pub mod explain;
-mod intake;
-pub mod joins;
-pub mod maintenance;
-pub mod moves;
-pub mod pace;
-pub mod partings;
-pub mod pause;
 mod plan;
-pub mod progress;
-mod proposed;
-pub mod queue;
-pub mod rack_repair;
+pub mod policy;
+mod proposal_results;
+pub mod replica_set;
 pub mod scan;
-pub mod task;
-pub mod trim;
+pub mod under_replicated;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -47,20 +36,22 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Order, order};
 
 use self::assess::Assessment;
-use self::budget::{Budget, BudgetLimits, Hand};
-use self::drops::{DROPS_ORDERED_MAX, Drops, Verifications};
-use self::joins::Joins;
-use self::moves::{Balancing, Move};
-use self::pace::Pace;
-use self::partings::Partings;
-use self::pause::PauseLimits;
-use self::progress::{Copied, Progress};
-use self::queue::RepairQueue;
+use self::balance::moves::{Balancing, Move};
+use self::copy::budget::{Budget, BudgetLimits, Hand};
+use self::copy::progress::{Copied, Progress};
+use self::copy::task::{CopyTask, Tasks};
+use self::copy::throttle::Pace;
+use self::policy::maintenance;
+use self::policy::pause;
+use self::policy::pause::PauseLimits;
+use self::replica_set::deletions::{DROPS_ORDERED_MAX, Drops, Verifications};
+use self::replica_set::over_replicated::Removal;
+use self::replica_set::pending_additions::Joins;
+use self::replica_set::pending_removals::Partings;
 use self::scan::{PassSlice, Scans};
-use self::task::{CopyTask, Tasks};
-use self::trim::Removal;
+use self::under_replicated::RepairQueue;
+use super::cluster::block_report::Finding;
 use super::cluster::capacity::Reserved;
-use super::cluster::inventory::Finding;
 use super::cluster::{Cluster, Node, Uptime};
 use super::namespace::view::{self, Block};
 use super::placement::Chance;
@@ -184,7 +175,7 @@ pub struct Surroundings<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RepairStats {
     /// Conditions of the blocks that are tracked.
-    pub counts: queue::Counts,
+    pub counts: under_replicated::Counts,
     /// Copies under way.
     pub running: usize,
     /// Blocks that wait.
@@ -477,26 +468,14 @@ impl RepairPlanner {
 }
 
 #[cfg(test)]
-#[path = "repair/cancel_test.rs"]
-mod cancel_test;
-#[cfg(test)]
-#[path = "repair/convergence_test.rs"]
 mod convergence_test;
 #[cfg(test)]
-#[path = "repair/joins_test.rs"]
-mod joins_test;
-#[cfg(test)]
-#[path = "repair/moves_test.rs"]
-mod moves_test;
-#[cfg(test)]
-#[path = "repair/open_part_test.rs"]
 mod open_part_test;
 #[cfg(test)]
-#[path = "repair/operations_test.rs"]
 mod operations_test;
 #[cfg(test)]
-#[path = "repair/repair_test.rs"]
-mod repair_test;
+mod replica_races_test;
 #[cfg(test)]
-#[path = "repair/test_world.rs"]
 mod test_world;
+#[cfg(test)]
+mod tests;

@@ -155,5 +155,4 @@ pub trait Tables {
 }
 
 #[cfg(test)]
-#[path = "tables/tables_test.rs"]
-mod tables_test;
+mod tests;

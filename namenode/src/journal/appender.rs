@@ -7,9 +7,9 @@ use doldam_proto::id::{Epoch, JournalIndex};
 use doldam_runtime::disk::Disk;
 
 use super::JournalError;
-use super::keeper::{SegmentList, Spares};
 use super::record::{self, Record};
 use super::segment::{Mark, Segment, SegmentHeader};
+use super::segment_allocator::{SegmentList, Spares};
 
 /// Most records of one batch: their distance from the last acknowledged one has 16 bits.
 pub(super) const BATCH_RECORDS_MAX: usize = u16::MAX as usize;

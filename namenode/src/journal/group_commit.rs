@@ -11,9 +11,9 @@ use doldam_runtime::tasks::{Signal, inline};
 use parking_lot::Mutex;
 
 use super::appender::{Appender, BATCH_RECORDS_MAX};
-use super::keeper::{SegmentKeeper, SegmentList, Spares};
 use super::record::Record;
 use super::replay::JournalEnd;
+use super::segment_allocator::{SegmentKeeper, SegmentList, Spares};
 use super::{JournalError, JournalOptions};
 
 /// Called on the journal's thread, once, with what became of the records; in order of appending. It
@@ -397,3 +397,6 @@ impl Drop for CommitLoop {
         self.appender.spares.close();
     }
 }
+
+#[cfg(test)]
+mod tests;

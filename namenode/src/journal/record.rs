@@ -181,3 +181,6 @@ fn has_zero_sector(mut extent: &[u8], offset: u64) -> bool {
     }
     false
 }
+
+#[cfg(test)]
+mod tests;

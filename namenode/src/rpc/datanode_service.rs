@@ -19,9 +19,9 @@ use futures::{Stream, stream};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
 
-use super::{Context, check_text, report, wrong_outcome};
-use crate::control::hub::{Hub, NodeMessage};
+use super::{Context, check_text, heartbeat, wrong_outcome};
 use crate::control::links::LinkEnd;
+use crate::control::shared_state::{Hub, NodeMessage};
 use crate::engine::cluster::topology::{host_of, normal_rack};
 use crate::engine::cluster::{NodeIdentity, Session};
 use crate::metrics::{CallOutcome, Method};
@@ -170,7 +170,7 @@ impl Link {
         let started = context.seams.clock.now();
         let node = NodeId(message.node_id);
         let session = self.session(node, message.epoch)?;
-        let report = report::check(node, message, context.seams.clock.wall_ms())?;
+        let report = heartbeat::check(node, message, context.seams.clock.wall_ms())?;
         let registered = context.hub.heartbeat(node, session, report.load);
         registered.map_err(|_| FsError::NotRegistered { node: node.0 })?;
         let message = NodeMessage {

@@ -10,12 +10,12 @@ use doldam_proto::wire::{self, Caller};
 use super::Context;
 use super::fsck::health_of;
 use super::locate::located;
-use crate::control::questions::RepairView;
+use crate::control::repair_queries::RepairView;
 use crate::engine::cluster::Cluster;
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::rack_aware::RULE;
 use crate::engine::repair::assess::Assessment;
-use crate::engine::repair::rack_repair;
+use crate::engine::repair::policy::rack_repair;
 
 /// Most blocks of one answer.
 const BLOCKS_MAX: u32 = 256;

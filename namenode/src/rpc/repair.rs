@@ -8,12 +8,12 @@ use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::wire::{self, balance_request::Action};
 
 use super::Context;
-use crate::control::questions::RepairView;
+use crate::control::repair_queries::RepairView;
 use crate::engine::repair::Event;
 use crate::engine::repair::balance::WHOLE_PPM;
+use crate::engine::repair::balance::moves::{BalanceEnd, BalanceStatus};
+use crate::engine::repair::copy::task::{CopyReason, CopyTask};
 use crate::engine::repair::explain::Explanation;
-use crate::engine::repair::moves::{BalanceEnd, BalanceStatus};
-use crate::engine::repair::task::{CopyReason, CopyTask};
 
 /// Most blocks and copies of one answer.
 const LISTED_MAX: u32 = 1000;
@@ -101,7 +101,7 @@ impl Context {
         Ok(Event::BalanceStarted { threshold_ppm, bytes_per_sec })
     }
 
-    /// As [`Hub::ask_repair`](crate::control::hub::Hub::ask_repair).
+    /// As [`Hub::ask_repair`](crate::control::shared_state::Hub::ask_repair).
     pub(super) async fn repair_view(
         &self,
         blocks: usize,

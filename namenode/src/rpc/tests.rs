@@ -6,9 +6,9 @@ mod client_test;
 mod datanode_test;
 mod fake_datanode;
 mod limits_test;
-mod old_copy_test;
 mod operations_test;
 mod repair_test;
+mod restore_guard_test;
 mod write_test;
 
 use std::future::Future;

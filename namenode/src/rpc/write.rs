@@ -2,9 +2,9 @@
 
 mod append;
 mod concat;
+mod lease_takeover;
+mod pipeline_recovery;
 mod placement;
-mod recover_block;
-mod take_over;
 
 use doldam_proto::FsError;
 use doldam_proto::block::BlockBytes;

@@ -21,12 +21,10 @@ mod reader;
 mod writer;
 
 #[cfg(test)]
-#[path = "connection/connection_test.rs"]
 mod tests;
 
 #[cfg(test)]
-#[path = "connection/refusal_test.rs"]
-mod refusal_tests;
+mod refusal_test;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -9,7 +9,7 @@
 
 mod body;
 mod channel;
-mod gathered;
+mod coalescing;
 #[cfg(feature = "server")]
 mod server;
 

@@ -3,9 +3,9 @@
 //! HTTP/1 without keep-alive and a bounded number of connections. A request must arrive in time, and its answer must be
 //! taken at some [pace]; who serves more than these pages, with [`serve_with`], sees to the rest.
 
-mod pace;
-mod place;
+mod permit;
 mod process;
+mod write_timeout;
 
 use std::io;
 use std::sync::Arc;
@@ -24,13 +24,12 @@ use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 use tracing::{debug, warn};
 
-use self::pace::Paced;
-pub use self::place::keep_place;
+pub use self::permit::keep_place;
+use self::write_timeout::Paced;
 use crate::net::{Incoming, Listener};
 use crate::tasks::BackgroundTasks;
 
 #[cfg(test)]
-#[path = "http_test.rs"]
 mod tests;
 
 /// Connections served at a time; later ones wait in the system's queue. Who serves with [`serve_with`] what takes long

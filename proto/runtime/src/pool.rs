@@ -20,7 +20,6 @@ use crate::connection::{BlockConnection, Deadlines, StreamError};
 use crate::net::Net;
 
 #[cfg(test)]
-#[path = "pool_test.rs"]
 mod tests;
 
 /// How much a pool keeps.

@@ -3,12 +3,11 @@
 //! What the server cannot do without is *critical*: when it ends, whether it returned, failed or panicked, the
 //! whole server stops. A datanode that no longer scrubs must not look healthy.
 
+mod condvar;
 mod data_runtimes;
 pub mod inline;
-mod signal;
 
 #[cfg(test)]
-#[path = "tasks/tasks_test.rs"]
 mod tests;
 
 use std::borrow::Cow;
@@ -27,9 +26,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span, debug, error, error_span};
 
+pub use condvar::Signal;
 pub use data_runtimes::DataRuntimes;
 pub use inline::run_blocking;
-pub use signal::Signal;
 
 /// Name of a task, for logs.
 pub type TaskName = Cow<'static, str>;

@@ -310,3 +310,6 @@ impl TryFrom<wire::FileStatus> for FileStatus {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -94,3 +94,6 @@ fn rebuild(
     let right = rebuild(middle, end, range, groups, siblings)?;
     Some(merge(&left, &right))
 }
+
+#[cfg(test)]
+mod tests;

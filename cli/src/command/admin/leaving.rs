@@ -12,7 +12,7 @@ use crate::exit_code::ExitCode;
 use crate::output::size::{counted, human_seconds};
 use crate::output::time::utc;
 use crate::session::Session;
-use crate::sources::Outcomes;
+use crate::tree::sources::Outcomes;
 
 /// Between two looks at a datanode that is waited for.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

@@ -14,9 +14,9 @@ use crate::args::{ParallelArgs, WriteArgs, parse_bytes, parse_duration, parse_re
 use crate::command::put::write_options;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
+use crate::output::progress::Advance;
 use crate::output::size::{human_bytes, megabytes_per_second};
 use crate::output::table::table;
-use crate::progress::Advance;
 use crate::session::Session;
 
 /// Measure put and get of one large file.

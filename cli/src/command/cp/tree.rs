@@ -4,13 +4,13 @@ use doldam_client::{Client, ClientError, is_partial};
 use doldam_proto::path::FsPath;
 use futures::stream::{self, Stream, StreamExt};
 
-use crate::destination::{Placement, below};
 use crate::error::CommandError;
-use crate::expansion::Found;
-use crate::preserve::keep_private;
-use crate::progress::Progress;
-use crate::remote_tree::{RemoteEntry, RemoteWalk};
+use crate::output::progress::Progress;
 use crate::transfer::Job;
+use crate::transfer::destination::{Placement, below};
+use crate::transfer::preserve::keep_private;
+use crate::tree::expansion::Found;
+use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 
 /// One file to copy.
 #[derive(Debug)]

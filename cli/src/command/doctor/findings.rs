@@ -7,8 +7,8 @@ use doldam_client::{
 use doldam_web::{Alarm, Severity, alarms};
 
 use crate::error::CommandError;
+use crate::outliers::{ANSWER_US_FLOOR, SYNC_US_FLOOR, slow_above};
 use crate::output::size::{counted, human_bytes, human_millis, human_seconds};
-use crate::slow::{ANSWER_US_FLOOR, SYNC_US_FLOOR, slow_above};
 
 /// Clocks that are farther apart are worth a word.
 const CLOCK_MS_MAX: u64 = 1_000;
@@ -233,5 +233,4 @@ fn alarm(severity: Severity, what: String, next_step: &str) -> Alarm {
 }
 
 #[cfg(test)]
-#[path = "findings_test.rs"]
 mod tests;

@@ -9,13 +9,13 @@ use doldam_proto::path::FsPath;
 use futures::stream::{self, Stream, StreamExt};
 use tokio::fs::{self, DirBuilder};
 
-use crate::destination::Placement;
 use crate::error::CommandError;
-use crate::expansion::Found;
-use crate::preserve::{Inside, Kept, Way};
-use crate::progress::Progress;
-use crate::remote_tree::{RemoteEntry, RemoteWalk};
+use crate::output::progress::Progress;
 use crate::transfer::Job;
+use crate::transfer::destination::Placement;
+use crate::transfer::preserve::{Inside, Kept, Way};
+use crate::tree::expansion::Found;
+use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 
 /// One file to fetch.
 #[derive(Debug)]

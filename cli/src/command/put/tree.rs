@@ -8,12 +8,12 @@ use futures::stream::{self, Stream, StreamExt};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::existing;
-use crate::destination::{Claim, Existing, Placement, Source, below};
 use crate::error::CommandError;
-use crate::local_tree::{self, FoundPaths, LocalEntry, LocalKind};
-use crate::preserve::{Inside, Kept, Way, keep_private, reopen};
-use crate::progress::Progress;
+use crate::output::progress::Progress;
 use crate::transfer::Job;
+use crate::transfer::destination::{Claim, Existing, Placement, Source, below};
+use crate::transfer::preserve::{Inside, Kept, Way, keep_private, reopen};
+use crate::tree::local_tree::{self, FoundPaths, LocalEntry, LocalKind};
 
 /// One file to store.
 #[derive(Debug)]

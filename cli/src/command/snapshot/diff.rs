@@ -9,9 +9,9 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::error::{CommandError, CommandResult};
-use crate::remote_tree::joined;
 use crate::session::Session;
-use crate::sources::Outcomes;
+use crate::tree::remote_tree::joined;
+use crate::tree::sources::Outcomes;
 
 /// How something differs.
 #[derive(Debug, Clone, Copy, Serialize)]

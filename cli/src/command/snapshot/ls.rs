@@ -9,13 +9,13 @@ use serde::Serialize;
 
 use super::DirArgs;
 use crate::error::{CommandError, CommandResult};
-use crate::expansion::expand;
-use crate::glob::is_pattern;
 use crate::output::size::{counted, human_bytes};
 use crate::output::time::utc;
-use crate::remote_tree::{RemoteEntry, RemoteWalk, joined};
 use crate::session::Session;
-use crate::sources::Outcomes;
+use crate::tree::expansion::expand;
+use crate::tree::glob::is_pattern;
+use crate::tree::remote_tree::{RemoteEntry, RemoteWalk, joined};
+use crate::tree::sources::Outcomes;
 
 /// Arguments of `snapshot ls`.
 #[derive(Debug, clap::Args)]

@@ -1,7 +1,7 @@
 //! What a sync leaves out.
 
 use crate::error::CommandError;
-use crate::glob::{self, Step};
+use crate::tree::glob::{self, Step};
 
 /// `--exclude` and `--include`.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use super::change::{Entry, Kind};
 use super::filter::{Filter, Verdict};
 use super::local_side::{Found, LocalSide, Missed};
 use crate::error::CommandError;
-use crate::remote_tree::RemoteWalk;
+use crate::tree::remote_tree::RemoteWalk;
 
 /// One of the two directories.
 pub(super) enum Side {

@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering;
 use futures::stream::{self, Stream};
 
 use super::change::{Change, Entry, Kind};
-use super::ends::Ends;
+use super::endpoints::Ends;
 use super::merge::{Merge, Place, Trouble};
 use super::{Counts, SyncArgs};
 use crate::error::CommandError;
-use crate::progress::Progress;
+use crate::output::progress::Progress;
 
 /// A sync under way.
 pub(super) struct Plan {

@@ -12,8 +12,8 @@ use super::CHUNK_BYTES;
 use crate::command::head::title;
 use crate::error::CommandError;
 use crate::output::sink::Sink;
-use crate::remote_tree::look_at_all;
 use crate::session::Session;
+use crate::tree::remote_tree::look_at_all;
 
 /// A file, and how much of it is printed.
 #[derive(Debug, Clone, PartialEq, Eq)]

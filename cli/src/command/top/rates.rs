@@ -85,7 +85,7 @@ fn per_second(count: u64, took: Duration) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::top::view::testing::{node, report};
+    use crate::command::top::view::tests::{node, report};
 
     fn note(rates: &mut Rates, now_ms: u64, silent_ms: u64, bytes: u64) -> Option<NodeRate> {
         let datanode = DatanodeReport {

@@ -8,11 +8,11 @@ use serde::Serialize;
 use super::answers::Answers;
 use super::rates::Rates;
 use crate::command::admin::repair::purpose;
+use crate::outliers::{ANSWER_US_FLOOR, SYNC_US_FLOOR, slow_above};
 use crate::output::size::{
     counted, grouped, human_bytes, human_millis, human_rate, human_seconds, percent,
 };
 use crate::output::table::table;
-use crate::slow::{ANSWER_US_FLOOR, SYNC_US_FLOOR, slow_above};
 
 /// The namenode counts copies by the minute.
 const MINUTE: f64 = 60.0;
@@ -349,5 +349,4 @@ pub(super) fn frame(
 }
 
 #[cfg(test)]
-#[path = "view_test.rs"]
-pub(super) mod testing;
+pub(super) mod tests;

@@ -10,11 +10,11 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::parse_duration;
-use crate::destination::remote_path;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::counted;
 use crate::session::Session;
+use crate::transfer::destination::remote_path;
 
 /// Delete for good what is in your trash.
 #[derive(Debug, clap::Args)]
@@ -65,7 +65,7 @@ pub(crate) async fn run(session: &mut Session, args: EmptyArgs) -> CommandResult
         if oldest_ms.is_some_and(|oldest_ms| folder.created_ms >= oldest_ms) {
             continue;
         }
-        let path: FsPath = crate::remote_tree::joined(&home, &folder.path)?;
+        let path: FsPath = crate::tree::remote_tree::joined(&home, &folder.path)?;
         match client.delete(&path, true).await {
             Err(error) if error.is_not_found() => {} // It expired just now.
             deleted => deleted.map_err(CommandError::cluster("delete", &path))?,

@@ -10,9 +10,9 @@ use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::{counted, human_bytes};
 use crate::output::time::utc;
-use crate::remote_tree::RemoteEntry;
 use crate::session::Session;
-use crate::usage::usage_of;
+use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::usage::usage_of;
 
 /// List what you deleted, the oldest first: when, bytes, and where it was.
 #[derive(Debug, clap::Args)]

@@ -12,12 +12,12 @@ use futures::stream::{self, StreamExt};
 use serde::Serialize;
 
 use crate::args::parse_remote;
-use crate::destination::remote_path;
 use crate::error::{CommandError, CommandResult};
-use crate::glob::{self, Step};
 use crate::session::Session;
-use crate::sources::Outcomes;
-use crate::tree_change::CHANGES_MAX;
+use crate::transfer::destination::remote_path;
+use crate::tree::glob::{self, Step};
+use crate::tree::sources::Outcomes;
+use crate::tree::tree_change::CHANGES_MAX;
 
 /// Paths that one pattern may bring back. Only at the end of the trash it is known which deletion of each was the last:
 /// all are held until then.

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::window::Window;
 use super::{Failure, Outgoing, SendFailure, SendWatch, commit_of};
 use crate::block_stream::Streams;
-use crate::source::{BlockSource, Mark, Next, Payload};
+use crate::write::source::{BlockSource, Mark, Next, Payload};
 
 const HEAD_BYTES: usize =
     HEADER_BYTES + FRAME_PAYLOAD_BYTES.div_ceil(GROUP_BYTES as usize) * VALUE_BYTES;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::block_stream::StreamFailure;
-use crate::source::Mark;
+use crate::write::source::Mark;
 
 /// How far a stream is. All lengths are of the block, with what came before this stream.
 pub(super) struct Window {
@@ -161,5 +161,4 @@ impl Window {
 }
 
 #[cfg(test)]
-#[path = "window_test.rs"]
 mod tests;

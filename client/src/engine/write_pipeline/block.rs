@@ -8,7 +8,7 @@ use doldam_proto::node::NodeAddress;
 use doldam_runtime::clock::Uptime;
 
 use super::messages::{Allocation, OpenTail, Recovery, ResumeAt, WriteAction};
-use super::renewal::Renewal;
+use super::replace_datanode::Renewal;
 use crate::error::NodeFailure;
 
 /// A pipeline that breaks sooner than this broke at once.

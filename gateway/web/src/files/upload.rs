@@ -19,7 +19,7 @@ use super::{DECIDE_ANEW, Target, bad_request};
 use crate::entry::Entry;
 use crate::error::HttpError;
 use crate::metrics::Metrics;
-use crate::pace::{Pace, TooSlow};
+use crate::upload_timeout::{Pace, TooSlow};
 
 /// How long the rest of a refused upload is taken and thrown away: most senders listen only when they have sent all.
 const DISCARD_FOR: Duration = Duration::from_secs(5);

@@ -168,5 +168,4 @@ impl Node {
 }
 
 #[cfg(test)]
-#[path = "liveness_test.rs"]
-mod liveness_test;
+mod tests;

@@ -8,8 +8,8 @@ use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::wire::{BlockRecord, FileRecord};
 
 use super::{Findings, Snapshot};
-use crate::engine::namespace::aside::{index_for_readers, is_aside};
-use crate::engine::namespace::open_block::{newest, seen};
+use crate::engine::namespace::write::open_block::{newest, seen};
+use crate::engine::namespace::write::truncated_blocks::{index_for_readers, is_aside};
 use crate::engine::records::{CONTINUE, block_owners};
 use crate::engine::tables::{StoreError, Table, Tables};
 

@@ -6,7 +6,7 @@ use doldam_proto::id::InodeId;
 use doldam_proto::wire::{DirectoryTotals, TotalsRecord};
 
 use super::{Findings, Snapshot};
-use crate::engine::namespace::totals::{add, own};
+use crate::engine::namespace::attributes::usage::{add, own};
 use crate::engine::records::{CONTINUE, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
 

@@ -7,7 +7,7 @@ use doldam_proto::id::{BlockId, Generation, NodeId};
 
 use super::{Findings, Snapshot};
 use crate::engine::records::fingerprints::{ReplicaSum, WHOLE_NODE};
-use crate::engine::records::{CONTINUE, debts, fingerprints, replicas};
+use crate::engine::records::{CONTINUE, fingerprints, misreplicated, replicas};
 use crate::engine::tables::{StoreError, Table, Tables};
 
 pub(super) fn check(
@@ -53,7 +53,7 @@ pub(super) fn check(
     found.compare(Table::Fingerprints, &sums, &stored);
 
     let mut stored = BTreeSet::new();
-    debts::scan(tables, BlockId(0), &mut |block| {
+    misreplicated::scan(tables, BlockId(0), &mut |block| {
         stored.insert(block);
         CONTINUE
     })?;

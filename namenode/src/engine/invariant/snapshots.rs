@@ -6,7 +6,7 @@ use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::wire::BlockRecord;
 
 use super::{Findings, Snapshot};
-use crate::engine::namespace::versions::Versions;
+use crate::engine::namespace::snapshot::versions::Versions;
 use crate::engine::records::{CONTINUE, block_owners, blocks, history, inodes, snapshots, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
 

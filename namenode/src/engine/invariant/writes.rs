@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use doldam_proto::id::{ClientId, InodeId};
 
 use super::{Findings, Snapshot};
-use crate::engine::records::requests::FLOOR;
-use crate::engine::records::{CONTINUE, pending, requests};
+use crate::engine::records::retry_cache::FLOOR;
+use crate::engine::records::{CONTINUE, pending, retry_cache};
 use crate::engine::tables::{StoreError, Table, Tables};
 
 pub(super) fn check(
@@ -33,7 +33,7 @@ pub(super) fn check(
     found.compare_sets(Table::Leases, &leases, &state.leases);
 
     let mut floor = None;
-    requests::scan_after(tables, &[], &mut |client, sequence, record| {
+    retry_cache::scan_after(tables, &[], &mut |client, sequence, record| {
         if sequence == FLOOR {
             let (below, forgotten) = (record.answered_below, record.forgotten_below);
             if forgotten > below {

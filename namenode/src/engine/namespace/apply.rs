@@ -5,14 +5,17 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{Command, Outcome};
 
-use super::access::check_change;
-use super::draft::{Draft, Finished};
-use super::requests::{Known, Late};
-use super::{
-    Applied, NamespaceError, append, attributes, block, complete, concat, count_totals, create,
-    delete, flush, format, garbage, history, lease, mkdir, node, policy, recover_block, recovery,
-    rename, replica, requests, skipped, snapshot, totals, trash, xattr,
+use super::attributes::access::check_change;
+use super::attributes::{self, policy, recount_usage, usage, xattr};
+use super::block_map::{node, replica, restore_guard};
+use super::retry_cache::{Known, Late};
+use super::snapshot::{self, copy_on_write};
+use super::transaction::{Draft, Finished};
+use super::tree::{delete, mkdir, rename, trash};
+use super::write::{
+    append, block, complete, concat, create, flush, lease, lease_recovery, pipeline_recovery,
 };
+use super::{Applied, NamespaceError, format, garbage, retry_cache};
 use crate::engine::tables::{Changes, StoreError, Tables};
 
 /// Decides `command` in the state `tables`.
@@ -60,7 +63,7 @@ fn outcome_and_changes(
         return format::format(tables, command, format);
     }
     let request = match &command.request {
-        Some(id) => match requests::look_up(tables, id, late)? {
+        Some(id) => match retry_cache::look_up(tables, id, late)? {
             Known::New(request) => Some(request),
             Known::Applied(outcome) => return Ok((*outcome, Changes::new())),
         },
@@ -74,11 +77,11 @@ fn outcome_and_changes(
     let kind = dispatch(&mut draft, change)?;
     // Whoever gives up may always.
     let gives_up = matches!(change, Change::Abandon(_) | Change::Delete(_) | Change::Trash(_));
-    totals::settle(&mut draft, request.is_some() && !gives_up)?;
-    history::keep(&mut draft)?;
+    usage::settle(&mut draft, request.is_some() && !gives_up)?;
+    copy_on_write::keep(&mut draft)?;
     let outcome = Outcome { kind: Some(kind), ..Outcome::default() };
     if let Some(request) = request {
-        requests::remember(&mut draft, request, &outcome)?;
+        retry_cache::remember(&mut draft, request, &outcome)?;
     }
     let Finished { changes, dropped, touched_blocks, late_commits } = draft.finish();
     Ok((Outcome { dropped, touched_blocks, late_commits, ..outcome }, changes))
@@ -94,11 +97,11 @@ fn dispatch(draft: &mut Draft<'_>, change: &Change) -> Result<Kind, NamespaceErr
         Change::Concat(command) => concat::concat(draft, command),
         Change::Abandon(command) => lease::abandon(draft, *command),
         Change::ExpireLease(command) => lease::expire(draft, command),
-        Change::RecoverBlock(command) => recover_block::recover_block(draft, command),
+        Change::RecoverBlock(command) => pipeline_recovery::recover_block(draft, command),
         Change::Flush(command) => flush::flush(draft, command),
         Change::Append(command) => append::append(draft, command),
-        Change::BeginRecovery(command) => recovery::begin(draft, *command),
-        Change::FinishRecovery(command) => recovery::finish(draft, command),
+        Change::BeginRecovery(command) => lease_recovery::begin(draft, *command),
+        Change::FinishRecovery(command) => lease_recovery::finish(draft, command),
         Change::Rename(command) => rename::rename(draft, command),
         Change::Delete(command) => delete::delete(draft, command),
         Change::Trash(command) => trash::trash(draft, command),
@@ -114,14 +117,14 @@ fn dispatch(draft: &mut Draft<'_>, change: &Change) -> Result<Kind, NamespaceErr
         Change::RemoveReplica(command) => replica::remove(draft, *command),
         Change::MarkBadReplica(command) => replica::mark_bad(draft, *command),
         Change::CollectGarbage(command) => garbage::collect(draft, *command),
-        Change::ForgetRequests(command) => requests::forget(draft, *command),
+        Change::ForgetRequests(command) => retry_cache::forget(draft, *command),
         Change::SetNodeMode(command) => node::set_mode(draft, *command),
         Change::SetPolicy(command) => policy::set_policy(draft, command),
-        Change::CountTotals(command) => count_totals::count(draft, *command),
+        Change::CountTotals(command) => recount_usage::count(draft, *command),
         Change::CreateSnapshot(command) => snapshot::create(draft, command),
         Change::DeleteSnapshot(command) => snapshot::delete(draft, command),
-        Change::SkipBlocks(command) => skipped::skip(draft, *command),
-        Change::DiscardUnknown(_) => skipped::discard(draft),
+        Change::SkipBlocks(command) => restore_guard::skip(draft, *command),
+        Change::DiscardUnknown(_) => restore_guard::discard(draft),
         Change::Format(_) => {
             Err(FsError::Internal { what: "format is decided before".to_owned() }.into())
         }

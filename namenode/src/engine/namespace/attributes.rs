@@ -1,5 +1,11 @@
 //! What can be changed of a file without writing it anew.
 
+pub(crate) mod access;
+pub(crate) mod policy;
+pub(crate) mod recount_usage;
+pub(crate) mod usage;
+pub(crate) mod xattr;
+
 use doldam_proto::FsError;
 use doldam_proto::account::{BadAccount, check_account};
 use doldam_proto::id::InodeId;
@@ -11,10 +17,11 @@ use doldam_proto::wire::{
     SetReplicationOutcome, SetTimesCommand,
 };
 
-use super::create::check_replication;
-use super::draft::Draft;
+use super::NamespaceError;
+use super::block_map::replica_index;
 use super::resolve::{lookup, parse};
-use super::{NamespaceError, replica_index};
+use super::transaction::Draft;
+use super::write::create::check_replication;
 use crate::engine::records::{BREAK, CONTINUE, blocks, inodes};
 
 /// Blocks read at a time.
@@ -130,3 +137,8 @@ pub(super) fn set_times(
     inodes::put(&mut draft.set, inode, &record);
     Ok(Kind::Done(Done {}))
 }
+
+#[cfg(test)]
+mod quota_test;
+#[cfg(test)]
+mod tests;

@@ -5,7 +5,7 @@
 //! unlinked directory, so each entry of the queue is done after one pass.
 //!
 //! What a command unlinks itself is left to the next one: which snapshots see it is only known once
-//! [`keep`](super::history::keep) has looked at all that the command did.
+//! [`keep`](super::snapshot::copy_on_write::keep) has looked at all that the command did.
 //!
 //! What a snapshot sees waits for the end of that. A directory that waits keeps the files that are as a snapshot shows
 //! them; whatever else is below it goes. Of a file that waits the blocks go that no snapshot shows.
@@ -16,15 +16,16 @@ use doldam_proto::wire::{
     BlockRecord, CollectGarbageCommand, GarbageOutcome, GarbageRecord, InodeRecord, KeptRecord,
 };
 
-use super::block::remove;
-use super::draft::Draft;
-use super::lease::give_up;
-use super::release::release;
-use super::sight::{Sight, Sights};
-use super::versions::Versions;
-use super::{NamespaceError, xattr};
+use super::NamespaceError;
+use super::attributes::xattr;
+use super::snapshot::reclaim::release;
+use super::snapshot::versions::Versions;
+use super::snapshot::visibility::{Sight, Sights};
+use super::transaction::Draft;
+use super::write::block::remove;
+use super::write::lease::give_up;
 use crate::engine::records::{
-    BREAK, CONTINUE, blocks, children, damaged, garbage, history, inodes, kept, pending,
+    BREAK, CONTINUE, blocks, children, damaged, garbage, history, inodes, pending, snapshot_refs,
 };
 use crate::engine::tables::{StoreError, Table};
 
@@ -67,7 +68,7 @@ pub(super) fn collect(
 
 /// Whether a snapshot sees an unlinked inode.
 fn is_kept(draft: &Draft<'_>, id: InodeId) -> Result<bool, StoreError> {
-    Ok(draft.counters.last_snapshot != 0 && kept::get(&draft.set, id)?.references != 0)
+    Ok(draft.counters.last_snapshot != 0 && snapshot_refs::get(&draft.set, id)?.references != 0)
 }
 
 /// Lets an inode that a snapshot sees leave the queue, until none does any more; says whether that is done. What it has
@@ -86,8 +87,8 @@ fn wait_for_snapshots(
     if *left == 0 {
         return Ok(false);
     }
-    let record = kept::get(&draft.set, id)?;
-    kept::put(&mut draft.set, id, &KeptRecord { is_waiting: true, ..record });
+    let record = snapshot_refs::get(&draft.set, id)?;
+    snapshot_refs::put(&mut draft.set, id, &KeptRecord { is_waiting: true, ..record });
     Ok(true)
 }
 
@@ -110,7 +111,7 @@ fn collect_inode(
     xattr::collect(draft, id, &record)?;
     inodes::delete(&mut draft.set, id);
     if draft.counters.last_snapshot != 0 {
-        kept::put(&mut draft.set, id, &KeptRecord::default());
+        snapshot_refs::put(&mut draft.set, id, &KeptRecord::default());
     }
     Ok(true)
 }
@@ -245,3 +246,6 @@ fn names(
     })?;
     Ok(slice)
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,5 +1,11 @@
 //! Making and deleting snapshots of directories. Either is one step, however much is below.
 
+pub(crate) mod copy_on_write;
+pub(crate) mod reclaim;
+pub(crate) mod snapshot_view;
+pub(crate) mod versions;
+pub(crate) mod visibility;
+
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
 use doldam_proto::limits::SNAPSHOTS_MAX;
@@ -12,8 +18,8 @@ use doldam_proto::wire::{
 };
 
 use super::NamespaceError;
-use super::draft::Draft;
 use super::resolve::{already_exists, lookup, not_found, parse};
+use super::transaction::Draft;
 use crate::engine::records::{BREAK, CONTINUE, children, garbage, inodes, snapshots, totals};
 use crate::engine::tables::StoreError;
 
@@ -160,3 +166,8 @@ fn owner(draft: &Draft<'_>, id: InodeId, path: &FsPath) -> Result<String, StoreE
     }
     Ok(if directory == id { "it".to_owned() } else { path })
 }
+
+#[cfg(test)]
+mod diff_test;
+#[cfg(test)]
+mod tests;

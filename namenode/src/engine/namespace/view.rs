@@ -37,12 +37,12 @@ use doldam_proto::wire::{InodeRecord, TotalsRecord};
 
 use self::place::Place;
 use super::NamespaceError;
-pub use super::access::check_read;
-use super::access::permissions_of;
-use super::past::Past;
+pub use super::attributes::access::check_read;
+use super::attributes::access::permissions_of;
+pub use super::attributes::xattr::xattrs;
+pub use super::block_map::restore_guard::SkippedIds;
 use super::resolve::{self, Ascent, lookup_if_exists};
-pub use super::skipped::SkippedIds;
-pub use super::xattr::xattrs;
+use super::snapshot::snapshot_view::Past;
 pub use crate::engine::records::fingerprints::ReplicaSum;
 use crate::engine::records::{
     BREAK, CONTINUE, children, damaged, inodes, totals as totals_records,
@@ -348,3 +348,6 @@ fn child_names(
     })?;
     Ok((names, more))
 }
+
+#[cfg(test)]
+mod tests;

@@ -8,7 +8,7 @@ use std::ops::Bound;
 use doldam_proto::id::InodeId;
 use doldam_proto::wire::InodeRecord;
 
-use super::{Flow, damaged, decode, encode, exactly, together};
+use super::{Flow, damaged, decode, encode, exactly, multi_get};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
 /// The inode.
@@ -27,7 +27,7 @@ pub(crate) fn require_all(
     tables: &dyn Tables,
     ids: &[InodeId],
 ) -> Result<Vec<InodeRecord>, StoreError> {
-    let values = together::get_all(tables, Table::Inodes, ids)?.into_iter().zip(ids);
+    let values = multi_get::get_all(tables, Table::Inodes, ids)?.into_iter().zip(ids);
     let decoded = values.map(|(value, id)| decode_value(value.ok_or_else(|| missing(*id))?));
     decoded.collect()
 }

@@ -6,8 +6,8 @@
 
 use doldam_proto::id::NodeId;
 
-use super::task::CopyReason;
-use super::{drain, maintenance, rack_repair};
+use super::copy::task::CopyReason;
+use super::policy::{decommission, maintenance, rack_repair};
 use crate::engine::cluster::{Cluster, Mode, Node, Standing};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::tables::{StoreError, Tables};
@@ -19,7 +19,7 @@ pub struct Assessment {
     pub bytes: u64,
     /// Replicas the file asks for.
     pub wanted: usize,
-    /// Replicas there are to be on nodes that stay; see [`drain::goal`].
+    /// Replicas there are to be on nodes that stay; see [`decommission::goal`].
     pub goal: usize,
     /// Good replicas on live nodes.
     pub live: Vec<NodeId>,
@@ -92,7 +92,7 @@ impl Assessment {
         for node in good.iter().copied() {
             assessment.sort_in(node, cluster);
         }
-        assessment.goal = drain::goal(wanted, &assessment.draining, cluster);
+        assessment.goal = decommission::goal(wanted, &assessment.draining, cluster);
         let staying = [&assessment.live, &assessment.awaited, &assessment.suspect];
         let staying = staying.into_iter().flatten().chain(&assessment.excused).copied();
         let staying: Vec<NodeId> =
@@ -225,7 +225,7 @@ pub(super) mod testing {
     use crate::engine::cluster::{LivenessLimits, Load, NodeIdentity, Uptime};
 
     /// Live and confirmed nodes 1, 2, ... on these racks.
-    pub(in super::super) fn cluster(racks: &[&str]) -> Cluster {
+    pub(crate) fn cluster(racks: &[&str]) -> Cluster {
         let limits = LivenessLimits {
             suspect_after: Duration::from_secs(3),
             dead_after: Duration::from_secs(30),
@@ -243,7 +243,7 @@ pub(super) mod testing {
     }
 
     /// The stream of a node ends, and so much time passes; the others beat on.
-    pub(in super::super) fn lose(cluster: &mut Cluster, node: u32, after: Uptime) {
+    pub(crate) fn lose(cluster: &mut Cluster, node: u32, after: Uptime) {
         let session = |cluster: &Cluster, id| cluster.node(id).unwrap().session();
         let lost = NodeId(node);
         cluster.stream_closed(Duration::ZERO, lost, session(cluster, lost));
@@ -256,7 +256,7 @@ pub(super) mod testing {
     }
 
     /// A block with good replicas on these nodes.
-    pub(in super::super) fn assess(cluster: &Cluster, wanted: u32, good: &[u32]) -> Assessment {
+    pub(crate) fn assess(cluster: &Cluster, wanted: u32, good: &[u32]) -> Assessment {
         let good: Vec<NodeId> = good.iter().copied().map(NodeId).collect();
         Assessment::of_holders(wanted, &good, &[], cluster)
     }

@@ -9,6 +9,8 @@
 //! only if they did not show it gives nothing, and whoever would have room only if they did takes nothing: else what
 //! was moved is moved back, and there again.
 
+pub mod moves;
+
 use std::cmp::Reverse;
 
 use doldam_proto::id::NodeId;

@@ -15,7 +15,7 @@ use proptest::prelude::*;
 
 use super::test_world::{LIMITS, LIVENESS, World, copies, replica, sum};
 use super::{Action, Event, OrderEnd};
-use crate::engine::cluster::inventory::{Inventory, Step};
+use crate::engine::cluster::block_report::{Inventory, Step};
 use crate::engine::cluster::{Mode, Session, Uptime};
 use crate::engine::invariant;
 use crate::engine::namespace::view;
@@ -447,7 +447,7 @@ impl Simulation {
         }
         let stats = self.world.planner.stats();
         assert_eq!((stats.running, stats.waiting), (0, 0));
-        assert_eq!(stats.counts, super::queue::Counts::default());
+        assert_eq!(stats.counts, super::under_replicated::Counts::default());
     }
 }
 

@@ -6,9 +6,11 @@ use std::time::Duration;
 use doldam_proto::id::{BlockId, NodeId};
 
 use super::assess::Assessment;
-use super::budget::Hand;
-use super::queue::Place;
-use super::{RepairPlanner, Surroundings, rack_repair, trim};
+use super::copy::budget::Hand;
+use super::policy::rack_repair;
+use super::replica_set::over_replicated;
+use super::under_replicated::Place;
+use super::{RepairPlanner, Surroundings};
 use crate::engine::cluster::{Node, Uptime};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::PlacementRequest;
@@ -148,7 +150,7 @@ impl RepairPlanner {
         }
         let under_way = self.tasks.of_block(block.id).count();
         if assessment.copies_needed() <= under_way {
-            let removal = trim::removal(assessment, around.cluster, None);
+            let removal = over_replicated::removal(assessment, around.cluster, None);
             return if under_way > 0 {
                 Why::UnderWay
             } else if !assessment.awaited.is_empty() || !assessment.suspect.is_empty() {

@@ -11,7 +11,7 @@ use doldam_proto::wire::order;
 
 use super::test_world::{BLOCK_BYTES, VALUE, World, copies, drops, proposals, replica};
 use super::{Action, Event};
-use crate::engine::cluster::inventory::Finding;
+use crate::engine::cluster::block_report::Finding;
 
 #[test]
 fn a_part_of_a_finished_block_is_dropped_unless_its_holder_or_a_copy_may_need_it() {

@@ -7,9 +7,9 @@ use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::wire::RemoveReplicaCommand;
 use doldam_proto::wire::command::Change;
 
-use super::drops::DROPS_ORDERED_MAX;
 use super::explain::{Explanation, Why};
 use super::plan::PARKED_FOR;
+use super::replica_set::deletions::DROPS_ORDERED_MAX;
 use super::test_world::{LENGTH, LIMITS, LIVENESS, World, copies, drops, proposals};
 use super::{Event, OrderEnd};
 use crate::engine::cluster::Mode;

@@ -7,15 +7,14 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{CopyOrder, DropOrder, RemoveReplicaCommand, order};
 
 use super::assess::Assessment;
-use super::budget::Hand;
-use super::drops::{Drop, DropReason};
-use super::partings::Parting;
-use super::task::{CopyReason, CopyTask};
-use super::trim::Removal;
-use super::{
-    Action, DROPS_AT_ONCE, Doubt, RepairPlanner, SHORT_ORDER_TIMEOUT, Surroundings, drain,
-    rack_repair, trim,
-};
+use super::copy::budget::Hand;
+use super::copy::task::{CopyReason, CopyTask};
+use super::policy::{decommission, rack_repair};
+use super::replica_set::deletions::{Drop, DropReason};
+use super::replica_set::over_replicated;
+use super::replica_set::over_replicated::Removal;
+use super::replica_set::pending_removals::Parting;
+use super::{Action, DROPS_AT_ONCE, Doubt, RepairPlanner, SHORT_ORDER_TIMEOUT, Surroundings};
 use crate::engine::cluster::{Cluster, Node, Uptime};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::{Chance, PlacementRequest, RackAware, place};
@@ -63,7 +62,7 @@ impl RepairPlanner {
         let is_leaving = self.removing.contains_key(&id);
         // Who is the fullest may be another by now: what has begun goes on.
         let preferred = self.partings.leaves(id).or_else(|| self.moved_from(id));
-        let removal = trim::removal(&assessment, around.cluster, preferred);
+        let removal = over_replicated::removal(&assessment, around.cluster, preferred);
         // While another replica may be about to leave, the set is not sure: what comes of that is told.
         let may_remove = under_way == 0 && !is_leaving && !self.is_doubted(id);
         let mut removal = removal.filter(|_| may_remove);
@@ -94,7 +93,7 @@ impl RepairPlanner {
         removal: Removal,
         cluster: &Cluster,
     ) {
-        let Some(keepers) = trim::keepers(assessment, removal, cluster) else {
+        let Some(keepers) = over_replicated::keepers(assessment, removal, cluster) else {
             return self.propose_removal(block, removal);
         };
         let hand = Hand::Drops(removal.node());
@@ -415,7 +414,7 @@ impl RepairPlanner {
     }
 
     /// Whether `node` may drop its replica by what is known now: it is not in the set, nor on its way into it (see
-    /// [`joins`](super::joins)), and what stays is enough. Of a block that is gone nothing has to stay.
+    /// [`joins`](super::replica_set::pending_additions)), and what stays is enough. Of a block that is gone nothing has to stay.
     fn may_drop(
         &self,
         node: NodeId,
@@ -436,11 +435,12 @@ impl RepairPlanner {
         let assessment = Assessment::of(&block, around.cluster);
         Ok(match drop.why {
             DropReason::Surplus if is_current => {
-                trim::sure_replicas(&assessment, around.cluster) >= assessment.wanted.max(1)
+                over_replicated::sure_replicas(&assessment, around.cluster)
+                    >= assessment.wanted.max(1)
             }
             DropReason::Drained if is_current => {
-                let goal = drain::goal(assessment.wanted, &[node], around.cluster).max(1);
-                trim::sure_replicas(&assessment, around.cluster) >= goal
+                let goal = decommission::goal(assessment.wanted, &[node], around.cluster).max(1);
+                over_replicated::sure_replicas(&assessment, around.cluster) >= goal
             }
             // It may be all that is left, until one that is listed has shown its replica: who comes back may have lost
             // its disk.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use doldam_proto::id::{BlockId, NodeId};
 
-use super::queue::RepairQueue;
+use super::under_replicated::RepairQueue;
 use crate::engine::cluster::Uptime;
 use crate::engine::namespace::view;
 use crate::engine::tables::{StoreError, Tables};

@@ -11,10 +11,10 @@ use doldam_proto::wire;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Command, Outcome, outcome};
 
-use super::budget::BudgetLimits;
+use super::balance::moves::BalanceStatus;
+use super::copy::budget::BudgetLimits;
 use super::explain::Explanation;
-use super::moves::BalanceStatus;
-use super::pause::PauseLimits;
+use super::policy::pause::PauseLimits;
 use super::{Action, Event, ProposalEnd, RepairLimits, RepairPlanner, Surroundings};
 use crate::engine::cluster::capacity::Reserved;
 use crate::engine::cluster::{

@@ -360,5 +360,4 @@ impl DiskFile for UnreliableFile {
 }
 
 #[cfg(test)]
-#[path = "unreliable_test.rs"]
 mod tests;

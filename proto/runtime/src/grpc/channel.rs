@@ -23,7 +23,7 @@ use tonic::body::Body;
 use tracing::debug;
 
 use super::body::{Answer, Sending};
-use super::gathered::Gathered;
+use super::coalescing::Gathered;
 use super::{
     CONNECTION_WINDOW_BYTES, HEADERS_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
     STREAM_WINDOW_BYTES,

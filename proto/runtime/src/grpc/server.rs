@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tracing::{Instrument, Span, debug, error, warn};
 
-use super::gathered::Gathered;
+use super::coalescing::Gathered;
 use super::{
     CONNECTION_WINDOW_BYTES, HEADERS_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
     STREAM_WINDOW_BYTES,
@@ -27,7 +27,6 @@ use crate::tasks::{BackgroundTasks, inline, spawn_detached};
 use crate::telemetry;
 
 #[cfg(test)]
-#[path = "server_test.rs"]
 mod tests;
 
 /// Requests in progress on one connection.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use doldam_runtime::clock::{Clock, Uptime};
 use tokio::sync::Notify;
 
-use crate::progress::Advance;
+use crate::output::progress::Advance;
 
 /// Watches a transfer, and tells when it has come far enough to be disturbed.
 pub(super) struct Watch {

@@ -7,11 +7,12 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::{BlockRecord, FileRecord, InodeRecord};
 
 use super::{is_linked, place};
-use crate::engine::namespace::aside::{index_for_readers, position};
-use crate::engine::namespace::open_block::{Seen, committed, is_in_use, newest, seen};
-use crate::engine::namespace::skipped::may_be_newer;
+use crate::engine::namespace::block_map::restore_guard::may_be_newer;
+use crate::engine::namespace::write::open_block::{Seen, committed, is_in_use, newest, seen};
+use crate::engine::namespace::write::truncated_blocks::{index_for_readers, position};
 use crate::engine::records::{
-    BREAK, CONTINUE, block_owners, blocks, damaged, debts as debt_records, inodes, kept, meta,
+    BREAK, CONTINUE, block_owners, blocks, damaged, inodes, meta, misreplicated as debt_records,
+    snapshot_refs,
 };
 use crate::engine::tables::{StoreError, Table, Tables};
 
@@ -300,7 +301,7 @@ fn of_content(
         wanted: record.wanted,
         good: nodes(content.good),
         bad: nodes(content.bad),
-        unlinked: !is_linked(inode, owner) && kept::get(tables, inode)?.references == 0,
+        unlinked: !is_linked(inode, owner) && snapshot_refs::get(tables, inode)?.references == 0,
         being_written: record.open.is_some(),
     })
 }

@@ -5,8 +5,8 @@ use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
 
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::past::Past;
 use crate::engine::namespace::resolve::{lookup, not_a_directory, not_found};
+use crate::engine::namespace::snapshot::snapshot_view::Past;
 use crate::engine::records::{children, inodes, snapshots};
 use crate::engine::tables::{StoreError, Tables};
 

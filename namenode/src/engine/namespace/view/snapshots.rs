@@ -4,7 +4,7 @@ use doldam_proto::file::FileStatus;
 use doldam_proto::id::InodeId;
 
 use super::{ListPage, past_status};
-use crate::engine::namespace::past::Past;
+use crate::engine::namespace::snapshot::snapshot_view::Past;
 use crate::engine::records::{BREAK, CONTINUE, snapshots};
 use crate::engine::tables::{StoreError, Tables};
 

@@ -8,13 +8,13 @@ use doldam_proto::wire::BlockRecord;
 
 use super::blocks::{Block, block, find};
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::append::tail_of;
-use crate::engine::namespace::lease::{Write, find_write};
-use crate::engine::namespace::open_block::{
+use crate::engine::namespace::resolve::{ascend, lookup, place};
+use crate::engine::namespace::write::append::tail_of;
+use crate::engine::namespace::write::lease::{Write, find_write};
+use crate::engine::namespace::write::lease_recovery::NAMENODE;
+use crate::engine::namespace::write::open_block::{
     floor, floor_holders, has_flushed, in_progress, writing_nodes,
 };
-use crate::engine::namespace::recovery::NAMENODE;
-use crate::engine::namespace::resolve::{ascend, lookup, place};
 use crate::engine::records::{BREAK, CONTINUE, blocks, children, damaged, inodes, leases, pending};
 use crate::engine::tables::{StoreError, Table, Tables};
 

@@ -1,0 +1,238 @@
+//! What the local paths and patterns of a command line mean.
+//!
+//! A pattern that the shell left alone is followed while the command works on what it has led to: memory holds the
+//! names of one directory for each level.
+
+use std::ffi::{OsStr, OsString};
+use std::fs;
+use std::io::ErrorKind;
+use std::iter;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use doldam_client::is_partial;
+use futures::stream::{LocalBoxStream, StreamExt};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{FOUND_AHEAD_MAX, NAMES_MAX, Names, names, shown};
+use crate::error::CommandError;
+use crate::tree::glob::{self, Step};
+
+/// Paths, one after the other, and failures to find some. Behind a failure there may be more.
+pub(crate) type FoundPaths = LocalBoxStream<'static, Result<PathBuf, CommandError>>;
+
+/// What is at each path in `typed`, or everything that it matches as a pattern: directories before what is in them,
+/// names in order. A name that is there goes before what it would match.
+pub(crate) fn expand(typed: Vec<PathBuf>) -> FoundPaths {
+    let (found, receiver) = mpsc::channel(FOUND_AHEAD_MAX);
+    tokio::task::spawn_blocking(move || {
+        for typed in typed {
+            if !look_up(typed, &found) {
+                return; // Nobody listens any more.
+            }
+        }
+    });
+    ReceiverStream::new(receiver).boxed_local()
+}
+
+type Sender = mpsc::Sender<Result<PathBuf, CommandError>>;
+
+/// Sends what `typed` means; returns whether to go on.
+fn look_up(typed: PathBuf, found: &Sender) -> bool {
+    let Err(missing) = fs::symlink_metadata(&typed) else {
+        return found.blocking_send(Ok(typed)).is_ok();
+    };
+    let steps = match typed.to_str().filter(|text| glob::is_pattern(text)) {
+        Some(pattern) => glob::parse(pattern),
+        None => Err(CommandError::local("read", &typed)(missing)),
+    };
+    match steps {
+        Ok(steps) => Search::new(steps, &typed, found).run(),
+        Err(error) => found.blocking_send(Err(error)).is_ok(),
+    }
+}
+
+/// The way down to all that a pattern matches.
+struct Search<'a> {
+    pattern: &'a Path,
+    steps: Vec<Step>,
+    /// Whether files match that a `get` has not finished.
+    takes_partial: bool,
+    open: Vec<Directory>,
+    found: &'a Sender,
+    /// Whether there was a match, or a reason why nobody can tell.
+    has_answered: bool,
+}
+
+/// A directory in which, or below which, something may match.
+struct Directory {
+    path: PathBuf,
+    /// Device and inode.
+    identity: (u64, u64),
+    /// The steps of the pattern that go on from here, by their positions. Several, where `**` may end or go on.
+    ways: Vec<usize>,
+    names: Names,
+}
+
+impl<'a> Search<'a> {
+    fn new(steps: Vec<Step>, pattern: &'a Path, found: &'a Sender) -> Self {
+        let last = pattern.file_name().and_then(OsStr::to_str);
+        let takes_partial = last.is_some_and(is_partial);
+        Self { pattern, steps, takes_partial, open: Vec::new(), found, has_answered: false }
+    }
+
+    /// Sends all that matches; returns whether to go on with other patterns.
+    fn run(mut self) -> bool {
+        let start = if self.pattern.is_absolute() { "/" } else { "" };
+        let mut goes_on = self.enter(PathBuf::from(start), vec![0]);
+        while goes_on && let Some(directory) = self.open.last_mut() {
+            goes_on = match directory.names.next() {
+                Some(Ok(name)) => self.visit(&name),
+                Some(Err(error)) => self.tell(Err(error)),
+                None => self.open.pop().is_some(),
+            };
+        }
+        if !goes_on || self.has_answered {
+            return goes_on;
+        }
+        let pattern = self.pattern.display();
+        let missing = CommandError::request(
+            format!("{pattern}: no local file matches"),
+            "check the pattern and the directory it starts in",
+        );
+        self.tell(Err(missing))
+    }
+
+    fn tell(&mut self, found: Result<PathBuf, CommandError>) -> bool {
+        self.has_answered = true;
+        self.found.blocking_send(found).is_ok()
+    }
+
+    /// The entry `name` of the innermost directory: sent if it matches, and entered if something below may.
+    fn visit(&mut self, name: &OsStr) -> bool {
+        let Some(directory) = self.open.last() else { return true };
+        // What is not UTF-8 matches as it is shown. It is for whoever takes it to say that it cannot keep its name.
+        let text = name.to_string_lossy();
+        let (ways, is_match) = glob::advance(&self.steps, &directory.ways, &text);
+        let path = directory.path.join(name);
+        let is_match = is_match && (self.takes_partial || !is_partial(&text) || path.is_dir());
+        if is_match && !self.tell(Ok(path.clone())) {
+            return false;
+        }
+        ways.is_empty() || self.enter(path, ways)
+    }
+
+    /// Goes on in `path` on the given `ways`, if it is a directory.
+    fn enter(&mut self, path: PathBuf, mut ways: Vec<usize>) -> bool {
+        let metadata = match fs::metadata(shown(&path)) {
+            Ok(metadata) if metadata.is_dir() => metadata,
+            Ok(_) => return true,
+            // A link to nowhere, or gone by now.
+            Err(error) if error.kind() == ErrorKind::NotFound => return true,
+            Err(error) => return self.tell(Err(CommandError::local("read", path)(error))),
+        };
+        let identity = (metadata.dev(), metadata.ino());
+        // A link may lead back up, where `**` would come to it again and again. On the same way from the same directory
+        // there is nothing that is not found from above.
+        for above in self.open.iter().filter(|above| above.identity == identity) {
+            ways.retain(|way| !above.ways.contains(way));
+        }
+        if ways.is_empty() {
+            return true;
+        }
+        let names = if let [way] = ways[..]
+            && let Step::Name(name) = &self.steps[way]
+        {
+            only(&path, name)
+        } else {
+            names(&path, NAMES_MAX)
+        };
+        match names {
+            Ok(names) => self.open.push(Directory { path, identity, ways, names }),
+            Err(error) => return self.tell(Err(error)),
+        }
+        true
+    }
+}
+
+/// `name`, if it is in `folder`. The others may be many, or not for this user to see.
+fn only(folder: &Path, name: &str) -> Result<Names, CommandError> {
+    let path = folder.join(name);
+    match fs::symlink_metadata(&path) {
+        Ok(_) => Ok(Box::new(iter::once(Ok(OsString::from(name))))),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Box::new(iter::empty())),
+        Err(error) => Err(CommandError::local("read", path)(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::ffi::OsStrExt;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    fn folder_with(names: &[&str]) -> tempfile::TempDir {
+        let folder = tempfile::tempdir().unwrap();
+        for name in names {
+            let path = folder.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, name).unwrap();
+        }
+        folder
+    }
+
+    /// What `pattern` finds in `folder`, by the names below it.
+    async fn found(folder: &Path, pattern: &str) -> Vec<String> {
+        let found = expand(vec![folder.join(pattern)]).map(|found| match found {
+            Ok(path) => path.strip_prefix(folder).unwrap().display().to_string(),
+            Err(error) => format!("error: {}", error.one_line()),
+        });
+        found.collect().await
+    }
+
+    #[tokio::test]
+    async fn a_pattern_is_followed_only_if_nothing_has_that_name() {
+        let folder = folder_with(&["a.gz", "b/x.gz", "b/c/y.txt"]);
+        let folder = folder.path();
+        assert_eq!(found(folder, "**/*.gz").await, ["a.gz", "b/x.gz"]);
+        assert_eq!(found(folder, "b/?.gz").await, ["b/x.gz"]);
+        assert_eq!(found(folder, "{b,c}/**").await, ["b/c", "b/c/y.txt", "b/x.gz"]);
+        fs::write(folder.join("*.gz"), "literally").unwrap();
+        assert_eq!(found(folder, "*.gz").await, ["*.gz"]);
+        for (missing, reason) in [("*.zip", "no local file matches"), ("none", "cannot read")] {
+            let found = found(folder, missing).await;
+            assert!(found.len() == 1 && found[0].contains(reason), "{found:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn links_are_followed_but_not_round_and_round() {
+        let folder = folder_with(&["a.gz", "b/x.gz"]);
+        let folder = folder.path();
+        symlink(".", folder.join("here")).unwrap();
+        symlink("..", folder.join("b/up")).unwrap();
+        symlink("b", folder.join("same")).unwrap();
+        symlink("nowhere", folder.join("dangling")).unwrap();
+        assert_eq!(found(folder, "**/*.gz").await, ["a.gz", "b/x.gz", "same/x.gz"]);
+        // The pattern says how often.
+        assert_eq!(found(folder, "*/a.gz").await, ["here/a.gz"]);
+        assert_eq!(found(folder, "here/here/*.gz").await, ["here/here/a.gz"]);
+    }
+
+    #[tokio::test]
+    async fn what_cannot_be_read_is_told_in_its_place_and_no_name_is_left_out() {
+        let folder = folder_with(&["a.gz", "z.gz", ".x.gz.doldam-part"]);
+        let folder = folder.path();
+        symlink("loop", folder.join("loop")).unwrap();
+        fs::write(folder.join(OsStr::from_bytes(b"t\xe4.gz")), "Latin-1").unwrap();
+        let seen = found(folder, "**/*.gz").await;
+        assert_eq!([&seen[0], &seen[2], &seen[3]], ["a.gz", "t\u{fffd}.gz", "z.gz"]);
+        assert!(seen[1].starts_with("error: cannot read ") && seen[1].contains("loop"), "{seen:?}");
+        // What a broken transfer has left is no file, unless it is asked for.
+        let nothing = found(folder, "*.doldam-part").await;
+        assert!(nothing[0].ends_with("no local file matches"), "{nothing:?}");
+        assert_eq!(found(folder, ".*.doldam-part").await, [".x.gz.doldam-part"]);
+    }
+}

@@ -1,0 +1,131 @@
+//! What a file or directory comes to, as the namenode keeps it, and what is set for directories: for `du`, `count`,
+//! `quota` and `defaults`.
+
+use std::fmt::Display;
+use std::pin::pin;
+
+use doldam_client::{Client, DirectoryTotals, PolicyChange};
+use doldam_proto::trash::TRASH_NAME;
+use futures::StreamExt;
+use serde::Serialize;
+
+use crate::error::{CommandError, CommandResult};
+use crate::session::Session;
+use crate::tree::expansion::expand;
+use crate::tree::remote_tree::{RemoteEntry, joined};
+use crate::tree::sources::Outcomes;
+use crate::tree::tree_change::{CHANGES_MAX, change_apart};
+
+/// The entry itself and all that is below it.
+///
+/// # Errors
+/// If the namenode does not tell, as older ones.
+pub(crate) fn usage_of(entry: &RemoteEntry) -> Result<DirectoryTotals, CommandError> {
+    let status = &entry.status;
+    if !status.is_dir() {
+        let space = status.length.saturating_mul(u64::from(status.replication));
+        return Ok(DirectoryTotals {
+            files: 1,
+            bytes: status.length,
+            space,
+            ..DirectoryTotals::default()
+        });
+    }
+    let below = below(entry)?;
+    Ok(DirectoryTotals { directories: below.directories.saturating_add(1), ..below })
+}
+
+/// What is below a directory, itself not counted.
+///
+/// # Errors
+/// If it is a file, and as [`usage_of`].
+pub(crate) fn below(entry: &RemoteEntry) -> Result<DirectoryTotals, CommandError> {
+    if !entry.status.is_dir() {
+        return Err(CommandError::request(
+            format!("{} is not a directory: nothing can be below it", entry.path),
+            "name a directory, such as the one that it is in",
+        ));
+    }
+    entry.status.below.ok_or_else(|| CommandError::Unmet {
+        what: format!("the namenode does not tell what is below {}", entry.path),
+        next_step: "use the same release on both sides".to_owned(),
+    })
+}
+
+/// What the root comes to without the trash, which is left out wherever it is not named; of others `usage` as it is.
+///
+/// # Errors
+/// If the cluster does not answer.
+pub(crate) async fn without_trash(
+    client: &Client,
+    entry: &RemoteEntry,
+    usage: DirectoryTotals,
+) -> Result<DirectoryTotals, CommandError> {
+    if !entry.path.is_root() {
+        return Ok(usage);
+    }
+    let path = joined(&entry.path, TRASH_NAME)?;
+    let found = client.try_stat(&path).await;
+    let found = found.map_err(CommandError::cluster("look at", &path))?;
+    let Some(status) = found else { return Ok(usage) };
+    let trash = usage_of(&RemoteEntry { path, status })?;
+    // The two were asked for one after the other.
+    Ok(DirectoryTotals {
+        files: usage.files.saturating_sub(trash.files),
+        directories: usage.directories.saturating_sub(trash.directories),
+        writes: usage.writes.saturating_sub(trash.writes),
+        bytes: usage.bytes.saturating_sub(trash.bytes),
+        space: usage.space.saturating_sub(trash.space),
+    })
+}
+
+/// The directories above an entry, from the root down.
+///
+/// # Errors
+/// If the cluster does not answer.
+pub(crate) async fn above(
+    client: &Client,
+    entry: &RemoteEntry,
+) -> Result<Vec<RemoteEntry>, CommandError> {
+    let mut paths = Vec::new();
+    let mut at = entry.path.parent();
+    while let Some(path) = at {
+        at = path.parent();
+        paths.push(path);
+    }
+    paths.reverse();
+    let found = client.stat_many(&paths).await;
+    let found = found.map_err(CommandError::cluster("look above", &entry.path))?;
+    let entries = paths.into_iter().zip(found);
+    Ok(entries.filter_map(|(path, status)| Some(RemoteEntry { path, status: status? })).collect())
+}
+
+/// Changes what is set for directories, and prints the `record` of each as it is then.
+///
+/// # Errors
+/// If the cluster cannot be reached or standard output fails.
+pub(crate) async fn set_policy<R: Serialize + Display>(
+    session: &mut Session,
+    paths: &[String],
+    change: PolicyChange,
+    action: &'static str,
+    record: impl Fn(&RemoteEntry) -> Result<R, CommandError>,
+) -> CommandResult {
+    let client = session.connect().await?;
+    let mut outcomes = Outcomes::default();
+    let set = async |entry: &RemoteEntry| {
+        let path = &entry.path;
+        let failed = || CommandError::cluster(action, path);
+        client.set_policy(path, change).await.map_err(failed())?;
+        let status = client.stat(path).await.map_err(failed())?;
+        record(&RemoteEntry { path: path.clone(), status })
+    };
+    // Each gets the same, whichever is first.
+    let mut changes = pin!(change_apart(expand(&client, action, paths), CHANGES_MAX, &set));
+    while let Some(changed) = changes.next().await {
+        if let Some(record) = outcomes.take(session, changed)? {
+            session.changed(&record)?;
+        }
+    }
+    Ok(outcomes.exit_code())
+}

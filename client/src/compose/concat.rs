@@ -1,0 +1,110 @@
+//! `concat`: files joined to one, which they are then a part of.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use doldam_proto::limits::CONCAT_SOURCES_MAX;
+use doldam_proto::path::FsPath;
+use doldam_runtime::telemetry::request_span;
+use tokio::sync::Mutex;
+use tracing::Instrument;
+
+use crate::Progress;
+use crate::client::Inner;
+use crate::compose::{Made, Planner, make_blocks};
+use crate::error::ClientError;
+use crate::read::open_file::OpenFile;
+use crate::write::create::WriteOptions;
+use crate::write::driver::OpenWrite;
+use crate::write::put::check_parallel;
+use crate::write::writer::WriteReport;
+
+/// How files are joined.
+#[derive(Clone)]
+pub struct ConcatOptions {
+    /// Blocks made at the same time, 1 to 64. Default 4.
+    pub parallel: usize,
+    /// Told of the bytes of every finished block.
+    pub progress: Option<Progress>,
+}
+
+impl Default for ConcatOptions {
+    fn default() -> Self {
+        Self { parallel: 4, progress: None }
+    }
+}
+
+impl fmt::Debug for ConcatOptions {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut debug = formatter.debug_struct("ConcatOptions");
+        debug.field("parallel", &self.parallel).finish_non_exhaustive()
+    }
+}
+
+pub(crate) async fn concat(
+    inner: &Arc<Inner>,
+    target: FsPath,
+    sources: Vec<FsPath>,
+    options: ConcatOptions,
+) -> Result<WriteReport, ClientError> {
+    check_parallel(options.parallel)?;
+    check_sources(&target, &sources)?;
+    let file = OpenFile::open(inner, target.clone()).await?;
+    let status = &file.status;
+    let create = WriteOptions {
+        replication: Some(status.replication),
+        block_bytes: Some(status.block_bytes),
+        durability: status.durability.unwrap_or_default(),
+        // It takes the target's path, so that nobody else does meanwhile.
+        overwrite: true,
+        permissions: Some(status.permissions),
+        ..WriteOptions::default()
+    };
+    let (mut write, _) = OpenWrite::create(inner, target, &create, false).await?;
+    let span = request_span(&write.trace, "join files");
+    let joined = join(&mut write, &file, sources, &options).instrument(span).await;
+    if joined.is_err() {
+        write.give_up().await;
+    }
+    joined
+}
+
+/// Refuses early what the namenode would refuse in the end.
+fn check_sources(target: &FsPath, sources: &[FsPath]) -> Result<(), ClientError> {
+    let refuse = |why| Err(ClientError::InvalidOption { option: "sources", why });
+    if sources.len() > CONCAT_SOURCES_MAX {
+        return refuse(format!("{} are more than {CONCAT_SOURCES_MAX}", sources.len()));
+    }
+    let mut seen = BTreeSet::from([target]);
+    match sources.iter().find(|source| !seen.insert(source)) {
+        Some(twice) => refuse(format!("{twice} is named twice")),
+        None => Ok(()),
+    }
+}
+
+async fn join(
+    write: &mut OpenWrite,
+    file: &Arc<OpenFile>,
+    sources: Vec<FsPath>,
+    options: &ConcatOptions,
+) -> Result<WriteReport, ClientError> {
+    let (before, block_bytes) = (file.status.length, write.block_bytes.get());
+    let first = (before / block_bytes) as u32;
+    let planner = Planner::new(&write.inner, Arc::clone(file), first, sources, block_bytes);
+    let planner = Arc::new(Mutex::new(planner));
+    let (parallel, progress) = (options.parallel, options.progress.as_ref());
+    let made = make_blocks(write, &planner, parallel, progress).await?;
+    let Made { commits, rewritten, .. } = made;
+    let planner = planner.lock().await;
+    let length = planner.length();
+    let (status, under_replicated_blocks) =
+        write.concat(&file.status, planner.opened(), length, commits).await?;
+    Ok(WriteReport {
+        status,
+        bytes: length - before,
+        under_replicated_blocks,
+        rewritten_blocks: rewritten,
+        recovered_blocks: 0,
+    })
+}

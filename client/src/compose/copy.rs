@@ -1,0 +1,130 @@
+//! `copy`: a copy of a file within the cluster.
+
+use std::fmt;
+use std::sync::Arc;
+
+use doldam_proto::FsError;
+use doldam_proto::file::Durability;
+use doldam_proto::path::FsPath;
+use doldam_proto::permissions::Permissions;
+use doldam_runtime::telemetry::request_span;
+use tokio::sync::Mutex;
+use tracing::Instrument;
+
+use crate::Progress;
+use crate::client::Inner;
+use crate::compose::{Made, Planner, make_blocks};
+use crate::error::ClientError;
+use crate::read::open_file::OpenFile;
+use crate::write::create::{WriteOptions, check_options};
+use crate::write::driver::OpenWrite;
+use crate::write::put::check_parallel;
+use crate::write::writer::WriteReport;
+
+/// How a file is copied within the cluster. What is left out is as with the source.
+#[derive(Clone)]
+pub struct CopyOptions {
+    /// Replicas of each block, 1 to 16.
+    pub replication: Option<u32>,
+    /// Block size: a power of two from 64 KiB to 1 GiB. With another one than the source's all bytes are copied between
+    /// datanodes, which else share most of them.
+    pub block_bytes: Option<u64>,
+    /// How many replicas are on stable storage before a block is acknowledged.
+    pub durability: Option<Durability>,
+    /// Replace a file at the target, in one step when the copy is complete. Default no.
+    pub overwrite: bool,
+    /// Create missing directories above the target. Default no.
+    pub parents: bool,
+    /// Let others write the target meanwhile: who is complete last has it. Default no.
+    pub shared: bool,
+    /// Blocks made at the same time, 1 to 64. Default 4.
+    pub parallel: usize,
+    /// Told of the bytes of every finished block.
+    pub progress: Option<Progress>,
+}
+
+impl Default for CopyOptions {
+    fn default() -> Self {
+        Self {
+            replication: None,
+            block_bytes: None,
+            durability: None,
+            overwrite: false,
+            parents: false,
+            shared: false,
+            parallel: 4,
+            progress: None,
+        }
+    }
+}
+
+impl fmt::Debug for CopyOptions {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("CopyOptions")
+            .field("replication", &self.replication)
+            .field("block_bytes", &self.block_bytes)
+            .field("durability", &self.durability)
+            .field("overwrite", &self.overwrite)
+            .field("parents", &self.parents)
+            .field("shared", &self.shared)
+            .field("parallel", &self.parallel)
+            .finish_non_exhaustive()
+    }
+}
+
+pub(crate) async fn copy(
+    inner: &Arc<Inner>,
+    source: FsPath,
+    target: FsPath,
+    options: CopyOptions,
+) -> Result<WriteReport, ClientError> {
+    check_parallel(options.parallel)?;
+    let file = OpenFile::open(inner, source).await?;
+    let status = &file.status;
+    let create = WriteOptions {
+        replication: options.replication.or(Some(status.replication)),
+        block_bytes: options.block_bytes.or(Some(status.block_bytes)),
+        durability: options.durability.or(status.durability).unwrap_or_default(),
+        overwrite: options.overwrite,
+        parents: options.parents,
+        // What is private stays so.
+        permissions: Permissions::new(status.permissions.bits() & 0o777 & !inner.config.umask),
+        shared: options.shared,
+        ..WriteOptions::default()
+    };
+    check_options(&create)?;
+    let (mut write, _) = OpenWrite::create(inner, target, &create, false).await?;
+    let span = request_span(&write.trace, "copy file");
+    let copied = copy_blocks(&mut write, file, &options).instrument(span).await;
+    if copied.is_err() {
+        write.give_up().await;
+    }
+    copied
+}
+
+async fn copy_blocks(
+    write: &mut OpenWrite,
+    file: Arc<OpenFile>,
+    options: &CopyOptions,
+) -> Result<WriteReport, ClientError> {
+    let block_bytes = write.block_bytes.get();
+    let planner = Planner::new(&write.inner, Arc::clone(&file), 0, Vec::new(), block_bytes);
+    let planner = Arc::new(Mutex::new(planner));
+    let (parallel, progress) = (options.parallel, options.progress.as_ref());
+    let made = make_blocks(write, &planner, parallel, progress).await?;
+    let Made { commits, digest, rewritten } = made;
+    if digest != file.status.digest {
+        // Not one byte that fails verification is copied: these are of another file.
+        return Err(FsError::FileChanged { path: file.path().to_string() }.into());
+    }
+    let bytes = planner.lock().await.length();
+    let (status, under_replicated_blocks) = write.complete(bytes, commits).await?;
+    Ok(WriteReport {
+        status,
+        bytes,
+        under_replicated_blocks,
+        rewritten_blocks: rewritten,
+        recovered_blocks: 0,
+    })
+}

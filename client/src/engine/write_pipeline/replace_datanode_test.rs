@@ -1,0 +1,141 @@
+//! A block that stays open and lost a node: when others are asked for, and what may come in between.
+
+use super::pipeline_recovery_test::{
+    broke, filled, go_on, new_file, part, reached, recover, recovered,
+};
+use super::tests::{LIMITS, after, after_at, whole};
+use super::*;
+
+/// The first pause, in seconds.
+const PAUSE: u64 = 30;
+
+/// A file whose pipeline went on with nodes 1 and 2 at the start, behind 10 bytes.
+fn short() -> WritePipeline {
+    let mut pipeline = new_file(LIMITS, &[1, 2, 3]);
+    after(&mut pipeline, [filled(10), broke(3, 10), recovered(2, &[1, 2], 10, &[1, 2])]);
+    pipeline
+}
+
+/// Writes up to `length` and flushes it, which the namenode answers with `more_nodes`; returns whether it was asked,
+/// and what is to be done then.
+fn flush_at(
+    secs: u64,
+    pipeline: &mut WritePipeline,
+    (generation, length): (u64, u64),
+    more_nodes: bool,
+) -> (bool, Vec<WriteAction>) {
+    let wanted = WriteEvent::FlushWanted { length, sync: false };
+    let events = [filled(length), wanted, reached(generation, length, false)];
+    let found = after_at(secs, pipeline, events);
+    let [WriteAction::Flush(flush)] = &found[..] else { panic!("{found:?}") };
+    assert_eq!(flush.open, Some(part(generation, length)));
+    let flushed = WriteEvent::Flushed { length, sync: false, more_nodes };
+    (flush.ask_for_nodes, after_at(secs, pipeline, [flushed]))
+}
+
+fn stalled(acknowledged: u64) -> WriteEvent {
+    WriteEvent::Stalled { index: 0, acknowledged }
+}
+
+const LEAVE: WriteAction = WriteAction::Leave { index: 0 };
+
+#[test]
+fn a_flush_asks_for_nodes_now_and_then_and_nothing_happens_if_there_are_none() {
+    let mut pipeline = short();
+    let asked = [(PAUSE - 1, false), (PAUSE, true), (PAUSE + 1, false), (2 * PAUSE, true)];
+    for (at, (secs, is_asked)) in asked.into_iter().enumerate() {
+        let length = 20 + at as u64;
+        assert_eq!(flush_at(secs, &mut pipeline, (2, length), false), (is_asked, vec![]), "{secs}");
+    }
+}
+
+#[test]
+fn a_pipeline_that_could_have_more_nodes_is_left_and_gone_on_with_by_all() {
+    let mut pipeline = short();
+    assert_eq!(flush_at(PAUSE, &mut pipeline, (2, 20), true), (true, vec![LEAVE]));
+    assert_eq!(after_at(PAUSE, &mut pipeline, [stalled(20)]), [], "there is nothing to send");
+    // The namenode knows who has what was flushed; node 3 is no longer passed over.
+    assert_eq!(after_at(PAUSE, &mut pipeline, [filled(21)]), [recover(2, 20, &[], &[])]);
+    let events = [recovered(3, &[1, 2, 3], 20, &[1, 2]), reached(2, 21, false)];
+    assert_eq!(after_at(PAUSE, &mut pipeline, events), [go_on(3, &[1, 2, 3], 20, &[1, 2])]);
+    // What the old pipeline says late tells no flush.
+    assert_eq!(flush_at(PAUSE, &mut pipeline, (3, 21), false), (false, vec![]));
+    assert_eq!(pipeline.rewritten_blocks(), 0);
+}
+
+#[test]
+fn what_was_acknowledged_behind_the_flush_is_kept_by_those_who_have_it() {
+    let mut pipeline = short();
+    flush_at(PAUSE, &mut pipeline, (2, 20), true);
+    let found = after_at(PAUSE, &mut pipeline, [filled(30), stalled(25)]);
+    assert_eq!(found, [recover(2, 25, &[1, 2], &[])]);
+}
+
+#[test]
+fn a_flush_that_waits_while_the_pipeline_is_left_is_told_by_the_next() {
+    let mut pipeline = short();
+    flush_at(PAUSE, &mut pipeline, (2, 20), true);
+    let wanted = WriteEvent::FlushWanted { length: 25, sync: false };
+    let events = [filled(25), wanted, stalled(25), reached(2, 25, false)];
+    assert_eq!(after_at(PAUSE, &mut pipeline, events), [recover(2, 25, &[1, 2], &[])]);
+    after_at(PAUSE, &mut pipeline, [recovered(3, &[1, 2, 3], 25, &[1, 2])]);
+    let found = after_at(PAUSE, &mut pipeline, [reached(3, 25, false)]);
+    let [WriteAction::Flush(flush)] = &found[..] else { panic!("{found:?}") };
+    assert_eq!(flush.open, Some(part(3, 25)));
+}
+
+#[test]
+fn a_block_that_is_about_to_end_is_left_alone() {
+    for last in [whole(1), WriteEvent::Ended { length: 20 }] {
+        let mut pipeline = short();
+        let wanted = WriteEvent::FlushWanted { length: 20, sync: false };
+        after_at(PAUSE, &mut pipeline, [filled(20), wanted, reached(2, 20, false)]);
+        let flushed = WriteEvent::Flushed { length: 20, sync: false, more_nodes: true };
+        assert_eq!(after_at(PAUSE, &mut pipeline, [last, flushed]), []);
+    }
+}
+
+#[test]
+fn a_block_that_ends_before_its_pipeline_is_left_is_done() {
+    let mut pipeline = short();
+    flush_at(PAUSE, &mut pipeline, (2, 20), true);
+    let done = WriteEvent::Done { index: 0, commit: part(2, 20) };
+    let found = after_at(PAUSE, &mut pipeline, [WriteEvent::Ended { length: 20 }, whole(1), done]);
+    assert_eq!(found, [WriteAction::Complete { length: 20, commits: vec![part(2, 20)] }]);
+}
+
+#[test]
+fn a_pipeline_that_broke_meanwhile_is_not_left() {
+    let mut pipeline = short();
+    let wanted = WriteEvent::FlushWanted { length: 20, sync: false };
+    after_at(PAUSE, &mut pipeline, [filled(20), wanted, reached(2, 20, false), broke(2, 20)]);
+    let flushed = WriteEvent::Flushed { length: 20, sync: false, more_nodes: true };
+    let found = after_at(PAUSE, &mut pipeline, [flushed]);
+    assert_eq!(found, [recover(2, 20, &[1], &[2])]);
+}
+
+#[test]
+fn pauses_grow_while_pipelines_are_left_in_vain_and_not_after_one_that_lasted() {
+    let mut pipeline = short();
+    let (mut secs, mut generation, mut length) = (0_u64, 2_u64, 20_u64);
+    let mut leave_after = |pause: u64, pipeline: &mut WritePipeline| {
+        assert!(!flush_at(secs + pause - 1, pipeline, (generation, length), false).0, "{pause}");
+        secs += pause;
+        assert_eq!(flush_at(secs, pipeline, (generation, length + 1), true), (true, vec![LEAVE]));
+        generation += 1;
+        length += 2;
+        // Node 3 breaks the new pipeline before it has anything.
+        let next = recovered(generation, &[1, 2, 3], length - 1, &[1, 2]);
+        after_at(secs, pipeline, [stalled(length - 1), filled(length), next]);
+        generation += 1;
+        let next = recovered(generation, &[1, 2], length - 1, &[1, 2]);
+        after_at(secs, pipeline, [broke(3, length - 1), next]);
+        secs
+    };
+    for pause in [PAUSE, 2 * PAUSE, 4 * PAUSE] {
+        leave_after(pause, &mut pipeline);
+    }
+    let secs = leave_after(8 * PAUSE, &mut pipeline) + PAUSE;
+    after_at(secs, &mut pipeline, [broke(2, 100), recovered(20, &[1], 100, &[1])]);
+    assert!(flush_at(secs + PAUSE, &mut pipeline, (20, 120), false).0);
+}

@@ -1,0 +1,8 @@
+//! Metadata operations: listings, snapshots, the trash, extended attributes and quotas.
+
+pub(crate) mod listing;
+pub(crate) mod policy;
+pub(crate) mod snapshot;
+pub(crate) mod trash;
+pub(crate) mod walk;
+pub(crate) mod xattr;

@@ -1,0 +1,9 @@
+//! Reading files: streams, positioned reads and get, with replica selection and verification.
+
+pub(crate) mod block_reader;
+pub(crate) mod buffer_pool;
+pub(crate) mod byte_stream;
+pub(crate) mod get;
+pub(crate) mod open_file;
+pub(crate) mod reader;
+pub(crate) mod replica_choice;

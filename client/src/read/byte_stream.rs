@@ -1,0 +1,57 @@
+//! A range of a file as a stream of its bytes.
+
+use std::fmt;
+use std::ops::Range;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt};
+
+use crate::engine::ranges::segments;
+use crate::error::ClientError;
+use crate::read::block_reader::BlockReader;
+use crate::read::buffer_pool::Rooms;
+use crate::read::open_file::OpenFile;
+
+/// The bytes of a range, verified, as they arrive: see [`FileReader::stream`](crate::FileReader::stream).
+///
+/// Holds no more than the piece that is handed out and what the connection holds. An error is the last item. Dropping
+/// a future that waits for the next item loses nothing.
+pub struct ByteStream(BoxStream<'static, Result<Bytes, ClientError>>);
+
+impl ByteStream {
+    /// Reads `range`, which does not go beyond the end of the file.
+    pub(crate) fn new(file: Arc<OpenFile>, range: Range<u64>) -> Self {
+        let parts = segments(range, file.status.block_bytes);
+        let start = (file, parts, None::<BlockReader>, Rooms::default());
+        let pieces = stream::try_unfold(start, async |(file, mut parts, mut block, mut rooms)| {
+            loop {
+                if let Some(reader) = &mut block
+                    && let Some(bytes) = reader.next_in(&mut rooms).await?
+                {
+                    return Ok(Some((bytes, (file, parts, block, rooms))));
+                }
+                let Some(part) = parts.next() else { return Ok(None) };
+                block = Some(BlockReader::open(&file, part.index, part.range).await?);
+            }
+        });
+        Self(pieces.boxed())
+    }
+}
+
+impl fmt::Debug for ByteStream {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("ByteStream").finish_non_exhaustive()
+    }
+}
+
+impl Stream for ByteStream {
+    type Item = Result<Bytes, ClientError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.as_mut().poll_next(context)
+    }
+}

@@ -1,0 +1,10 @@
+//! Writing files: create, append and put, and the driver that runs a write.
+
+pub(crate) mod append;
+pub(crate) mod buffer;
+pub(crate) mod create;
+pub(crate) mod driver;
+pub(crate) mod empty;
+pub(crate) mod put;
+pub(crate) mod source;
+pub(crate) mod writer;

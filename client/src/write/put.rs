@@ -1,0 +1,249 @@
+//! `put_file`: stores a local file.
+
+mod resumed;
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use doldam_proto::path::FsPath;
+use doldam_runtime::net::BoxFuture;
+
+use crate::Progress;
+use crate::client::Inner;
+use crate::engine::write_pipeline::{WriteEvent, WriteStart};
+use crate::error::ClientError;
+use crate::resume::Resume;
+use crate::write::create::{WriteOptions, check_options};
+use crate::write::driver::{OpenWrite, Session, Supply};
+use crate::write::source::{BlockSource, LocalFile};
+use crate::write::writer::WriteReport;
+
+/// How a local file is stored.
+#[derive(Clone)]
+pub struct PutOptions {
+    /// What the file in the cluster is like.
+    pub create: WriteOptions,
+    /// Blocks sent at the same time, 1 to 64; the next one starts in any case while the last one is synced.
+    /// Default 2: a little faster than 1, while more only compete.
+    pub parallel: usize,
+    /// Whether it may leave a part behind and go on with one. Default no. Otherwise a file of more than one block is
+    /// written beside the target, and renamed at the end; not with [`shared`](WriteOptions::shared) or
+    /// [`replaces`](WriteOptions::replaces), which only a write of the target itself can keep.
+    pub resume: Resume,
+    /// Told of every acknowledged byte.
+    pub progress: Option<Progress>,
+}
+
+impl Default for PutOptions {
+    fn default() -> Self {
+        Self {
+            create: WriteOptions::default(),
+            parallel: 2,
+            resume: Resume::default(),
+            progress: None,
+        }
+    }
+}
+
+impl fmt::Debug for PutOptions {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("PutOptions")
+            .field("create", &self.create)
+            .field("parallel", &self.parallel)
+            .field("resume", &self.resume)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Checks a number of blocks at the same time.
+pub(crate) fn check_parallel(parallel: usize) -> Result<(), ClientError> {
+    if (1..=64).contains(&parallel) {
+        return Ok(());
+    }
+    let why = format!("{parallel} is not in 1..=64");
+    Err(ClientError::InvalidOption { option: "parallel", why })
+}
+
+pub(crate) async fn put_file(
+    inner: &Arc<Inner>,
+    source: &Path,
+    target: FsPath,
+    options: PutOptions,
+) -> Result<WriteReport, ClientError> {
+    check_parallel(options.parallel)?;
+    check_options(&options.create)?;
+    let file = Arc::new(LocalFile::open(source.to_owned())?);
+    let is_plain = !options.create.shared && options.create.replaces.is_none();
+    if options.resume != Resume::Never && is_plain {
+        return resumed::put(inner, file, target, options).await;
+    }
+    put_at_once(inner, file, target, options).await
+}
+
+/// Stores a file whole or not at all.
+async fn put_at_once(
+    inner: &Arc<Inner>,
+    file: Arc<LocalFile>,
+    target: FsPath,
+    options: PutOptions,
+) -> Result<WriteReport, ClientError> {
+    let allocate_first = file.bytes() > 0;
+    let created = OpenWrite::create(inner, target, &options.create, allocate_first);
+    let (write, first) = created.await?;
+    let supply = FileSupply { file, block_bytes: write.block_bytes.get(), kept: None };
+    send(write, WriteStart::New { first }, supply, options).await
+}
+
+async fn send(
+    write: OpenWrite,
+    start: WriteStart,
+    supply: FileSupply,
+    options: PutOptions,
+) -> Result<WriteReport, ClientError> {
+    let PutOptions { parallel, progress, .. } = options;
+    let session = Session::new(write, start, None, Arc::new(supply), parallel, progress);
+    Box::pin(session.run()).await
+}
+
+/// All of a local file, or what is missing of it.
+struct FileSupply {
+    file: Arc<LocalFile>,
+    block_bytes: u64,
+    /// If the cluster is to keep what is finished, whatever happens: how far it has come.
+    kept: Option<Kept>,
+}
+
+/// What the namenode is to know of a put that may break off. It keeps the finished blocks that it knows of once a part
+/// of the file is visible. It hears of them with the request for another block; when all have been asked for, by
+/// flushes that show no more than before.
+struct Kept {
+    /// Bytes that are to be visible; the first new block ends there.
+    shown: u64,
+    is_shown: AtomicBool,
+    /// Blocks to be sent, those that are finished, and how many of these the namenode knows of.
+    blocks: u32,
+    finished: AtomicU32,
+    told: AtomicU32,
+    /// Those that were finished when the present flush was first wanted: it may be under way when the next is.
+    telling: AtomicU32,
+    /// No other block will be asked for.
+    is_last_begun: AtomicBool,
+}
+
+impl Kept {
+    /// Behind the first `length` bytes; `None` if there is but one block more.
+    fn behind(length: u64, bytes: u64, block_bytes: u64) -> Option<Self> {
+        let shown = length + block_bytes;
+        (shown < bytes).then(|| Self {
+            shown,
+            is_shown: AtomicBool::new(false),
+            blocks: (bytes - length).div_ceil(block_bytes) as u32,
+            finished: AtomicU32::new(0),
+            told: AtomicU32::new(0),
+            telling: AtomicU32::new(0),
+            is_last_begun: AtomicBool::new(false),
+        })
+    }
+
+    /// What is to be told before the end of the file is, which tells everything.
+    fn next(&self) -> Option<WriteEvent> {
+        let finished = self.finished.load(Ordering::Acquire);
+        let told = self.told.load(Ordering::Acquire);
+        let is_due = !self.is_shown.load(Ordering::Acquire)
+            || (finished > told && self.is_last_begun.load(Ordering::Acquire));
+        if is_due && self.telling.load(Ordering::Acquire) == told {
+            self.telling.store(finished, Ordering::Release);
+        }
+        is_due.then_some(WriteEvent::FlushWanted { length: self.shown, sync: false })
+    }
+
+    fn flushed(&self) {
+        self.is_shown.store(true, Ordering::Release);
+        self.told.store(self.telling.load(Ordering::Acquire), Ordering::Release);
+    }
+
+    /// Not before a part is visible, also if the first block was the last to be finished: the end may fail, too.
+    fn is_finished(&self) -> bool {
+        self.finished.load(Ordering::Acquire) == self.blocks
+            && self.is_shown.load(Ordering::Acquire)
+    }
+}
+
+impl Supply for FileSupply {
+    fn poll_events(&self) -> Result<Vec<WriteEvent>, ClientError> {
+        let length = self.file.bytes();
+        let blocks = length.div_ceil(self.block_bytes) as u32;
+        let mut events = vec![WriteEvent::Available { started: blocks, whole: blocks, filled: 0 }];
+        match &self.kept {
+            Some(kept) if !kept.is_finished() => events.extend(kept.next()),
+            Some(_) | None => events.push(WriteEvent::Ended { length }),
+        }
+        Ok(events)
+    }
+
+    fn changed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+
+    fn block(&self, index: u32) -> Option<BlockSource> {
+        let start = u64::from(index) * self.block_bytes;
+        let bytes = self.file.bytes().checked_sub(start)?.min(self.block_bytes);
+        if let Some(kept) = &self.kept
+            && start + bytes == self.file.bytes()
+        {
+            kept.is_last_begun.store(true, Ordering::Release);
+        }
+        (bytes > 0).then(|| BlockSource::File { file: Arc::clone(&self.file), start, bytes })
+    }
+
+    fn release(&self, _index: u32) {
+        if let Some(kept) = &self.kept {
+            kept.finished.fetch_add(1, Ordering::AcqRel);
+        }
+    }
+
+    fn flushed(&self, _length: u64, _sync: bool) {
+        if let Some(kept) = &self.kept {
+            kept.flushed();
+        }
+    }
+
+    fn check(&self) -> Result<(), ClientError> {
+        self.file.check_unchanged()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of_three_blocks(finished: u32) -> Kept {
+        let kept = Kept::behind(0, 30, 10).unwrap();
+        kept.is_last_begun.store(true, Ordering::Release);
+        kept.finished.store(finished, Ordering::Release);
+        kept
+    }
+
+    #[test]
+    fn a_block_that_is_finished_during_a_flush_is_told_by_another() {
+        let kept = of_three_blocks(1);
+        assert!(kept.next().is_some());
+        kept.finished.store(2, Ordering::Release);
+        assert!(kept.next().is_some(), "the same, which is under way");
+        kept.flushed();
+        assert!(kept.next().is_some());
+        kept.flushed();
+        assert!(kept.next().is_none());
+    }
+
+    #[test]
+    fn blocks_that_are_all_finished_at_once_are_kept_before_the_end_is_tried() {
+        let kept = of_three_blocks(3);
+        assert!(!kept.is_finished() && kept.next().is_some());
+        kept.flushed();
+        assert!(kept.is_finished());
+    }
+}

@@ -1,0 +1,198 @@
+//! A put that goes on where an earlier one broke off.
+//!
+//! The bytes go to a partial file beside the target ([`crate::resume`]), which is renamed at the end. It is made
+//! visible with its first block, by a flush: from then on the namenode closes it with every block that it knows to be
+//! finished ([`Kept`]), whether its writer gives up, dies or is cut off. So the first put needs no more than a few
+//! small requests for the second to go on.
+
+use std::sync::Arc;
+
+use doldam_proto::FsError;
+use doldam_proto::file::FileStatus;
+use doldam_proto::path::FsPath;
+use futures::StreamExt;
+
+use super::{FileSupply, Kept, PutOptions, put_at_once, send};
+use crate::client::Inner;
+use crate::engine::write_pipeline::WriteStart;
+use crate::error::ClientError;
+use crate::read::open_file::OpenFile;
+use crate::resume::{Resume, common_blocks, has_same_content, partial_name};
+use crate::write::create::WriteOptions;
+use crate::write::driver::OpenWrite;
+use crate::write::source::LocalFile;
+use crate::write::writer::WriteReport;
+
+pub(super) async fn put(
+    inner: &Arc<Inner>,
+    file: Arc<LocalFile>,
+    target: FsPath,
+    options: PutOptions,
+) -> Result<WriteReport, ClientError> {
+    if options.resume == Resume::Now
+        && let Some(status) = same_at_target(inner, &file, &target).await?
+    {
+        return Ok(nothing_sent(status, &file, &options));
+    }
+    let block_bytes = options.create.block_bytes.unwrap_or(inner.hello.default_block_bytes);
+    let has_parts = file.bytes() > block_bytes;
+    let partial = has_parts.then(|| partial_path(&target)).flatten();
+    let Some(partial) = partial else { return put_at_once(inner, file, target, options).await };
+    // Keeps the target for this write, as any other does, and is refused now for what is wrong with it. A rename would
+    // tell late, and asks for less: not whether the file that it replaces may be written.
+    let (reserved, _) = OpenWrite::create(inner, target.clone(), &options.create, false).await?;
+    let replace = options.create.overwrite;
+    let stored = put_beside(inner, file, &partial, options).await;
+    let report = stored.map_err(|error| as_of_target(error, &partial, &target))?;
+    inner.metadata.rename(&partial, &target, replace).await?;
+    if let Err(error) = reserved.abandon().await {
+        tracing::debug!(%target, %error, "a path stays reserved until the lease ends");
+    }
+    let status = FileStatus { path: target.to_string(), ..report.status };
+    Ok(WriteReport { status, ..report })
+}
+
+/// Where a part of `target` is; `None` if there is no room for its name.
+fn partial_path(target: &FsPath) -> Option<FsPath> {
+    target.parent()?.join(&partial_name(target.name()?.as_bytes())).ok()
+}
+
+/// What is at the target, if it has the content already.
+async fn same_at_target(
+    inner: &Arc<Inner>,
+    file: &Arc<LocalFile>,
+    target: &FsPath,
+) -> Result<Option<FileStatus>, ClientError> {
+    let status = match inner.metadata.stat(target, None).await {
+        Err(error) if error.is_not_found() => return Ok(None),
+        status => status?,
+    };
+    if status.is_dir() || status.length != file.bytes() || status.being_written {
+        return Ok(None);
+    }
+    let there = OpenFile::open(inner, target.clone()).await?;
+    Ok(has_same_content(&there, file).await?.then(|| there.status.clone()))
+}
+
+fn nothing_sent(status: FileStatus, file: &LocalFile, options: &PutOptions) -> WriteReport {
+    if let Some(progress) = &options.progress {
+        progress(file.bytes());
+    }
+    WriteReport {
+        status,
+        bytes: 0,
+        under_replicated_blocks: 0,
+        rewritten_blocks: 0,
+        recovered_blocks: 0,
+    }
+}
+
+/// Brings the partial file to the content of `file`, from whatever it has.
+async fn put_beside(
+    inner: &Arc<Inner>,
+    file: Arc<LocalFile>,
+    partial: &FsPath,
+    options: PutOptions,
+) -> Result<WriteReport, ClientError> {
+    let left = match options.resume {
+        Resume::Now => left_over(inner, &file, partial, &options.create).await?,
+        Resume::Later | Resume::Never => None,
+    };
+    let Some(Left { status, proven }) = left else {
+        let create = WriteOptions { overwrite: true, ..options.create.clone() };
+        let (write, first) = OpenWrite::create(inner, partial.clone(), &create, true).await?;
+        return go_on(write, WriteStart::New { first }, 0, file, options).await;
+    };
+    if proven == file.bytes() && proven == status.length {
+        return Ok(nothing_sent(status, &file, &options));
+    }
+    let (write, appended) = OpenWrite::append(inner, partial.clone(), Some(proven)).await?;
+    let now = &appended.status;
+    if (now.inode, now.length, now.digest) != (status.inode, status.length, status.digest) {
+        write.abandon().await?;
+        return Err(FsError::FileChanged { path: partial.to_string() }.into());
+    }
+    if let Some(progress) = &options.progress {
+        progress(proven);
+    }
+    go_on(write, WriteStart::Behind { length: proven, tail: None }, proven, file, options).await
+}
+
+/// Sends what is missing behind `length` bytes.
+async fn go_on(
+    write: OpenWrite,
+    start: WriteStart,
+    length: u64,
+    file: Arc<LocalFile>,
+    options: PutOptions,
+) -> Result<WriteReport, ClientError> {
+    let block_bytes = write.block_bytes.get();
+    let kept = Kept::behind(length, file.bytes(), block_bytes);
+    let supply = FileSupply { file, block_bytes, kept };
+    send(write, start, supply, options).await
+}
+
+/// What an earlier put left.
+struct Left {
+    status: FileStatus,
+    /// Bytes that it has in common with the source: whole blocks, or all of it.
+    proven: u64,
+}
+
+/// What there is to go on with. If another writer may still be at it, that is the error
+/// ([`FsError::LeaseHeld`]).
+async fn left_over(
+    inner: &Arc<Inner>,
+    file: &Arc<LocalFile>,
+    partial: &FsPath,
+    wanted: &WriteOptions,
+) -> Result<Option<Left>, ClientError> {
+    let mut there = match OpenFile::open(inner, partial.clone()).await {
+        Err(error) if error.is_not_found() => return Ok(None),
+        there => there?,
+    };
+    if there.status.being_written {
+        // A writer that is gone has it taken away by this; then it has all that was finished.
+        let (write, _) = OpenWrite::append(inner, partial.clone(), None).await?;
+        write.abandon().await?;
+        there = OpenFile::open(inner, partial.clone()).await?;
+    }
+    let status = there.status.clone();
+    let is_as_wanted = wanted.block_bytes.is_none_or(|bytes| bytes == status.block_bytes)
+        && wanted.replication.is_none_or(|replicas| replicas == status.replication)
+        && status.durability == Some(wanted.durability);
+    if !is_as_wanted {
+        return Ok(None);
+    }
+    let mut blocks = std::pin::pin!(common_blocks(&there, file));
+    let mut count = 0;
+    while let Some(block) = blocks.next().await {
+        if block?.is_none() {
+            break;
+        }
+        count += 1;
+    }
+    let is_all = count == there.block_count() && status.length == file.bytes();
+    let whole = u64::from(count).min(status.length / status.block_bytes) * status.block_bytes;
+    let proven = if is_all { status.length } else { whole };
+    Ok((proven > 0).then_some(Left { status, proven }))
+}
+
+/// Names the target where an error names the file beside it, of which the caller knows nothing.
+fn as_of_target(mut error: ClientError, partial: &FsPath, target: &FsPath) -> ClientError {
+    if let ClientError::Refused(
+        FsError::NotFound { path }
+        | FsError::NotADirectory { path }
+        | FsError::IsADirectory { path }
+        | FsError::NotAllowed { path, .. }
+        | FsError::LeaseHeld { path, .. }
+        | FsError::FileChanged { path }
+        | FsError::NoDatanodes { path, .. },
+    )
+    | ClientError::BlockUnwritable { path, .. } = &mut error
+        && path == partial.as_str()
+    {
+        target.as_str().clone_into(path);
+    }
+    error
+}

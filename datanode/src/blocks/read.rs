@@ -1,0 +1,5 @@
+//! Reading and verifying replicas.
+
+pub(crate) mod handle_cache;
+pub(crate) mod readable;
+pub(crate) mod verify;

@@ -1,0 +1,94 @@
+//! Replicas that were read lately, kept open for the next read.
+//!
+//! Who reads a file at random places asks for a group here and one there of the same blocks, and to open both files of
+//! a replica and gather the proof costs half as much as to read a group. What is kept are the open files, and the tree
+//! of a replica that is asked again; no byte of the block itself.
+//!
+//! A replica is closed when it is dropped or found bad, so that its room is free then, and when it is verified, since
+//! somebody may doubt just what is open here.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::blocks::StoreError;
+use crate::blocks::store::{BlockStore, OpenReplica};
+use crate::engine::replica::{Replica, ReplicaKey};
+
+/// Replicas that are kept open, each with two files; of more the one that was read longest ago is closed.
+const KEPT_MAX: usize = 64;
+
+/// The replicas that are kept open.
+#[derive(Default)]
+pub(crate) struct KeptOpen {
+    replicas: BTreeMap<ReplicaKey, Kept>,
+    reads: u64,
+}
+
+struct Kept {
+    replica: Arc<OpenReplica>,
+    last_read: u64,
+}
+
+impl KeptOpen {
+    /// What is open of the replica that is held as `held`.
+    fn get(&mut self, key: ReplicaKey, held: Replica) -> Option<Arc<OpenReplica>> {
+        let kept = self.replicas.get_mut(&key)?;
+        self.reads += 1;
+        kept.last_read = self.reads;
+        is_of(&kept.replica, held).then(|| Arc::clone(&kept.replica))
+    }
+
+    /// Keeps a replica open; returns what is to be closed for it.
+    fn keep(&mut self, replica: Arc<OpenReplica>) -> Option<Arc<OpenReplica>> {
+        self.reads += 1;
+        let kept = Kept { last_read: self.reads, replica };
+        if let Some(before) = self.replicas.insert(kept.replica.key, kept) {
+            return Some(before.replica);
+        }
+        let is_full = self.replicas.len() > KEPT_MAX;
+        let oldest = self.replicas.iter().min_by_key(|(_, kept)| kept.last_read);
+        let oldest = oldest.map(|(key, _)| *key).filter(|_| is_full)?;
+        self.forget(oldest)
+    }
+
+    /// No longer keeps a replica open; returns it, to be closed without the lock.
+    fn forget(&mut self, key: ReplicaKey) -> Option<Arc<OpenReplica>> {
+        self.replicas.remove(&key).map(|kept| kept.replica)
+    }
+}
+
+fn is_of(open: &OpenReplica, held: Replica) -> bool {
+    held.is_good() && (open.volume, open.length) == (held.volume, held.length)
+}
+
+impl BlockStore {
+    /// As [`open`](Self::open), for a reader: it may be open already, and stays so for the next one.
+    ///
+    /// # Errors
+    /// As there.
+    pub(crate) fn open_for_reader(&self, key: ReplicaKey) -> Result<Arc<OpenReplica>, StoreError> {
+        let replica = self.find(key)?;
+        let kept = self.state().kept_open.get(key, replica);
+        if let Some(open) = kept.filter(|_| !self.volume(replica.volume).is_silent()) {
+            return Ok(open);
+        }
+        let open = Arc::new(self.open(key)?);
+        let _oldest = {
+            let state = &mut *self.state();
+            // It may have been dropped meanwhile.
+            let is_held = state.inventory.get(key).is_some_and(|held| is_of(&open, held));
+            is_held.then(|| state.kept_open.keep(Arc::clone(&open)))
+        };
+        Ok(open)
+    }
+
+    /// Closes a replica that is kept open. To be called once the inventory says that it is not to be read any more, or
+    /// if it may not be what the inventory says.
+    pub(crate) fn close_kept(&self, key: ReplicaKey) {
+        let closed = self.state().kept_open.forget(key);
+        drop(closed); // The lock is given back by now.
+    }
+}
+
+#[cfg(test)]
+mod tests;

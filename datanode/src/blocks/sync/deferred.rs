@@ -1,0 +1,472 @@
+//! The syncs that writers did not wait for.
+//!
+//! A replica that was published without a sync waits here for a few seconds, so that several share
+//! the work, then both its files and their folder are synced and its sidecar loses the name
+//! `.unsynced`. A replica that still has that name at a start is verified and written [anew](super::rewrite)
+//! first: after a loss of power its files may hold anything, and after a failed sync less than is read.
+//!
+//! What was published by the small-block log waits here as well, in any number: the log bounds it. It is durable while
+//! it waits, by its record, so it waits longer: until its room in the log is needed, or for half a minute. By then much
+//! of it is dropped, or written by the system.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use doldam_runtime::disk::OpenMode;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tracing::warn;
+
+use crate::blocks::StoreError;
+use crate::blocks::format::layout::{FileKind, ReplicaName};
+use crate::blocks::store::BlockStore;
+use crate::blocks::volume::Volume;
+use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
+use crate::engine::startup_plan::Place;
+
+/// Replicas that may wait; beyond it writers sync at once.
+const WAITING_MAX: usize = 1024;
+
+/// Replicas that wait for their sync.
+#[derive(Debug, Default)]
+pub(crate) struct LateSyncs {
+    waiting: Mutex<VecDeque<LateSync>>,
+    /// Of those that wait, the ones that are in no log and that no start found.
+    bare: AtomicUsize,
+    /// Those found at the start that are not verified yet.
+    unverified: Mutex<BTreeSet<ReplicaKey>>,
+    /// Those of which a sync failed, or may have before this process was there. Of their files no later one proves
+    /// anything.
+    doubtful: Mutex<BTreeSet<ReplicaKey>>,
+    arrived: Notify,
+}
+
+/// A replica that waits for its sync.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LateSync {
+    /// Which.
+    key: ReplicaKey,
+    /// It was found at a start.
+    verify_first: bool,
+    /// A log has it.
+    is_logged: bool,
+}
+
+impl LateSync {
+    /// Whether writers are held to how many of these there are.
+    fn is_bare(&self) -> bool {
+        !self.is_logged && !self.verify_first
+    }
+}
+
+impl LateSyncs {
+    /// Whether another replica may wait.
+    pub(crate) fn has_room(&self) -> bool {
+        self.bare.load(Ordering::Relaxed) < WAITING_MAX
+    }
+
+    /// Whether a sync of the replica failed, or may have: it is to be written anew.
+    pub(crate) fn is_doubtful(&self, key: ReplicaKey) -> bool {
+        self.doubtful.lock().contains(&key)
+    }
+
+    /// The replica has new files.
+    pub(crate) fn trust(&self, key: ReplicaKey) {
+        self.doubtful.lock().remove(&key);
+    }
+
+    /// Adds a replica; with `verify_first` one that was found at a start.
+    pub(crate) fn push(&self, key: ReplicaKey, verify_first: bool) {
+        if verify_first {
+            self.unverified.lock().insert(key);
+        }
+        self.add(LateSync { key, verify_first, is_logged: false });
+    }
+
+    /// Adds a replica that a log has.
+    pub(crate) fn push_logged(&self, key: ReplicaKey) {
+        self.add(LateSync { key, verify_first: false, is_logged: true });
+    }
+
+    fn add(&self, late: LateSync) {
+        self.bare.fetch_add(usize::from(late.is_bare()), Ordering::Relaxed);
+        self.waiting.lock().push_back(late);
+        self.arrived.notify_one();
+    }
+
+    /// Waits until something waits here. Cancel-safe.
+    pub(crate) async fn arrived(&self) {
+        if self.waiting.lock().is_empty() {
+            self.arrived.notified().await;
+        }
+    }
+
+    /// Replicas that a loss of power may have spoiled: they were found at the start, and not verified since.
+    pub(crate) fn unverified(&self) -> u64 {
+        self.unverified.lock().len() as u64
+    }
+
+    fn take(&self) -> VecDeque<LateSync> {
+        let mut waiting = self.waiting.lock();
+        self.bare.store(0, Ordering::Relaxed);
+        std::mem::take(&mut *waiting)
+    }
+
+    /// Replicas that were taken and have to wait on.
+    pub(crate) fn put_back(&self, mut batch: VecDeque<LateSync>) {
+        let bare = batch.iter().filter(|late| late.is_bare()).count();
+        self.bare.fetch_add(bare, Ordering::Relaxed);
+        self.waiting.lock().append(&mut batch);
+    }
+}
+
+impl BlockStore {
+    /// Has those replicas synced that a start found without their sync.
+    pub(crate) fn sync_found(&self, found: impl IntoIterator<Item = ReplicaKey>) {
+        let anew: Vec<BTreeSet<ReplicaKey>> =
+            self.volumes().iter().map(|volume| volume.small_log().written_anew()).collect();
+        let is_unsynced = |key: &ReplicaKey| {
+            self.find(*key).is_ok_and(|held| held.state == ReplicaState::Unsynced)
+        };
+        let is_new = |key: &ReplicaKey| {
+            self.find(*key).is_ok_and(|held| anew[usize::from(held.volume.0)].contains(key))
+        };
+        let found = found.into_iter().filter(is_unsynced);
+        let (logged, others): (Vec<_>, Vec<_>) = found.partition(is_new);
+        self.late_syncs().doubtful.lock().extend(&others);
+        // The log takes nothing more before what it holds is synced, and that is small.
+        for key in logged.into_iter().chain(others) {
+            self.late_syncs().push(key, true);
+        }
+    }
+
+    /// Syncs everything that waits, one after the other.
+    #[cfg(test)]
+    pub(crate) fn sync_late(self: &Arc<Self>) {
+        for (index, batch) in self.take_late(u64::MAX, true) {
+            let synced = self.sync_part(batch);
+            self.confirm(index, synced);
+        }
+    }
+
+    /// Takes what waits, by data folder: nothing of one in whose log something may have become free. What is no longer
+    /// here needs no sync. Of what a start found, so much of each folder that `found_bytes` are reached; of what a log
+    /// has, without `all_logged` only what is in its way. The rest waits on.
+    pub(crate) fn take_late(
+        &self,
+        found_bytes: u64,
+        all_logged: bool,
+    ) -> BTreeMap<VolumeIndex, VecDeque<LateSync>> {
+        let mut batches: BTreeMap<VolumeIndex, VecDeque<LateSync>> = BTreeMap::new();
+        let waiting = self.late_syncs().take();
+        for volume in self.volumes().iter().filter(|volume| volume.small_log().is_used()) {
+            batches.insert(volume.index(), VecDeque::new());
+        }
+        let full: Vec<BTreeSet<ReplicaKey>> =
+            self.volumes().iter().map(|volume| volume.small_log().full()).collect();
+        let mut taken: BTreeMap<VolumeIndex, u64> = BTreeMap::new();
+        let mut rest = VecDeque::new();
+        let state = self.state();
+        for late in waiting {
+            let Some(held) = state.inventory.get(late.key) else {
+                self.late_syncs().unverified.lock().remove(&late.key);
+                self.late_syncs().doubtful.lock().remove(&late.key);
+                continue;
+            };
+            if late.is_logged
+                && !all_logged
+                && !full[usize::from(held.volume.0)].contains(&late.key)
+            {
+                rest.push_back(late);
+                continue;
+            }
+            if late.verify_first {
+                let taken = taken.entry(held.volume).or_default();
+                if *taken >= found_bytes {
+                    rest.push_back(late);
+                    continue;
+                }
+                *taken += held.length;
+            }
+            batches.entry(held.volume).or_default().push_back(late);
+        }
+        drop(state);
+        self.late_syncs().put_back(rest);
+        batches
+    }
+
+    /// Syncs the files of a part of what was taken, and returns those that may be [confirmed](Self::confirm). Blocks on
+    /// the disk.
+    pub(crate) fn sync_part(
+        self: &Arc<Self>,
+        part: VecDeque<LateSync>,
+    ) -> Vec<(ReplicaKey, Replica)> {
+        let mut synced: Vec<(ReplicaKey, Replica)> = Vec::new();
+        for late in part {
+            let key = late.key;
+            let on_silent = |held: Replica| self.volume(held.volume).is_silent();
+            let verified = if self.find(key).is_ok_and(on_silent) {
+                None // It would wait for ever.
+            } else if late.verify_first || self.late_syncs().is_doubtful(key) {
+                Some(self.renew(key))
+            } else {
+                Some(Ok(()))
+            };
+            if let Some(Err(StoreError::BeingWritten { .. })) = &verified {
+                self.late_syncs().add(late); // Somebody has it in hand, and lets go of it again.
+                continue;
+            }
+            // Whatever came out is known from here on: a bad one is in quarantine, a folder that failed is told of.
+            self.late_syncs().unverified.lock().remove(&key);
+            match verified {
+                Some(Ok(())) => {}
+                Some(Err(failure)) => {
+                    warn!(%key, %failure, "a replica that was never synced cannot be confirmed");
+                    continue;
+                }
+                None => continue,
+            }
+            // Dropped or quarantined meanwhile, it needs no sync.
+            let Ok(replica) = self.find(key) else { continue };
+            match self.sync_files(key, replica) {
+                Ok(()) => synced.push((key, replica)),
+                Err(failure) => self.note_late_failure(key, replica, &failure),
+            }
+        }
+        synced
+    }
+
+    /// Verifies a replica, and writes it anew if its files are not to be believed.
+    fn renew(self: &Arc<Self>, key: ReplicaKey) -> Result<(), StoreError> {
+        if !self.late_syncs().is_doubtful(key) {
+            return self.verify(key, None);
+        }
+        match self.write_anew(key) {
+            Err(failure) if failure.is_full() => {
+                self.verify(key, None)?;
+                // Most often this is all that is missing. It proves nothing, so the next start looks again.
+                let replica = self.find(key)?;
+                if self.sync_files(key, replica).is_ok() {
+                    let volume = self.volume(replica.volume);
+                    _ = volume.disk().sync_dir(&volume.layout().folder(Place::Blocks, key.block));
+                }
+                Err(failure)
+            }
+            written => written,
+        }
+    }
+
+    /// Makes a replica durable by its own files, before anything is made of them: what grows out of them must not be
+    /// less than what was promised of it, and a file that two share must not lose the one's bytes by a sync of the
+    /// other's that fails.
+    ///
+    /// Blocks on the disk.
+    ///
+    /// # Errors
+    /// If its files cannot be synced.
+    pub(crate) fn settle(self: &Arc<Self>, key: ReplicaKey) -> Result<(), StoreError> {
+        let replica = self.find(key)?;
+        if replica.state != ReplicaState::Unsynced {
+            return Ok(());
+        }
+        let volume = self.volume(replica.volume);
+        let name = ReplicaName::whole(key, replica.length);
+        let path = |kind| volume.layout().file(Place::Blocks, &name, kind);
+        if volume.has_failed() {
+            let cause = std::io::Error::other("its data folder failed");
+            return Err(StoreError::disk(path(FileKind::Data), "syncing a replica")(cause));
+        }
+        if self.late_syncs().is_doubtful(key) {
+            self.write_anew(key)?;
+        }
+        let synced = sync_file(volume, &path(FileKind::Data)).and_then(|()| {
+            // The late sync may be giving it its final name just now.
+            match sync_file(volume, &path(FileKind::UnsyncedSide)) {
+                Err(failure) if is_gone(&failure) => sync_file(volume, &path(FileKind::Side)),
+                synced => synced,
+            }
+        });
+        let folder = volume.layout().folder(Place::Blocks, key.block);
+        let named = synced.and_then(|()| {
+            let synced = volume.disk().sync_dir(&folder);
+            synced.map_err(StoreError::disk(&folder, "syncing a folder"))
+        });
+        let (old, new) = (path(FileKind::UnsyncedSide), path(FileKind::Side));
+        let confirmed = named.and_then(|()| match volume.disk().rename(&old, &new) {
+            Err(cause) if cause.kind() != std::io::ErrorKind::NotFound => {
+                Err(StoreError::disk(old, "confirming a replica")(cause))
+            }
+            Ok(()) | Err(_) => Ok(()),
+        });
+        confirmed.inspect_err(|failure| self.note_late_failure(key, replica, failure))?;
+        self.set_final(key);
+        Ok(())
+    }
+
+    /// Its files and names are on stable storage.
+    fn set_final(&self, key: ReplicaKey) {
+        let mut state = self.state();
+        let unsynced = |held: Replica| held.state == ReplicaState::Unsynced;
+        if state.inventory.get(key).is_some_and(unsynced) {
+            state.inventory.set_state(key, ReplicaState::Final);
+        }
+    }
+
+    fn sync_files(&self, key: ReplicaKey, replica: Replica) -> Result<(), StoreError> {
+        let (volume, name) = (self.volume(replica.volume), ReplicaName::whole(key, replica.length));
+        for kind in [FileKind::Data, FileKind::UnsyncedSide] {
+            sync_file(volume, &volume.layout().file(Place::Blocks, &name, kind))?;
+        }
+        Ok(())
+    }
+
+    /// Syncs the folders of replicas whose files are synced, each once, then gives the sidecars their final names. What
+    /// the log has of them, and nothing else, may be let go then. Blocks on the disk.
+    ///
+    /// In this order a final name is one that the power cannot take from its bytes, and a start may believe it whenever
+    /// the process before ended. If the power takes the final name itself, the old one has the replica looked at again.
+    pub(crate) fn confirm(
+        self: &Arc<Self>,
+        index: VolumeIndex,
+        synced: Vec<(ReplicaKey, Replica)>,
+    ) {
+        let folder_of = |key: ReplicaKey, replica: Replica| {
+            self.volume(replica.volume).layout().folder(Place::Blocks, key.block)
+        };
+        let folders: BTreeSet<PathBuf> =
+            synced.iter().map(|(key, replica)| folder_of(*key, *replica)).collect();
+        let mut failed: BTreeSet<PathBuf> = BTreeSet::new();
+        for folder in folders {
+            let volume = self.volume(index);
+            if let Err(cause) = volume.disk().sync_dir(&folder) {
+                let failure = StoreError::disk(&folder, "syncing a folder")(cause);
+                warn!(%failure, "a late sync failed");
+                volume.note_error(&failure);
+                failed.insert(folder);
+            }
+        }
+        for (key, replica) in synced {
+            let volume = self.volume(replica.volume);
+            if failed.contains(&folder_of(key, replica)) {
+                volume.small_log().keep(key);
+                continue;
+            }
+            let name = ReplicaName::whole(key, replica.length);
+            let path = |kind| volume.layout().file(Place::Blocks, &name, kind);
+            let (old, new) = (path(FileKind::UnsyncedSide), path(FileKind::Side));
+            match volume.disk().rename(&old, &new) {
+                Ok(()) => {
+                    self.set_final(key);
+                    self.remove_left_beside(key);
+                }
+                Err(cause) => {
+                    let failure = StoreError::disk(old, "confirming a replica")(cause);
+                    self.note_late_failure(key, replica, &failure);
+                }
+            }
+        }
+        let volume = self.volume(index);
+        if !volume.is_silent() {
+            self.release_log(volume);
+        }
+    }
+
+    fn note_late_failure(&self, key: ReplicaKey, replica: Replica, failure: &StoreError) {
+        // One that was dropped meanwhile has no files; nothing is wrong with the folder then.
+        if !is_gone(failure) {
+            warn!(%failure, "a late sync failed");
+            let volume = self.volume(replica.volume);
+            volume.small_log().keep(key);
+            self.late_syncs().doubtful.lock().insert(key);
+            volume.note_error(failure);
+        }
+    }
+}
+
+/// Puts a file of a replica on stable storage, but not its name.
+fn sync_file(volume: &Volume, path: &Path) -> Result<(), StoreError> {
+    let opened = volume.disk().open(path, OpenMode::Read);
+    let file = opened.map_err(StoreError::disk(path, "opening a replica to sync it"))?;
+    file.sync_data().map_err(StoreError::disk(path, "syncing a replica"))
+}
+
+fn is_gone(failure: &StoreError) -> bool {
+    matches!(failure, StoreError::Disk { source, .. }
+        if source.kind() == std::io::ErrorKind::NotFound)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::cluster::key;
+    use crate::testing::{Fault, FaultyDisk, Operation, bytes, open_store, store_block};
+
+    fn state_of(store: &BlockStore, block: u64) -> Option<ReplicaState> {
+        store.state().inventory.get(key(block)).map(|held| held.state)
+    }
+
+    #[test]
+    fn when_too_many_wait_writers_sync_at_once() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+        let store = open_store(disk.handle(), &[dir.path()]);
+        for block in 0..WAITING_MAX as u64 {
+            store.late_syncs().push(key(1000 + block), false);
+        }
+        let before = disk.syncs();
+        store_block(&store, key(1), &bytes(10), false);
+        assert_eq!(state_of(&store, 1), Some(ReplicaState::Final));
+        assert_eq!(disk.syncs() - before, 3);
+        store.sync_late(); // Those that are not here need none.
+        store_block(&store, key(2), &bytes(10), false);
+        assert_eq!(state_of(&store, 2), Some(ReplicaState::Unsynced));
+    }
+
+    #[test]
+    fn of_what_a_start_found_a_part_is_taken_at_a_time_and_holds_up_nothing_else() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+        let store = open_store(disk.handle(), &[dir.path()]);
+        (1..=3).for_each(|block| store_block(&store, key(block), &bytes(10), false));
+        drop(store);
+        let store = open_store(disk.handle(), &[dir.path()]);
+        store.sync_found((1..=3).map(key));
+        store_block(&store, key(4), &bytes(10), false);
+        let taken = |found_bytes| -> Vec<ReplicaKey> {
+            let batches = store.take_late(found_bytes, true);
+            batches.into_values().flatten().map(|late| late.key).collect()
+        };
+        assert_eq!(taken(15), [1, 2, 4].map(key));
+        assert_eq!(taken(15), [key(3)]);
+        assert_eq!(taken(15), []);
+    }
+
+    #[test]
+    fn replicas_that_share_a_folder_share_its_sync() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+        let store = open_store(disk.handle(), &[dir.path()]);
+        for block in [1, 65, 129] {
+            store_block(&store, key(block), &bytes(10), false);
+        }
+        let before = disk.syncs();
+        store.sync_late();
+        assert_eq!(disk.syncs() - before, 3 * 2 + 1);
+        assert_eq!(state_of(&store, 129), Some(ReplicaState::Final));
+    }
+
+    #[test]
+    fn a_replica_whose_sync_fails_never_counts_as_final() {
+        for (operation, path) in [(Operation::Sync, ".data"), (Operation::SyncDir, "blocks/")] {
+            let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+            let store = open_store(disk.handle(), &[dir.path()]);
+            store_block(&store, key(1), &bytes(10), false);
+            disk.fail(Fault { operation, path, after: 0, errno: 5 });
+            store.sync_late();
+            assert_eq!(state_of(&store, 1), Some(ReplicaState::Unsynced), "{operation:?}");
+            assert!(store.volumes()[0].has_failed());
+            disk.heal();
+            // The bytes are still there to be read, whatever became of them on the disk.
+            store.verify(key(1), None).unwrap();
+        }
+    }
+}

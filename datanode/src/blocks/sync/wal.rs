@@ -1,0 +1,353 @@
+//! The small-block log of a data folder: a write-ahead log in front of the late sync.
+//!
+//! A small block that is to be durable when it is acknowledged would cost two file syncs and a folder sync by itself.
+//! Instead it is published like one that need not be, and all of it is also appended here; of the writers that wait at
+//! the same time one writes and syncs for all. The late sync makes the files durable some seconds later, and when no
+//! replica recorded in a segment waits for that any more, the segment is used again. A start makes anew from here what
+//! a loss of power took ([`log_replay`](self::replay)).
+//!
+//! Nobody ever waits for room or for repair: without room, without log or after a failure of it the block's own files
+//! are synced, as if there were no log. A sync of the log that failed is final: what it was to keep may be lost though
+//! a later one succeeds, so nothing is appended any more before the next start.
+
+pub(crate) mod format;
+pub(crate) mod replay;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use doldam_runtime::disk::{DiskFile, OpenMode};
+use doldam_runtime::planted::{Bug, is_planted};
+use parking_lot::{Condvar, Mutex};
+use tracing::{info, warn};
+
+use self::format::{SECTOR_BYTES, encode_record, encode_segment_header, record_bytes};
+use crate::blocks::StoreError;
+use crate::blocks::store::BlockStore;
+use crate::blocks::volume::Volume;
+use crate::blocks::write::partial::remove_unfinished;
+use crate::engine::replica::{ReplicaKey, ReplicaState};
+use crate::engine::wal_segments::{LogSegments, SEGMENTS};
+
+/// A disk has clearly room for the log if that takes no more than one part in so many of what is free.
+const FREE_PARTS: u64 = 16;
+
+/// The log of one data folder.
+pub(crate) struct SmallLog {
+    state: Mutex<State>,
+    /// A batch was written, or failed.
+    written: Condvar,
+}
+
+struct State {
+    /// Of segments that are made; 0 if nothing is to be logged.
+    segment_bytes: u64,
+    phase: Phase,
+    segments: LogSegments,
+    files: [Option<Arc<dyn DiskFile>>; SEGMENTS],
+    /// What is to be written next.
+    batch: Batch,
+    is_writing: bool,
+    /// The number of the last batch that is on stable storage.
+    batches_written: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Nobody needed it so far.
+    Unused,
+    /// Its segments are being made.
+    Making,
+    /// It takes records.
+    Open,
+    /// It failed, or could not be made.
+    Off,
+}
+
+/// Records that are written together.
+struct Batch {
+    number: u64,
+    /// Segment and offset of the first.
+    place: Option<(usize, u64)>,
+    bytes: Vec<u8>,
+}
+
+/// A block is in the log, on stable storage. To be dropped when its replica is in the inventory.
+pub(crate) struct Logged {
+    volume: Arc<Volume>,
+    segment: usize,
+}
+
+impl Drop for Logged {
+    fn drop(&mut self) {
+        self.volume.small_log().state.lock().segments.entered(self.segment);
+    }
+}
+
+impl Default for SmallLog {
+    fn default() -> Self {
+        let state = State {
+            segment_bytes: 0,
+            phase: Phase::Unused,
+            segments: LogSegments::new(SECTOR_BYTES as u64),
+            files: Default::default(),
+            batch: Batch { number: 1, place: None, bytes: Vec::new() },
+            is_writing: false,
+            batches_written: 0,
+        };
+        Self { state: Mutex::new(state), written: Condvar::new() }
+    }
+}
+
+/// A segment as a start found it.
+pub(crate) struct FoundSegment {
+    /// Which.
+    pub(crate) index: usize,
+    /// Its file, to be written.
+    pub(crate) file: Box<dyn DiskFile>,
+    /// Length of the file.
+    pub(crate) bytes: u64,
+    /// The newest epoch and sequence in it.
+    pub(crate) newest: (u64, u64),
+    /// Replicas that need it until they are durable.
+    pub(crate) keys: Vec<ReplicaKey>,
+    /// It holds what could not be made a replica.
+    pub(crate) is_stuck: bool,
+}
+
+impl SmallLog {
+    /// Small blocks are logged from now on, in segments of so many bytes; 0 for not at all.
+    pub(crate) fn set_segment_bytes(&self, bytes: u64) {
+        self.state.lock().segment_bytes = bytes;
+    }
+
+    /// Whether a record of the replica is kept.
+    #[cfg(test)]
+    pub(crate) fn covers(&self, key: ReplicaKey) -> bool {
+        self.state.lock().segments.covers(key)
+    }
+
+    /// The files of a recorded replica could not be synced: its record stays, whatever is said of it from here on.
+    pub(crate) fn keep(&self, key: ReplicaKey) {
+        self.state.lock().segments.keep(key);
+    }
+
+    /// After a start, the replicas that it wrote anew from here, but for those beside which one had no room.
+    pub(crate) fn written_anew(&self) -> BTreeSet<ReplicaKey> {
+        self.state.lock().segments.sound()
+    }
+
+    /// The replicas that are in the way of new records.
+    pub(crate) fn full(&self) -> BTreeSet<ReplicaKey> {
+        self.state.lock().segments.full()
+    }
+
+    /// Whether anything is recorded that may be let go one day.
+    pub(crate) fn is_used(&self) -> bool {
+        self.state.lock().segments.is_used()
+    }
+
+    /// Takes in what a start found.
+    pub(crate) fn found(&self, found: FoundSegment) {
+        let FoundSegment { index, file, bytes, newest, keys, is_stuck } = found;
+        let mut state = self.state.lock();
+        state.segments.found(index, bytes, newest, keys, is_stuck);
+        state.files[index] = Some(Arc::from(file));
+    }
+}
+
+impl Volume {
+    /// Appends a block to the log. On stable storage when this returns; `None` if it is not, for any reason: then its
+    /// own files are to be synced.
+    ///
+    /// Blocks on the disk.
+    pub(crate) fn log_small(
+        self: &Arc<Self>,
+        key: ReplicaKey,
+        sidecar: &[u8],
+        data: &[u8],
+    ) -> Option<Logged> {
+        self.make_log();
+        let log = self.small_log();
+        let mut state = log.state.lock();
+        if state.phase != Phase::Open {
+            return None;
+        }
+        let batch = state.batch.place.map(|(segment, _)| segment);
+        let slot = state.segments.place(key, record_bytes(data.len() as u64), batch)?;
+        state.batch.place.get_or_insert((slot.segment, slot.offset));
+        encode_record(&mut state.batch.bytes, slot.epoch, slot.sequence, sidecar, data);
+        let number = state.batch.number;
+        while state.batches_written < number {
+            if state.phase == Phase::Off {
+                state.segments.entered(slot.segment);
+                return None;
+            }
+            if state.is_writing {
+                log.written.wait(&mut state);
+                continue;
+            }
+            // Nobody writes, so this one does, for all whose records came since the last began.
+            let next = Batch { number: state.batch.number + 1, place: None, bytes: Vec::new() };
+            let batch = std::mem::replace(&mut state.batch, next);
+            let file = batch.place.and_then(|(segment, _)| state.files[segment].clone());
+            state.is_writing = true;
+            drop(state);
+            let written = write_batch(file.as_deref(), &batch);
+            state = log.state.lock();
+            state.is_writing = false;
+            match written {
+                Ok(()) => state.batches_written = batch.number,
+                Err(cause) => state.phase = self.log_failed(cause),
+            }
+            log.written.notify_all();
+        }
+        drop(state);
+        Some(Logged { volume: Arc::clone(self), segment: slot.segment })
+    }
+
+    fn log_failed(&self, cause: io::Error) -> Phase {
+        let folder = self.layout().root();
+        warn!(folder = %folder.display(), %cause, "the small-block log failed; it is off until the next start");
+        self.note_error(&StoreError::disk(folder, "writing the small-block log")(cause));
+        Phase::Off
+    }
+
+    /// Makes the segments that are missing, if nobody did or does.
+    fn make_log(&self) {
+        let log = self.small_log();
+        let (bytes, missing) = {
+            let mut state = log.state.lock();
+            if state.phase != Phase::Unused || state.segment_bytes == 0 {
+                return;
+            }
+            state.phase = Phase::Making;
+            let missing = (0..SEGMENTS).filter(|index| !state.segments.is_there(*index));
+            let missing: Vec<usize> = missing.collect();
+            let epochs = missing.into_iter().map(|index| (index, state.segments.take_epoch()));
+            let missing: Vec<(usize, u64)> = epochs.collect();
+            (state.segment_bytes, missing)
+        };
+        let made = self.make_segments(bytes, &missing);
+        let mut state = log.state.lock();
+        state.phase = match made {
+            Ok(files) => {
+                for ((index, epoch), file) in missing.into_iter().zip(files) {
+                    state.segments.made(index, bytes, epoch);
+                    state.files[index] = Some(Arc::from(file));
+                }
+                Phase::Open
+            }
+            Err(cause) => {
+                let folder = self.layout().root().display();
+                info!(%folder, %cause, "no small-block log is made; small blocks are synced one by one");
+                Phase::Off
+            }
+        };
+    }
+
+    fn make_segments(
+        &self,
+        bytes: u64,
+        missing: &[(usize, u64)],
+    ) -> io::Result<Vec<Box<dyn DiskFile>>> {
+        let needed = bytes.saturating_mul(missing.len() as u64).saturating_mul(FREE_PARTS);
+        if self.space().available < needed {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let made = missing.iter().map(|(index, epoch)| {
+            let path = self.layout().log_file(*index);
+            let aside = path.with_extension(format!("{index}.new"));
+            let file = crate::blocks::write::partial::create_anew(self, &aside)?;
+            let prepared = file
+                .write_all_at(&encode_segment_header(*epoch), 0)
+                .and_then(|()| file.preallocate_zeroed(bytes))
+                .and_then(|()| file.sync_data())
+                .and_then(|()| self.disk().rename(&aside, &path));
+            prepared.inspect_err(|_| remove_unfinished(self, &aside))?;
+            Ok(file)
+        });
+        let files: Vec<_> = made.collect::<io::Result<_>>()?;
+        self.disk().sync_dir(self.layout().root())?;
+        Ok(files)
+    }
+
+    /// Gives each released segment the header of its new epoch. That is not synced: if it is lost, a start finds
+    /// records that nobody needs, and at worst makes a replica of one that was dropped.
+    fn reset_segments(&self, released: Vec<(usize, u64)>) {
+        for (index, epoch) in released {
+            let file = self.small_log().state.lock().files[index].clone();
+            let written = file
+                .map_or_else(no_file, |file| file.write_all_at(&encode_segment_header(epoch), 0));
+            let mut state = self.small_log().state.lock();
+            match written {
+                Ok(()) => state.segments.reset(index),
+                Err(cause) => state.phase = self.log_failed(cause),
+            }
+        }
+    }
+
+    /// Removes the log of a folder that is set up anew: it is of whoever had the folder before.
+    ///
+    /// # Errors
+    /// If it cannot be removed.
+    pub(crate) fn discard_log(&self) -> io::Result<()> {
+        for index in 0..SEGMENTS {
+            match self.disk().remove_file(&self.layout().log_file(index)) {
+                Err(cause) if cause.kind() != io::ErrorKind::NotFound => return Err(cause),
+                Ok(()) | Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+impl BlockStore {
+    /// Lets the segments of a folder's log be used again in which nothing is needed any more.
+    pub(crate) fn release_log(&self, volume: &Volume) {
+        // Of a folder that failed nothing is certain, least of all that its files are durable.
+        if volume.has_failed() {
+            return;
+        }
+        let released = {
+            let state = self.state();
+            let needs = |key| {
+                state.inventory.get(key).is_some_and(|held| {
+                    held.state == ReplicaState::Unsynced && held.volume == volume.index()
+                })
+            };
+            volume.small_log().state.lock().segments.release(needs)
+        };
+        volume.reset_segments(released);
+    }
+}
+
+fn write_batch(file: Option<&dyn DiskFile>, batch: &Batch) -> io::Result<()> {
+    let (Some(file), Some((_, offset))) = (file, batch.place) else { return no_file() };
+    file.write_all_at(&batch.bytes, offset)?;
+    if is_planted(Bug::AckBeforeSync) { Ok(()) } else { file.sync_data() }
+}
+
+fn no_file() -> io::Result<()> {
+    Err(io::Error::other("a segment of the small-block log has no file"))
+}
+
+/// Opens a segment of the log that is there, to be read and written.
+pub(crate) fn open_segment(
+    volume: &Volume,
+    index: usize,
+) -> io::Result<Option<(Box<dyn DiskFile>, u64)>> {
+    let path = volume.layout().log_file(index);
+    match volume.disk().open(&path, OpenMode::Write) {
+        Ok(file) => {
+            let bytes = file.len()?;
+            Ok(Some((file, bytes)))
+        }
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(cause) => Err(cause),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,194 @@
+//! What a start makes of the small-block log, before it looks at anything else.
+//!
+//! Of each block in the log it was promised that it is durable, and its own files may have lost any of their bytes and
+//! names. So unless they carry the name that says they were synced, they are written anew from the log: even if they
+//! look right, since after a sync that failed a file reads as it should and is not on the disk. They are new files, for
+//! the old ones may have a second name, under which an append goes on. They are published as never synced, and the
+//! log keeps their records until the late sync has been there.
+//!
+//! What is in `trash/` was dropped, what is in `quarantine/` is known to be bad: both stay so. What was dropped and is
+//! gone comes back; the namenode has it dropped once more, as after any loss of power.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use doldam_runtime::disk::OpenMode;
+use tracing::{info, warn};
+
+use super::format::{Record, read_segment};
+use super::{FoundSegment, open_segment};
+use crate::blocks::format::layout::{FileKind, ReplicaName};
+use crate::blocks::is_full;
+use crate::blocks::volume::Volume;
+use crate::blocks::write::partial::create_anew;
+use crate::engine::replica::ReplicaKey;
+use crate::engine::startup_plan::Place;
+use crate::engine::wal_segments::SEGMENTS;
+
+/// What is to be done for a block in the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    /// Nothing: it was dropped or is known to be bad.
+    Settled,
+    /// Its files were synced; their names may not be.
+    Synced,
+    /// It is to be written anew.
+    Owed,
+}
+
+/// Makes anew what the log of a folder promises. Blocks on the disk.
+///
+/// # Errors
+/// If the log cannot be read, or what is in it cannot be written for another reason than a lack of room.
+pub(crate) fn replay(volume: &Volume) -> io::Result<()> {
+    let mut segments = Vec::new();
+    for index in 0..SEGMENTS {
+        let Some((file, bytes)) = open_segment(volume, index)? else { continue };
+        let mut content = vec![0; bytes as usize];
+        file.read_exact_at(&mut content, 0)?;
+        let read = read_segment(&content);
+        if read.broken > 0 || read.is_header_bad {
+            let path = volume.layout().log_file(index);
+            warn!(path = %path.display(), records = read.records.len(), broken = read.broken,
+                header = read.is_header_bad, "a part of the small-block log is torn or damaged");
+        }
+        segments.push((index, file, bytes, read));
+    }
+    let records = || segments.iter().flat_map(|(.., read)| &read.records);
+    let mut newest: BTreeMap<ReplicaKey, u64> = BTreeMap::new();
+    for record in records() {
+        let sequence = newest.entry(record.header.key).or_default();
+        *sequence = record.sequence.max(*sequence);
+    }
+    let counts = |record: &&Record| newest.get(&record.header.key) == Some(&record.sequence);
+    let settled = if newest.is_empty() { BTreeSet::new() } else { settled(volume)? };
+    let mut folders = BTreeSet::new();
+    let mut count = 0_u64;
+    for (index, file, bytes, read) in segments {
+        let (mut keys, mut is_stuck) = (Vec::new(), false);
+        for record in read.records.iter().filter(counts) {
+            let key = record.header.key;
+            match standing(volume, record, &settled)? {
+                Standing::Settled => {}
+                Standing::Synced => {
+                    folders.insert(volume.layout().folder(Place::Blocks, key.block));
+                }
+                Standing::Owed => {
+                    let is_made = make(volume, record)?;
+                    is_stuck |= !is_made;
+                    keys.push(key);
+                    count += 1;
+                }
+            }
+        }
+        let sequence = read.records.iter().map(|record| record.sequence).max().unwrap_or(0);
+        let newest = (read.epoch, sequence);
+        volume.small_log().found(FoundSegment { index, file, bytes, newest, keys, is_stuck });
+    }
+    for folder in folders {
+        volume.disk().sync_dir(&folder)?;
+    }
+    if count > 0 {
+        let folder = volume.layout().root().display();
+        info!(%folder, blocks = count, "made anew what the small-block log holds");
+    }
+    Ok(())
+}
+
+/// What was dropped, or is known to be bad.
+fn settled(volume: &Volume) -> io::Result<BTreeSet<ReplicaKey>> {
+    let mut found = BTreeSet::new();
+    for place in [Place::Quarantine, Place::Trash] {
+        let names = volume.disk().list(&volume.layout().place(place))?;
+        let names = names.iter().filter_map(|entry| ReplicaName::parse(&entry.name));
+        // What was dropped of an open block is none of this.
+        found.extend(names.filter(|(name, _)| name.length.is_some()).map(|(name, _)| name.key));
+    }
+    Ok(found)
+}
+
+fn standing(
+    volume: &Volume,
+    record: &Record,
+    settled: &BTreeSet<ReplicaKey>,
+) -> io::Result<Standing> {
+    if settled.contains(&record.header.key) {
+        return Ok(Standing::Settled);
+    }
+    let name = name_of(record);
+    let bytes = |kind| {
+        let found = volume.disk().file_bytes(&volume.layout().file(Place::Blocks, &name, kind))?;
+        Ok::<_, io::Error>(found.unwrap_or_default())
+    };
+    let is_synced = bytes(FileKind::Side)? == record.sidecar.len() as u64
+        && bytes(FileKind::Data)? >= record.header.length;
+    Ok(if is_synced { Standing::Synced } else { Standing::Owed })
+}
+
+fn name_of(record: &Record) -> ReplicaName {
+    ReplicaName::whole(record.header.key, record.header.length)
+}
+
+/// Makes a replica of a record, never synced by its name. Says whether its files are new: on a disk without room that
+/// may have to wait, and the record with it.
+fn make(volume: &Volume, record: &Record) -> io::Result<bool> {
+    match write_anew(volume, record) {
+        Err(cause) if is_full(&cause) => {}
+        made => return made.map(|()| true),
+    }
+    if is_same(volume, record) {
+        return Ok(false);
+    }
+    // What is there is neither right nor the last copy, and takes room.
+    remove(volume, record)?;
+    match write_anew(volume, record) {
+        Err(cause) if is_full(&cause) => {
+            let key = record.header.key;
+            warn!(%key, "no room to make anew what the small-block log holds; the next start tries again");
+            remove(volume, record)?;
+            Ok(false)
+        }
+        made => made.map(|()| true),
+    }
+}
+
+fn write_anew(volume: &Volume, record: &Record) -> io::Result<()> {
+    let (name, copy) = (name_of(record), ReplicaName::copy(record.header.key));
+    let file = |place, name: &ReplicaName, kind| volume.layout().file(place, name, kind);
+    let data = file(Place::Writing, &copy, FileKind::Copy);
+    let side = file(Place::Writing, &name, FileKind::Side);
+    create_anew(volume, &data)?.write_all_at(&record.data, 0)?;
+    create_anew(volume, &side)?.write_all_at(&record.sidecar, 0)?;
+    // A sidecar that says the files were synced must not stand beside these.
+    remove_if_there(volume, &name, FileKind::Side)?;
+    volume.disk().rename(&data, &file(Place::Blocks, &name, FileKind::Data))?;
+    volume.disk().rename(&side, &file(Place::Blocks, &name, FileKind::UnsyncedSide))
+}
+
+/// Whether the files hold what the record does.
+fn is_same(volume: &Volume, record: &Record) -> bool {
+    let name = name_of(record);
+    let holds = |kind, expected: &[u8]| {
+        let path = volume.layout().file(Place::Blocks, &name, kind);
+        let mut found = vec![0; expected.len()];
+        let read = volume.disk().open(&path, OpenMode::Read);
+        read.and_then(|file| file.read_exact_at(&mut found, 0)).is_ok() && found == expected
+    };
+    holds(FileKind::Data, &record.data) && holds(FileKind::UnsyncedSide, &record.sidecar)
+}
+
+fn remove(volume: &Volume, record: &Record) -> io::Result<()> {
+    let kinds = [FileKind::UnsyncedSide, FileKind::Side, FileKind::Data];
+    kinds.into_iter().try_for_each(|kind| remove_if_there(volume, &name_of(record), kind))
+}
+
+fn remove_if_there(volume: &Volume, name: &ReplicaName, kind: FileKind) -> io::Result<()> {
+    let path = volume.layout().file(Place::Blocks, name, kind);
+    match volume.disk().remove_file(&path) {
+        Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(cause),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

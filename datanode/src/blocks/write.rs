@@ -1,0 +1,11 @@
+//! Replicas being written: their files, publication, and recovery after the writer fails.
+
+pub(crate) mod abandoned;
+pub(crate) mod assembly;
+pub(crate) mod clone;
+pub(crate) mod lease_recovery;
+pub(crate) mod open;
+pub(crate) mod partial;
+pub(crate) mod partial_copies;
+pub(crate) mod publish;
+pub(crate) mod takeover;

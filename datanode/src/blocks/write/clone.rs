@@ -1,0 +1,152 @@
+//! A replica of the same bytes as one that is here, at the same place of their files: what a copied file consists of.
+//!
+//! The two of a full block share one file under two names, so that nothing is read and nothing written but a sidecar.
+//! Nobody ever writes behind the end of a full block, and who goes on with less than all of one copies that first
+//! ([`takeover`](super::takeover)): no byte of the file changes as long as either is there. Only a replica that is on
+//! stable storage by itself is shared, lest one sync that fails costs both.
+//!
+//! Every other block is copied and verified on the way. Either way both are replicas like any, verified, replaced and
+//! dropped each by itself.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use doldam_proto::digest::{BlockTree, ChainingValue};
+use doldam_proto::limits::GROUP_BYTES;
+use doldam_runtime::disk::OpenMode;
+use tokio_util::sync::CancellationToken;
+
+use super::assembly::Assembled;
+use super::open::{OpenFile, lead_to};
+use super::partial::{PartialReplica, Purpose, link_anew, remove_unfinished};
+use crate::blocks::StoreError;
+use crate::blocks::format::layout::{FileKind, ReplicaName};
+use crate::blocks::format::sidecar::sidecar_bytes;
+use crate::blocks::read::readable::Readable;
+use crate::blocks::read::verify::STEP_BYTES;
+use crate::blocks::store::{BlockStore, OpenReplica};
+use crate::engine::replica::{ReplicaKey, ReplicaState};
+use crate::engine::startup_plan::Place;
+
+/// A replica that is to be made.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Twin {
+    /// The new one.
+    pub(crate) key: ReplicaKey,
+    /// The one that is here.
+    pub(crate) original: ReplicaKey,
+    /// Where both blocks start in their files.
+    pub(crate) file_offset: u64,
+    /// Bytes that they have in common.
+    pub(crate) length: u64,
+    /// Their value.
+    pub(crate) value: ChainingValue,
+    /// The most that the new block may have.
+    pub(crate) block_bytes: u64,
+}
+
+impl BlockStore {
+    /// Makes `twin`, with `sync` on stable storage. `done` follows the bytes that are copied.
+    ///
+    /// Blocks on the disk.
+    ///
+    /// # Errors
+    /// If the original is not here, has other bytes or is damaged, or the disk is full or fails.
+    pub(crate) fn make_twin(
+        self: &Arc<Self>,
+        twin: &Twin,
+        sync: bool,
+        done: &AtomicU64,
+    ) -> Result<Assembled, StoreError> {
+        let original = self.open_to_read(twin.original, twin.length)?;
+        let groups = original.groups(twin.length);
+        let groups = groups.map_err(|failure| self.judge(&original, failure))?;
+        if original.file_offset() != twin.file_offset || !lead_to(&groups, &twin.value) {
+            return Err(StoreError::OtherBytes { key: twin.original, length: twin.length });
+        }
+        let linked = match &original {
+            Readable::Whole(replica) => self.link(twin, replica)?,
+            Readable::Open(..) => None,
+        };
+        let (partial, tree) = match linked {
+            Some(partial) => (partial, BlockTree::from_full_groups(twin.file_offset, groups, None)),
+            None => self.copy_verified(twin, &original, &groups, done)?,
+        };
+        let empty = || StoreError::TooShort { key: twin.original, length: 0 };
+        let digest = tree.digest().ok_or_else(empty)?;
+        let durable = partial.publish(&tree, &digest, sync)?;
+        Ok(Assembled { length: twin.length, digest, durable })
+    }
+
+    /// The file of `replica` under the name of its twin; `None` if they cannot share it.
+    fn link(
+        self: &Arc<Self>,
+        twin: &Twin,
+        replica: &OpenReplica,
+    ) -> Result<Option<PartialReplica>, StoreError> {
+        // Of a single group the digest needs the bytes, and nothing is saved.
+        let is_full = replica.length == twin.length
+            && twin.length == twin.block_bytes
+            && twin.length > GROUP_BYTES;
+        let is_final = self.find(replica.key).is_ok_and(|found| found.state == ReplicaState::Final);
+        let volume = self.volume(replica.volume);
+        if !is_full || !is_final || volume.has_failed() {
+            return Ok(None);
+        }
+        // Another folder may have room for all of it.
+        let Some(reservation) = volume.reserve(sidecar_bytes(twin.length)) else { return Ok(None) };
+        let fenced = CancellationToken::new();
+        let claim = self.claim_anew(twin.key, &fenced)?;
+        let name = ReplicaName::open(twin.key, twin.file_offset);
+        let link = volume.layout().file(Place::Writing, &name, FileKind::Data);
+        let linked = link_anew(volume, &replica.data_path, &link);
+        // Not every file system has second names, or has any left for this file; or the original is dropped just now.
+        let Ok(data) = linked.and_then(|()| volume.disk().open(&link, OpenMode::Read)) else {
+            remove_unfinished(volume, &link);
+            return Ok(None);
+        };
+        let (offset, nothing) = (twin.file_offset, (0, Some(Vec::new())));
+        let generation = twin.key.generation;
+        let file = OpenFile::new(Arc::clone(volume), link, offset, generation, data, nothing);
+        let (file, purpose) = (Arc::new(file), Purpose::Write);
+        let partial =
+            self.partial(twin.key, file, purpose, reservation, twin.length, fenced, claim);
+        self.state().open.insert(twin.key, Arc::clone(partial.file()));
+        Ok(Some(partial))
+    }
+
+    /// Copies the bytes, which must have the values `groups`.
+    fn copy_verified(
+        self: &Arc<Self>,
+        twin: &Twin,
+        original: &Readable,
+        groups: &[ChainingValue],
+        done: &AtomicU64,
+    ) -> Result<(PartialReplica, BlockTree), StoreError> {
+        let mut partial = self.begin_write(twin.key, twin.file_offset, twin.length)?;
+        let mut tree = BlockTree::new(twin.file_offset);
+        let mut buffer = vec![0; STEP_BYTES.min(twin.length as usize)];
+        while tree.length() < twin.length {
+            let offset = tree.length();
+            let count = (twin.length - offset).min(STEP_BYTES as u64) as usize;
+            let step = &mut buffer[..count];
+            let read = original.data().read_exact_at(step, offset);
+            read.map_err(|cause| original.failed("reading a block", cause))
+                .map_err(|failure| self.judge(original, failure))?;
+            for group in step.chunks(GROUP_BYTES as usize) {
+                let (at, index) = (tree.length(), tree.groups().len());
+                if groups.get(index) != Some(&tree.push_group(group)) {
+                    let key = ReplicaKey { generation: original.generation(), ..twin.original };
+                    let what = format!("its bytes at offset {at} do not match their value");
+                    return Err(self.judge(original, StoreError::Damaged { key, what }));
+                }
+            }
+            partial.write(offset, step)?;
+            done.store(tree.length(), Ordering::Relaxed);
+        }
+        Ok((partial, tree))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,136 @@
+//! Parts of repair copies: how long, how many, and which.
+
+use doldam_proto::digest::BlockTree;
+
+use super::*;
+use crate::blocks::StoreError;
+use crate::blocks::write::partial::PartialReplica;
+use crate::testing::cluster::key;
+use crate::testing::{FaultyDisk, bytes, open_store, tree_of};
+
+const GROUP: usize = GROUP_BYTES as usize;
+const FOLDER: VolumeIndex = VolumeIndex(0);
+
+struct Fixture {
+    dir: tempfile::TempDir,
+    disk: FaultyDisk,
+    store: Arc<BlockStore>,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+        let store = open_store(disk.handle(), &[dir.path()]);
+        Self { dir, disk, store }
+    }
+
+    fn writing(&self) -> usize {
+        std::fs::read_dir(self.dir.path().join("writing")).unwrap().count()
+    }
+
+    /// A copy of `length` bytes of which `content` comes.
+    fn begun(&self, block: u64, content: &[u8], length: usize) -> PartialReplica {
+        let (mut copy, here) = self.store.begin_copy(key(block), length as u64, true).unwrap();
+        assert!(here.is_empty());
+        copy.write(0, content).unwrap();
+        copy.advance(&tree_of(0, content).0, 0);
+        copy
+    }
+
+    fn groups_here(&self, block: u64, length: usize, may_resume: bool) -> usize {
+        let (mut copy, here) =
+            self.store.begin_copy(key(block), length as u64, may_resume).unwrap();
+        copy.spoil();
+        here.len()
+    }
+}
+
+#[test]
+fn the_full_groups_of_a_copy_that_broke_are_gone_on_with_to_the_whole() {
+    for came in [GROUP, 2 * GROUP + 9, 3 * GROUP, 3 * GROUP + 7] {
+        let fixture = Fixture::new();
+        let content = bytes(3 * GROUP + 7);
+        drop(fixture.begun(1, &content[..came], content.len()));
+        let length = content.len() as u64;
+        let (mut copy, here) = fixture.store.begin_copy(key(1), length, true).unwrap();
+        let kept = came / GROUP * GROUP;
+        assert_eq!(here, tree_of(0, &content[..kept]).0.groups());
+        assert_eq!(copy.file().data().len().unwrap(), kept as u64, "cut to what is known");
+        copy.write(kept as u64, &content[kept..]).unwrap();
+        let (tree, digest) = tree_of(0, &content);
+        copy.advance(&tree, kept as u64);
+        assert!(copy.publish(&tree, &digest, true).unwrap());
+        fixture.store.verify(key(1), None).unwrap();
+        assert_eq!(fixture.writing(), 0);
+    }
+}
+
+#[test]
+fn what_is_all_there_still_waits_for_its_last_frame() {
+    let fixture = Fixture::new();
+    drop(fixture.begun(1, &bytes(2 * GROUP), 2 * GROUP));
+    assert_eq!(fixture.groups_here(1, 2 * GROUP, true), 1);
+}
+
+#[test]
+fn of_a_copy_that_is_wrong_cannot_be_published_or_has_no_full_group_nothing_is_kept() {
+    let fixture = Fixture::new();
+    let mut wrong = fixture.begun(1, &bytes(2 * GROUP), 3 * GROUP);
+    wrong.spoil();
+    drop(wrong);
+    assert_eq!((fixture.groups_here(1, 3 * GROUP, true), fixture.writing()), (0, 0));
+
+    let content = bytes(2 * GROUP);
+    let copy = fixture.begun(2, &content, content.len());
+    let (tree, digest) = tree_of(0, &content);
+    fixture.disk.set_available(0);
+    assert!(matches!(copy.publish(&tree, &digest, true), Err(StoreError::Disk { .. })));
+    fixture.disk.set_available(1 << 30);
+    assert_eq!((fixture.groups_here(2, content.len(), true), fixture.writing()), (0, 0));
+
+    drop(fixture.begun(3, &bytes(GROUP - 1), GROUP * 2));
+    assert_eq!((fixture.groups_here(3, 2 * GROUP, true), fixture.writing()), (0, 0));
+}
+
+#[test]
+fn a_copy_that_may_not_go_on_begins_anew_and_leaves_nothing_behind() {
+    let fixture = Fixture::new();
+    drop(fixture.begun(1, &bytes(2 * GROUP), 3 * GROUP));
+    assert_eq!((fixture.groups_here(1, 3 * GROUP, false), fixture.writing()), (0, 0));
+    assert_eq!(fixture.groups_here(1, 3 * GROUP, true), 0);
+}
+
+#[test]
+fn the_oldest_goes_for_one_too_many_and_all_go_in_time() {
+    let fixture = Fixture::new();
+    let count = KEPT_MAX as u64 + 1;
+    for block in 1..=count {
+        drop(fixture.begun(block, &bytes(GROUP), 2 * GROUP));
+    }
+    assert_eq!(fixture.writing(), KEPT_MAX);
+    assert_eq!(fixture.groups_here(1, 2 * GROUP, true), 0, "the oldest");
+    let first_look = Duration::from_secs(100);
+    fixture.store.expire_kept(FOLDER, first_look);
+    fixture
+        .store
+        .expire_kept(FOLDER, first_look + KEPT_FOR.saturating_sub(Duration::from_nanos(1)));
+    assert_eq!(fixture.groups_here(count, 2 * GROUP, true), 1);
+    fixture.store.expire_kept(VolumeIndex(1), first_look + KEPT_FOR);
+    assert_ne!(fixture.writing(), 0, "those are in another folder");
+    fixture.store.expire_kept(FOLDER, first_look + KEPT_FOR);
+    assert_eq!(fixture.writing(), 0);
+    assert_eq!(fixture.groups_here(2, 2 * GROUP, true), 0);
+}
+
+#[test]
+fn what_is_kept_does_not_survive_a_start() {
+    let fixture = Fixture::new();
+    drop(fixture.begun(1, &bytes(GROUP), 2 * GROUP));
+    let Fixture { dir, store, .. } = fixture;
+    drop(store);
+    let store = open_store(FaultyDisk::default().handle(), &[dir.path()]);
+    assert_eq!(std::fs::read_dir(dir.path().join("writing")).unwrap().count(), 0);
+    let (copy, here) = store.begin_copy(key(1), 2 * GROUP_BYTES, true).unwrap();
+    assert_eq!(here, BlockTree::new(0).groups());
+    drop(copy);
+}

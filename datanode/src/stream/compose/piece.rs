@@ -1,0 +1,244 @@
+//! Reads a piece of a block for a new one: from the replica here, or from other datanodes.
+//!
+//! Every group is verified against the block's value, which who asks has from the namenode, before a byte of it is
+//! handed on. If a replica fails, another goes on behind the last byte.
+
+use doldam_proto::block::LocatedBlock;
+use doldam_proto::convert::block_stream::{BlockOperation, BlockRequest, ReadBlock};
+use doldam_proto::convert::compose::BlockPiece;
+use doldam_proto::digest::ChainingValue;
+use doldam_proto::digest::group::group_chaining_value;
+use doldam_proto::digest::proof::verify_proof;
+use doldam_proto::frame::codec::decode_message;
+use doldam_proto::frame::header::{FrameHeader, FrameKind};
+use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
+use doldam_proto::node::NodeAddress;
+use doldam_proto::wire::{self, block_response::Kind};
+use doldam_runtime::connection::StreamError;
+use doldam_runtime::pool::PooledConnection;
+use doldam_runtime::telemetry::TraceId;
+use tracing::debug;
+
+use crate::blocks::StoreError;
+use crate::blocks::format::sidecar::groups_of;
+use crate::blocks::write::open::lead_to;
+use crate::engine::replica::ReplicaKey;
+use crate::node::Node;
+use crate::stream::failure::{Code, Failure, chain};
+
+/// Why reading ended early.
+enum Trouble {
+    /// What was read could not be stored: another replica would not help.
+    Storing(StoreError),
+    /// This replica does not do.
+    Source(Failure),
+}
+
+impl<F: Into<Failure>> From<F> for Trouble {
+    fn from(failure: F) -> Self {
+        Self::Source(failure.into())
+    }
+}
+
+/// What is still to be read of a piece.
+struct Wanted<'a> {
+    source: &'a LocatedBlock,
+    at: u64,
+    end: u64,
+}
+
+/// Hands the bytes of `piece` to `take`, in order and verified. Not cancel-safe: what was taken is taken.
+///
+/// # Errors
+/// If `take` fails, or no replica has them.
+pub(crate) async fn read_piece(
+    node: &Node,
+    piece: &BlockPiece,
+    trace: &TraceId,
+    mut take: impl FnMut(&[u8]) -> Result<(), StoreError>,
+) -> Result<(), Failure> {
+    let (at, end) = (piece.start, piece.start + piece.length);
+    let mut wanted = Wanted { source: &piece.source, at, end };
+    let mut refusal = match read_here(node, &mut wanted, &mut take).await {
+        Ok(()) => return Ok(()),
+        Err(Trouble::Storing(failure)) => return Err(failure.into()),
+        Err(Trouble::Source(failure)) => failure,
+    };
+    let here = node.membership.node_id();
+    for replica in piece.source.replicas.iter().filter(|replica| Some(replica.id) != here) {
+        match read_there(node, replica, &mut wanted, trace, &mut take).await {
+            Ok(()) => return Ok(()),
+            Err(Trouble::Storing(failure)) => return Err(failure.into()),
+            Err(Trouble::Source(failure)) => {
+                debug!(block = %piece.source.id, %replica, %failure, "a source of a new block failed");
+                refusal = failure;
+            }
+        }
+    }
+    Err(refusal)
+}
+
+/// From the replica of this node.
+async fn read_here(
+    node: &Node,
+    wanted: &mut Wanted<'_>,
+    take: &mut impl FnMut(&[u8]) -> Result<(), StoreError>,
+) -> Result<(), Trouble> {
+    let source = wanted.source;
+    let key = ReplicaKey { block: source.id, generation: source.generation };
+    let readable = node.store.open_to_read(key, source.length)?;
+    if !readable.is_known() {
+        // After a start, of a block that its writer left: reading all of it takes long, and others have it too.
+        return Err(StoreError::NotFound { key }.into());
+    }
+    let groups = readable.groups(source.length);
+    let groups = groups.map_err(|failure| node.store.judge(&readable, failure))?;
+    if readable.file_offset() != source.offset || !lead_to(&groups, &source.chaining_value) {
+        return Err(StoreError::OtherBytes { key, length: source.length }.into());
+    }
+    let mut buffer = node.buffers.take();
+    while wanted.at < wanted.end {
+        let (start, end) = wanted.in_groups();
+        let end = end.min(start + FRAME_PAYLOAD_BYTES as u64);
+        buffer.resize((end - start) as usize, 0);
+        let read = readable.data().read_exact_at(&mut buffer, start);
+        read.map_err(|cause| readable.failed("reading a block", cause))
+            .map_err(|failure| node.store.judge(&readable, failure))?;
+        let values = &groups[(start / GROUP_BYTES) as usize..groups_of(end)];
+        let Some(verified) = wanted.verified(start, values, &buffer) else {
+            let what = format!("its bytes from offset {start} do not match their values");
+            let damage = StoreError::Damaged { key, what };
+            return Err(node.store.judge(&readable, damage).into());
+        };
+        take(verified).map_err(Trouble::Storing)?;
+        // Others on this thread have not been served meanwhile.
+        tokio::task::yield_now().await;
+    }
+    Ok(())
+}
+
+/// From another datanode.
+async fn read_there(
+    node: &Node,
+    replica: &NodeAddress,
+    wanted: &mut Wanted<'_>,
+    trace: &TraceId,
+    take: &mut impl FnMut(&[u8]) -> Result<(), StoreError>,
+) -> Result<(), Trouble> {
+    let gone = |cause: StreamError| Failure::downstream(replica, chain(&cause));
+    let wrong = |what: &str| Trouble::Source(Failure::downstream(replica, what));
+    let Some(pool) = node.membership.pool() else {
+        return Err(Failure::here(Code::Busy, "not registered with a namenode yet").into());
+    };
+    let request = wire::BlockRequest::from(wanted.request(trace));
+    let asked = pool.request::<wire::BlockResponse>(&replica.address, &request).await;
+    let (mut connection, response) = asked.map_err(gone)?;
+    let (start, end) = wanted.in_groups();
+    let source = wanted.source;
+    match response.kind {
+        Some(Kind::Read(read))
+            if (read.offset, read.byte_count) == (start, end - start)
+                && (read.block_length, read.file_offset) == (source.length, source.offset) => {}
+        Some(Kind::Failure(failure)) => {
+            connection.put_back();
+            return Err(Failure::reported_by(replica, failure).into());
+        }
+        Some(Kind::Read(_) | Kind::Progress(_) | Kind::Done(_)) | None => {
+            return Err(wrong("it answered something else than asked"));
+        }
+    }
+    connection.halves().0.set_progress_deadline(node.config.downstream_timeout.0);
+    let mut buffer = node.buffers.take();
+    let proof = recv_frame(&mut connection, replica, &mut buffer).await?;
+    let groups = (start / GROUP_BYTES) as usize..groups_of(end);
+    let values = match proof.kind {
+        FrameKind::Proof => {
+            verify_proof(&source.chaining_value, groups_of(source.length), groups, &buffer)
+                .map_err(|_unproved| wrong("its replica proves nothing"))?
+        }
+        FrameKind::Data | FrameKind::Error => return Err(wrong("it sent no proof")),
+    };
+    let mut position = start;
+    while position < end {
+        let frame = recv_frame(&mut connection, replica, &mut buffer).await?;
+        let next = position + buffer.len() as u64;
+        let is_whole = next == end || (next < end && next.is_multiple_of(GROUP_BYTES));
+        let is_due = frame.kind == FrameKind::Data && frame.offset == position;
+        if !is_due || !is_whole || next == position {
+            return Err(wrong("it sent other bytes than were due"));
+        }
+        let first = ((position - start) / GROUP_BYTES) as usize;
+        let Some(verified) = wanted.verified(position, &values[first..], &buffer) else {
+            return Err(wrong("bytes of its replica do not match their values"));
+        };
+        take(verified).map_err(Trouble::Storing)?;
+        position = next;
+    }
+    connection.put_back();
+    Ok(())
+}
+
+/// The next frame, its payload in `buffer`; one that tells of a failure is an error.
+async fn recv_frame(
+    connection: &mut PooledConnection,
+    replica: &NodeAddress,
+    buffer: &mut bytes::BytesMut,
+) -> Result<FrameHeader, Failure> {
+    let gone = |cause: StreamError| Failure::downstream(replica, chain(&cause));
+    let header = connection.recv_frame_header().await.map_err(gone)?;
+    buffer.clear();
+    let received = connection.read_exact_into(buffer, header.payload_bytes as usize).await;
+    received.map_err(gone)?;
+    if header.kind != FrameKind::Error {
+        return Ok(header);
+    }
+    Err(match decode_message::<wire::BlockFailure>(buffer) {
+        Ok(failure) => Failure::reported_by(replica, failure),
+        Err(_malformed) => Failure::downstream(replica, "it sent a malformed failure"),
+    })
+}
+
+impl Wanted<'_> {
+    /// The range that is left, grown to whole groups.
+    fn in_groups(&self) -> (u64, u64) {
+        let end = self.end.next_multiple_of(GROUP_BYTES).min(self.source.length);
+        (self.at / GROUP_BYTES * GROUP_BYTES, end)
+    }
+
+    fn request(&self, trace: &TraceId) -> BlockRequest {
+        let operation = BlockOperation::Read(ReadBlock {
+            id: self.source.id,
+            generation: self.source.generation,
+            offset: self.at,
+            length: self.end - self.at,
+            block_length: Some(self.source.length),
+            values_only: false,
+        });
+        BlockRequest { trace: trace.as_str().to_owned(), operation }
+    }
+
+    /// What is wanted of the whole groups `bytes`, which start at `start` of the block, if these have the first of
+    /// `values`; it counts as read.
+    fn verified<'b>(
+        &mut self,
+        start: u64,
+        values: &[ChainingValue],
+        bytes: &'b [u8],
+    ) -> Option<&'b [u8]> {
+        let groups = bytes.chunks(GROUP_BYTES as usize);
+        if groups.len() > values.len() {
+            return None;
+        }
+        let mut at = self.source.offset + start;
+        for (group, value) in groups.zip(values) {
+            if group_chaining_value(at, group) != *value {
+                return None;
+            }
+            at += group.len() as u64;
+        }
+        let from = (self.at - start) as usize;
+        let to = (self.end - start).min(bytes.len() as u64) as usize;
+        self.at = start + to as u64;
+        Some(&bytes[from..to])
+    }
+}

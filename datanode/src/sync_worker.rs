@@ -1,0 +1,153 @@
+//! Carries out, every few seconds, the syncs that writers did not wait for. What waits and how it
+//! is done is in [`late_sync`](crate::blocks::sync::deferred).
+//!
+//! Each data folder is synced in a thread of its own, one batch at a time: what waits for a disk that does not answer
+//! holds up no other folder.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use doldam_runtime::tasks::{run_blocking, spawn_detached};
+use tokio::task::JoinHandle;
+use tracing::error;
+
+use crate::blocks::store::BlockStore;
+use crate::blocks::sync::deferred::LateSync;
+use crate::engine::replica::VolumeIndex;
+use crate::node::Node;
+
+/// Replicas of one folder that are synced at the same time, at most.
+const PARTS_MAX: usize = 8;
+/// Fewer replicas are not worth a thread of their own.
+const PART_LENGTH_MIN: usize = 8;
+/// Bytes of what a start found that are written anew in a folder at a time. After each such part it is confirmed, so
+/// that another kill does not cost it, and what is new gets its syncs.
+const FOUND_BYTES: u64 = 256 << 20;
+/// What a log has waits so many times as long as others, unless its room is needed: it is durable already.
+const LOGGED_ROUNDS: u32 = 15;
+
+/// The batches that are being synced.
+struct LateSyncer {
+    store: Arc<BlockStore>,
+    running: BTreeMap<VolumeIndex, JoinHandle<bool>>,
+    rounds: u32,
+}
+
+/// Syncs until the server stops, and then once more.
+pub(crate) async fn sync_late(node: Arc<Node>) -> Result<(), Infallible> {
+    let mut syncer =
+        LateSyncer { store: Arc::clone(&node.store), running: BTreeMap::new(), rounds: 0 };
+    loop {
+        tokio::select! {
+            biased;
+            () = node.store.late_syncs().arrived() => {}
+            () = node.stopping.cancelled() => {}
+        }
+        // A little later more may share the work; a replica waits no longer than this.
+        tokio::select! {
+            biased;
+            () = tokio::time::sleep(node.config.late_sync_pause()) => {}
+            () = node.stopping.cancelled() => {}
+        }
+        if node.stopping.is_cancelled() {
+            syncer.finish().await;
+            syncer.begin(true).await;
+            syncer.finish().await;
+            return Ok(());
+        }
+        syncer.rounds = (syncer.rounds + 1) % LOGGED_ROUNDS;
+        syncer.begin(syncer.rounds == 0).await;
+    }
+}
+
+impl LateSyncer {
+    /// Begins to sync what waits, but for folders that are not done with what came before.
+    async fn begin(&mut self, all_logged: bool) {
+        for (index, batch) in self.store.take_late(FOUND_BYTES, all_logged) {
+            if let Some(running) = self.running.remove(&index) {
+                if !running.is_finished() {
+                    self.running.insert(index, running);
+                    self.store.late_syncs().put_back(batch);
+                    continue;
+                }
+                end(running).await;
+            }
+            let syncing = sync(Arc::clone(&self.store), index, batch);
+            self.running.insert(index, spawn_detached("late sync", syncing));
+        }
+    }
+
+    /// Waits for all folders that answer.
+    async fn finish(&mut self) {
+        for (index, running) in std::mem::take(&mut self.running) {
+            if running.is_finished() || !self.store.volume(index).is_silent() {
+                end(running).await;
+            }
+        }
+    }
+}
+
+/// Syncs the replicas of one folder, several at a time: a file system that journals makes what is synced together
+/// durable together. Says whether nothing panicked.
+async fn sync(store: Arc<BlockStore>, index: VolumeIndex, mut batch: VecDeque<LateSync>) -> bool {
+    let part_length = batch.len().div_ceil(PARTS_MAX).max(PART_LENGTH_MIN);
+    let mut parts = Vec::new();
+    while !batch.is_empty() {
+        let rest = batch.split_off(part_length.min(batch.len()));
+        let (part, store) = (std::mem::replace(&mut batch, rest), Arc::clone(&store));
+        parts.push(run_blocking(move || store.sync_part(part)));
+    }
+    let (mut synced, mut is_sound) = (Vec::new(), true);
+    for part in parts {
+        match part.await {
+            Ok(part) => synced.extend(part),
+            Err(_panicked) => is_sound = false,
+        }
+    }
+    run_blocking(move || store.confirm(index, synced)).await.is_ok() && is_sound
+}
+
+async fn end(batch: JoinHandle<bool>) {
+    if !matches!(batch.await, Ok(true)) {
+        error!("a late sync panicked");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::replica::ReplicaState;
+    use crate::testing::cluster::key;
+    use crate::testing::{FaultyDisk, bytes, open_store, store_block};
+
+    #[tokio::test]
+    async fn a_disk_that_does_not_answer_holds_up_no_sync_of_another() {
+        let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let disk = FaultyDisk::default();
+        disk.set_available(1 << 30);
+        let store = open_store(disk.handle(), &[one.path(), two.path()]);
+        store_block(&store, key(1), &bytes(10), false);
+        let busy = store.begin_write(key(9), 0, 10).unwrap(); // So that the next goes to the second.
+        store_block(&store, key(2), &bytes(10), false);
+        drop(busy);
+        let state = |block| store.state().inventory.get(key(block)).unwrap();
+        assert_eq!([1, 2].map(|block| state(block).volume.0), [0, 1]);
+
+        disk.hold_syncs_below(one.path());
+        let mut syncer =
+            LateSyncer { store: Arc::clone(&store), running: BTreeMap::new(), rounds: 0 };
+        syncer.begin(true).await;
+        let second = syncer.running.remove(&VolumeIndex(1)).unwrap();
+        end(second).await;
+        assert_eq!(state(2).state, ReplicaState::Final);
+        assert_eq!(state(1).state, ReplicaState::Unsynced);
+        // What comes for the first folder meanwhile is not forgotten.
+        store.late_syncs().push(key(1), false);
+        syncer.begin(true).await;
+        assert_eq!(store.take_late(0, true).len(), 1);
+        disk.release_syncs();
+        syncer.finish().await;
+        assert_eq!(state(1).state, ReplicaState::Final);
+    }
+}

@@ -1,0 +1,105 @@
+//! What a datanode's message means: events for the planner, and the next step of comparing inventories.
+
+use std::collections::BTreeMap;
+
+use doldam_proto::fingerprint::{Fingerprint, ReplicaId};
+use doldam_proto::id::NodeId;
+use doldam_proto::wire::{ListBuckets, ReportBuckets, order};
+use tracing::debug;
+
+use super::Control;
+use super::shared_state::NodeMessage;
+use crate::engine::cluster::block_report::{ANSWER_MAX, Inventory, Step};
+use crate::engine::cluster::{Session, Standing, Uptime};
+use crate::engine::repair::Event;
+use crate::engine::tables::{StoreError, Tables};
+
+impl Control {
+    /// Takes one message in.
+    pub(super) fn take_message(&mut self, message: NodeMessage, events: &mut Vec<Event>) {
+        let NodeMessage { node, session, sum, events: reported, buckets, listings, recovered } =
+            message;
+        let now = self.hub.now();
+        for replica in recovered {
+            self.recovery.recovered(now, node, replica);
+        }
+        events.extend(reported);
+        let is_current = {
+            let cluster = self.hub.cluster();
+            cluster.node(node).is_some_and(|node| node.session() == session)
+                && cluster.standing(node) != Standing::Dead
+        };
+        if !is_current {
+            return; // What happened, happened; but the inventory starts anew with each registration.
+        }
+        let is_awaited = self.planner.awaits(node);
+        let (compared, _) = self.driver.peek(|tables| {
+            let report = Report { sum, is_awaited, buckets, listings };
+            Ok(compare(&mut self.inventory, now, node, &report, tables)?)
+        });
+        // A store that failed has stopped the process already.
+        let Ok((findings, steps)) = compared else { return };
+        events.extend(findings);
+        for step in steps {
+            self.take_step((node, session), step, events);
+        }
+    }
+
+    fn take_step(
+        &mut self,
+        (node, session): (NodeId, Session),
+        step: Step,
+        events: &mut Vec<Event>,
+    ) {
+        let kind = match step {
+            Step::Confirmed => return self.confirm((node, session), events),
+            Step::Shown(at) => {
+                events.push(Event::NodeShown { node, at });
+                return self.confirm((node, session), events);
+            }
+            Step::ReportBuckets => order::Kind::ReportBuckets(ReportBuckets {}),
+            Step::ListBuckets(buckets) => order::Kind::ListBuckets(ListBuckets { buckets }),
+        };
+        let order = self.planner.order(kind, ANSWER_MAX);
+        // One that is not sent is not answered, and asked for again in time.
+        self.hub.links.send(node, vec![order]);
+    }
+
+    fn confirm(&self, (node, session): (NodeId, Session), events: &mut Vec<Event>) {
+        if self.hub.confirm(node, session) {
+            debug!(%node, "what the datanode holds is known");
+            events.push(Event::NodeConfirmed(node));
+        }
+    }
+}
+
+struct Report {
+    sum: (Fingerprint, u64),
+    /// Whether the planner waits for the node to be asked.
+    is_awaited: bool,
+    buckets: Option<BTreeMap<u32, Fingerprint>>,
+    listings: Vec<(u32, Vec<ReplicaId>)>,
+}
+
+fn compare(
+    inventory: &mut Inventory,
+    now: Uptime,
+    node: NodeId,
+    report: &Report,
+    tables: &dyn Tables,
+) -> Result<(Vec<Event>, Vec<Step>), StoreError> {
+    let (mut events, mut steps) = (Vec::new(), Vec::new());
+    if let Some(buckets) = &report.buckets {
+        steps.extend(inventory.buckets(now, node, buckets, tables)?);
+    }
+    for (bucket, replicas) in &report.listings {
+        let (findings, step) = inventory.listing(now, node, (*bucket, replicas), tables)?;
+        events.extend(findings.into_iter().map(|finding| Event::Found(node, finding)));
+        steps.extend(step);
+    }
+    if report.buckets.is_none() && report.listings.is_empty() {
+        let step = inventory.heartbeat(now, node, report.sum, report.is_awaited, tables)?;
+        steps.extend(step);
+    }
+    Ok((events, steps))
+}

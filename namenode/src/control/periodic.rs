@@ -1,0 +1,270 @@
+//! What is done now and then: ending leases, collecting garbage, letting the trash expire, forgetting old requests,
+//! measuring.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_proto::FsError;
+use doldam_proto::id::ClientId;
+use doldam_proto::node::NodeState;
+use doldam_proto::wire::command::Change;
+use doldam_proto::wire::{
+    CollectGarbageCommand, ExpireLeaseCommand, ForgetRequestsCommand, GarbageOutcome, Outcome,
+    outcome,
+};
+use doldam_runtime::clock::{Clock, Uptime};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use tracing::info;
+
+use super::shared_state::Hub;
+use super::trash::TrashKeeper;
+use crate::config::NamenodeConfig;
+use crate::driver::Driver;
+use crate::engine::cluster::Mode;
+use crate::engine::namespace::view;
+use crate::engine::repair::assess::unsure_blocks;
+use crate::metrics::{Gauges, Metrics};
+
+/// Blocks, names and inodes collected by one command.
+const GARBAGE_ITEMS: u32 = 500;
+/// While so many drops wait for the datanodes no more garbage is collected.
+const DROPS_WAITING_MAX: usize = 20_000;
+/// Requests looked at by one command.
+const FORGET_ITEMS: u32 = 1000;
+/// Time between two rounds of forgetting.
+const FORGET_EVERY: Duration = Duration::from_mins(10);
+/// Time for which reads are gathered before their files' access times are noted.
+const NOTE_READS_EVERY: Duration = Duration::from_secs(5);
+/// Time between two measurements.
+const MEASURE_EVERY: Duration = Duration::from_secs(1);
+
+/// See the module.
+pub(crate) struct Upkeep {
+    clock: Arc<dyn Clock>,
+    metrics: Arc<Metrics>,
+    retention: Duration,
+    trash: TrashKeeper,
+    collecting: bool,
+    forgetting: bool,
+    forget_at: Uptime,
+    /// The state has aged up to here.
+    aged_to: Uptime,
+    measure_at: Uptime,
+    note_reads_at: Uptime,
+}
+
+impl Upkeep {
+    pub(crate) fn new(
+        clock: Arc<dyn Clock>,
+        metrics: Arc<Metrics>,
+        config: &NamenodeConfig,
+    ) -> Self {
+        let started = clock.now();
+        Self {
+            clock,
+            metrics,
+            retention: config.request_retention.0,
+            trash: TrashKeeper::new(config.trash_keep.0, started),
+            collecting: false,
+            forgetting: false,
+            forget_at: started + FORGET_EVERY,
+            aged_to: started,
+            measure_at: started,
+            note_reads_at: started,
+        }
+    }
+
+    /// The changes that are due.
+    pub(super) fn tick(&mut self, now: Uptime, driver: &Driver, hub: &Hub) -> Vec<Change> {
+        let mut changes = expired_leases(now, driver, hub);
+        changes.extend(self.collect(driver, hub));
+        changes.extend(self.trash.tick(now));
+        if now >= self.forget_at && !self.forgetting {
+            self.forget_at = now + FORGET_EVERY;
+            changes.push(self.forget(now));
+        }
+        if now >= self.note_reads_at {
+            // While more wait than one command holds, the next follows at the next tick.
+            let noted = hub.reads.take();
+            self.note_reads_at = if noted.is_some() { now } else { now + NOTE_READS_EVERY };
+            changes.extend(noted);
+        }
+        if now >= self.measure_at {
+            self.measure_at = now + MEASURE_EVERY;
+            self.measure(driver, hub);
+        }
+        changes
+    }
+
+    /// A change was applied or refused; what follows from it at once.
+    pub(super) fn proposed(
+        &mut self,
+        change: &Change,
+        outcome: &Result<Outcome, FsError>,
+        driver: &Driver,
+        hub: &Hub,
+    ) -> Option<Change> {
+        let more = match outcome {
+            Ok(Outcome {
+                kind: Some(outcome::Kind::Garbage(GarbageOutcome { more, .. })), ..
+            }) => *more,
+            Ok(_) | Err(_) => false,
+        };
+        match change {
+            Change::CollectGarbage(_) => {
+                self.collecting = false;
+                // What came meanwhile waits for the next tick. To ask for it and then not to propose it would leave
+                // `collecting` set for ever.
+                if more { self.collect(driver, hub) } else { None }
+            }
+            Change::ExpireTrash(_) => self.trash.done(outcome),
+            Change::ForgetRequests(_) => {
+                self.forgetting = false;
+                more.then(|| self.forget(self.clock.now()))
+            }
+            Change::ExpireLease(expire) => {
+                if outcome.is_err()
+                    && let Some(client) = ClientId::from_slice(&expire.client_id)
+                {
+                    hub.leases().renew(client, self.clock.now()); // It expires another time.
+                }
+                more.then(|| change.clone())
+            }
+            _ => None,
+        }
+    }
+
+    fn collect(&mut self, driver: &Driver, hub: &Hub) -> Option<Change> {
+        if self.collecting || hub.repair().drops_waiting > DROPS_WAITING_MAX {
+            return None;
+        }
+        let (waits, _) = driver.peek(|tables| Ok(view::garbage_waits(tables)?));
+        self.collecting = waits.unwrap_or(false);
+        let command = CollectGarbageCommand { max_items: GARBAGE_ITEMS };
+        self.collecting.then_some(Change::CollectGarbage(command))
+    }
+
+    /// The state ages by what passed on the monotonic clock, and at the most by the time between two rounds: what comes
+    /// right after a process stood still for long is not old. So an outcome is taken for at most two rounds older than
+    /// it is, and kept for so much longer.
+    fn forget(&mut self, now: Uptime) -> Change {
+        self.forgetting = true;
+        let passed = now.saturating_sub(self.aged_to).min(FORGET_EVERY);
+        self.aged_to = now;
+        let retention = self.retention.saturating_add(2 * FORGET_EVERY);
+        Change::ForgetRequests(ForgetRequestsCommand {
+            max_items: FORGET_ITEMS,
+            passed_ms: passed.as_millis() as u64,
+            retention_ms: retention.as_millis() as u64,
+        })
+    }
+
+    fn measure(&self, driver: &Driver, hub: &Hub) {
+        let gauges = &self.metrics.gauges;
+        {
+            let cluster = hub.cluster();
+            set(&gauges.nodes_live, cluster.count(NodeState::Live) as u64);
+            set(&gauges.nodes_suspect, cluster.count(NodeState::Suspect) as u64);
+        }
+        measure_room(gauges, hub);
+        measure_leaving(gauges, driver, hub);
+        let repair = hub.repair();
+        set(&gauges.repair_todo_bytes, repair.todo_bytes);
+        set(&gauges.balance_moves_running, repair.moves_running as u64);
+        let count = |counter: &Counter, total: u64| {
+            counter.inc_by(total.saturating_sub(counter.get()));
+        };
+        count(&gauges.repair_copies, repair.copied.copies);
+        count(&gauges.repair_copied_bytes, repair.copied.bytes);
+        count(&gauges.repair_failures, repair.failures);
+        set(&gauges.missing, repair.counts.missing);
+        set(&gauges.repairs_running, repair.running as u64);
+        set(&gauges.repairs_waiting, repair.waiting as u64);
+        set(&gauges.repair_paused, u64::from(repair.paused));
+        set(&gauges.drops_waiting, repair.drops_waiting as u64);
+        let recovery = hub.recovery();
+        set(&gauges.recoveries_running, recovery.running as u64);
+        set(&gauges.recoveries_waiting, recovery.waiting as u64);
+        set(&gauges.recoveries_stuck, recovery.stuck as u64);
+        count(&gauges.recoveries_shortened, recovery.shortened);
+        count(&gauges.recoveries_lost_bytes, recovery.lost_bytes);
+        set(&gauges.proposals_waiting, driver.waiting() as u64);
+        let (unsure, _) = driver.peek(|tables| Ok(unsure_blocks(&hub.cluster(), tables)?));
+        let (totals, _) = driver.peek(|tables| Ok(view::totals(tables)?));
+        if let (Ok(totals), Ok(unsure)) = (totals, unsure) {
+            let under = totals.under_replicated.max(repair.counts.under_replicated);
+            set(&gauges.under_replicated, under.max(unsure));
+            set(&gauges.corrupt, totals.corrupt.max(repair.counts.corrupt));
+            set(&gauges.files, totals.files);
+            set(&gauges.directories, totals.directories);
+            set(&gauges.blocks, totals.blocks);
+            set(&gauges.garbage, totals.garbage);
+        }
+    }
+}
+
+fn set(gauge: &Gauge, value: u64) {
+    gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
+}
+
+/// Disks of all nodes but the dead ones, as the report for administrators adds them up.
+fn measure_room(gauges: &Gauges, hub: &Hub) {
+    let (mut capacity, mut available) = (0_u64, 0_u64);
+    for node in hub.cluster().nodes().filter(|node| node.standing().state() != NodeState::Dead) {
+        capacity = capacity.saturating_add(node.load.capacity);
+        available = available.saturating_add(node.load.available);
+    }
+    set(&gauges.capacity_bytes, capacity);
+    set(&gauges.available_bytes, available);
+}
+
+/// Nodes that administrators took out of service, what is left on those that are drained, and the dead ones. Who was
+/// told to go and is empty, or may go for a while, is not missed: it does not count as dead.
+fn measure_leaving(gauges: &Gauges, driver: &Driver, hub: &Hub) {
+    let (mut draining, mut in_maintenance, mut dead) = (Vec::new(), 0, 0);
+    for node in hub.cluster().nodes() {
+        let is_dead = node.standing().state() == NodeState::Dead;
+        match node.mode {
+            Mode::InService => dead += u64::from(is_dead),
+            Mode::Draining { .. } => draining.push((node.identity.id, is_dead)),
+            Mode::Maintenance { .. } => in_maintenance += 1,
+        }
+    }
+    set(&gauges.nodes_draining, draining.len() as u64);
+    set(&gauges.nodes_in_maintenance, in_maintenance);
+    let (left, _) = driver.peek(|tables| {
+        let (mut left, mut dead_early) = (0, 0);
+        for (node, is_dead) in &draining {
+            let replicas = view::replica_sum(tables, *node)?.count;
+            left += replicas;
+            dead_early += u64::from(*is_dead && replicas > 0);
+        }
+        Ok((left, dead_early))
+    });
+    if let Ok((left, dead_early)) = left {
+        set(&gauges.drain_replicas_left, left);
+        set(&gauges.nodes_dead, dead + dead_early);
+    }
+}
+
+/// Clients that were silent for so long that what they were writing is given up, or closed if readers see it.
+///
+/// In an old copy of the state those are spared that were not heard of since the start. They may have completed their
+/// files in the newer state, and with the very replicas that would be dropped here.
+fn expired_leases(now: Uptime, driver: &Driver, hub: &Hub) -> Vec<Change> {
+    let (keeps_newer, _) = driver.peek(|tables| Ok(view::SkippedIds::of(tables)?.keeps_any()));
+    let expired = hub.leases().take_expired(now, keeps_newer.unwrap_or(true));
+    let writes = |client: &ClientId| {
+        let (writes, _) = driver.peek(|tables| Ok(view::writes_anything(tables, *client)?));
+        writes.unwrap_or(false)
+    };
+    let expire = |client: ClientId| {
+        info!(%client, "a client fell silent: its unfinished writes are ended");
+        Change::ExpireLease(ExpireLeaseCommand { client_id: client.to_bytes() })
+    };
+    expired.into_iter().filter(writes).map(expire).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,217 @@
+//! Garbage is collected until none is left, whenever it comes; the state ages by the monotonic clock only; an old copy
+//! ends no writes that may be complete in a newer one.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use doldam_proto::id::{NodeId, NodeUuid};
+use doldam_proto::wire::{
+    Caller, CreateCommand, DeleteCommand, DiscardUnknownCommand, MkdirCommand, RequestId,
+    SkipBlocksCommand,
+};
+use doldam_runtime::Seams;
+use doldam_runtime::clock::ManualClock;
+use doldam_runtime::config::HumanDuration;
+use doldam_runtime::tasks::BackgroundTasks;
+use prometheus_client::registry::Registry;
+use tempfile::TempDir;
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::control::access_times::Reads;
+use crate::control::leases::Leases;
+use crate::driver::{Asked, DriverOptions};
+use crate::engine::cluster::{Cluster, NodeIdentity};
+
+const RETENTION: Duration = Duration::from_hours(1);
+
+/// A clock whose two times have nothing to do with each other.
+#[derive(Default)]
+struct TwoClocks {
+    monotonic: ManualClock,
+    wall_ms: AtomicU64,
+}
+
+impl Clock for TwoClocks {
+    fn now(&self) -> Uptime {
+        self.monotonic.now()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.wall_ms.load(Ordering::Relaxed)
+    }
+}
+
+struct World {
+    clock: Arc<TwoClocks>,
+    driver: Driver,
+    hub: Hub,
+    upkeep: Upkeep,
+    tasks: BackgroundTasks,
+    _dir: TempDir,
+}
+
+impl World {
+    async fn start() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let clock = Arc::new(TwoClocks::default());
+        let seams = Seams { clock: Arc::<TwoClocks>::clone(&clock), ..Seams::system() };
+        let metrics = Arc::new(Metrics::register(&mut Registry::default()));
+        let tasks = BackgroundTasks::default();
+        let options = DriverOptions::new(dir.path());
+        let driver = Driver::start(options, seams, &tasks, Arc::clone(&metrics)).await.unwrap();
+        let cluster = Cluster::new(NamenodeConfig::default().liveness(), [], Duration::ZERO);
+        let leases = Leases::new(RETENTION, RETENTION);
+        let ways_in = (mpsc::channel(1).0, mpsc::channel(1).0);
+        let hub_clock = Arc::<TwoClocks>::clone(&clock);
+        let hub = Hub::new(
+            hub_clock,
+            cluster,
+            leases,
+            driver.epoch(),
+            ways_in,
+            Reads::new(Duration::ZERO),
+        );
+        let config = NamenodeConfig {
+            request_retention: HumanDuration(RETENTION),
+            trash_keep: HumanDuration(Duration::ZERO),
+            ..NamenodeConfig::default()
+        };
+        let upkeep = Upkeep::new(Arc::<TwoClocks>::clone(&clock), metrics, &config);
+        Self { clock, driver, hub, upkeep, tasks, _dir: dir }
+    }
+
+    async fn stop(self) {
+        self.tasks.shutdown(Duration::from_mins(1)).await.unwrap();
+    }
+
+    fn tick(&mut self) -> Vec<Change> {
+        self.upkeep.tick(self.clock.now(), &self.driver, &self.hub)
+    }
+
+    /// Makes garbage.
+    async fn delete_something(&self) {
+        let path = "/d".to_owned();
+        let mkdir = MkdirCommand { path: path.clone(), ..MkdirCommand::default() };
+        let delete = DeleteCommand { path, ..DeleteCommand::default() };
+        let (mkdir, delete) = (Change::Mkdir(mkdir), Change::Delete(delete));
+        for change in [mkdir, delete] {
+            self.driver.propose(None, change).await.unwrap();
+        }
+    }
+
+    fn proposed(&mut self, change: &Change, outcome: Result<Outcome, FsError>) -> Option<Change> {
+        self.upkeep.proposed(change, &outcome, &self.driver, &self.hub)
+    }
+
+    /// The client begins to write a file.
+    async fn write(&self, client: ClientId) {
+        let request = RequestId { client_id: client.to_bytes(), sequence: 1, answered_below: 0 };
+        let caller = Caller { superuser: true, ..Caller::default() };
+        let create = CreateCommand {
+            path: format!("/{client}"),
+            replication: 1,
+            block_bytes: 1 << 20,
+            ..CreateCommand::default()
+        };
+        let asked = Some(Asked { request, caller });
+        self.driver.propose(asked, Change::Create(create)).await.unwrap();
+    }
+
+    /// The leases that end while so much time passes.
+    fn ended(&mut self, time: Duration) -> Vec<Change> {
+        let mut ended = Vec::new();
+        for _ in 0..10 {
+            self.clock.monotonic.advance(time / 10);
+            ended.extend(self.tick());
+        }
+        ended.retain(|change| matches!(change, Change::ExpireLease(_)));
+        ended
+    }
+}
+
+#[tokio::test]
+async fn garbage_that_comes_at_the_end_of_a_round_is_collected_by_the_next() {
+    let mut world = World::start().await;
+    assert_eq!(world.tick(), []);
+    world.delete_something().await;
+    let collect = Change::CollectGarbage(CollectGarbageCommand { max_items: GARBAGE_ITEMS });
+    assert_eq!(world.tick(), std::slice::from_ref(&collect));
+    assert_eq!(world.tick(), [], "one round at a time");
+    let outcome = world.driver.propose(None, collect.clone()).await;
+    // The round has found nothing more, and then there is something.
+    world.delete_something().await;
+    assert_eq!(world.proposed(&collect, outcome), None);
+    assert_eq!(world.tick(), std::slice::from_ref(&collect));
+    // One that was refused is tried again.
+    let refused = Err(FsError::Unavailable { why: "full".to_owned() });
+    assert_eq!(world.proposed(&collect, refused), None);
+    assert_eq!(world.tick(), [collect]);
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn the_state_ages_by_the_monotonic_clock_and_never_by_more_than_one_round() {
+    let mut world = World::start().await;
+    let forget = |passed: Duration| {
+        let retention_ms = (RETENTION + 2 * FORGET_EVERY).as_millis() as u64;
+        let passed_ms = passed.as_millis() as u64;
+        let command = ForgetRequestsCommand { max_items: FORGET_ITEMS, passed_ms, retention_ms };
+        Change::ForgetRequests(command)
+    };
+    let done = |more| {
+        let kind = outcome::Kind::Garbage(GarbageOutcome { more, items: 0 });
+        Ok(Outcome { kind: Some(kind), ..Outcome::default() })
+    };
+    // The process stands still for a while at the end.
+    for (wall_ms, passed) in [(u64::MAX, FORGET_EVERY), (0, FORGET_EVERY), (7, 99 * FORGET_EVERY)] {
+        world.clock.wall_ms.store(wall_ms, Ordering::Relaxed);
+        assert_eq!(world.tick(), []);
+        world.clock.monotonic.advance(passed);
+        assert_eq!(world.tick(), [forget(FORGET_EVERY)]);
+        world.clock.monotonic.advance(Duration::from_secs(1));
+        let next = world.proposed(&forget(FORGET_EVERY), done(true));
+        assert_eq!(next, Some(forget(Duration::from_secs(1))));
+        assert_eq!(world.proposed(&forget(Duration::ZERO), done(false)), None);
+    }
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn an_old_copy_ends_no_writes_of_clients_it_never_heard_of_until_that_is_decided() {
+    let mut world = World::start().await;
+    let (of_the_copy, of_this_run) = (ClientId([1; 16]), ClientId([2; 16]));
+    let expire =
+        |client: ClientId| Change::ExpireLease(ExpireLeaseCommand { client_id: client.to_bytes() });
+    for client in [of_the_copy, of_this_run] {
+        world.write(client).await;
+    }
+    world.hub.leases().inherit(of_the_copy, Duration::ZERO);
+    world.hub.leases().renew(of_this_run, Duration::ZERO);
+    let skip = SkipBlocksCommand { first_block: 1, last_block: 9 };
+    world.driver.propose(None, Change::SkipBlocks(skip)).await.unwrap();
+    assert_eq!(world.ended(RETENTION), [expire(of_this_run)]);
+    assert_eq!(world.ended(RETENTION), []);
+    let discard = Change::DiscardUnknown(DiscardUnknownCommand {});
+    world.driver.propose(None, discard).await.unwrap();
+    assert_eq!(world.ended(Duration::ZERO), [expire(of_the_copy)]);
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn a_datanode_that_was_let_go_does_not_count_as_dead() {
+    let mut world = World::start().await;
+    for id in 1..=3_u8 {
+        let (address, rack) = (format!("dn{id}:1"), "/r".to_owned());
+        let (id, uuid) = (NodeId(u32::from(id)), NodeUuid([id; 16]));
+        world.hub.register(NodeIdentity { id, uuid, address, rack }, String::new());
+    }
+    world.hub.set_mode(NodeId(2), Mode::Draining { accept_fewer: false });
+    let until = Duration::from_hours(1);
+    world.hub.set_mode(NodeId(3), Mode::Maintenance { until, until_ms: 0 });
+    world.clock.monotonic.advance(Duration::from_mins(1));
+    world.hub.tick(world.clock.now());
+    assert_eq!(world.hub.cluster().count(NodeState::Dead), 3);
+    world.tick();
+    assert_eq!(world.upkeep.metrics.gauges.nodes_dead.get(), 1);
+    world.stop().await;
+}

@@ -1,0 +1,364 @@
+//! Who may do what, as POSIX has it; decided before a command or a read is looked at any further.
+//!
+//! Nothing is looked up for who may do everything: superusers, and the namenode itself. For others one inode is read
+//! for each directory on the way. What is wrong with a request beside a missing right is left to who does it: a path
+//! that ends early is followed as far as it goes.
+//!
+//! What is not as in POSIX: a new file that replaces another needs the right to write to both that file and its
+//! directory, since it takes its place under the name; and a directory is deleted with all that is below it by who may
+//! empty it, whatever is further down.
+
+use doldam_proto::FsError;
+use doldam_proto::id::{InodeId, ROOT_INODE};
+use doldam_proto::path::FsPath;
+use doldam_proto::permissions::{Access, Permissions, Who};
+use doldam_proto::wire::command::Change;
+use doldam_proto::wire::{Caller, ConcatCommand, InodeRecord, SetAttributesCommand};
+
+use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::resolve::{ascend, parse};
+use crate::engine::namespace::tree::delete::is_empty;
+use crate::engine::namespace::view::place::{self, Entered};
+use crate::engine::namespace::write::lease::find_write;
+use crate::engine::records::{children, inodes};
+use crate::engine::tables::{StoreError, Tables};
+
+/// Refuses a read that `caller` may not make: of what is at `path` with `wanted`, else of its status only.
+///
+/// # Errors
+/// `AccessDenied`, or the store failed. That nothing is there is no error.
+pub fn check_read(
+    tables: &dyn Tables,
+    caller: &Caller,
+    path: &FsPath,
+    wanted: Option<Access>,
+) -> Result<(), NamespaceError> {
+    if caller.superuser {
+        return Ok(());
+    }
+    if let Some(entered) = place::enter(tables, path)? {
+        return check_past(tables, caller, path, (&entered, wanted));
+    }
+    let way = Way::follow(tables, caller, path)?;
+    match (way.entry, wanted) {
+        (Some(entry), Some(wanted)) => entry.check(caller, wanted, || path.as_str().to_owned()),
+        (Some(_), None) | (None, _) => Ok(()),
+    }
+}
+
+/// The same of what is in a snapshot: it has the permissions that it had, and who may not enter its directory now may
+/// not enter the snapshot.
+fn check_past(
+    tables: &dyn Tables,
+    caller: &Caller,
+    path: &FsPath,
+    (entered, wanted): (&Entered<'_>, Option<Access>),
+) -> Result<(), NamespaceError> {
+    let Entered { past, directory, depth } = entered;
+    // The two last components are the snapshot's.
+    let above = parse(&first_of(path, depth - 2))?;
+    if let Some(now) = Way::follow(tables, caller, &above)?.entry {
+        now.check(caller, Access::Enter, || above.as_str().to_owned())?;
+    }
+    let mut at = Entry::read(past, *directory)?;
+    for (depth, name) in path.components().enumerate().skip(*depth) {
+        if at.record.file.is_some() {
+            return Ok(());
+        }
+        at.check(caller, Access::Enter, || first_of(path, depth))?;
+        let Some(child) = children::get(past, at.id, name)? else { return Ok(()) };
+        at = Entry::read(past, child)?;
+    }
+    wanted.map_or(Ok(()), |wanted| at.check(caller, wanted, || path.as_str().to_owned()))
+}
+
+/// Refuses a change that `caller` may not make.
+pub(crate) fn check_change(
+    tables: &dyn Tables,
+    caller: &Caller,
+    change: &Change,
+) -> Result<(), NamespaceError> {
+    if caller.superuser {
+        return Ok(());
+    }
+    let asked = Asked { tables, caller };
+    match change {
+        Change::Mkdir(command) => asked.may_add(&command.path, command.parents),
+        Change::Create(command) => {
+            asked.may_add(&command.path, command.parents)?;
+            if command.overwrite { asked.may_replace(&command.path) } else { Ok(()) }
+        }
+        Change::Rename(command) => {
+            asked.may_remove(&command.from, false)?;
+            asked.may_add(&command.to, false)?;
+            if command.replace { asked.may_remove(&command.to, false) } else { Ok(()) }
+        }
+        Change::Delete(command) => asked.may_remove(&command.path, command.recursive),
+        Change::Trash(command) => asked.may_remove(&command.path, command.recursive),
+        Change::Concat(command) => asked.may_join(command),
+        Change::Append(command) => asked.may_write(&command.path),
+        Change::SetReplication(command) => asked.may_write(&command.path),
+        Change::SetTimes(command) => asked.may_write(&command.path),
+        Change::SetXattr(command) => asked.may_write(&command.path),
+        Change::RemoveXattr(command) => asked.may_write(&command.path),
+        Change::SetAttributes(command) => asked.may_change(command),
+        Change::SetPolicy(command)
+            if command.names_quota.is_some() || command.space_quota.is_some() =>
+        {
+            let (user, what) = (caller.user.clone(), "change quotas".to_owned());
+            Err(FsError::SuperuserOnly { user, what }.into())
+        }
+        Change::SetPolicy(command) => asked.may_write(&command.path),
+        Change::CreateSnapshot(command) => asked.may_write(&command.path),
+        Change::DeleteSnapshot(command) => asked.may_delete_snapshot(&command.path),
+        Change::Complete(command) => asked.may_link(InodeId(command.inode_id)),
+        Change::Flush(command) => asked.may_link(InodeId(command.inode_id)),
+        // Who began a write goes on with it, by its lease.
+        Change::AllocateBlock(_)
+        | Change::CommitBlocks(_)
+        | Change::RecoverBlock(_)
+        | Change::Abandon(_)
+        // The namenode's own.
+        | Change::ExpireLease(_)
+        | Change::BeginRecovery(_)
+        | Change::FinishRecovery(_)
+        | Change::RegisterNode(_)
+        | Change::AddReplica(_)
+        | Change::RemoveReplica(_)
+        | Change::MarkBadReplica(_)
+        | Change::CollectGarbage(_)
+        | Change::ExpireTrash(_)
+        | Change::NoteReads(_)
+        | Change::ForgetRequests(_)
+        | Change::CountTotals(_)
+        | Change::SetNodeMode(_)
+        | Change::SkipBlocks(_)
+        | Change::DiscardUnknown(_)
+        | Change::Format(_) => Ok(()),
+    }
+}
+
+/// An inode that was come by.
+struct Entry {
+    id: InodeId,
+    record: InodeRecord,
+}
+
+/// How far a path leads.
+struct Way {
+    /// The last directory above the end that is there; `None` for the root itself.
+    above: Option<Entry>,
+    /// How many components of the path lead to it.
+    depth: usize,
+    /// What is at the end, if anything.
+    entry: Option<Entry>,
+    /// Whether only the last name of the path may be missing.
+    is_whole: bool,
+}
+
+impl Way {
+    fn follow(tables: &dyn Tables, caller: &Caller, path: &FsPath) -> Result<Self, NamespaceError> {
+        let mut at = Entry::read(tables, ROOT_INODE)?;
+        let (mut above, mut above_depth) = (None, 0);
+        let count = path.components().count();
+        for (depth, name) in path.components().enumerate() {
+            let is_whole = depth + 1 == count;
+            if at.record.file.is_some() {
+                return Ok(Self { above, depth: above_depth, entry: None, is_whole: false });
+            }
+            at.check(caller, Access::Enter, || first_of(path, depth))?;
+            let child = children::get(tables, at.id, name)?;
+            (above, above_depth) = (Some(at), depth);
+            match child {
+                Some(child) => at = Entry::read(tables, child)?,
+                None => return Ok(Self { above, depth, entry: None, is_whole }),
+            }
+        }
+        Ok(Self { above, depth: above_depth, entry: Some(at), is_whole: true })
+    }
+}
+
+/// The first `depth` components of `path`.
+fn first_of(path: &FsPath, depth: usize) -> String {
+    let text = path.as_str();
+    let end = text.match_indices('/').nth(depth).map_or(text.len(), |(at, _)| at);
+    if end == 0 { "/".to_owned() } else { text[..end].to_owned() }
+}
+
+impl Entry {
+    fn read(tables: &dyn Tables, id: InodeId) -> Result<Self, StoreError> {
+        Ok(Self { id, record: inodes::require(tables, id)? })
+    }
+
+    fn is_owned_by(&self, caller: &Caller) -> bool {
+        !self.record.owner.is_empty() && self.record.owner == caller.user
+    }
+
+    /// Whether the permissions let `caller` read, write or enter this.
+    fn check(
+        &self,
+        caller: &Caller,
+        wanted: Access,
+        path: impl FnOnce() -> String,
+    ) -> Result<(), NamespaceError> {
+        let who = if self.is_owned_by(caller) {
+            Who::Owner
+        } else if caller.groups.contains(&self.record.group) {
+            Who::Group
+        } else {
+            Who::Others
+        };
+        let bit = match wanted {
+            Access::Read => 4,
+            Access::Write => 2,
+            Access::Enter => 1,
+            Access::Remove | Access::Change | Access::GiveAway => 0,
+        };
+        if permissions_of(&self.record).allow(who, bit) {
+            return Ok(());
+        }
+        Err(self.refused(caller, wanted, path()))
+    }
+
+    fn refused(&self, caller: &Caller, wanted: Access, path: String) -> NamespaceError {
+        let shown = |name: &str| if name.is_empty() { "-" } else { name }.to_owned();
+        NamespaceError::Refused(FsError::AccessDenied {
+            user: caller.user.clone(),
+            wanted,
+            path,
+            owner: shown(&self.record.owner),
+            group: shown(&self.record.group),
+            permissions: permissions_of(&self.record),
+        })
+    }
+}
+
+/// What may be done with a file or directory. What is from before there were permissions is everybody's, so that nobody
+/// is locked out of what they had.
+pub(crate) fn permissions_of(record: &InodeRecord) -> Permissions {
+    let old = || {
+        if record.file.is_some() { Permissions::OLD_FILE } else { Permissions::OLD_DIRECTORY }
+    };
+    record.permissions.and_then(Permissions::new).unwrap_or_else(old)
+}
+
+/// A change that somebody asks for who may not do everything.
+struct Asked<'a> {
+    tables: &'a dyn Tables,
+    caller: &'a Caller,
+}
+
+impl Asked<'_> {
+    fn follow(&self, path: &str) -> Result<(FsPath, Way), NamespaceError> {
+        let path = parse(path)?;
+        let way = Way::follow(self.tables, self.caller, &path)?;
+        Ok((path, way))
+    }
+
+    /// A new name at `path`, and with `parents` those that are missing above it; nothing if something is there.
+    fn may_add(&self, path: &str, parents: bool) -> Result<(), NamespaceError> {
+        let (path, way) = self.follow(path)?;
+        match way {
+            Way { above: Some(above), depth, entry: None, is_whole } if is_whole || parents => {
+                above.check(self.caller, Access::Write, || first_of(&path, depth))
+            }
+            Way { .. } => Ok(()),
+        }
+    }
+
+    /// What is at `path` loses its name, with `recursive` together with what is in it.
+    fn may_remove(&self, path: &str, recursive: bool) -> Result<(), NamespaceError> {
+        let (path, way) = self.follow(path)?;
+        let Way { above: Some(above), depth, entry: Some(entry), .. } = way else { return Ok(()) };
+        self.may_unlink(&above, || first_of(&path, depth), &entry, || path.as_str().to_owned())?;
+        if recursive && entry.record.file.is_none() && !is_empty(self.tables, entry.id)? {
+            entry.check(self.caller, Access::Write, || path.as_str().to_owned())?;
+        }
+        Ok(())
+    }
+
+    /// The file at `path`, if there is one, gives its name to another.
+    fn may_replace(&self, path: &str) -> Result<(), NamespaceError> {
+        let (path, way) = self.follow(path)?;
+        let Way { above: Some(above), depth, entry: Some(entry), .. } = way else { return Ok(()) };
+        entry.check(self.caller, Access::Write, || path.as_str().to_owned())?;
+        self.may_unlink(&above, || first_of(&path, depth), &entry, || path.as_str().to_owned())
+    }
+
+    fn may_unlink(
+        &self,
+        above: &Entry,
+        above_path: impl FnOnce() -> String,
+        entry: &Entry,
+        path: impl FnOnce() -> String,
+    ) -> Result<(), NamespaceError> {
+        above.check(self.caller, Access::Write, above_path)?;
+        let is_own = entry.is_owned_by(self.caller) || above.is_owned_by(self.caller);
+        if permissions_of(&above.record).is_sticky() && !is_own {
+            return Err(entry.refused(self.caller, Access::Remove, path()));
+        }
+        Ok(())
+    }
+
+    fn may_write(&self, path: &str) -> Result<(), NamespaceError> {
+        let (path, way) = self.follow(path)?;
+        let Some(entry) = way.entry else { return Ok(()) };
+        entry.check(self.caller, Access::Write, || path.as_str().to_owned())
+    }
+
+    /// A snapshot has no owner of its own: out of a sticky directory only that of the directory removes it.
+    fn may_delete_snapshot(&self, path: &str) -> Result<(), NamespaceError> {
+        let (path, way) = self.follow(path)?;
+        let Some(entry) = way.entry else { return Ok(()) };
+        entry.check(self.caller, Access::Write, || path.as_str().to_owned())?;
+        if permissions_of(&entry.record).is_sticky() && !entry.is_owned_by(self.caller) {
+            return Err(entry.refused(self.caller, Access::Remove, path.as_str().to_owned()));
+        }
+        Ok(())
+    }
+
+    /// The target gets what the sources have, and these lose their names.
+    fn may_join(&self, command: &ConcatCommand) -> Result<(), NamespaceError> {
+        if let Some(target) = &command.target {
+            self.may_write(&target.path)?;
+        }
+        command.sources.iter().try_for_each(|source| self.may_remove(&source.path, false))
+    }
+
+    /// Permissions are the owner's to change, and the group to one that the owner is in.
+    fn may_change(&self, command: &SetAttributesCommand) -> Result<(), NamespaceError> {
+        let (path, way) = self.follow(&command.path)?;
+        let Some(entry) = way.entry else { return Ok(()) };
+        let SetAttributesCommand { owner, group, .. } = command;
+        let is_foreign = |group: &String| {
+            !group.is_empty() && *group != entry.record.group && !self.caller.groups.contains(group)
+        };
+        let wanted = if !entry.is_owned_by(self.caller) {
+            Access::Change
+        } else if (!owner.is_empty() && *owner != self.caller.user) || is_foreign(group) {
+            Access::GiveAway
+        } else {
+            return Ok(());
+        };
+        Err(entry.refused(self.caller, wanted, path.as_str().to_owned()))
+    }
+
+    /// The file that a write replaces by now may be another than when it began.
+    fn may_link(&self, inode: InodeId) -> Result<(), NamespaceError> {
+        let Some(write) = find_write(self.tables, inode)? else { return Ok(()) };
+        if write.pending.visible || !write.pending.overwrite {
+            return Ok(());
+        }
+        let parent = InodeId(write.inode.parent_id);
+        let Some(there) = children::get(self.tables, parent, &write.inode.name)? else {
+            return Ok(());
+        };
+        let (above, entry) = (Entry::read(self.tables, parent)?, Entry::read(self.tables, there)?);
+        let path = ascend(self.tables, there, &entry.record)?.for_people();
+        entry.check(self.caller, Access::Write, || path.clone())?;
+        self.may_unlink(&above, || path.clone(), &entry, || path.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,70 @@
+//! Counting the totals of a state that was written before there were any: a slice of inodes at a time, before anybody
+//! is served. From then on [`totals`](super::usage) keeps them.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use doldam_proto::id::InodeId;
+use doldam_proto::wire::outcome::Kind;
+use doldam_proto::wire::{CountTotalsCommand, GarbageOutcome, InodeRecord, TotalsRecord};
+
+use super::usage::{WayUp, add, own};
+use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::transaction::Draft;
+use crate::engine::records::{BREAK, CONTINUE, inodes, totals};
+use crate::engine::tables::{StoreError, Tables};
+
+/// Most inodes counted by one command.
+pub(crate) const COUNTED_MAX: u32 = 10_000;
+
+/// Adds the next inodes to the directories above them; says whether there are more.
+pub(crate) fn count(
+    draft: &mut Draft<'_>,
+    command: CountTotalsCommand,
+) -> Result<Kind, NamespaceError> {
+    if draft.counters.totals_kept {
+        return Ok(Kind::Garbage(GarbageOutcome { more: false, items: 0 }));
+    }
+    let max = command.max_items.clamp(1, COUNTED_MAX) as usize;
+    let mut slice: Vec<(InodeId, InodeRecord)> = Vec::new();
+    inodes::scan_after(&draft.set, InodeId(draft.counters.counted_to), &mut |id, record| {
+        slice.push((id, record));
+        if slice.len() == max { BREAK } else { CONTINUE }
+    })?;
+    let mut sums = BTreeMap::new();
+    for (id, record) in &slice {
+        if record.file.is_none() {
+            entry(&mut sums, &draft.set, *id)?;
+        }
+        let (mut above, mut way) = (InodeId(record.parent_id), WayUp::default());
+        while above.0 != 0 {
+            way.pass(above)?;
+            let sum = entry(&mut sums, &draft.set, above)?;
+            add(sum.below.get_or_insert_default(), &own(record));
+            above = InodeId(sum.parent_id);
+        }
+    }
+    for (id, sum) in &sums {
+        totals::put(&mut draft.set, *id, sum);
+    }
+    let more = slice.len() == max;
+    draft.counters.totals_kept = !more;
+    draft.counters.counted_to = slice.last().filter(|_| more).map_or(0, |(id, _)| id.0);
+    Ok(Kind::Garbage(GarbageOutcome { more, items: slice.len() as u32 }))
+}
+
+/// The sum of a directory so far.
+fn entry<'s>(
+    sums: &'s mut BTreeMap<InodeId, TotalsRecord>,
+    tables: &dyn Tables,
+    id: InodeId,
+) -> Result<&'s mut TotalsRecord, StoreError> {
+    Ok(match sums.entry(id) {
+        Entry::Occupied(known) => known.into_mut(),
+        Entry::Vacant(new) => {
+            let counted = totals::get(tables, id)?;
+            let parent_id = inodes::require(tables, id)?.parent_id;
+            new.insert(counted.unwrap_or(TotalsRecord { parent_id, ..TotalsRecord::default() }))
+        }
+    })
+}

@@ -1,0 +1,348 @@
+//! What is below each directory, kept up to date by every command, and the quotas on it.
+//!
+//! Commands change inodes and do not think of totals. Once one is decided, [`settle`] looks at the inodes that it
+//! changed: what each of them was to its parent goes, what it is comes, and the directories above are told the
+//! difference, each once. A directory that moves takes along the sum of what is below it. So nothing is ever walked,
+//! and a new command cannot forget it.
+//!
+//! Names count from the moment they are reserved, space as soon as it is committed. A commit that would pass a quota is
+//! refused, so many writers cannot pass it together, and a writer of little is not refused for a block that it will not
+//! fill. What the namenode does by itself, and what only gives back, is never refused.
+//!
+//! A directory also notes which snapshot is the first that sees the last change of a name or a byte below it. Where two
+//! states of it tell the same one, nothing below differs, and whoever compares them need not look. The first change
+//! after a snapshot is noted all the way up to the root, later ones as far as that was not done.
+//!
+//! Sums are taken modulo 2⁶⁴: what goes is then added like what comes, as its complement, and no length that a client
+//! makes up can bring the namenode to a stop.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use doldam_proto::FsError;
+use doldam_proto::id::InodeId;
+use doldam_proto::wire::{DirectoryTotals, FileRecord, InodeRecord, TotalsRecord};
+
+use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::resolve::{Ascent, ascend};
+use crate::engine::namespace::transaction::Draft;
+use crate::engine::records::{damaged, inodes, totals};
+use crate::engine::tables::{StoreError, Table, Tables};
+
+/// What an inode by itself adds to the directories above it.
+pub(in crate::engine) fn own(record: &InodeRecord) -> DirectoryTotals {
+    let Some(file) = &record.file else {
+        return DirectoryTotals { directories: 1, ..DirectoryTotals::default() };
+    };
+    let is_visible = is_visible(file);
+    DirectoryTotals {
+        files: u64::from(is_visible),
+        directories: 0,
+        writes: u64::from(!is_visible),
+        bytes: file.length,
+        space: file.length.max(record.reach).wrapping_mul(u64::from(file.replication)),
+        snapshots: 0,
+    }
+}
+
+/// Whether a file has its name.
+fn is_visible(file: &FileRecord) -> bool {
+    file.pending.as_ref().is_none_or(|write| write.visible)
+}
+
+/// What a comparison of directories finds of an inode.
+#[derive(PartialEq)]
+struct Shown<'r> {
+    directory: InodeId,
+    name: &'r str,
+    /// Length and digest of a file.
+    content: Option<(u64, &'r Bytes)>,
+}
+
+impl<'r> Shown<'r> {
+    /// Of an inode with this record; `None` if it has no name.
+    fn of(record: &'r InodeRecord) -> Option<Self> {
+        let file = record.file.as_ref();
+        let is_shown = record.parent_id != 0 && file.is_none_or(is_visible);
+        is_shown.then(|| Self {
+            directory: InodeId(record.parent_id),
+            name: &record.name,
+            content: file.map(|file| (file.length, &file.digest)),
+        })
+    }
+}
+
+/// Adds `more`, which may be a complement.
+pub(in crate::engine) fn add(to: &mut DirectoryTotals, more: &DirectoryTotals) {
+    let DirectoryTotals { files, directories, writes, bytes, space, snapshots } = more;
+    to.files = to.files.wrapping_add(*files);
+    to.directories = to.directories.wrapping_add(*directories);
+    to.writes = to.writes.wrapping_add(*writes);
+    to.bytes = to.bytes.wrapping_add(*bytes);
+    to.space = to.space.wrapping_add(*space);
+    to.snapshots = to.snapshots.wrapping_add(*snapshots);
+}
+
+/// To be added where `totals` go.
+fn complement(totals: &DirectoryTotals) -> DirectoryTotals {
+    DirectoryTotals {
+        files: totals.files.wrapping_neg(),
+        directories: totals.directories.wrapping_neg(),
+        writes: totals.writes.wrapping_neg(),
+        bytes: totals.bytes.wrapping_neg(),
+        space: totals.space.wrapping_neg(),
+        snapshots: totals.snapshots.wrapping_neg(),
+    }
+}
+
+/// Names that count for a quota.
+fn names(totals: &DirectoryTotals) -> u64 {
+    totals.files.wrapping_add(totals.directories).wrapping_add(totals.writes)
+}
+
+/// Brings the totals up to date with what the command changed; with `is_limited` it is refused if it passes a quota.
+pub(crate) fn settle(draft: &mut Draft<'_>, is_limited: bool) -> Result<(), NamespaceError> {
+    if !draft.counters.totals_kept {
+        return Ok(()); // They are counted before anybody is served.
+    }
+    let last = draft.counters.last_snapshot;
+    let mut ledger = Ledger {
+        next_snapshot: if last == 0 { 0 } else { last.saturating_add(1) },
+        ..Ledger::default()
+    };
+    if let Some((directory, snapshots)) = draft.snapshots_below.filter(|(id, _)| id.0 != 0) {
+        ledger
+            .direct
+            .insert(directory, DirectoryTotals { snapshots, ..DirectoryTotals::default() });
+    }
+    for (id, after) in inodes::changed(&draft.set)? {
+        let before = if draft.is_new(id) { None } else { inodes::get(draft.set.base(), id)? };
+        ledger.note(&draft.set, id, before.as_ref(), after.as_ref())?;
+    }
+    for (directory, change) in std::mem::take(&mut ledger.direct) {
+        if change != DirectoryTotals::default() {
+            ledger.climb(&draft.set, directory, |account| add(&mut account.change, &change))?;
+        }
+    }
+    for directory in std::mem::take(&mut ledger.changed) {
+        ledger.note_change(&draft.set, directory)?;
+    }
+    if is_limited {
+        if let Some((directory, space)) = draft.room_wanted {
+            ledger.climb(&draft.set, directory, |account| account.room_wanted += space)?;
+        }
+        ledger.check_quotas(draft)?;
+    }
+    for (id, account) in ledger.accounts {
+        account.close(draft, id);
+    }
+    Ok(())
+}
+
+/// Notices when a way up comes back to where it was, as only damage lets it.
+#[derive(Default)]
+pub(crate) struct WayUp {
+    steps: u64,
+    marked: Option<InodeId>,
+}
+
+impl WayUp {
+    /// Called with each directory on the way.
+    pub(crate) fn pass(&mut self, at: InodeId) -> Result<(), StoreError> {
+        if self.marked == Some(at) {
+            return Err(damaged(Table::Inodes, format!("directory {at} is above itself")));
+        }
+        self.steps += 1;
+        if self.steps.is_power_of_two() {
+            self.marked = Some(at);
+        }
+        Ok(())
+    }
+}
+
+/// The directories whose totals a command changes.
+#[derive(Default)]
+struct Ledger {
+    /// What comes and goes right below a directory.
+    direct: BTreeMap<InodeId, DirectoryTotals>,
+    /// Where a name came or went, or a file got other bytes; nothing while there never was a snapshot.
+    changed: BTreeSet<InodeId>,
+    accounts: BTreeMap<InodeId, Account>,
+    /// Id of the first snapshot that sees what is where it is after the command; 0 if there never was one.
+    next_snapshot: u64,
+}
+
+#[derive(Default)]
+struct Account {
+    before: TotalsRecord,
+    parent: InodeId,
+    since: u64,
+    changed: u64,
+    change: DirectoryTotals,
+    /// Space that the client is about to fill, at the least.
+    room_wanted: u64,
+    is_gone: bool,
+}
+
+impl Ledger {
+    /// An inode that was `before` and is `after`.
+    fn note(
+        &mut self,
+        tables: &dyn Tables,
+        id: InodeId,
+        before: Option<&InodeRecord>,
+        after: Option<&InodeRecord>,
+    ) -> Result<(), StoreError> {
+        if self.next_snapshot != 0 {
+            let (was, is) = (before.and_then(Shown::of), after.and_then(Shown::of));
+            if was != is {
+                self.changed.extend([was, is].into_iter().flatten().map(|shown| shown.directory));
+            }
+        }
+        let parent = |record: Option<&InodeRecord>| record.map_or(0, |record| record.parent_id);
+        let mut below = DirectoryTotals::default();
+        if before.or(after).is_some_and(|record| record.file.is_none()) {
+            if before.is_some() && after.is_some() && parent(before) == parent(after) {
+                return Ok(());
+            }
+            let since = self.next_snapshot;
+            let account = match before {
+                Some(_) => self.account(tables, id)?,
+                None => self.accounts.entry(id).or_default(),
+            };
+            account.parent = InodeId(parent(after));
+            account.since = since;
+            account.is_gone = after.is_none();
+            below = account.before.below.unwrap_or_default();
+            below.snapshots = below.snapshots.wrapping_add(account.before.snapshots.into());
+        }
+        for (record, goes) in [(before, true), (after, false)] {
+            let Some(record) = record.filter(|record| record.parent_id != 0) else { continue };
+            let mut whole = own(record);
+            add(&mut whole, &below);
+            let change = if goes { complement(&whole) } else { whole };
+            add(self.direct.entry(InodeId(record.parent_id)).or_default(), &change);
+        }
+        Ok(())
+    }
+
+    fn account(&mut self, tables: &dyn Tables, id: InodeId) -> Result<&mut Account, StoreError> {
+        Ok(match self.accounts.entry(id) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                let before = totals::require(tables, id)?;
+                let TotalsRecord { parent_id, since, changed, .. } = before;
+                let parent = InodeId(parent_id);
+                new.insert(Account { before, parent, since, changed, ..Account::default() })
+            }
+        })
+    }
+
+    /// Visits a directory and all above it, where they are after the command.
+    fn climb(
+        &mut self,
+        tables: &dyn Tables,
+        from: InodeId,
+        mut visit: impl FnMut(&mut Account),
+    ) -> Result<(), StoreError> {
+        let (mut at, mut way) = (from, WayUp::default());
+        while at.0 != 0 {
+            way.pass(at)?;
+            let account = self.account(tables, at)?;
+            visit(account);
+            at = account.parent;
+        }
+        Ok(())
+    }
+
+    /// Notes at a directory and all above it, where they are after the command, that something below has changed since
+    /// the last snapshot. Where that is noted it is further up too: whoever moved the directory there changed a name.
+    fn note_change(&mut self, tables: &dyn Tables, from: InodeId) -> Result<(), StoreError> {
+        let (mut at, next_snapshot) = (from, self.next_snapshot);
+        while at.0 != 0 {
+            let account = self.account(tables, at)?;
+            if account.changed == next_snapshot {
+                break;
+            }
+            account.changed = next_snapshot;
+            at = account.parent;
+        }
+        Ok(())
+    }
+
+    /// Refuses if a quota is passed, for the nearest directory of which one is.
+    fn check_quotas(&self, draft: &Draft<'_>) -> Result<(), NamespaceError> {
+        let mut nearest: Option<(usize, FsError)> = None;
+        for (id, account) in &self.accounts {
+            let Some(overrun) = account.overrun(draft) else { continue };
+            let path = match ascend(&draft.set, *id, &inodes::require(&draft.set, *id)?)? {
+                Ascent::Unlinked(_) => continue, // What is written there will never be seen.
+                found @ (Ascent::Path(_) | Ascent::BeyondLimits(_)) => found.for_people(),
+            };
+            if nearest.as_ref().is_none_or(|(length, _)| *length < path.len()) {
+                nearest = Some((path.len(), overrun.refusal(path)));
+            }
+        }
+        nearest.map_or(Ok(()), |(_, refusal)| Err(refusal.into()))
+    }
+}
+
+/// A quota that has no room for what is asked for.
+struct Overrun {
+    of_names: bool,
+    quota: u64,
+    used: u64,
+    asked: u64,
+}
+
+impl Overrun {
+    fn refusal(self, path: String) -> FsError {
+        let Self { of_names, quota, used, asked } = self;
+        if of_names {
+            FsError::NamesQuotaExceeded { path, quota, used, asked }
+        } else {
+            FsError::SpaceQuotaExceeded { path, quota, used, asked }
+        }
+    }
+}
+
+impl Account {
+    /// The quota that is passed, if one is and the command takes more of it. Who replaces a file takes no other name,
+    /// and one for itself if that file is gone in the end.
+    fn overrun(&self, draft: &Draft<'_>) -> Option<Overrun> {
+        let policy = self.before.policy?;
+        let before = self.before.below.unwrap_or_default();
+        let check = |of_names, quota: u64, used: u64, asked: u64| {
+            let is_passed =
+                quota != 0 && asked.cast_signed() > 0 && used.wrapping_add(asked) > quota;
+            is_passed.then_some(Overrun { of_names, quota, used, asked })
+        };
+        let late = u64::from(draft.replaces_none);
+        let used = names(&before).wrapping_sub(late);
+        let asked =
+            names(&self.change).wrapping_sub(u64::from(draft.replaces_file)).wrapping_add(late);
+        check(true, policy.names_quota, used, asked).or_else(|| {
+            let asked = self.change.space.wrapping_add(self.room_wanted);
+            check(false, policy.space_quota, before.space, asked)
+        })
+    }
+
+    fn close(self, draft: &mut Draft<'_>, id: InodeId) {
+        if self.is_gone {
+            totals::delete(&mut draft.set, id);
+            return;
+        }
+        let mut below = self.before.below.unwrap_or_default();
+        add(&mut below, &self.change);
+        let below = (below != DirectoryTotals::default()).then_some(below);
+        let Self { parent, since, changed, before, .. } = self;
+        let after = TotalsRecord { parent_id: parent.0, since, changed, below, ..before };
+        if after != before {
+            totals::put(&mut draft.set, id, &after);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

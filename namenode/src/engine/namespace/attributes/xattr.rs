@@ -1,0 +1,141 @@
+//! Extended attributes: what users note about files and directories. They belong to the inode, so they follow it when
+//! it is renamed, and go with it.
+
+use bytes::Bytes;
+use doldam_proto::FsError;
+use doldam_proto::id::InodeId;
+use doldam_proto::limits::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XATTRS_MAX};
+use doldam_proto::path::FsPath;
+use doldam_proto::wire::outcome::Kind;
+use doldam_proto::wire::{
+    Done, InodeRecord, RemoveXattrCommand, SetXattrCommand, Xattr, XattrMode,
+};
+
+use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::resolve::{lookup, parse};
+use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::view::place::{self, Place};
+use crate::engine::records::{CONTINUE, inodes, xattrs};
+use crate::engine::tables::{StoreError, Tables};
+
+/// What every name starts with: others are kept for Doldam itself.
+const PREFIX: &str = "user.";
+
+/// Sets one attribute.
+pub(crate) fn set(
+    draft: &mut Draft<'_>,
+    command: &SetXattrCommand,
+) -> Result<Kind, NamespaceError> {
+    let path = parse(&command.path)?;
+    check_name(&command.name)?;
+    if command.value.len() > XATTR_VALUE_BYTES_MAX {
+        let why = format!("{} bytes are more than {XATTR_VALUE_BYTES_MAX}", command.value.len());
+        return Err(FsError::InvalidArgument { field: "value".to_owned(), why }.into());
+    }
+    let inode = lookup(&draft.set, &path)?;
+    let is_there = xattrs::get(&draft.set, inode, &command.name)?.is_some();
+    match (command.mode(), is_there) {
+        (XattrMode::Create, true) => {
+            return Err(refused(&path, &command.name, "is there already").into());
+        }
+        (XattrMode::Replace, false) => {
+            return Err(refused(&path, &command.name, "is not there").into());
+        }
+        (_, true) => {}
+        (_, false) => {
+            let mut record = inodes::require(&draft.set, inode)?;
+            if record.xattr_count >= XATTRS_MAX {
+                let why = format!("is one too many: there are {XATTRS_MAX}");
+                return Err(refused(&path, &command.name, &why).into());
+            }
+            record.xattr_count += 1;
+            inodes::put(&mut draft.set, inode, &record);
+        }
+    }
+    xattrs::put(&mut draft.set, inode, &command.name, command.value.clone());
+    Ok(Kind::Done(Done {}))
+}
+
+/// Removes one attribute.
+pub(crate) fn remove(
+    draft: &mut Draft<'_>,
+    command: &RemoveXattrCommand,
+) -> Result<Kind, NamespaceError> {
+    let path = parse(&command.path)?;
+    check_name(&command.name)?;
+    let inode = lookup(&draft.set, &path)?;
+    if xattrs::get(&draft.set, inode, &command.name)?.is_none() {
+        return Err(refused(&path, &command.name, "is not there").into());
+    }
+    xattrs::delete(&mut draft.set, inode, &command.name);
+    let mut record = inodes::require(&draft.set, inode)?;
+    record.xattr_count = record.xattr_count.saturating_sub(1);
+    inodes::put(&mut draft.set, inode, &record);
+    Ok(Kind::Done(Done {}))
+}
+
+/// Removes all attributes of what is collected.
+pub(crate) fn collect(
+    draft: &mut Draft<'_>,
+    inode: InodeId,
+    record: &InodeRecord,
+) -> Result<(), StoreError> {
+    if record.xattr_count == 0 {
+        return Ok(());
+    }
+    let mut names = Vec::new();
+    xattrs::scan(&draft.set, inode, &mut |name, _| {
+        names.push(name.to_owned());
+        CONTINUE
+    })?;
+    for name in names {
+        xattrs::delete(&mut draft.set, inode, &name);
+    }
+    Ok(())
+}
+
+/// The extended attributes of what is at `path`, in byte order of their names; with `name` that one, if it is there.
+///
+/// # Errors
+/// `NotFound`, `NotADirectory`, or the store failed.
+pub fn xattrs(
+    tables: &dyn Tables,
+    path: &FsPath,
+    name: &str,
+) -> Result<Vec<Xattr>, NamespaceError> {
+    let place = place::find(tables, path)?;
+    let (tables, inode): (&dyn Tables, InodeId) = match &place {
+        Place::Now(inode) | Place::Snapshots(inode) => (tables, *inode),
+        Place::Then(past, inode) => (past, *inode),
+    };
+    let mut found = Vec::new();
+    if name.is_empty() {
+        xattrs::scan(tables, inode, &mut |name, value| {
+            found.push(Xattr { name: name.to_owned(), value: Bytes::copy_from_slice(value) });
+            CONTINUE
+        })?;
+    } else if let Some(value) = xattrs::get(tables, inode, name)? {
+        found.push(Xattr { name: name.to_owned(), value });
+    }
+    Ok(found)
+}
+
+fn check_name(name: &str) -> Result<(), FsError> {
+    let refuse = |why| Err(FsError::InvalidArgument { field: "name".to_owned(), why });
+    if name.len() > XATTR_NAME_BYTES_MAX {
+        return refuse(format!("{} bytes are more than {XATTR_NAME_BYTES_MAX}", name.len()));
+    }
+    let own = name.strip_prefix(PREFIX).unwrap_or_default();
+    if own.is_empty() || own.chars().any(char::is_control) {
+        return refuse(format!("{name:?} is not {PREFIX} and a name of one's own"));
+    }
+    Ok(())
+}
+
+fn refused(path: &FsPath, name: &str, why: &str) -> FsError {
+    let (path, name) = (path.as_str().to_owned(), name.to_owned());
+    FsError::XattrRefused { path, name, why: why.to_owned() }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,119 @@
+//! Block ids that a newer state gave.
+
+use doldam_proto::FsError;
+use doldam_proto::fingerprint::ReplicaId;
+use doldam_proto::id::{BlockId, Generation};
+use doldam_proto::wire::command::Change;
+use doldam_proto::wire::{
+    AbandonCommand, AddReplicaCommand, DiscardUnknownCommand, SkipBlocksCommand,
+};
+
+use crate::engine::namespace::testing::world::{World, commit, without_why};
+use crate::engine::namespace::view::{self, SkippedIds, Standing};
+
+const FAR: u64 = 1 << 32;
+
+fn skip(first_block: u64, last_block: u64) -> Change {
+    Change::SkipBlocks(SkipBlocksCommand { first_block, last_block })
+}
+
+fn discard() -> Change {
+    Change::DiscardUnknown(DiscardUnknownCommand {})
+}
+
+fn next_block(world: &World) -> u64 {
+    view::next_block(&world.tables).unwrap().0
+}
+
+/// A state with block 1, of which a newer state gave the ids up to 9.
+fn old_copy() -> World {
+    let mut world = World::new();
+    world.write_file("/f", &[5]);
+    world.own(skip(2, 9)).unwrap();
+    world
+}
+
+#[test]
+fn new_blocks_and_files_get_ids_that_no_newer_state_gave() {
+    let mut world = World::new();
+    let before = world.write_file("/before", &[5]).inode_id;
+    world.own(skip(2, 9)).unwrap();
+    let created = world.create(1, "/after");
+    assert_eq!(created.block_id, FAR);
+    assert!(created.inode_id > before + FAR);
+    // Others that register later have newer blocks too, and what came since is this state's.
+    world.own(skip(2, 300)).unwrap();
+    world.own(skip(2, FAR - 1)).unwrap();
+    assert_eq!(next_block(&world), FAR + 1);
+    // But here another state went on from this one.
+    world.own(skip(2, FAR + 1)).unwrap();
+    assert_eq!(next_block(&world), 2 * FAR);
+}
+
+#[test]
+fn replicas_of_skipped_blocks_are_kept_until_they_are_given_up() {
+    let mut world = old_copy();
+    let content = commit(7, 0, 5, &[]);
+    let add = Change::AddReplica(AddReplicaCommand {
+        block_id: 7,
+        generation: 1,
+        length: 5,
+        chaining_value: content.chaining_value,
+        node_id: 1,
+        replaces_node_id: 0,
+    });
+    assert_eq!(world.standing(1, 7, 1, 5), Standing::Contradiction);
+    let refused = FsError::BlockMismatch { block: 7, generation: 1, why: String::new() };
+    assert_eq!(world.own(add.clone()).map_err(without_why), Err(refused));
+
+    world.own(discard()).unwrap();
+    assert_eq!(world.standing(1, 7, 1, 5), Standing::Unowned);
+    assert_eq!(world.own(add).unwrap().dropped.len(), 1);
+    assert_eq!(world.standing(1, FAR, 1, 5), Standing::Contradiction, "of a still newer state");
+    let changes = world.tables.clone();
+    world.own(discard()).unwrap();
+    world.own(skip(2, 9)).unwrap();
+    assert_eq!(world.tables, changes, "there is nothing left to do");
+}
+
+#[test]
+fn what_both_states_may_have_given_is_all_that_is_older_than_the_skipped_ids() {
+    let mut world = World::new();
+    world.write_file("/before", &[5]);
+    world.write_file("/since", &[5]);
+    // The run began with block 2, and a datanode comes that has one of that id already.
+    world.own(skip(2, 2)).unwrap();
+    world.own(discard()).unwrap();
+    let ids = SkippedIds::of(&world.tables).unwrap();
+    for (block, expected) in [(1, true), (2, true), (3, false), (FAR, false)] {
+        let replica = ReplicaId { block: BlockId(block), generation: Generation(1), length: 5 };
+        assert_eq!(ids.is_ambiguous(&replica), expected, "{replica:?}");
+    }
+}
+
+#[test]
+fn what_is_left_of_an_id_that_both_states_gave_is_kept_though_the_block_is_gone_here() {
+    let mut world = World::new();
+    let older = world.create(1, "/older");
+    let write = world.create(1, "/f");
+    for inode_id in [older.inode_id, write.inode_id] {
+        world.request(1, Change::Abandon(AbandonCommand { inode_id })).unwrap();
+    }
+    world.collect_all(9);
+    assert_eq!(world.standing(3, write.block_id, 1, 5), Standing::Unowned);
+    // The run began with the second block, and a datanode comes that has one of that id already.
+    world.own(skip(write.block_id, write.block_id)).unwrap();
+    assert_eq!(world.standing(3, write.block_id, 1, 5), Standing::Contradiction);
+    assert_eq!(world.standing(3, older.block_id, 1, 5), Standing::Unowned);
+    world.own(discard()).unwrap();
+    assert_eq!(world.standing(3, write.block_id, 1, 5), Standing::Unowned);
+}
+
+#[test]
+fn an_id_behind_which_there_are_none_is_refused() {
+    let mut world = old_copy();
+    let refused = world.own(skip(2, u64::MAX)).map_err(without_why);
+    let field = "last_block".to_owned();
+    assert_eq!(refused, Err(FsError::InvalidArgument { field, why: String::new() }));
+    assert_eq!(next_block(&world), FAR);
+}

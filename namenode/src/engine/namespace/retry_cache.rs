@@ -1,0 +1,204 @@
+//! Never twice, and never late: the outcome of a client's request is kept under its id until the client
+//! has the answer.
+//!
+//! A retry gets the outcome kept. A client says with each request below which sequence it has all
+//! answers, or gave them up. The highest of these is the client's floor: what comes from below, delayed
+//! on its way, is refused, whether it was applied before, refused or never seen. The outcomes below the
+//! floor are forgotten a batch at a time. Refusals are not kept: they changed nothing.
+//!
+//! What clients leave behind that go away is forgotten by the age of the state, which grows while a
+//! namenode runs, by its monotonic clock. No wall clock has a part in it.
+
+pub(crate) mod watermarks;
+
+use doldam_proto::FsError;
+use doldam_proto::id::ClientId;
+use doldam_proto::wire::outcome::Kind;
+use doldam_proto::wire::{
+    ForgetRequestsCommand, GarbageOutcome, Outcome, RequestId, RequestRecord,
+};
+use prost::Message;
+
+use super::NamespaceError;
+use super::transaction::Draft;
+use super::write::lease_recovery::NAMENODE;
+use crate::engine::records::retry_cache::{self, FLOOR};
+use crate::engine::records::{BREAK, CONTINUE, damaged, meta};
+use crate::engine::tables::{StoreError, Table, Tables};
+
+/// Answered requests that pile up before a batch of them is forgotten.
+pub(super) const PRUNE_STEP: u64 = 32;
+/// Most requests forgotten together with one command.
+pub(super) const PRUNE_MAX: usize = 256;
+/// Most requests looked at by one command of forgetting.
+pub(super) const FORGET_MAX: u32 = 10_000;
+
+/// What becomes of requests from below their client's floor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Late {
+    /// They are refused.
+    Refused,
+    /// They are applied: the journal has them, so they were. Versions that raised the floor now and then only let some
+    /// pass that are refused now.
+    Applied,
+}
+
+/// A request that is to be decided.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) client: ClientId,
+    sequence: u64,
+    answered_below: u64,
+    floor: RequestRecord,
+}
+
+/// What is known of a request.
+#[derive(Debug)]
+pub(super) enum Known {
+    /// Nothing: it is to be decided.
+    New(Request),
+    /// It was applied before, with this outcome.
+    Applied(Box<Outcome>),
+}
+
+/// Looks a request id up.
+pub(super) fn look_up(
+    tables: &dyn Tables,
+    id: &RequestId,
+    late: Late,
+) -> Result<Known, NamespaceError> {
+    let client = check(id)?;
+    let (sequence, answered_below) = (id.sequence, id.answered_below);
+    if let Some(record) = retry_cache::get(tables, client, sequence)? {
+        let outcome = Outcome::decode(record.outcome).map_err(|error| {
+            damaged(Table::Requests, format!("an outcome does not decode: {error}"))
+        })?;
+        return Ok(Known::Applied(Box::new(outcome)));
+    }
+    let floor = retry_cache::get(tables, client, FLOOR)?.unwrap_or_default();
+    if sequence < floor.answered_below && late == Late::Refused {
+        return Err(too_late(sequence, floor.answered_below).into());
+    }
+    Ok(Known::New(Request { client, sequence, answered_below, floor }))
+}
+
+/// The refusal of a request from below the floor `answered_below`.
+pub(super) fn too_late(sequence: u64, answered_below: u64) -> FsError {
+    let why = format!(
+        "request {sequence} came too late: its client waits for none below {answered_below}"
+    );
+    FsError::InvalidArgument { field: "request.sequence".to_owned(), why }
+}
+
+fn check(request: &RequestId) -> Result<ClientId, FsError> {
+    let refuse =
+        |field: &str, why| Err(FsError::InvalidArgument { field: format!("request.{field}"), why });
+    let Some(client) = ClientId::from_slice(&request.client_id) else {
+        return refuse("client_id", format!("{} bytes, not 16", request.client_id.len()));
+    };
+    if client == NAMENODE {
+        return refuse("client_id", "all zeros are no client's".to_owned());
+    }
+    let (sequence, answered_below) = (request.sequence, request.answered_below);
+    if sequence == FLOOR {
+        return refuse("sequence", "counts from 1".to_owned());
+    }
+    if answered_below > sequence {
+        let why = format!("{answered_below} is beyond the request's own sequence {sequence}");
+        return refuse("answered_below", why);
+    }
+    Ok(client)
+}
+
+/// Keeps the outcome, and raises the client's floor.
+pub(super) fn remember(
+    draft: &mut Draft<'_>,
+    request: Request,
+    outcome: &Outcome,
+) -> Result<(), StoreError> {
+    let record = RequestRecord {
+        outcome: outcome.encode_to_vec().into(),
+        age_ms: draft.counters.age_ms,
+        ..RequestRecord::default()
+    };
+    retry_cache::put(&mut draft.set, request.client, request.sequence, &record);
+    let Request { client, answered_below, mut floor, .. } = request;
+    // Below the first request there is none.
+    if answered_below <= floor.answered_below.max(FLOOR + 1) {
+        return Ok(());
+    }
+    floor.answered_below = answered_below;
+    floor.age_ms = draft.counters.age_ms;
+    if answered_below >= floor.forgotten_below.saturating_add(PRUNE_STEP) {
+        floor.forgotten_below = prune(draft, client, &floor)?;
+    }
+    retry_cache::put(&mut draft.set, client, FLOOR, &floor);
+    Ok(())
+}
+
+/// Forgets outcomes below the floor, and says below which sequence none is left.
+fn prune(
+    draft: &mut Draft<'_>,
+    client: ClientId,
+    floor: &RequestRecord,
+) -> Result<u64, StoreError> {
+    let mut answered = Vec::new();
+    let mut forgotten_below = floor.answered_below;
+    let from = floor.forgotten_below.max(FLOOR + 1);
+    retry_cache::scan_sequences(&draft.set, client, from, &mut |sequence| {
+        if sequence >= floor.answered_below {
+            return BREAK;
+        }
+        if answered.len() == PRUNE_MAX {
+            forgotten_below = sequence;
+            return BREAK;
+        }
+        answered.push(sequence);
+        CONTINUE
+    })?;
+    for sequence in answered {
+        retry_cache::delete(&mut draft.set, client, sequence);
+    }
+    Ok(forgotten_below)
+}
+
+/// Lets the state age, and forgets the requests of clients that went away: looks at the next `max_items` and removes
+/// those that are older than the retention, which must be longer than any retry or delay.
+pub(super) fn forget(
+    draft: &mut Draft<'_>,
+    command: ForgetRequestsCommand,
+) -> Result<Kind, NamespaceError> {
+    let max = command.max_items.clamp(1, FORGET_MAX) as usize;
+    let age_ms = draft.counters.age_ms.saturating_add(command.passed_ms);
+    draft.counters.age_ms = age_ms;
+    let before = meta::forgotten_to(&draft.set)?;
+    let mut old = Vec::new();
+    let mut seen = 0;
+    let mut last = None;
+    retry_cache::scan_after(&draft.set, &before, &mut |client, sequence, record| {
+        if seen == max {
+            return BREAK;
+        }
+        seen += 1;
+        last = Some((client, sequence));
+        if age_ms.saturating_sub(record.age_ms) > command.retention_ms {
+            old.push((client, sequence));
+        }
+        CONTINUE
+    })?;
+    for (client, sequence) in &old {
+        retry_cache::delete(&mut draft.set, *client, *sequence);
+    }
+    let more = seen == max;
+    match last.filter(|_| more) {
+        Some((client, sequence)) => {
+            meta::put_forgotten_to(&mut draft.set, Some(&retry_cache::key(client, sequence)));
+        }
+        None if before.is_empty() => {}
+        None => meta::put_forgotten_to(&mut draft.set, None),
+    }
+    Ok(Kind::Garbage(GarbageOutcome { more, items: old.len() as u32 }))
+}
+
+#[cfg(test)]
+mod tests;

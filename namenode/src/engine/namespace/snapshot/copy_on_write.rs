@@ -1,0 +1,289 @@
+//! Keeps for snapshots what a command changes.
+//!
+//! Nothing is copied when a snapshot is made. Once a command is decided, [`keep`] looks at the records it changed: for
+//! those that a snapshot sees, and that have not changed since the newest that does, the old value goes to `History`.
+//! A snapshot reads the oldest value that was kept since it was made, else the present one ([`past`](super::snapshot_view)).
+//!
+//! Of a block only the content is kept: which bytes, by length and value. Where they are is told by the block as it is
+//! now: it only grows, so what a snapshot saw of it is its beginning. What would cut into a block that a snapshot sees
+//! writes its start into another (`append`), and blocks that are cut off move to an inode of their own.
+//!
+//! What is unlinked stays in the tables, under repair and scrubbing like everything, while `History` has a name for it.
+//! These are counted in `Kept`. Of a file that stays only the blocks stay that a snapshot shows
+//! ([`versions`](super::versions)).
+
+use bytes::Bytes;
+use doldam_proto::FsError;
+use doldam_proto::id::{BlockId, InodeId};
+use doldam_proto::wire::{BlockRecord, FileRecord, GarbageRecord, HistoryRecord, InodeRecord};
+use prost::Message;
+
+use super::versions::shows;
+use super::visibility::{Sight, Sights};
+use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::write::block::remove;
+use crate::engine::namespace::write::lease::Write;
+use crate::engine::namespace::write::open_block::seen;
+use crate::engine::namespace::write::truncated_blocks::{is_aside, position};
+use crate::engine::records::{
+    CONTINUE, block_owners, blocks, children, damaged, garbage, history, inodes, snapshot_refs,
+};
+use crate::engine::tables::{StoreError, Table, Tables};
+
+/// Keeps what the command has changed and snapshots still see.
+pub(crate) fn keep(draft: &mut Draft<'_>) -> Result<(), NamespaceError> {
+    if draft.counters.snapshots == 0 {
+        return Ok(()); // Nobody sees the past.
+    }
+    let base = draft.set.base();
+    let mut sights = Sights::new(base);
+    for table in [Table::Inodes, Table::Children, Table::Blocks, Table::Totals, Table::Xattrs] {
+        for (key, after) in changed(draft, table) {
+            let before = base.get(table, &key)?;
+            if before == after {
+                continue;
+            }
+            if table == Table::Inodes {
+                keep_inode(draft, &mut sights, &key, before, after)?;
+            } else if table == Table::Children {
+                keep_name(draft, &mut sights, &key, before)?;
+            } else if table == Table::Blocks {
+                keep_block(draft, &mut sights, &key, before, after)?;
+            } else if table == Table::Xattrs {
+                keep_xattr(draft, &mut sights, &key, before.as_ref())?;
+            } else if before.is_some() {
+                let found = sights.of_directory(inodes::id_of(&key)?)?;
+                store(draft, table, &key, &found, before.as_ref())?;
+            }
+        }
+    }
+    count_moved_blocks(draft)
+}
+
+fn changed(draft: &Draft<'_>, table: Table) -> Vec<(Bytes, Option<Bytes>)> {
+    let changes = draft.set.changes().range(table, std::ops::Bound::Unbounded);
+    changes.map(|(key, change)| (key.clone(), change.value().cloned())).collect()
+}
+
+/// Keeps `value` for each directory whose snapshots see it, unless it was kept since the newest; says for how many it
+/// was.
+fn store(
+    draft: &mut Draft<'_>,
+    table: Table,
+    key: &[u8],
+    sights: &[Sight],
+    value: Option<&Bytes>,
+) -> Result<u64, StoreError> {
+    let mut stored = 0;
+    for sight in sights {
+        let root = InodeId(sight.root_id);
+        if history::find(&draft.set, table, key, root, sight.to)?.is_none() {
+            let record = HistoryRecord { value: value.cloned(), since: sight.from };
+            history::put(&mut draft.set, table, key, (root, sight.to), &record);
+            stored += 1;
+        }
+    }
+    Ok(stored)
+}
+
+/// An inode that leaves its place takes along who saw it there.
+fn keep_inode(
+    draft: &mut Draft<'_>,
+    sights: &mut Sights<'_>,
+    key: &[u8],
+    before: Option<Bytes>,
+    after: Option<Bytes>,
+) -> Result<(), NamespaceError> {
+    let (Some(old), id) = (before, inodes::id_of(key)?) else { return Ok(()) };
+    let record = inodes::decode_value(old.clone())?;
+    let found = sights.of_inode(id, &record)?;
+    if found.is_empty() {
+        return Ok(());
+    }
+    store(draft, Table::Inodes, key, &found, Some(&old))?;
+    let Some(after) = after.map(inodes::decode_value).transpose()? else { return Ok(()) };
+    if after.parent_id != record.parent_id || after.name != record.name {
+        let mut kept = snapshot_refs::get(&draft.set, id)?;
+        kept.seen_by = found;
+        snapshot_refs::put(&mut draft.set, id, &kept);
+    }
+    Ok(())
+}
+
+/// A name that goes is a reference to what it was for; one that comes was not there.
+fn keep_name(
+    draft: &mut Draft<'_>,
+    sights: &mut Sights<'_>,
+    key: &[u8],
+    before: Option<Bytes>,
+) -> Result<(), NamespaceError> {
+    let found = sights.of_directory(children::parent_of(key)?)?;
+    let stored = store(draft, Table::Children, key, &found, before.as_ref())?;
+    if let Some(inode) = before.filter(|_| stored > 0) {
+        refer(draft, inodes::id_of(&inode)?, stored)?;
+    }
+    Ok(())
+}
+
+/// One that comes was not there, as with names.
+fn keep_xattr(
+    draft: &mut Draft<'_>,
+    sights: &mut Sights<'_>,
+    key: &[u8],
+    before: Option<&Bytes>,
+) -> Result<(), NamespaceError> {
+    let id = children::parent_of(key)?; // The inode comes first here too.
+    let Some(owner) = inodes::get(draft.set.base(), id)? else { return Ok(()) };
+    let found = sights.of_inode(id, &owner)?;
+    store(draft, Table::Xattrs, key, &found, before)?;
+    Ok(())
+}
+
+fn refer(draft: &mut Draft<'_>, id: InodeId, more: u64) -> Result<(), StoreError> {
+    let mut kept = snapshot_refs::get(&draft.set, id)?;
+    kept.references = kept.references.saturating_add(more);
+    snapshot_refs::put(&mut draft.set, id, &kept);
+    Ok(())
+}
+
+/// Keeps what readers saw of a block, if they see something else now.
+fn keep_block(
+    draft: &mut Draft<'_>,
+    sights: &mut Sights<'_>,
+    key: &[u8],
+    before: Option<Bytes>,
+    after: Option<Bytes>,
+) -> Result<(), NamespaceError> {
+    let Some(before) = before.map(blocks::decode_value).transpose()? else { return Ok(()) };
+    let after = after.map(blocks::decode_value).transpose()?;
+    let Some(content) = content(&before) else { return Ok(()) };
+    if after.as_ref().and_then(self::content).as_ref() == Some(&content) {
+        return Ok(());
+    }
+    let (id, index) = blocks::parse_key(key)?;
+    let owner = inodes::require(draft.set.base(), id)?;
+    let mut found = Vec::new();
+    for sight in sights.of_inode(id, &owner)? {
+        // The file may have grown since.
+        if shows(&draft.set, (InodeId(sight.root_id), sight.to), (id, index))? {
+            found.push(sight);
+        }
+    }
+    if found.is_empty() {
+        return Ok(());
+    }
+    // The snapshot was made after it was cut. Nothing of the cut was seen yet.
+    let is_cut = before.open.as_ref().is_some_and(|open| open.start < before.length);
+    if is_cut && before.flushed.is_none() && after.is_some() {
+        let why = "was cut, and a snapshot was made since that sees all of it".to_owned();
+        let (block, generation) = (before.block_id, before.generation);
+        return Err(FsError::BlockMismatch { block, generation, why }.into());
+    }
+    store(draft, Table::Blocks, key, &found, Some(&content.encode_to_vec().into()))?;
+    Ok(())
+}
+
+/// What identifies the bytes that readers see of a block; `None` if they see none.
+fn content(block: &BlockRecord) -> Option<BlockRecord> {
+    let seen = seen(block)?;
+    Some(BlockRecord {
+        block_id: block.block_id,
+        length: seen.length,
+        chaining_value: Bytes::copy_from_slice(seen.chaining_value),
+        root_value: Bytes::copy_from_slice(seen.root_value),
+        committed: true,
+        ..BlockRecord::default()
+    })
+}
+
+/// Puts a block that was cut off a file aside for good: into an inode of its own, which is garbage unless a snapshot
+/// sees one of its blocks.
+pub(crate) fn put_away(draft: &mut Draft<'_>, write: &Write, index: u32, block: &BlockRecord) {
+    let away = draft.put_away_to.unwrap_or_else(|| {
+        let id = draft.next_inode();
+        let file = FileRecord { pending: None, ..write.file.clone() };
+        let record = InodeRecord { file: Some(file), ..InodeRecord::default() };
+        inodes::put(&mut draft.set, id, &record);
+        let entry = GarbageRecord { inode_id: id.0, ..GarbageRecord::default() };
+        garbage::put(&mut draft.set, draft.counters.garbage_tail, &entry);
+        draft.counters.garbage_tail += 1;
+        id
+    });
+    draft.put_away_to = Some(away);
+    blocks::delete(&mut draft.set, write.id, index);
+    blocks::put(&mut draft.set, away, position(index), block);
+    block_owners::put(&mut draft.set, BlockId(block.block_id), away, position(index));
+}
+
+/// Counts what is kept of blocks that are another inode's now: it must stay as long as that is. What was put away and
+/// no snapshot sees goes.
+fn count_moved_blocks(draft: &mut Draft<'_>) -> Result<(), NamespaceError> {
+    for (key, after) in changed(draft, Table::BlockOwners) {
+        let Some(before) = draft.set.base().get(Table::BlockOwners, &key)? else { continue };
+        let Some(after) = after else { continue };
+        let (was, is) = (block_owners::parse(&before)?, block_owners::parse(&after)?);
+        if was.0 == is.0 {
+            continue;
+        }
+        let block = block_owners::id_of(&key)?;
+        let references = references(&draft.set, was, block)?;
+        if references > 0 {
+            refer(draft, is.0, references)?;
+        } else if draft.put_away_to == Some(is.0) {
+            remove_moved(draft, is)?;
+        }
+    }
+    Ok(())
+}
+
+/// How often the block is kept as part of the file that had it at this index.
+pub(crate) fn references(
+    tables: &dyn Tables,
+    (file, index): (InodeId, u32),
+    block: BlockId,
+) -> Result<u64, StoreError> {
+    let aside = position(index) + doldam_proto::limits::FILE_BLOCKS_MAX;
+    debug_assert!(is_aside(aside));
+    let mut references = 0;
+    for index in [position(index), aside] {
+        history::scan_of(tables, Table::Blocks, &blocks::key(file, index), &mut |_, _, record| {
+            references += u64::from(block_of(&record)? == Some(block));
+            CONTINUE
+        })?;
+    }
+    Ok(references)
+}
+
+/// Removes a block that was put away, from where it is now.
+pub(crate) fn remove_moved(
+    draft: &mut Draft<'_>,
+    (owner, index): (InodeId, u32),
+) -> Result<(), NamespaceError> {
+    let missing = || damaged(Table::Blocks, format!("{owner} has no block {index}"));
+    let block = blocks::get(&draft.set, owner, index)?.ok_or_else(missing)?;
+    remove(draft, owner, index, &block)
+}
+
+/// The block that a kept record of `Blocks` is about.
+pub(crate) fn block_of(record: &HistoryRecord) -> Result<Option<BlockId>, StoreError> {
+    let block = record.value.clone().map(blocks::decode_value).transpose()?;
+    Ok(block.map(|block| BlockId(block.block_id)))
+}
+
+/// What a snapshot sees of a block whose kept content is `then`: those bytes, where they are now.
+pub(crate) fn as_it_was(tables: &dyn Tables, then: BlockRecord) -> Result<BlockRecord, StoreError> {
+    let Some((inode, index)) = block_owners::get(tables, BlockId(then.block_id))? else {
+        return Ok(then); // Lost since, with the power of all who had it.
+    };
+    let missing = || damaged(Table::Blocks, format!("block {} is nowhere", then.block_id));
+    let now = blocks::get(tables, inode, index)?.ok_or_else(missing)?;
+    let Some(seen) = seen(&now).filter(|seen| seen.length >= then.length) else { return Ok(then) };
+    Ok(BlockRecord {
+        generation: seen.generation,
+        replicas: seen.good.to_vec(),
+        bad_replicas: seen.bad.to_vec(),
+        wanted: now.wanted,
+        ..then
+    })
+}

@@ -1,0 +1,154 @@
+//! The state as a snapshot sees it: read like any other, so that whoever lists, looks up or locates need not know.
+
+use std::collections::VecDeque;
+use std::ops::{Bound, ControlFlow};
+
+use bytes::Bytes;
+use doldam_proto::id::InodeId;
+use doldam_proto::wire::{HistoryRecord, SnapshotRecord};
+use prost::Message;
+
+use super::copy_on_write::as_it_was;
+use crate::engine::records::{BREAK, CONTINUE, blocks, history};
+use crate::engine::tables::{StoreError, Table, Tables, Visit};
+
+/// Records that were kept, for any directory, read at a time. Who reads may need few of what follows: a listing ends
+/// with its directory.
+const KEPT_AT_ONCE: usize = 128;
+
+/// What the snapshot of a directory sees; of what was not below it, anything.
+pub(crate) struct Past<'t> {
+    tables: &'t dyn Tables,
+    root: InodeId,
+    snapshot: u64,
+    changes_noted: bool,
+}
+
+/// Whether old values of a table are kept.
+fn is_kept(table: Table) -> bool {
+    matches!(table, Table::Inodes | Table::Children | Table::Blocks | Table::Totals | Table::Xattrs)
+}
+
+impl<'t> Past<'t> {
+    /// The state as the snapshot `snapshot` of `root` sees it.
+    pub(crate) fn new(tables: &'t dyn Tables, root: InodeId, snapshot: u64) -> Self {
+        Self { tables, root, snapshot, changes_noted: false }
+    }
+
+    /// The same, of a snapshot whose record is known.
+    pub(crate) fn of(tables: &'t dyn Tables, root: InodeId, record: &SnapshotRecord) -> Self {
+        let SnapshotRecord { id, changes_noted, .. } = *record;
+        Self { changes_noted, ..Self::new(tables, root, id) }
+    }
+
+    /// Whether directories tell all that changed since the snapshot was made.
+    pub(crate) fn changes_are_noted(&self) -> bool {
+        self.changes_noted
+    }
+
+    fn value(&self, table: Table, record: HistoryRecord) -> Result<Option<Bytes>, StoreError> {
+        let Some(value) = record.value else { return Ok(None) };
+        if table != Table::Blocks {
+            return Ok(Some(value));
+        }
+        let block = as_it_was(self.tables, blocks::decode_value(value)?)?;
+        Ok(Some(block.encode_to_vec().into()))
+    }
+
+    /// What was kept of the next keys from `from` on, where that is something else than is there now.
+    fn kept(&self, table: Table, from: Bound<&[u8]>) -> Result<Stretch, StoreError> {
+        let mut found: Vec<(Bytes, HistoryRecord)> = Vec::new();
+        let (mut last, mut looked_at, mut end) = (Bytes::new(), 0, None);
+        history::scan_table(self.tables, table, from, &mut |(_, key, root, id), record| {
+            if looked_at >= KEPT_AT_ONCE && last != key {
+                end = Some(last.clone());
+                return BREAK;
+            }
+            looked_at += 1;
+            if last != key {
+                last = Bytes::copy_from_slice(key);
+            }
+            let is_known = found.last().is_some_and(|(known, _)| known == key);
+            if root == self.root && id >= self.snapshot && !is_known {
+                found.push((last.clone(), record));
+            }
+            CONTINUE
+        })?;
+        let value = |(key, record)| Ok((key, self.value(table, record)?));
+        let entries = found.into_iter().map(value).collect::<Result<_, StoreError>>()?;
+        Ok(Stretch { entries, end })
+    }
+}
+
+/// What was kept of some keys that follow each other.
+struct Stretch {
+    entries: Entries,
+    /// The last of these keys; `None` if none has more behind it.
+    end: Option<Bytes>,
+}
+
+/// Keys in order, each with its value if it has one.
+type Entries = VecDeque<(Bytes, Option<Bytes>)>;
+
+impl Tables for Past<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        if is_kept(table)
+            && let Some((_, record)) =
+                history::find(self.tables, table, key, self.root, self.snapshot)?
+        {
+            return self.value(table, record);
+        }
+        self.tables.get(table, key)
+    }
+
+    fn scan(
+        &self,
+        table: Table,
+        from: Bound<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
+        if !is_kept(table) {
+            return self.tables.scan(table, from, visit);
+        }
+        let mut from = from.map(Bytes::copy_from_slice);
+        loop {
+            let Stretch { entries: mut kept, end } =
+                self.kept(table, from.as_ref().map(|key| &key[..]))?;
+            let mut broke = false;
+            let start = from.as_ref().map(|key| &key[..]);
+            self.tables.scan(table, start, &mut |key, value| {
+                if end.as_ref().is_some_and(|end| key > end.as_ref()) {
+                    return ControlFlow::Break(());
+                }
+                let flow = merged(&mut kept, key, value, visit);
+                broke = flow.is_break();
+                flow
+            })?;
+            let rest = |(key, value): (Bytes, Option<Bytes>)| match value {
+                Some(value) => visit(&key, &value),
+                None => ControlFlow::Continue(()),
+            };
+            if broke || kept.into_iter().try_for_each(rest).is_break() {
+                return Ok(());
+            }
+            match end {
+                Some(end) => from = Bound::Excluded(end),
+                None => return Ok(()),
+            }
+        }
+    }
+}
+
+/// Visits what was kept up to `key`, then the entry itself unless another was kept of it.
+fn merged(kept: &mut Entries, key: &[u8], value: &[u8], visit: &mut Visit<'_>) -> ControlFlow<()> {
+    while kept.front().is_some_and(|(next, _)| next.as_ref() <= key) {
+        let Some((next, then)) = kept.pop_front() else { break };
+        if let Some(then) = then {
+            visit(&next, &then)?;
+        }
+        if next.as_ref() == key {
+            return ControlFlow::Continue(());
+        }
+    }
+    visit(key, value)
+}

@@ -1,0 +1,129 @@
+//! Which snapshots see an inode.
+//!
+//! A snapshot of a directory sees what was below it then. That is told by the way up from the inode: each directory on
+//! it knows its newest snapshot, since when it is where it is, and, if it was moved, which snapshots saw it where it
+//! was before. So nothing is written below a directory when a snapshot is made or something is moved.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use doldam_proto::id::InodeId;
+use doldam_proto::wire::{InodeRecord, SeenBy, TotalsRecord};
+
+use crate::engine::namespace::attributes::usage::WayUp;
+use crate::engine::records::{children, history, inodes, names, snapshot_refs, snapshots, totals};
+use crate::engine::tables::{StoreError, Table, Tables};
+
+/// The snapshots of one directory that see something: those with an id from `from` to `to`, which is the newest of
+/// them.
+pub(crate) type Sight = SeenBy;
+
+/// Finds out in one state, and remembers what it found.
+pub(crate) struct Sights<'t> {
+    tables: &'t dyn Tables,
+    directories: BTreeMap<InodeId, Vec<Sight>>,
+    /// Directories on the ways up, and who saw them where they were before. A change is noted in all above it, and
+    /// their ways are parts of one.
+    passed: BTreeMap<InodeId, (TotalsRecord, Vec<SeenBy>)>,
+}
+
+impl<'t> Sights<'t> {
+    /// In the state `tables`.
+    pub(crate) fn new(tables: &'t dyn Tables) -> Self {
+        Self { tables, directories: BTreeMap::new(), passed: BTreeMap::new() }
+    }
+
+    /// The snapshots that see what is in a directory; none if it does not exist.
+    pub(crate) fn of_directory(&mut self, id: InodeId) -> Result<Vec<Sight>, StoreError> {
+        if let Some(found) = self.directories.get(&id) {
+            return Ok(found.clone());
+        }
+        let (tables, mut found) = (self.tables, Vec::new());
+        let (mut at, mut since, mut way) = (id, 0, WayUp::default());
+        while at.0 != 0 {
+            way.pass(at)?;
+            let Some((directory, seen_by)) = self.read(at)? else { break };
+            add_moved(tables, seen_by, since, &mut found)?;
+            let to = directory.newest_snapshot;
+            if to != 0 && to >= since {
+                add(&mut found, Sight { root_id: at.0, from: since, to });
+            }
+            since = since.max(directory.since);
+            at = InodeId(directory.parent_id);
+        }
+        self.directories.insert(id, found.clone());
+        Ok(found)
+    }
+
+    /// A directory on a way up, read once; `None` if it does not exist.
+    fn read(&mut self, id: InodeId) -> Result<Option<&(TotalsRecord, Vec<SeenBy>)>, StoreError> {
+        if let Entry::Vacant(new) = self.passed.entry(id) {
+            let Some(directory) = totals::get(self.tables, id)? else { return Ok(None) };
+            new.insert((directory, snapshot_refs::get(self.tables, id)?.seen_by));
+        }
+        Ok(self.passed.get(&id))
+    }
+
+    /// The snapshots that see an inode of this state.
+    pub(crate) fn of_inode(
+        &mut self,
+        id: InodeId,
+        record: &InodeRecord,
+    ) -> Result<Vec<Sight>, StoreError> {
+        if record.file.is_none() {
+            return self.of_directory(id);
+        }
+        let mut found = Vec::new();
+        add_moved(self.tables, &snapshot_refs::get(self.tables, id)?.seen_by, 0, &mut found)?;
+        let parent = InodeId(record.parent_id);
+        if children::get(self.tables, parent, &record.name)? != Some(id) {
+            return Ok(found); // It has no name yet.
+        }
+        for mut sight in self.of_directory(parent)? {
+            // Up to the last change of its name another file had it, or none.
+            let key = names::NameKey::new(parent, &record.name);
+            let root = InodeId(sight.root_id);
+            let last = history::newest(self.tables, Table::Children, key.as_slice(), root)?;
+            sight.from = sight.from.max(last.map_or(0, |last| last.saturating_add(1)));
+            if sight.from <= sight.to {
+                add(&mut found, sight);
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Adds the snapshots that saw something where it was before it was moved, as far as they are still there and not older
+/// than `since`.
+fn add_moved(
+    tables: &dyn Tables,
+    seen_by: &[SeenBy],
+    since: u64,
+    found: &mut Vec<Sight>,
+) -> Result<(), StoreError> {
+    for seen in seen_by {
+        let (root, from) = (InodeId(seen.root_id), seen.from.max(since));
+        let to = snapshots::newest(tables, root, &(from..=seen.to))?;
+        if to != 0 {
+            add(found, Sight { root_id: root.0, from, to });
+        }
+    }
+    Ok(())
+}
+
+/// Adds a sight; there is one for each directory with snapshots.
+fn add(found: &mut Vec<Sight>, sight: Sight) {
+    match found.iter_mut().find(|known| known.root_id == sight.root_id) {
+        Some(known) => {
+            known.from = known.from.min(sight.from);
+            known.to = known.to.max(sight.to);
+        }
+        None => found.push(sight),
+    }
+}
+
+/// Whether any snapshot sees the file `id`, which is there.
+pub(crate) fn is_seen(tables: &dyn Tables, id: InodeId) -> Result<bool, StoreError> {
+    let record = inodes::require(tables, id)?;
+    Ok(!Sights::new(tables).of_inode(id, &record)?.is_empty())
+}

@@ -1,0 +1,152 @@
+//! Joining files: what others consist of becomes the end of one, and they are gone, all in one step.
+//!
+//! The bytes stand at other places of the joined file, and so their values are others: a writer had blocks made of them
+//! beside, and these are handed over here. Each file must be what it was when its bytes were taken.
+
+use std::collections::BTreeSet;
+
+use doldam_proto::FsError;
+use doldam_proto::id::{BlockId, InodeId};
+use doldam_proto::limits::CONCAT_SOURCES_MAX;
+use doldam_proto::path::FsPath;
+use doldam_proto::wire::outcome::Kind;
+use doldam_proto::wire::{
+    BlockRecord, CompleteOutcome, ConcatCommand, ConcatFile, FileRecord, InodeRecord, PendingWrite,
+};
+
+use super::block::{commit_all, remove};
+use super::content::{Content, Purpose, settle};
+use super::create::lease_held;
+use super::lease::{Write, give_up, require_write};
+use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::block_map::replica_index;
+use crate::engine::namespace::resolve::{not_found, parse, place};
+use crate::engine::namespace::snapshot::copy_on_write;
+use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::tree::delete::unlink;
+use crate::engine::namespace::view::status_of;
+use crate::engine::records::{CONTINUE, block_owners, blocks, children, inodes};
+
+/// Appends the blocks of a write to a file, in the place of the part of a block that it ends in, and deletes the files
+/// whose bytes they have.
+pub(crate) fn concat(
+    draft: &mut Draft<'_>,
+    command: &ConcatCommand,
+) -> Result<Kind, NamespaceError> {
+    let mut write = require_write(draft, command.inode_id)?;
+    commit_all(draft, &mut write, &command.commits)?;
+    let none = || FsError::InvalidArgument { field: "target".to_owned(), why: "none".to_owned() };
+    let (path, target) = unchanged(draft, command.target.as_ref().ok_or_else(none)?)?;
+    check_sources(draft, target.id, &command.sources)?;
+    if write.file.block_bytes != target.file.block_bytes || write.pending.visible {
+        let why = format!(
+            "the write {} is no end of a file with blocks of {}",
+            write.id, target.file.block_bytes
+        );
+        return Err(FsError::InvalidArgument { field: "inode_id".to_owned(), why }.into());
+    }
+    hand_over(draft, &write, &target)?;
+    give_up(draft, write.id, write.inode)?;
+    let Content { digest, block_count, under_replicated } =
+        settle(draft, &target, command.length, Purpose::Close)?;
+    let record = InodeRecord {
+        modified_ms: draft.time_ms,
+        file: Some(FileRecord {
+            length: command.length,
+            digest: digest.to_bytes(),
+            block_count,
+            ..target.file
+        }),
+        ..target.inode
+    };
+    inodes::put(&mut draft.set, target.id, &record);
+    for source in &command.sources {
+        delete(draft, &parse(&source.path)?)?;
+    }
+    let status = status_of(path.as_str().to_owned(), target.id, &record)?;
+    let under_replicated_blocks = under_replicated;
+    Ok(Kind::Complete(CompleteOutcome { status: Some(status.into()), under_replicated_blocks }))
+}
+
+/// The closed file that `expected` describes, as if it was being written.
+fn unchanged(draft: &Draft<'_>, expected: &ConcatFile) -> Result<(FsPath, Write), NamespaceError> {
+    let path = parse(&expected.path)?;
+    let text = || path.as_str().to_owned();
+    let Some(place) = place(&draft.set, &path)? else {
+        return Err(FsError::IsADirectory { path: text() }.into());
+    };
+    let found = children::get(&draft.set, place.parent, place.name)?;
+    let id = found.ok_or_else(|| not_found(&path))?;
+    let inode = inodes::require(&draft.set, id)?;
+    let Some(file) = inode.file.clone() else {
+        return Err(FsError::IsADirectory { path: text() }.into());
+    };
+    if let Some(write) = &file.pending {
+        return Err(lease_held(&path, write).into());
+    }
+    let is_same = id.0 == expected.inode_id
+        && file.length == expected.length
+        && file.digest == expected.digest;
+    if !is_same {
+        return Err(FsError::FileChanged { path: text() }.into());
+    }
+    Ok((path, Write { id, inode, file, pending: PendingWrite::default() }))
+}
+
+/// Checks that each source is what it was, and none is named twice.
+fn check_sources(
+    draft: &Draft<'_>,
+    target: InodeId,
+    sources: &[ConcatFile],
+) -> Result<(), NamespaceError> {
+    let refuse = |why| FsError::InvalidArgument { field: "sources".to_owned(), why };
+    if sources.len() > CONCAT_SOURCES_MAX {
+        let why = format!("{} are more than {CONCAT_SOURCES_MAX}", sources.len());
+        return Err(refuse(why).into());
+    }
+    let mut seen = BTreeSet::from([target]);
+    for source in sources {
+        let (path, file) = unchanged(draft, source)?;
+        if !seen.insert(file.id) {
+            return Err(refuse(format!("{path} is named twice")).into());
+        }
+    }
+    Ok(())
+}
+
+/// Gives the blocks of `write` to `target`. What that has at their places goes.
+fn hand_over(draft: &mut Draft<'_>, write: &Write, target: &Write) -> Result<(), NamespaceError> {
+    let mut moved = Vec::new();
+    blocks::scan(&draft.set, write.id, 0, &mut |index, block| {
+        moved.push((index, block));
+        CONTINUE
+    })?;
+    for (index, before) in moved {
+        if let Some(replaced) = blocks::get(&draft.set, target.id, index)? {
+            if draft.counters.snapshots > 0 {
+                copy_on_write::put_away(draft, target, index, &replaced);
+            } else {
+                remove(draft, target.id, index, &replaced)?;
+            }
+        }
+        let after = BlockRecord { wanted: target.file.replication, ..before.clone() };
+        blocks::delete(&mut draft.set, write.id, index);
+        blocks::put(&mut draft.set, target.id, index, &after);
+        block_owners::put(&mut draft.set, BlockId(after.block_id), target.id, index);
+        replica_index::update(draft, Some(&before), Some(&after))?;
+    }
+    Ok(())
+}
+
+/// Deletes a file whose bytes are elsewhere.
+fn delete(draft: &mut Draft<'_>, path: &FsPath) -> Result<(), NamespaceError> {
+    let place = place(&draft.set, path)?.ok_or_else(|| not_found(path))?;
+    let found = children::get(&draft.set, place.parent, place.name)?;
+    let inode = found.ok_or_else(|| not_found(path))?;
+    let record = inodes::require(&draft.set, inode)?;
+    draft.touch_directory(place.parent)?;
+    Ok(unlink(draft, &place, inode, record)?)
+}
+
+#[cfg(test)]
+mod tests;

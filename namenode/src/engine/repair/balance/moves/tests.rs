@@ -1,0 +1,118 @@
+//! Tests of balancing: what is moved, how fast, and when it is over.
+
+use std::time::Duration;
+
+use doldam_proto::id::{BlockId, Generation, NodeId};
+
+use super::{BalanceEnd, BalanceStatus};
+use crate::engine::repair::Event;
+use crate::engine::repair::test_world::{LENGTH, LIVENESS, World, copies, drops};
+
+const TWO_PERCENT: u64 = 20_000;
+
+/// Three nodes that each have the same blocks, on disks for a hundred, and an empty fourth.
+fn with_an_empty_node(blocks: usize) -> (World, Vec<BlockId>) {
+    let mut world = World::new(&["/a", "/a", "/a"]);
+    world.measure_disks();
+    let blocks = (0..blocks).map(|file| world.file(&format!("/f{file}"), 3, &[1, 2, 3])).collect();
+    world.beat_all();
+    world.poll();
+    world.join("/a");
+    world.poll();
+    (world, blocks)
+}
+
+fn start(world: &mut World, threshold_ppm: u64, bytes_per_sec: u64) {
+    world.event(Event::BalanceStarted { threshold_ppm, bytes_per_sec });
+}
+
+/// Lets up to `seconds` pass, in which all is done that is ordered and no block has fewer replicas than wanted.
+fn run_for(world: &mut World, blocks: &[BlockId], seconds: u64) -> BalanceStatus {
+    for _ in 0..seconds * 4 {
+        world.settle();
+        assert!(blocks.iter().all(|block| world.good(*block).len() >= 3));
+        if world.balance().ended.is_some() {
+            break;
+        }
+        world.advance_to(world.now + Duration::from_millis(250));
+    }
+    world.balance()
+}
+
+#[test]
+fn a_new_empty_node_gets_blocks_until_all_are_about_equally_full_and_none_are_lost_on_the_way() {
+    let (mut world, blocks) = with_an_empty_node(40);
+    start(&mut world, TWO_PERCENT, 0);
+    let status = run_for(&mut world, &blocks, 200);
+    assert_eq!(status.ended, Some(BalanceEnd::Reached), "{status:?}");
+    assert!(blocks.iter().all(|block| world.good(*block).len() == 3));
+    let counts: Vec<u64> = (1..=4).map(|node| world.replicas_on(node)).collect();
+    assert!(counts.iter().all(|count| (28..=32).contains(count)), "{counts:?}");
+    assert_eq!(status.moved.copies, counts[3]);
+    world.join("/a");
+    world.beat_all();
+    assert_eq!(world.balance(), status, "who asks late is told the same");
+}
+
+#[test]
+fn it_does_not_end_while_a_node_is_silent_that_may_come_back() {
+    for silent in [1, 4] {
+        let (mut world, blocks) = with_an_empty_node(40);
+        world.lose(silent);
+        start(&mut world, TWO_PERCENT, 0);
+        assert_eq!(run_for(&mut world, &blocks, 5).ended, None, "node {silent}");
+        world.come_back(silent);
+        world.confirm(NodeId(silent));
+        assert_eq!(run_for(&mut world, &blocks, 200).ended, Some(BalanceEnd::Reached));
+        assert!(world.replicas_on(4) >= 28, "node {silent}");
+    }
+}
+
+#[test]
+fn it_ends_without_a_node_that_is_dead() {
+    let (mut world, blocks) = with_an_empty_node(40);
+    world.lose(4);
+    start(&mut world, TWO_PERCENT, 0);
+    let status = run_for(&mut world, &blocks, LIVENESS.dead_after.as_secs() + 1);
+    assert_eq!((status.ended, status.moved.copies), (Some(BalanceEnd::Reached), 0));
+}
+
+#[test]
+fn blocks_that_are_only_busy_are_waited_for() {
+    let (mut world, blocks) = with_an_empty_node(8);
+    let strays = blocks.iter().map(|block| (NodeId(4), *block, Generation(1)));
+    world.event(Event::Unowned(strays.collect()));
+    assert_eq!(drops(&world.poll()).len(), blocks.len());
+    start(&mut world, TWO_PERCENT, 0);
+    let status = run_for(&mut world, &blocks, 2);
+    assert_eq!((status.ended, status.moved.copies), (None, 0));
+    for block in &blocks {
+        world.event(Event::Dropped(NodeId(4), *block, Generation(1)));
+    }
+    assert_eq!(run_for(&mut world, &blocks, 200).ended, Some(BalanceEnd::Reached));
+}
+
+/// While figures may or may not show a move, what a giver has for sure is often less than a block above the mean.
+#[test]
+fn it_says_that_nothing_fits_only_when_less_than_a_block_is_left() {
+    let (mut world, blocks) = with_an_empty_node(41);
+    start(&mut world, 1000, 0);
+    let status = run_for(&mut world, &blocks, 200);
+    assert_eq!(status.ended, Some(BalanceEnd::NothingFits), "{status:?}");
+    assert_eq!(world.replicas_on(4), 30);
+}
+
+#[test]
+fn it_keeps_to_its_limit_and_stops_when_told() {
+    let (mut world, _) = with_an_empty_node(40);
+    start(&mut world, TWO_PERCENT, LENGTH);
+    assert_eq!(copies(&world.poll()).len(), 1, "one a second");
+    world.advance_to(Duration::from_millis(900));
+    assert_eq!(copies(&world.poll()), []);
+    world.advance_to(Duration::from_secs(1));
+    assert_eq!(copies(&world.poll()).len(), 1);
+    world.event(Event::BalanceStopped);
+    world.advance_to(Duration::from_secs(5));
+    assert_eq!(copies(&world.poll()), []);
+    assert_eq!(world.balance().ended, Some(BalanceEnd::Stopped));
+}

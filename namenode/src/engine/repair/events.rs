@@ -1,0 +1,469 @@
+//! What an event means for the planner.
+
+use doldam_proto::digest::ChainingValue;
+use doldam_proto::fingerprint::ReplicaId;
+use doldam_proto::id::{BlockId, Generation, NodeId};
+use doldam_proto::wire::command::Change;
+use doldam_proto::wire::{
+    AddReplicaCommand, FinishOrder, MarkBadReplicaCommand, RemoveReplicaCommand, VerifyOrder, order,
+};
+
+use super::assess::Assessment;
+use super::replica_set::deletions::{Drop, DropReason, Key};
+use super::replica_set::over_replicated;
+use super::under_replicated::Place;
+use super::{Action, Doubt, Event, OrderEnd, RepairPlanner, SHORT_ORDER_TIMEOUT, Surroundings};
+use crate::engine::cluster::block_report::Finding;
+use crate::engine::cluster::{Mode, Node, Uptime};
+use crate::engine::namespace::view::{self, Block, Standing};
+use crate::engine::tables::StoreError;
+
+impl RepairPlanner {
+    /// Something happened at `now`.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn handle_event(
+        &mut self,
+        now: Uptime,
+        event: Event,
+        around: &Surroundings<'_>,
+    ) -> Result<(), StoreError> {
+        match event {
+            Event::NodeLive(node) => {
+                self.look_at_racks = true;
+                self.scans.stop_node(node);
+                self.scans.start_tracked();
+            }
+            Event::ModeChanged(node) => self.mode_changed(now, node, around),
+            Event::BalanceStarted { threshold_ppm, bytes_per_sec } => {
+                self.start_balance(now, threshold_ppm, bytes_per_sec);
+            }
+            Event::BalanceStopped => self.stop_balance(now),
+            Event::NodeSuspect(node) => {
+                self.end_tasks_of(node, around)?;
+                self.scans.start_node(node);
+            }
+            Event::NodeDead(node) => {
+                self.drops.forget_waiting(node);
+                self.end_tasks_of(node, around)?;
+                self.scans.start_node(node);
+            }
+            Event::NodeRegistered(node) => {
+                self.verifications.forget_node(node);
+                self.drops.registered(now, node, now + SHORT_ORDER_TIMEOUT);
+                self.end_tasks_of(node, around)?;
+            }
+            Event::NodeConfirmed(_) => self.scans.start_tracked(),
+            Event::NodeShown { node, at } => self.partings.shown(node, at),
+            Event::Touched(blocks) => {
+                for block in blocks {
+                    self.consider(block, around)?;
+                }
+            }
+            Event::Overflowed => self.scans.start_debts(),
+            Event::Unowned(replicas) => {
+                for (node, block, generation) in replicas {
+                    let why = DropReason::Unowned;
+                    self.drop_if_reachable(node, block, generation, why, around);
+                }
+            }
+            Event::Stored(node, replica, value) => self.stored(node, &replica, value, around)?,
+            Event::Dropped(node, block, generation) => {
+                self.dropped(now, (node, block, generation), around)?;
+            }
+            Event::Open(node, block, generation) => self.open(node, block, generation, around)?,
+            Event::Bad(node, block, generation) => {
+                self.joins.denied(now, (node, block, generation));
+                self.bad(node, block, generation, around)?;
+            }
+            Event::Suspected(node, block, generation) => {
+                self.verify(now, node, block, generation, around)?;
+            }
+            Event::Found(node, finding) => self.found(now, node, finding, around)?,
+            Event::Answered(node, order, end) => self.answered(now, (node, order), end, around)?,
+            Event::Proposed(change, end) => self.proposed(now, &change, end, around)?,
+        }
+        Ok(())
+    }
+
+    /// A node is to be emptied, may be away, or is in service again: all its blocks are looked at.
+    fn mode_changed(&mut self, now: Uptime, node: NodeId, around: &Surroundings<'_>) {
+        self.look_at_racks = true;
+        match around.cluster.mode(node) {
+            Mode::InService => {
+                self.scans.stop_passes(node);
+                self.scans.start_node(node);
+                self.scans.start_tracked();
+            }
+            Mode::Draining { .. } | Mode::Maintenance { .. } => {
+                self.scans.start_passes(now, node);
+                self.scans.start_tracked();
+            }
+        }
+    }
+
+    /// Looks at a block: is there something to do, to wait for, or nothing?
+    pub(super) fn consider(
+        &mut self,
+        id: BlockId,
+        around: &Surroundings<'_>,
+    ) -> Result<(), StoreError> {
+        let Some(block) = view::block(around.tables, id)?.filter(|block| !block.unlinked) else {
+            self.forget(id);
+            return Ok(());
+        };
+        let assessment = Assessment::of(&block, around.cluster);
+        let health = assessment.health();
+        self.cancel_needless(&block, &assessment, around);
+        if self.removing.contains_key(&id) {
+            self.queue.watch(id, health);
+        } else if assessment.copies_needed() > self.tasks.of_block(id).count()
+            || over_replicated::removal(&assessment, around.cluster, None).is_some()
+        {
+            if let Some((Place::Parked(until), _)) = self.queue.place(id) {
+                self.queue.park(id, health, until); // It waits on, and is told as it is now.
+            } else {
+                self.queue.make_ready(id, health);
+            }
+        } else if assessment.is_settled() && self.tasks.of_block(id).next().is_none() {
+            self.forget(id);
+        } else {
+            self.partings.forget(id);
+            self.queue.watch(id, health);
+        }
+        Ok(())
+    }
+
+    pub(super) fn forget(&mut self, id: BlockId) {
+        self.queue.forget(id);
+        self.partings.forget(id);
+        self.failed.remove(&id);
+        self.resumable.remove(&id);
+    }
+
+    pub(super) fn drop_if_reachable(
+        &mut self,
+        node: NodeId,
+        block: BlockId,
+        generation: Generation,
+        why: DropReason,
+        around: &Surroundings<'_>,
+    ) {
+        if around.cluster.node(node).is_some_and(Node::has_stream) {
+            self.drops.push(node, Drop { block, generation, why });
+        }
+    }
+
+    fn stored(
+        &mut self,
+        node: NodeId,
+        replica: &ReplicaId,
+        value: ChainingValue,
+        around: &Surroundings<'_>,
+    ) -> Result<(), StoreError> {
+        self.verifications.end(node, replica.block);
+        self.joins.told(&(node, replica.block, replica.generation));
+        if let Some(task) = self.tasks.mark_stored(replica.block, node) {
+            self.budget.give_back(task.source, task.target, task.bytes);
+        }
+        match view::standing(around.tables, node, replica)? {
+            Standing::Unlisted | Standing::Bad => self.propose_add(node, replica, value, around),
+            Standing::Unowned => {
+                let (block, generation) = (replica.block, replica.generation);
+                self.drop_if_reachable(node, block, generation, DropReason::Unowned, around);
+                Ok(())
+            }
+            Standing::Good | Standing::BeingWritten | Standing::Contradiction => {
+                self.end_task(replica.block, node);
+                self.consider(replica.block, around)
+            }
+        }
+    }
+
+    /// Has a replica join the set of its block, unless it may yet be dropped: then it is left to the next comparison
+    /// with its node. See [`joins`](super::replica_set::pending_additions).
+    fn propose_add(
+        &mut self,
+        node: NodeId,
+        replica: &ReplicaId,
+        value: ChainingValue,
+        around: &Surroundings<'_>,
+    ) -> Result<(), StoreError> {
+        let key = (node, replica.block, replica.generation);
+        if self.drops.is_under_way(&key) {
+            self.end_task(replica.block, node);
+            return self.consider(replica.block, around);
+        }
+        let Some(block) = view::block(around.tables, replica.block)? else { return Ok(()) };
+        if !self.joins.start(key) {
+            return Ok(());
+        }
+        let replaces = Assessment::of(&block, around.cluster).holder_to_replace();
+        self.actions.push(Action::Propose(Change::AddReplica(AddReplicaCommand {
+            block_id: replica.block.0,
+            generation: replica.generation.0,
+            length: replica.length,
+            chaining_value: value.to_bytes(),
+            node_id: node.0,
+            replaces_node_id: replaces.map_or(0, |node| node.0),
+        })));
+        Ok(())
+    }
+
+    /// The node has dropped what it had of a block under this generation.
+    fn dropped(
+        &mut self,
+        now: Uptime,
+        (node, id, generation): Key,
+        around: &Surroundings<'_>,
+    ) -> Result<(), StoreError> {
+        self.drops.dropped(node, id, generation);
+        self.queue.unpark(id); // The node may take it again.
+        if this_generation(id, generation, around)?.is_none() {
+            return Ok(()); // It can be in no set, nor join one.
+        }
+        self.joins.denied(now, (node, id, generation));
+        self.lost(node, id, generation, around)
+    }
+
+    /// The node no longer holds a replica that it may be in the set for.
+    pub(super) fn lost(
+        &mut self,
+        node: NodeId,
+        id: BlockId,
+        generation: Generation,
+        around: &Surroundings<'_>,
+    ) -> Result<(), StoreError> {
+        let Some(block) = this_generation(id, generation, around)? else { return Ok(()) };
+        if block.good == [node] {
+            return self.bad(node, id, generation, around); // The last one never leaves its set.
+        }
+        if block.good.contains(&node) || block.bad.contains(&node) {
+            self.doubted.insert((id, node, Doubt::Lost));
+            self.actions.push(Action::Propose(Change::RemoveReplica(RemoveReplicaCommand {
+                block_id: id.0,
+                generation: generation.0,
+                node_id: node.0,
+            })));
+        }
+        Ok(())
+    }
+
+    /// The node has a part of a block that nobody is writing there any more. It tells so until it is ordered to drop
+    /// it.
+    fn open(
+        &mut self,
+        node: NodeId,
+        id: BlockId,
+        generation: Generation,
+        around: &Surroundings<'_>,
+    ) -> Result<(), StoreError> {
+        let is_useless = if let Some(block) = this_generation(id, generation, around)? {
+            if block.good.is_empty() {
+                self.finish(node, &block, around);
+                return Ok(());
+            }
+            // Finished without this node. What a holder lacks may be in its part, and a copy may be on its way.
+            !block.good.contains(&node)
+                && !block.bad.contains(&node)
+                && !block.good.is_empty()
+                && !self.tasks.of_block(id).any(|task| task.target == node)
+        } else {
+            let replica = ReplicaId { block: id, generation, length: 0 };
+            view::standing(around.tables, node, &replica)? == Standing::Unowned
+        };
+        if is_useless {
+            self.drop_if_reachable(node, id, generation, DropReason::Unowned, around);
+        }
+        Ok(())
+    }
+
+    /// No good replica of the block is left, but the node has an open part of it. A crash may have taken only the names
+    /// from a replica: if all bytes are there, and are right, the node makes it one again, and tells.
+    ///
+    /// Not while the block is written on: its writer, or who recovers it, may go on with that very part. The node tells
+    /// of it again.
+    fn finish(&mut self, node: NodeId, block: &Block, around: &Surroundings<'_>) {
+        if block.being_written || !around.cluster.node(node).is_some_and(Node::has_stream) {
+            return;
+        }
+        let order = order::Kind::Finish(FinishOrder {
+            block_id: block.id.0,
+            generation: block.generation.0,
+            file_offset: block.offset,
+            length: block.length,
+            chaining_value: block.chaining_value.to_bytes(),
+        });
+        let order = self.order(order, self.timeout_for(block.length));
+        self.actions.push(Action::Order(node, order));
+    }
+
+    /// The node holds a replica that is bad. It tells so until it is ordered to drop it.
+    pub(super) fn bad(
+        &mut self,
+        node: NodeId,
+        id: BlockId,
+        generation: Generation,
+        around: &Surroundings<'_>,
+    ) -> Result<(), StoreError> {
+        self.verifications.end(node, id);
+        let Some(block) = this_generation(id, generation, around)? else {
+            let replica = ReplicaId { block: id, generation, length: 0 };
+            if view::standing(around.tables, node, &replica)? == Standing::Unowned {
+                self.drop_if_reachable(node, id, generation, DropReason::Unowned, around);
+            }
+            return Ok(());
+        };
+        if block.good.contains(&node) {
+            if self.doubted.insert((id, node, Doubt::Bad)) {
+                self.actions.push(Action::Propose(Change::MarkBadReplica(MarkBadReplicaCommand {
+                    block_id: id.0,
+                    generation: generation.0,
+                    node_id: node.0,
+                })));
+            }
+        } else if !block.bad.contains(&node) && !block.good.is_empty() {
+            // It has left its set already, and the order to drop it was lost.
+            self.drop_if_reachable(node, id, generation, DropReason::Bad, around);
+        }
+        Ok(())
+    }
+
+    fn verify(
+        &mut self,
+        now: Uptime,
+        node: NodeId,
+        id: BlockId,
+        generation: Generation,
+        around: &Surroundings<'_>,
+    ) -> Result<(), StoreError> {
+        let Some(block) = this_generation(id, generation, around)? else { return Ok(()) };
+        let is_reachable = around.cluster.node(node).is_some_and(Node::has_stream);
+        if !is_reachable || !block.good.contains(&node) {
+            return Ok(());
+        }
+        let timeout = self.timeout_for(block.length).max(SHORT_ORDER_TIMEOUT);
+        if self.verifications.start(now, (node, id), now + timeout) {
+            let order = order::Kind::Verify(VerifyOrder {
+                block_id: id.0,
+                generation: generation.0,
+                length: block.length,
+                chaining_value: block.chaining_value.to_bytes(),
+            });
+            let order = self.order(order, timeout);
+            self.actions.push(Action::Order(node, order));
+        }
+        Ok(())
+    }
+
+    fn found(
+        &mut self,
+        now: Uptime,
+        node: NodeId,
+        finding: Finding,
+        around: &Surroundings<'_>,
+    ) -> Result<(), StoreError> {
+        let replica = match finding {
+            // Each comparison finds the same until the set has changed.
+            Finding::Missing(block, _) if self.doubted.contains(&(block, node, Doubt::Lost)) => {
+                return Ok(());
+            }
+            Finding::Missing(block, generation) => {
+                return self.lost(node, block, generation, around);
+            }
+            Finding::Unexpected(replica) => replica,
+        };
+        let key = (node, replica.block, replica.generation);
+        let is_leaving = self.drops.is_ordered(node, replica.block)
+            || self.drops.is_waiting(&key)
+            || self.removing.contains_key(&replica.block)
+            || self.joins.is_denied(now, &key);
+        if is_leaving {
+            return Ok(()); // It is on its way out, or gone; the next comparison tells.
+        }
+        let standing = view::standing(around.tables, node, &replica)?;
+        if matches!(standing, Standing::Unlisted | Standing::Contradiction)
+            && view::SkippedIds::of(around.tables)?.is_ambiguous(&replica)
+        {
+            return self.found_ambiguous(now, node, &replica, around);
+        }
+        match standing {
+            Standing::Unlisted | Standing::Bad => {
+                let Some(block) = view::block(around.tables, replica.block)? else {
+                    return Ok(());
+                };
+                self.propose_add(node, &replica, block.chaining_value, around)
+            }
+            Standing::Unowned => {
+                let (block, generation) = (replica.block, replica.generation);
+                self.drop_if_reachable(node, block, generation, DropReason::Unowned, around);
+                Ok(())
+            }
+            // Of another length, if it is known at all: then its own check shows that it is bad.
+            Standing::Contradiction => {
+                self.verify(now, node, replica.block, replica.generation, around)
+            }
+            Standing::Good | Standing::BeingWritten => Ok(()),
+        }
+    }
+
+    /// The replica may have other bytes than its block. It goes if enough others surely are there. Else its node
+    /// compares the value: if that is right it tells of the replica, and if not it takes it for bad.
+    fn found_ambiguous(
+        &mut self,
+        now: Uptime,
+        node: NodeId,
+        replica: &ReplicaId,
+        around: &Surroundings<'_>,
+    ) -> Result<(), StoreError> {
+        let (id, generation) = (replica.block, replica.generation);
+        let Some(block) = this_generation(id, generation, around)? else { return Ok(()) };
+        if block.good.contains(&node) {
+            return self.verify(now, node, id, generation, around);
+        }
+        let assessment = Assessment::of(&block, around.cluster);
+        if over_replicated::sure_replicas(&assessment, around.cluster) >= assessment.wanted.max(1) {
+            self.drop_if_reachable(node, id, generation, DropReason::Surplus, around);
+        } else if self.verifications.start(now, (node, id), now + self.timeout_for(block.length)) {
+            self.finish(node, &block, around);
+        }
+        Ok(())
+    }
+
+    fn answered(
+        &mut self,
+        now: Uptime,
+        (node, order): (NodeId, u64),
+        end: OrderEnd,
+        around: &Surroundings<'_>,
+    ) -> Result<(), StoreError> {
+        if end == OrderEnd::Unsent && self.drops.unsent(now, node, order) {
+            return Ok(()); // It is ordered again.
+        }
+        if let Some(block) = self.drops.answered(node, order) {
+            self.queue.unpark(block);
+            return Ok(());
+        }
+        if end == OrderEnd::Done {
+            return Ok(()); // A copy ends with the word of its target.
+        }
+        match self.tasks.get(order) {
+            Some(task) if task.source == node && !task.is_stored => {
+                self.note_resumable(*task);
+                self.fail_task(now, order, around)
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+/// The committed block, if it is of this generation.
+fn this_generation(
+    id: BlockId,
+    generation: Generation,
+    around: &Surroundings<'_>,
+) -> Result<Option<Block>, StoreError> {
+    let block = view::block(around.tables, id)?;
+    Ok(block.filter(|block| block.generation == generation))
+}

@@ -1,0 +1,374 @@
+//! Tests of replicas that are about to join their sets, and about to be dropped: one of the two, whatever comes first.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use doldam_proto::id::{BlockId, Generation, NodeId};
+use doldam_proto::wire;
+use doldam_proto::wire::command::Change;
+use doldam_proto::wire::{MarkBadReplicaCommand, RemoveReplicaCommand, order};
+use proptest::prelude::*;
+
+use super::test_world::{LIMITS, LIVENESS, World, drops, proposals, replica};
+use super::{Action, Event, OrderEnd, ProposalEnd, RepairPlanner};
+use crate::engine::cluster::Uptime;
+use crate::engine::cluster::block_report::{ANSWER_MAX, Finding};
+
+const EXTRA: NodeId = NodeId(3);
+
+/// A block of node 1 alone, of which node 3 has a replica, too.
+fn with_an_extra() -> (World, BlockId) {
+    let mut world = World::new(&["/a", "/b", "/c"]);
+    let block = world.file("/f", 1, &[1]);
+    assert_eq!(world.poll(), []);
+    (world, block)
+}
+
+fn listed(block: BlockId) -> Event {
+    Event::Found(EXTRA, Finding::Unexpected(replica(block)))
+}
+
+fn unowned(block: BlockId) -> Event {
+    Event::Unowned(vec![(EXTRA, block, Generation(1))])
+}
+
+fn remove(block: BlockId, node: u32) -> Change {
+    Change::RemoveReplica(RemoveReplicaCommand { block_id: block.0, generation: 1, node_id: node })
+}
+
+#[test]
+fn what_is_ordered_dropped_joins_no_set_until_its_node_has_answered() {
+    let (mut world, block) = with_an_extra();
+    world.event(unowned(block));
+    let actions = world.poll();
+    let [Action::Order(EXTRA, order)] = &actions[..] else { panic!("{actions:?}") };
+    world.store(block, EXTRA.0);
+    assert_eq!(world.poll(), [], "it said so before it did as ordered");
+    world.event(Event::Answered(EXTRA, order.order_id, OrderEnd::Failed));
+    world.store(block, EXTRA.0);
+    assert_eq!(proposals(&world.poll()).len(), 1);
+}
+
+#[test]
+fn what_is_joining_its_set_is_not_dropped_unless_that_is_refused() {
+    let (mut world, block) = with_an_extra();
+    world.event(listed(block));
+    let joining = proposals(&world.poll()).remove(0);
+    world.event(listed(block));
+    world.event(unowned(block));
+    assert_eq!(world.poll(), []);
+    world.event(Event::Proposed(joining, ProposalEnd::Refused));
+    world.event(unowned(block));
+    assert_eq!(drops(&world.poll()), [(block.0, EXTRA.0)]);
+}
+
+#[test]
+fn what_its_node_lost_on_the_way_into_its_set_leaves_it_again_and_nothing_rests_on_it() {
+    let (mut world, block) = with_an_extra();
+    world.event(listed(block));
+    let joining = proposals(&world.poll()).remove(0);
+    world.event(Event::Dropped(EXTRA, block, Generation(1)));
+    world.carry_out(joining);
+    assert_eq!(world.poll(), [Action::Propose(remove(block, EXTRA.0))], "no surplus is trimmed");
+    world.carry_out(remove(block, EXTRA.0));
+    assert_eq!(world.good(block), BTreeSet::from([1]));
+}
+
+#[test]
+fn if_all_holders_lost_theirs_at_once_nothing_rests_on_the_one_that_stays_listed() {
+    let mut world = World::new(&["/a", "/b", "/c"]);
+    let block = world.file("/f", 2, &[1, 2]);
+    for node in [1, 2] {
+        world.event(Event::Found(NodeId(node), Finding::Missing(block, Generation(1))));
+    }
+    assert_eq!(proposals(&world.poll()), [remove(block, 1), remove(block, 2)]);
+    assert_eq!(world.carry_out(remove(block, 1)), ProposalEnd::Changed);
+    assert_eq!(world.carry_out(remove(block, 2)), ProposalEnd::Refused);
+    let bad = MarkBadReplicaCommand { block_id: block.0, generation: 1, node_id: 2 };
+    assert_eq!(world.poll(), [Action::Propose(Change::MarkBadReplica(bad))]);
+}
+
+#[test]
+fn a_loss_that_is_found_again_and_again_is_noted_once_at_a_time() {
+    for (replication, nodes) in [(1, &[2][..]), (2, &[1, 2])] {
+        let mut world = World::new(&["/a", "/b", "/c"]);
+        let block = world.file("/f", replication, nodes);
+        let gone = Event::Found(NodeId(2), Finding::Missing(block, Generation(1)));
+        world.event(gone.clone());
+        world.event(gone.clone());
+        let noted = proposals(&world.poll());
+        assert_eq!(noted.len(), 1);
+        world.event(Event::Proposed(noted[0].clone(), ProposalEnd::Refused));
+        world.event(gone);
+        assert!(!proposals(&world.poll()).is_empty(), "it is still to be noted");
+    }
+}
+
+#[test]
+fn a_drop_that_may_be_lost_is_ordered_again_under_its_number_when_its_node_registers() {
+    let (mut world, block) = with_an_extra();
+    world.event(unowned(block));
+    let actions = world.poll();
+    let [Action::Order(EXTRA, order)] = &actions[..] else { panic!("{actions:?}") };
+    world.come_back(EXTRA.0);
+    assert_eq!(world.poll(), actions, "the same order");
+    world.event(Event::Dropped(EXTRA, block, Generation(1)));
+    world.store(block, EXTRA.0);
+    assert_eq!(world.poll(), [], "one of the two orders may be on its way");
+    world.event(Event::Answered(EXTRA, order.order_id, OrderEnd::Done));
+    world.store(block, EXTRA.0);
+    assert_eq!(proposals(&world.poll()).len(), 1);
+}
+
+#[test]
+fn a_drop_that_could_not_be_sent_is_ordered_again_unless_the_replica_is_wanted_by_then() {
+    for is_wanted in [false, true] {
+        let (mut world, block) = with_an_extra();
+        world.event(unowned(block));
+        let actions = world.poll();
+        let [Action::Order(EXTRA, order)] = &actions[..] else { panic!("{actions:?}") };
+        world.event(Event::Answered(EXTRA, order.order_id, OrderEnd::Unsent));
+        assert_eq!(world.poll(), [], "its stream is full");
+        if is_wanted {
+            world.lose(1);
+        }
+        world.advance_to(Duration::from_secs(1));
+        assert_eq!(drops(&world.poll()).len(), usize::from(!is_wanted));
+        world.event(listed(block));
+        assert_eq!(proposals(&world.poll()).len(), usize::from(is_wanted));
+    }
+}
+
+/// What happens next.
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    /// A node lists what it holds ...
+    List(u32),
+    /// ... and some time later that is looked at.
+    Read(u32),
+    /// A node says that it has the block.
+    Tell(u32),
+    /// What a node has is taken for nobody's.
+    Disown(u32),
+    /// The oldest change is applied.
+    Apply,
+    /// A node carries out its oldest order.
+    Obey(u32),
+    SetReplication(u32),
+    Wait(u64),
+    Register(u32),
+    /// The namenode is started again.
+    Restart,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        4 => (1..=3_u32).prop_map(Step::List),
+        4 => (1..=3_u32).prop_map(Step::Read),
+        3 => (1..=3_u32).prop_map(Step::Tell),
+        2 => (1..=3_u32).prop_map(Step::Disown),
+        6 => Just(Step::Apply),
+        6 => (1..=3_u32).prop_map(Step::Obey),
+        2 => (1..=3_u32).prop_map(Step::SetReplication),
+        3 => (1..=40_u64).prop_map(Step::Wait),
+        1 => (1..=3_u32).prop_map(Step::Register),
+        1 => Just(Step::Restart),
+    ]
+}
+
+/// Whether a node had the block, and was in its set, at some time.
+struct List {
+    at: Uptime,
+    has_it: bool,
+    is_good: bool,
+}
+
+/// One block, and all that is on its way between the namenode and three nodes.
+struct Crossing {
+    world: World,
+    block: BlockId,
+    holders: BTreeSet<u32>,
+    lists: BTreeMap<u32, List>,
+    changes: VecDeque<Change>,
+    /// Each with the time from which on its node does not carry it out any more.
+    orders: BTreeMap<u32, VecDeque<(wire::Order, Uptime)>>,
+    /// How the orders that a node answered had ended, by their numbers: it carries out none twice.
+    ended: BTreeMap<(u32, u64), OrderEnd>,
+}
+
+impl Crossing {
+    /// Node 3 is in the set. Node 1 has a replica, too, and is the one that stays if one is too much.
+    fn new() -> Self {
+        let mut world = World::new(&["/a", "/b", "/c"]);
+        world.shows_at_once = false;
+        let block = world.file("/f", 1, &[3]);
+        Self {
+            world,
+            block,
+            holders: BTreeSet::from([1, 3]),
+            lists: BTreeMap::new(),
+            changes: VecDeque::new(),
+            orders: BTreeMap::new(),
+            ended: BTreeMap::new(),
+        }
+    }
+
+    fn take(&mut self, step: Step) {
+        match step {
+            Step::List(node) => self.list(node),
+            Step::Read(node) => self.read(node),
+            Step::Tell(node) if self.holders.contains(&node) => self.world.store(self.block, node),
+            Step::Tell(_) => {}
+            Step::Disown(node) => {
+                let replicas = vec![(NodeId(node), self.block, Generation(1))];
+                self.world.event(Event::Unowned(replicas));
+            }
+            Step::Apply => _ = self.apply(),
+            Step::Obey(node) => _ = self.obey(node),
+            Step::SetReplication(replication) => {
+                let path = "/f".to_owned();
+                let command = wire::SetReplicationCommand { path, replication };
+                self.world.apply(Change::SetReplication(command));
+            }
+            Step::Wait(secs) => self.world.advance_to(self.world.now + Duration::from_secs(secs)),
+            Step::Register(node) => {
+                self.lists.remove(&node);
+                self.world.come_back(node);
+            }
+            Step::Restart => {
+                self.lists.clear();
+                self.changes.clear();
+                self.orders.clear(); // Each node forgets them when it registers.
+                self.ended.clear();
+                self.world.planner = RepairPlanner::new(LIMITS, self.world.now);
+                (1..=3).for_each(|node| self.world.come_back(node));
+            }
+        }
+        self.plan();
+    }
+
+    fn list(&mut self, node: u32) {
+        let has_it = self.holders.contains(&node);
+        let is_good = self.world.good(self.block).contains(&node);
+        self.lists.insert(node, List { at: self.world.now, has_it, is_good });
+    }
+
+    /// As the inventory does it: what joined the set after the list was asked for is not missing.
+    fn read(&mut self, node: u32) {
+        let list = self.lists.remove(&node);
+        let Some(list) = list.filter(|list| self.world.now < list.at + ANSWER_MAX) else { return };
+        let is_good = self.world.good(self.block).contains(&node);
+        if !list.has_it && list.is_good && is_good {
+            let missing = Finding::Missing(self.block, Generation(1));
+            self.world.event(Event::Found(NodeId(node), missing));
+            return;
+        }
+        if list.has_it && !is_good {
+            let unexpected = Finding::Unexpected(replica(self.block));
+            self.world.event(Event::Found(NodeId(node), unexpected));
+        }
+        self.world.event(Event::NodeShown { node: NodeId(node), at: list.at });
+        self.world.confirm(NodeId(node));
+    }
+
+    fn apply(&mut self) -> bool {
+        let change = self.changes.pop_front();
+        change.map(|change| self.world.carry_out(change)).is_some()
+    }
+
+    fn obey(&mut self, node: u32) -> bool {
+        let next = self.orders.entry(node).or_default().pop_front();
+        let Some((wire::Order { order_id, kind, .. }, until)) = next else { return false };
+        if let Some(end) = self.ended.get(&(node, order_id)).copied() {
+            self.world.event(Event::Answered(NodeId(node), order_id, end));
+            return true;
+        }
+        let mut end = OrderEnd::Done;
+        match kind.filter(|_| self.world.now < until) {
+            Some(order::Kind::Drop(drop)) => {
+                if !drop.only_bad && self.holders.remove(&node) {
+                    self.world.event(Event::Dropped(NodeId(node), self.block, Generation(1)));
+                }
+            }
+            Some(order::Kind::Copy(copy)) if self.holders.contains(&node) => {
+                let target = copy.targets[0].node_id;
+                self.holders.insert(target);
+                self.world.store(self.block, target);
+            }
+            Some(order::Kind::Copy(_)) | None => end = OrderEnd::Failed,
+            Some(_) => {}
+        }
+        self.ended.insert((node, order_id), end);
+        self.world.event(Event::Answered(NodeId(node), order_id, end));
+        true
+    }
+
+    fn plan(&mut self) {
+        for action in self.world.poll() {
+            match action {
+                Action::Propose(change) => self.changes.push_back(change),
+                Action::Order(node, order) => {
+                    let time = Duration::from_millis(u64::from(order.deadline_ms));
+                    // Its time begins when it reaches its node, which may be late.
+                    let until = self.world.now + LIVENESS.dead_after + time;
+                    self.orders.entry(node.0).or_default().push_back((order, until));
+                }
+            }
+        }
+        self.check();
+    }
+
+    /// Somebody always has the block, and nobody in its set is about to drop it.
+    fn check(&self) {
+        assert!(!self.holders.is_empty(), "nobody has it any more");
+        let drops = |(order, until): &(wire::Order, Uptime)| match &order.kind {
+            Some(order::Kind::Drop(drop)) => !drop.only_bad && self.world.now < *until,
+            Some(_) | None => false,
+        };
+        for node in self.world.good(self.block) {
+            let is_new = |(order, _): &&(wire::Order, Uptime)| {
+                !self.ended.contains_key(&(node, order.order_id))
+            };
+            let mut orders = self.orders.get(&node).into_iter().flatten().filter(is_new);
+            assert!(!orders.any(drops), "node {node} is in the set, and is to drop its replica");
+        }
+    }
+
+    /// Nothing is late any more.
+    fn settle(&mut self) {
+        for _ in 0..150 {
+            self.take(Step::Wait(1));
+            for node in 1..=3 {
+                self.list(node);
+                self.read(node);
+                self.plan();
+            }
+            while self.apply() {
+                self.plan();
+            }
+            for node in 1..=3 {
+                while self.obey(node) {
+                    self.plan();
+                }
+            }
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+
+    #[test]
+    fn whatever_crosses_on_its_way_no_replica_is_in_its_set_and_dropped(
+        steps in prop::collection::vec(step(), 1..80),
+    ) {
+        let mut crossing = Crossing::new();
+        for step in steps {
+            crossing.take(step);
+        }
+        crossing.settle();
+        let block = crossing.world.block(crossing.block);
+        prop_assert_eq!(block.good.len(), block.wanted as usize);
+        prop_assert_eq!(crossing.world.good(crossing.block), crossing.holders);
+    }
+}

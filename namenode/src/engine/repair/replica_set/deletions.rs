@@ -1,0 +1,497 @@
+//! Replicas that datanodes are told to drop or to verify.
+//!
+//! Drops are queued per node and handed out a bounded number at a time. While a drop may still be carried out its node
+//! gets no new replica of that block, and the one it has joins no set ([`joins`](super::pending_additions)).
+//!
+//! It may be until the node has answered, or the deadline of the order is surely over. That begins when the node gets
+//! the order, and what was sent to a node that stood still or was cut off may wait for it in a buffer. But it reads
+//! what came by an old stream before it registers anew. So the drops of a node without a stream are not forgotten, and
+//! when it registers their time begins again.
+//!
+//! An order may be lost: its stream was closed, or full. Then it is given again, when the node registers anew or a
+//! moment later, if it is still right. It keeps its number, by which a node that has it after all does nothing twice.
+//! Only a good replica that was one too many is not ordered dropped again: one of those that stay may be lost by now.
+//! It is left to the inventory of its node, by which it joins its set, and [parts](super::pending_removals) anew.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
+use std::time::Duration;
+
+use doldam_proto::id::{BlockId, Generation, NodeId};
+
+use crate::engine::cluster::Uptime;
+
+/// Most drops one node is working on.
+pub const DROPS_ORDERED_MAX: usize = 4096;
+/// Most drops that wait for one node.
+pub const DROPS_WAITING_MAX: usize = 100_000;
+/// After this time an order that could not be sent is given again.
+const UNSENT_FOR: Duration = Duration::from_secs(1);
+
+/// Why a replica is to be dropped; each reason has its own condition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DropReason {
+    /// Its block is gone, or it never became part of its block.
+    Unowned,
+    /// There are more than wanted.
+    Surplus,
+    /// Its node is to be emptied, and there are enough others.
+    Drained,
+    /// It is bad or may be, and there is another that is not.
+    Bad,
+}
+
+impl DropReason {
+    /// Whether it holds whatever becomes of the other replicas for a moment.
+    fn is_lasting(self) -> bool {
+        match self {
+            Self::Unowned | Self::Bad => true,
+            Self::Surplus | Self::Drained => false,
+        }
+    }
+}
+
+/// A replica to be dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Drop {
+    /// Of which block.
+    pub block: BlockId,
+    /// Of which generation.
+    pub generation: Generation,
+    /// Why.
+    pub why: DropReason,
+}
+
+/// What a node has of a block under one generation; it may have parts under several.
+pub type Key = (NodeId, BlockId, Generation);
+
+/// All drops. What one of them costs does not depend on how many there are.
+#[derive(Debug, Default)]
+pub struct Drops {
+    waiting: BTreeMap<NodeId, Waiting>,
+    ordered: BTreeMap<Key, Ordered>,
+    by_order: BTreeMap<u64, Key>,
+    /// The drops each node is working on.
+    working: BTreeMap<NodeId, usize>,
+    until: BTreeSet<(Uptime, u64)>,
+    /// Drops whose orders may be lost, by the time from which on each is to be ordered again.
+    lost: BTreeMap<NodeId, BTreeSet<(Uptime, BlockId, Generation)>>,
+}
+
+/// What waits for one node, each replica once.
+#[derive(Debug, Default)]
+struct Waiting {
+    order: VecDeque<(BlockId, Generation)>,
+    why: BTreeMap<(BlockId, Generation), DropReason>,
+}
+
+#[derive(Debug)]
+struct Ordered {
+    order: u64,
+    why: DropReason,
+    until: Uptime,
+    /// How many orders of this number may have reached the node.
+    times: u32,
+    /// From when on it is to be ordered again, if it may be lost.
+    again_at: Option<Uptime>,
+}
+
+impl Drops {
+    /// Queues a drop. Beyond the bound it is left to the node's inventory.
+    pub fn push(&mut self, node: NodeId, drop: Drop) {
+        if self.ordered.contains_key(&key(node, &drop)) {
+            return;
+        }
+        let waiting = self.waiting.entry(node).or_default();
+        let replica = (drop.block, drop.generation);
+        if let Some(why) = waiting.why.get_mut(&replica) {
+            *why = drop.why;
+        } else if waiting.order.len() < DROPS_WAITING_MAX {
+            waiting.order.push_back(replica);
+            waiting.why.insert(replica, drop.why);
+        }
+    }
+
+    /// The next drop for `node`, unless it has enough to do.
+    pub fn next_for(&mut self, node: NodeId) -> Option<Drop> {
+        if self.working.get(&node).is_some_and(|working| *working >= DROPS_ORDERED_MAX) {
+            return None;
+        }
+        let waiting = self.waiting.get_mut(&node)?;
+        let next = waiting.order.pop_front();
+        let next = next.and_then(|(block, generation)| {
+            let why = waiting.why.remove(&(block, generation))?;
+            Some(Drop { block, generation, why })
+        });
+        if waiting.order.is_empty() {
+            self.waiting.remove(&node);
+        }
+        next
+    }
+
+    /// The next drop of `node` that is to be ordered again at `now`, with the number of its order.
+    pub fn next_lost(&mut self, now: Uptime, node: NodeId) -> Option<(u64, Drop)> {
+        let first = self.lost.get(&node)?.first().copied();
+        let (at, block, generation) = first.filter(|(at, ..)| *at <= now)?;
+        self.forget_lost(node, (at, block, generation));
+        let ordered = self.ordered.get_mut(&(node, block, generation))?;
+        ordered.again_at = None;
+        Some((ordered.order, Drop { block, generation, why: ordered.why }))
+    }
+
+    /// The drop, which [`next_for`](Self::next_for) or [`next_lost`](Self::next_lost) gave, was ordered; until `until`
+    /// it may be carried out.
+    pub fn ordered(&mut self, order: u64, node: NodeId, drop: &Drop, until: Uptime) {
+        let key = key(node, drop);
+        let before = self.end(key);
+        let is_same = before.as_ref().is_none_or(|before| before.order == order);
+        debug_assert!(is_same, "{key:?} is ordered twice");
+        let times = before.map_or(0, |before| before.times) + 1;
+        let ordered = Ordered { order, why: drop.why, until, times, again_at: None };
+        self.ordered.insert(key, ordered);
+        self.by_order.insert(order, key);
+        self.until.insert((until, order));
+        *self.working.entry(node).or_default() += 1;
+    }
+
+    /// This node answered an order; the block if it was a drop of its own.
+    pub fn answered(&mut self, node: NodeId, order: u64) -> Option<BlockId> {
+        let key = *self.by_order.get(&order).filter(|key| key.0 == node)?;
+        self.end(key);
+        Some(key.1)
+    }
+
+    /// An order could not be sent to this node; whether it is a drop that is ordered again.
+    pub fn unsent(&mut self, now: Uptime, node: NodeId, order: u64) -> bool {
+        let Some(key) = self.by_order.get(&order).filter(|key| key.0 == node) else { return false };
+        let ordered = self.ordered.get_mut(key).filter(|ordered| ordered.why.is_lasting());
+        let Some(ordered) = ordered else { return false };
+        ordered.times = ordered.times.saturating_sub(1);
+        order_again(&mut self.lost, *key, ordered, now + UNSENT_FOR);
+        true
+    }
+
+    /// The drop that may be lost is not right any more. It is over if no order of it can have reached its node.
+    pub fn give_up(&mut self, node: NodeId, drop: &Drop) {
+        let key = key(node, drop);
+        if self.ordered.get(&key).is_some_and(|ordered| ordered.times == 0) {
+            self.end(key);
+        }
+    }
+
+    /// The node said that it dropped a replica. If that was ordered more than once the last order may still be on its
+    /// way: its answer is waited for.
+    pub fn dropped(&mut self, node: NodeId, block: BlockId, generation: Generation) {
+        let key = (node, block, generation);
+        if self.ordered.get(&key).is_some_and(|ordered| ordered.times <= 1) {
+            self.end(key);
+        }
+    }
+
+    /// The node registered: what it was ordered before has reached it by now, or never will. Until `until` it may be
+    /// carried out.
+    pub fn registered(&mut self, now: Uptime, node: NodeId, until: Uptime) {
+        let of_node =
+            (node, BlockId(0), Generation(0))..=(node, BlockId(u64::MAX), Generation(u64::MAX));
+        for (key, ordered) in self.ordered.range_mut(of_node) {
+            self.until.remove(&(ordered.until, ordered.order));
+            ordered.until = ordered.until.max(until);
+            self.until.insert((ordered.until, ordered.order));
+            if ordered.why.is_lasting() {
+                order_again(&mut self.lost, *key, ordered, now);
+            }
+        }
+    }
+
+    /// Forgets drops that can no longer be carried out, and returns their blocks. Those of a node without a stream wait
+    /// until it has registered.
+    pub fn expire(&mut self, now: Uptime, has_stream: impl Fn(NodeId) -> bool) -> Vec<BlockId> {
+        let mut blocks = Vec::new();
+        while let Some((until, order)) = self.until.first().copied()
+            && until <= now
+        {
+            self.until.remove(&(until, order));
+            if let Some(key) = self.by_order.get(&order).copied()
+                && has_stream(key.0)
+            {
+                self.end(key);
+                blocks.push(key.1);
+            }
+        }
+        blocks
+    }
+
+    fn end(&mut self, key: Key) -> Option<Ordered> {
+        let ended = self.ordered.remove(&key)?;
+        self.by_order.remove(&ended.order);
+        self.until.remove(&(ended.until, ended.order));
+        if let Some(at) = ended.again_at {
+            self.forget_lost(key.0, (at, key.1, key.2));
+        }
+        if let btree_map::Entry::Occupied(mut working) = self.working.entry(key.0) {
+            *working.get_mut() -= 1;
+            if *working.get() == 0 {
+                working.remove();
+            }
+        }
+        Some(ended)
+    }
+
+    /// The drop is no more among those that may be lost.
+    fn forget_lost(&mut self, node: NodeId, drop: (Uptime, BlockId, Generation)) {
+        if let btree_map::Entry::Occupied(mut lost) = self.lost.entry(node) {
+            lost.get_mut().remove(&drop);
+            if lost.get().is_empty() {
+                lost.remove();
+            }
+        }
+    }
+
+    /// The node is gone: what waits for it is left to its inventory.
+    pub fn forget_waiting(&mut self, node: NodeId) {
+        self.waiting.remove(&node);
+    }
+
+    /// Whether this very replica may be about to be dropped.
+    pub fn is_under_way(&self, key: &Key) -> bool {
+        self.ordered.contains_key(key)
+    }
+
+    /// Whether a drop of this very replica waits to be ordered, if it is right then.
+    pub fn is_waiting(&self, (node, block, generation): &Key) -> bool {
+        let waiting = self.waiting.get(node);
+        waiting.is_some_and(|waiting| waiting.why.contains_key(&(*block, *generation)))
+    }
+
+    /// Whether `node` may be about to drop something of `block`.
+    pub fn is_ordered(&self, node: NodeId, block: BlockId) -> bool {
+        let of_block = (node, block, Generation(0))..=(node, block, Generation(u64::MAX));
+        self.ordered.range(of_block).next().is_some()
+    }
+
+    /// Nodes for which drops wait, or are to be ordered again.
+    pub fn nodes_waiting(&self) -> BTreeSet<NodeId> {
+        self.waiting.keys().chain(self.lost.keys()).copied().collect()
+    }
+
+    /// Drops that wait for `node`, or that it is working on.
+    pub fn pending(&self, node: NodeId) -> usize {
+        let waiting = self.waiting.get(&node).map_or(0, |waiting| waiting.order.len());
+        waiting + self.working.get(&node).copied().unwrap_or_default()
+    }
+
+    /// All drops that wait.
+    pub fn waiting(&self) -> usize {
+        self.waiting.values().map(|waiting| waiting.order.len()).sum()
+    }
+}
+
+/// Notes that a drop is to be ordered again from `at` on.
+fn order_again(
+    lost: &mut BTreeMap<NodeId, BTreeSet<(Uptime, BlockId, Generation)>>,
+    (node, block, generation): Key,
+    ordered: &mut Ordered,
+    at: Uptime,
+) {
+    let of_node = lost.entry(node).or_default();
+    if let Some(before) = ordered.again_at.replace(at) {
+        of_node.remove(&(before, block, generation));
+    }
+    of_node.insert((at, block, generation));
+}
+
+fn key(node: NodeId, drop: &Drop) -> Key {
+    (node, drop.block, drop.generation)
+}
+
+/// Verifications that were ordered, so that many readers of one bad replica cause one check.
+#[derive(Debug, Default)]
+pub struct Verifications {
+    until: BTreeMap<(NodeId, BlockId), Uptime>,
+}
+
+/// Most verifications under way in the whole cluster.
+pub const VERIFICATIONS_MAX: usize = 10_000;
+
+impl Verifications {
+    /// Whether a verification may be ordered now; if so it counts as ordered until `until`.
+    pub fn start(&mut self, now: Uptime, key: (NodeId, BlockId), until: Uptime) -> bool {
+        if self.until.len() >= VERIFICATIONS_MAX {
+            self.until.retain(|_, until| *until > now);
+        }
+        let is_under_way = self.until.get(&key).is_some_and(|until| *until > now);
+        if is_under_way || self.until.len() >= VERIFICATIONS_MAX {
+            return false;
+        }
+        self.until.insert(key, until);
+        true
+    }
+
+    /// What was under way on a node ended with its stream.
+    pub fn forget_node(&mut self, node: NodeId) {
+        self.until.retain(|(other, _), _| *other != node);
+    }
+
+    /// The check of a replica ended.
+    pub fn end(&mut self, node: NodeId, block: BlockId) {
+        self.until.remove(&(node, block));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodeId = NodeId(1);
+    const BLOCK: BlockId = BlockId(7);
+    const UNTIL: Duration = Duration::from_mins(1);
+
+    fn drop_of(block: BlockId, generation: u64) -> Drop {
+        Drop { block, generation: Generation(generation), why: DropReason::Unowned }
+    }
+
+    #[test]
+    fn a_node_works_on_a_bounded_number_of_drops() {
+        let mut drops = Drops::default();
+        for block in 0..=DROPS_ORDERED_MAX as u64 {
+            drops.push(NODE, drop_of(BlockId(block), 1));
+        }
+        for order in 0..DROPS_ORDERED_MAX as u64 {
+            let next = drops.next_for(NODE).unwrap();
+            drops.ordered(order, NODE, &next, UNTIL);
+        }
+        assert_eq!(drops.next_for(NODE), None);
+        let answered = (drops.answered(NODE, 0), drops.answered(NODE, 0));
+        assert_eq!(answered, (Some(BlockId(0)), None));
+        assert_eq!(drops.next_for(NODE).unwrap().block, BlockId(DROPS_ORDERED_MAX as u64));
+        assert_eq!(drops.waiting(), 0);
+    }
+
+    #[test]
+    fn a_drop_may_be_carried_out_until_it_is_reported_or_its_time_is_up() {
+        let mut drops = Drops::default();
+        drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
+        drops.expire(UNTIL.saturating_sub(Duration::from_nanos(1)), |_| true);
+        assert!(drops.is_ordered(NODE, BLOCK));
+        drops.expire(UNTIL, |_| true);
+        assert!(!drops.is_ordered(NODE, BLOCK));
+        drops.ordered(2, NODE, &drop_of(BLOCK, 1), UNTIL);
+        drops.dropped(NODE, BLOCK, Generation(1));
+        assert!(!drops.is_ordered(NODE, BLOCK) && drops.answered(NODE, 2).is_none());
+    }
+
+    #[test]
+    fn a_node_that_was_away_may_carry_out_what_it_was_ordered_before_when_it_is_back() {
+        let mut drops = Drops::default();
+        drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
+        drops.expire(UNTIL * 9, |_| false);
+        assert!(drops.is_ordered(NODE, BLOCK), "it may wait in a buffer");
+        drops.registered(UNTIL * 9, NodeId(2), UNTIL * 9);
+        drops.registered(UNTIL * 9, NODE, UNTIL * 10);
+        drops.expire(UNTIL * 9, |_| true);
+        assert!(drops.is_ordered(NODE, BLOCK));
+        drops.expire(UNTIL * 10, |_| true);
+        assert!(!drops.is_ordered(NODE, BLOCK));
+    }
+
+    #[test]
+    fn an_answer_ends_no_drop_of_another_node() {
+        let mut drops = Drops::default();
+        drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
+        assert_eq!(drops.answered(NodeId(2), 1), None);
+        assert!(drops.is_ordered(NODE, BLOCK));
+    }
+
+    #[test]
+    fn each_generation_is_dropped_by_itself() {
+        let mut drops = Drops::default();
+        drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
+        drops.push(NODE, drop_of(BLOCK, 1));
+        assert_eq!(drops.next_for(NODE), None, "it is under way");
+        drops.push(NODE, drop_of(BLOCK, 2));
+        let next = drops.next_for(NODE).unwrap();
+        drops.ordered(2, NODE, &next, UNTIL);
+        assert!(drops.answered(NODE, 1).is_some() && drops.is_ordered(NODE, BLOCK), "the other is");
+        assert!(drops.answered(NODE, 2).is_some() && !drops.is_ordered(NODE, BLOCK));
+    }
+
+    #[test]
+    fn a_drop_that_was_queued_twice_is_ordered_once_at_a_time() {
+        let mut drops = Drops::default();
+        drops.push(NODE, drop_of(BLOCK, 1));
+        drops.push(NODE, drop_of(BLOCK, 1));
+        assert_eq!((drops.waiting(), drops.is_waiting(&(NODE, BLOCK, Generation(1)))), (1, true));
+        let next = drops.next_for(NODE).unwrap();
+        drops.ordered(1, NODE, &next, UNTIL);
+        assert_eq!((drops.next_for(NODE), drops.waiting()), (None, 0));
+    }
+
+    #[test]
+    fn what_ended_in_any_way_makes_room_for_others_and_leaves_nothing_behind() {
+        let mut drops = Drops::default();
+        for order in 0..3 {
+            drops.ordered(order, NODE, &drop_of(BlockId(order), 1), UNTIL * (1 + order as u32));
+        }
+        assert_eq!(drops.working[&NODE], 3);
+        drops.answered(NODE, 1);
+        drops.expire(UNTIL, |_| true);
+        assert_eq!(drops.working[&NODE], 1);
+        drops.dropped(NODE, BlockId(2), Generation(1));
+        drops.expire(UNTIL * 9, |_| true);
+        drops.ordered(3, NODE, &drop_of(BLOCK, 1), UNTIL);
+        assert!(drops.unsent(UNTIL, NODE, 3));
+        drops.answered(NODE, 3);
+        let Drops { waiting, ordered, by_order, working, until, lost } = drops;
+        assert!(waiting.is_empty() && ordered.is_empty() && by_order.is_empty());
+        assert!(working.is_empty() && until.is_empty() && lost.is_empty());
+    }
+
+    #[test]
+    fn what_may_be_lost_is_ordered_again_by_its_number_when_its_node_registers() {
+        let mut drops = Drops::default();
+        drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
+        assert_eq!(drops.next_lost(UNTIL, NODE), None);
+        drops.registered(UNTIL, NODE, UNTIL * 2);
+        assert_eq!(drops.nodes_waiting(), BTreeSet::from([NODE]));
+        let (order, again) = drops.next_lost(UNTIL, NODE).unwrap();
+        assert_eq!((order, again), (1, drop_of(BLOCK, 1)));
+        drops.ordered(order, NODE, &again, UNTIL * 2);
+        assert_eq!((drops.next_lost(UNTIL * 2, NODE), drops.pending(NODE)), (None, 1));
+        drops.dropped(NODE, BLOCK, Generation(1));
+        assert!(drops.is_ordered(NODE, BLOCK), "the second order may be on its way");
+        assert!(drops.answered(NODE, 1).is_some() && !drops.is_ordered(NODE, BLOCK));
+    }
+
+    #[test]
+    fn an_order_that_could_not_be_sent_is_given_again_after_a_moment_or_is_over() {
+        let mut drops = Drops::default();
+        drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
+        assert!(!drops.unsent(UNTIL, NodeId(2), 1) && drops.unsent(UNTIL, NODE, 1));
+        let again_at = UNTIL + UNSENT_FOR;
+        let just_before = again_at.saturating_sub(Duration::from_nanos(1));
+        assert_eq!(drops.next_lost(just_before, NODE), None);
+        let (_, again) = drops.next_lost(again_at, NODE).unwrap();
+        drops.give_up(NODE, &again);
+        assert!(!drops.is_ordered(NODE, BLOCK), "its node never heard of it");
+    }
+
+    #[test]
+    fn a_good_replica_that_was_one_too_many_is_not_ordered_dropped_again() {
+        for why in [DropReason::Surplus, DropReason::Drained] {
+            let mut drops = Drops::default();
+            drops.ordered(1, NODE, &Drop { why, ..drop_of(BLOCK, 1) }, UNTIL);
+            drops.registered(UNTIL, NODE, UNTIL * 2);
+            assert!(!drops.unsent(UNTIL, NODE, 1));
+            assert_eq!(drops.next_lost(UNTIL * 9, NODE), None);
+        }
+    }
+
+    #[test]
+    fn many_reports_of_one_replica_cause_one_check_at_a_time() {
+        let mut checks = Verifications::default();
+        assert!(checks.start(Duration::ZERO, (NODE, BLOCK), UNTIL));
+        assert!(!checks.start(Duration::ZERO, (NODE, BLOCK), UNTIL));
+        assert!(checks.start(UNTIL, (NODE, BLOCK), UNTIL * 2), "the first one was lost");
+        checks.end(NODE, BLOCK);
+        assert!(checks.start(UNTIL, (NODE, BLOCK), UNTIL * 2));
+    }
+}

@@ -1,0 +1,274 @@
+//! Good replicas that are to leave their sets: there are more than wanted, or their nodes are to be emptied.
+//!
+//! A set lists what its nodes had when they were last compared. One of them may have lost its replica a moment ago,
+//! with the data folder that it was in, and nobody has heard of it yet: if the one too many went now, it might be the
+//! last. So a replica *parts*. The nodes that keep the others, as many as are wanted, are asked what they have, and it
+//! leaves once each of them was shown to have all that it is listed with, by answers to questions that were asked after
+//! the parting began. A node that lacks its replica shows that instead: it leaves the set itself, and the block is
+//! looked at anew.
+//!
+//! What is compared is a whole node ([`inventory`](crate::engine::cluster::block_report)), and all partings that wait for
+//! it share that. So a million replicas that are to leave cost a few questions to each node, and not some for each
+//! replica. A bounded number of them part at once; the others wait for their turn in the queue.
+//!
+//! What its own node has not noticed no answer can show: a folder that failed while nobody used it, until the datanode
+//! looks at it again (`disk_check_interval`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use doldam_proto::id::{BlockId, NodeId};
+
+use super::deletions::Key;
+use crate::engine::cluster::Uptime;
+
+/// Most partings under way.
+pub const PARTINGS_MAX: usize = 65_536;
+/// A block whose replica has been parting for so long is looked at again: it may be gone, or others may keep it by now.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_mins(1);
+
+/// Who leaves, and who stays.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Parting {
+    /// The replica that is to leave.
+    pub leaves: Key,
+    /// The nodes that have the others, as many as there are to be.
+    pub keepers: Vec<NodeId>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Partings {
+    under_way: BTreeMap<BlockId, UnderWay>,
+    /// Each under the first of its keepers that is still to be shown.
+    awaited: BTreeSet<(NodeId, Uptime, BlockId)>,
+    look_at: BTreeSet<(Uptime, BlockId)>,
+    /// When each node was last asked of which the answer showed that nothing is missing.
+    asked_at: BTreeMap<NodeId, Uptime>,
+    /// The keepers that are to be asked, and when the latest parting of each began.
+    wanted: BTreeMap<NodeId, Uptime>,
+    /// Nodes that were shown since the partings that wait for them were gone through.
+    news: BTreeSet<NodeId>,
+}
+
+#[derive(Debug)]
+struct UnderWay {
+    parting: Parting,
+    since: Uptime,
+    /// The keeper under which it is in `awaited`; `None` once all were shown.
+    awaits: Option<NodeId>,
+    look_at: Uptime,
+}
+
+impl Partings {
+    /// Whether the replica may leave now; then its parting is over. If not it is under way from now on, unless it was
+    /// already, and its block is [due](Self::due) when that may have changed.
+    pub fn may_leave(&mut self, now: Uptime, parting: Parting) -> bool {
+        let (_, block, _) = parting.leaves;
+        let before = self.end(block).filter(|before| before.parting == parting);
+        let since = before.map_or(now, |before| before.since);
+        let awaits = first_to_be_shown(&parting.keepers, since, &self.asked_at);
+        let Some(first) = awaits else { return true };
+        for keeper in &parting.keepers {
+            let wanted = self.wanted.entry(*keeper).or_default();
+            *wanted = since.max(*wanted);
+        }
+        let look_at = now + LOOK_AGAIN_AFTER;
+        self.awaited.insert((first, since, block));
+        self.look_at.insert((look_at, block));
+        self.under_way.insert(block, UnderWay { parting, since, awaits, look_at });
+        false
+    }
+
+    /// The node was asked at this time, and has all that it was listed with then.
+    pub fn shown(&mut self, node: NodeId, asked_at: Uptime) {
+        self.asked_at.insert(node, asked_at);
+        if self.wanted.get(&node).is_some_and(|since| *since <= asked_at) {
+            self.wanted.remove(&node);
+        }
+        self.news.insert(node);
+    }
+
+    /// Whether a parting waits for this node to be asked.
+    pub fn awaits(&self, node: NodeId) -> bool {
+        !self.under_way.is_empty() && self.wanted.contains_key(&node)
+    }
+
+    /// The next block whose replica may be able to leave now, or has been parting for long.
+    pub fn due(&mut self, now: Uptime) -> Option<BlockId> {
+        while let Some(node) = self.news.first().copied() {
+            let asked_at = self.asked_at.get(&node).copied().unwrap_or_default();
+            let shown = (node, Uptime::ZERO, BlockId(0))..=(node, asked_at, BlockId(u64::MAX));
+            let Some(next) = self.awaited.range(shown).next().copied() else {
+                self.news.remove(&node);
+                continue;
+            };
+            self.awaited.remove(&next);
+            let (_, since, block) = next;
+            let Some(under_way) = self.under_way.get_mut(&block) else { continue };
+            let keepers = &under_way.parting.keepers;
+            under_way.awaits = first_to_be_shown(keepers, since, &self.asked_at);
+            match under_way.awaits {
+                Some(keeper) => _ = self.awaited.insert((keeper, since, block)),
+                None => return Some(block),
+            }
+        }
+        let (look_at, block) = self.look_at.first().copied().filter(|(at, _)| *at <= now)?;
+        self.look_at.remove(&(look_at, block));
+        let under_way = self.under_way.get_mut(&block)?;
+        under_way.look_at = now + LOOK_AGAIN_AFTER;
+        self.look_at.insert((under_way.look_at, block));
+        Some(block)
+    }
+
+    /// Whether blocks may be due because of what was shown.
+    pub fn has_news(&self) -> bool {
+        !self.news.is_empty()
+    }
+
+    /// The node whose replica of `block` is parting.
+    pub fn leaves(&self, block: BlockId) -> Option<NodeId> {
+        self.under_way.get(&block).map(|under_way| under_way.parting.leaves.0)
+    }
+
+    /// No replica of `block` is to leave any more.
+    pub fn forget(&mut self, block: BlockId) {
+        self.end(block);
+    }
+
+    /// Gives all partings up, for what their keepers showed grows old. Whether there were any.
+    pub fn clear(&mut self) -> bool {
+        let had_any = !self.under_way.is_empty();
+        let asked_at = std::mem::take(&mut self.asked_at);
+        *self = Self { asked_at, ..Self::default() };
+        had_any
+    }
+
+    /// How many more may begin.
+    pub fn room(&self) -> usize {
+        PARTINGS_MAX.saturating_sub(self.under_way.len())
+    }
+
+    fn end(&mut self, block: BlockId) -> Option<UnderWay> {
+        let ended = self.under_way.remove(&block)?;
+        if let Some(keeper) = ended.awaits {
+            self.awaited.remove(&(keeper, ended.since, block));
+        }
+        self.look_at.remove(&(ended.look_at, block));
+        Some(ended)
+    }
+}
+
+/// The first of `keepers` of which no answer is known to a question that was asked at `since` or later.
+fn first_to_be_shown(
+    keepers: &[NodeId],
+    since: Uptime,
+    asked_at: &BTreeMap<NodeId, Uptime>,
+) -> Option<NodeId> {
+    let is_shown = |keeper: &&NodeId| asked_at.get(keeper).is_some_and(|at| *at >= since);
+    keepers.iter().find(|keeper| !is_shown(keeper)).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use doldam_proto::id::Generation;
+
+    use super::*;
+
+    const BLOCK: BlockId = BlockId(7);
+    const SINCE: Uptime = Duration::from_secs(10);
+
+    fn parting(block: BlockId, keepers: &[u32]) -> Parting {
+        let leaves = (NodeId(1), block, Generation(1));
+        Parting { leaves, keepers: keepers.iter().copied().map(NodeId).collect() }
+    }
+
+    fn all_due(partings: &mut Partings, now: Uptime) -> Vec<BlockId> {
+        std::iter::from_fn(|| partings.due(now)).collect()
+    }
+
+    #[test]
+    fn a_replica_leaves_once_every_keeper_was_asked_after_that_was_to_be_and_not_before() {
+        let just_before = SINCE.saturating_sub(Duration::from_nanos(1));
+        let mut partings = Partings::default();
+        partings.shown(NodeId(2), just_before);
+        partings.shown(NodeId(3), just_before);
+        assert!(!partings.may_leave(SINCE, parting(BLOCK, &[2, 3])));
+        assert!(partings.awaits(NodeId(2)) && partings.awaits(NodeId(3)));
+        assert!(!partings.awaits(NodeId(1)), "it matters only who stays");
+        partings.shown(NodeId(2), SINCE);
+        assert_eq!(all_due(&mut partings, SINCE), []);
+        assert!(!partings.awaits(NodeId(2)) && partings.awaits(NodeId(3)));
+        partings.shown(NodeId(3), just_before);
+        assert_eq!(all_due(&mut partings, SINCE), []);
+        partings.shown(NodeId(3), SINCE);
+        assert_eq!(all_due(&mut partings, SINCE), [BLOCK]);
+        assert!(partings.may_leave(SINCE * 2, parting(BLOCK, &[2, 3])));
+    }
+
+    #[test]
+    fn where_others_stay_or_another_leaves_the_parting_begins_anew() {
+        let other_leaves =
+            Parting { leaves: (NodeId(4), BLOCK, Generation(1)), ..parting(BLOCK, &[2]) };
+        let newer = Parting { leaves: (NodeId(1), BLOCK, Generation(2)), ..parting(BLOCK, &[2]) };
+        for other in [parting(BLOCK, &[2, 3]), parting(BLOCK, &[3]), other_leaves, newer] {
+            let mut partings = Partings::default();
+            assert!(!partings.may_leave(SINCE, parting(BLOCK, &[2])));
+            partings.shown(NodeId(2), SINCE);
+            partings.shown(NodeId(3), SINCE);
+            assert!(!partings.may_leave(SINCE * 2, other.clone()), "{other:?}");
+            assert_eq!(partings.leaves(BLOCK), Some(other.leaves.0));
+        }
+    }
+
+    #[test]
+    fn all_that_wait_for_a_node_share_its_answer() {
+        let blocks: Vec<BlockId> = (0..1000).map(BlockId).collect();
+        let mut partings = Partings::default();
+        for block in &blocks {
+            assert!(!partings.may_leave(SINCE, parting(*block, &[2, 3])));
+        }
+        assert_eq!(partings.room(), PARTINGS_MAX - 1000);
+        partings.shown(NodeId(3), SINCE);
+        partings.shown(NodeId(2), SINCE);
+        assert_eq!(all_due(&mut partings, SINCE), blocks);
+    }
+
+    #[test]
+    fn what_parts_for_long_is_looked_at_again_and_does_not_begin_anew_for_that() {
+        let mut partings = Partings::default();
+        assert!(!partings.may_leave(SINCE, parting(BLOCK, &[2])));
+        let again = SINCE + LOOK_AGAIN_AFTER;
+        assert_eq!(partings.due(again.saturating_sub(Duration::from_nanos(1))), None);
+        assert_eq!(all_due(&mut partings, again), [BLOCK]);
+        assert!(!partings.may_leave(again, parting(BLOCK, &[2])));
+        partings.shown(NodeId(2), SINCE);
+        assert!(partings.may_leave(again, parting(BLOCK, &[2])));
+    }
+
+    #[test]
+    fn however_a_parting_ends_it_leaves_nothing_behind() {
+        let (left, gone) = (BlockId(1), BlockId(2));
+        let mut partings = Partings::default();
+        for block in [left, gone] {
+            assert!(!partings.may_leave(SINCE, parting(block, &[2])));
+        }
+        partings.forget(gone);
+        partings.shown(NodeId(2), SINCE);
+        assert_eq!(all_due(&mut partings, SINCE), [left]);
+        assert!(partings.may_leave(SINCE, parting(left, &[2])));
+        let Partings { under_way, awaited, look_at, wanted, news, .. } = partings;
+        assert!(under_way.is_empty() && awaited.is_empty() && look_at.is_empty());
+        assert!(wanted.is_empty() && news.is_empty());
+    }
+
+    #[test]
+    fn what_was_given_up_begins_anew() {
+        let mut partings = Partings::default();
+        assert!(!partings.may_leave(SINCE, parting(BLOCK, &[2])));
+        partings.shown(NodeId(2), SINCE);
+        assert!(partings.clear());
+        assert_eq!(all_due(&mut partings, SINCE * 2), []);
+        assert!(!partings.may_leave(SINCE * 2, parting(BLOCK, &[2])));
+    }
+}
