@@ -162,7 +162,7 @@ pub(crate) struct ParallelArgs {
 
 /// What other tools want to hear before they take a directory.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct TreeHabit {
+pub(crate) struct RecursiveFlag {
     /// Taken, and not needed: directories go with all that is below them.
     #[arg(long = "recursive", short = 'r', short_alias = 'R', hide = true)]
     _recursive: bool,

@@ -128,7 +128,7 @@ async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> Comm
     };
     if !matches!(result, Some(Ok(ExitCode::Done))) {
         // Leaving the command has dropped it, and with it what it was writing. It may also have given up by itself.
-        session.settle().await;
+        session.wait_for_cleanup().await;
     }
     let Some(result) = result else { return Ok(ExitCode::Interrupted) };
     // What the command came to does not change if nobody reads the end of what it says.

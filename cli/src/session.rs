@@ -106,9 +106,9 @@ impl Session {
     }
 
     /// Lets the cluster know of writes that were given up half-way, for a moment at the most.
-    pub(crate) async fn settle(&self) {
+    pub(crate) async fn wait_for_cleanup(&self) {
         if let Some(client) = self.client.get() {
-            client.settle(SETTLE_WITHIN).await;
+            client.wait_for_cleanup(SETTLE_WITHIN).await;
         }
     }
 

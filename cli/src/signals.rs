@@ -10,7 +10,7 @@ use crate::error::CommandError;
 use crate::exit_code::ExitCode;
 
 /// How long a client command may take to end in good order after a signal.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Signals that ask the process to end. Each listener gets every one of them.
 pub(crate) struct Signals {
@@ -81,7 +81,7 @@ pub(crate) fn leave_when_stuck() -> Result<(), CommandError> {
     drop(run_blocking(move || {
         runtime.block_on(async {
             signals.next().await;
-            _ = tokio::time::timeout(PATIENCE, signals.next()).await;
+            _ = tokio::time::timeout(TIMEOUT, signals.next()).await;
         });
         std::process::exit(ExitCode::Interrupted as i32)
     }));

@@ -13,10 +13,10 @@ use crate::output::messages::Messages;
 
 /// Longest wait of a client command for the collector to take its last spans: somebody waits for the prompt.
 #[cfg(feature = "otlp")]
-const CLIENT_PATIENCE: Duration = Duration::from_millis(500);
+const CLIENT_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 /// That of a server.
 #[cfg(feature = "otlp")]
-const SERVER_PATIENCE: Duration = Duration::from_secs(4);
+const SERVER_FLUSH_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// What is to be sent, if anything is.
 #[cfg(feature = "otlp")]
@@ -50,7 +50,7 @@ impl Tracing {
         };
         let traces = init_logging_with_traces(options, overriding)?;
         let service = format!("doldam {command}");
-        let patience = if is_server { SERVER_PATIENCE } else { CLIENT_PATIENCE };
+        let patience = if is_server { SERVER_FLUSH_TIMEOUT } else { CLIENT_FLUSH_TIMEOUT };
         Ok(Self(Some(Sending { traces, endpoint, service, patience })))
     }
 

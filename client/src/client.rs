@@ -145,12 +145,18 @@ impl Client {
     ///
     /// For a program that is about to end: without it the cluster keeps an unfinished write's path reserved until
     /// the lease runs out. Cancel-safe.
-    pub async fn settle(&self, within: Duration) -> bool {
+    pub async fn wait_for_cleanup(&self, within: Duration) -> bool {
         let unfinished = &self.inner.unfinished;
         unfinished.close();
         let settled = tokio::time::timeout(within, unfinished.wait()).await.is_ok();
         unfinished.reopen();
         settled
+    }
+
+    /// The former name of [`wait_for_cleanup`](Self::wait_for_cleanup).
+    #[deprecated(note = "renamed to `wait_for_cleanup`")]
+    pub async fn settle(&self, within: Duration) -> bool {
+        self.wait_for_cleanup(within).await
     }
 
     /// The cluster.

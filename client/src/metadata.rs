@@ -29,7 +29,7 @@ use doldam_proto::account::USER_KEY;
 use doldam_proto::block::BlockBytes;
 use doldam_proto::id::{ClientId, ClusterId};
 use doldam_proto::limits::{GRPC_MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
-use doldam_proto::node::{Nearness, NodeAddress};
+use doldam_proto::node::{Locality, NodeAddress};
 use doldam_proto::wire::{self, client_service_client::ClientServiceClient};
 use doldam_runtime::Seams;
 use doldam_runtime::grpc::{self, Channel};
@@ -52,7 +52,7 @@ use crate::config::ClientConfig;
 use crate::error::ClientError;
 
 /// How long to look for the names of our own host.
-const HOSTS_PATIENCE: Duration = Duration::from_millis(500);
+const HOSTS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The service every call but the administrators' goes to.
 type Service = ClientServiceClient<Channel>;
@@ -104,7 +104,7 @@ impl Endpoint {
 
 /// How long a call may take.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Patience {
+pub(crate) struct Timeouts {
     /// All tries together.
     total: Duration,
     /// How long to ask again while no datanode can take a block.
@@ -165,8 +165,8 @@ impl Metadata {
         TraceId::new(&*self.seams.random)
     }
 
-    fn patience(&self) -> Patience {
-        Patience { total: self.config.operation_timeout, placement: Duration::ZERO }
+    fn patience(&self) -> Timeouts {
+        Timeouts { total: self.config.operation_timeout, placement: Duration::ZERO }
     }
 
     fn client_host(&self) -> String {
@@ -181,18 +181,18 @@ impl Metadata {
             let namenode = self.leader.lock().current().to_owned();
             let names = self.seams.net.local_names(&namenode);
             // Not to know costs a longer way, no more.
-            tokio::time::timeout(HOSTS_PATIENCE, names).await.unwrap_or_default().join(",")
+            tokio::time::timeout(HOSTS_TIMEOUT, names).await.unwrap_or_default().join(",")
         };
         self.hosts.get_or_init(|| hosts);
     }
 
     /// How near a datanode is to us.
-    pub(crate) fn nearness(&self, node: &NodeAddress) -> Nearness {
+    pub(crate) fn nearness(&self, node: &NodeAddress) -> Locality {
         node.nearness(self.hosts.get().map_or("", String::as_str), &self.rack.lock())
     }
 
     async fn first_hello(&self) -> Result<Hello, ClientError> {
-        let patience = Patience { total: self.config.connect_timeout, placement: Duration::ZERO };
+        let patience = Timeouts { total: self.config.connect_timeout, placement: Duration::ZERO };
         let trace = self.new_trace();
         let mut retry = Retry::new(self, "connect", patience);
         loop {

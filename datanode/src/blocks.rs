@@ -15,7 +15,7 @@
 //! * [`left`], [`takeover`]: what writers left, and who goes on with it, or with a replica.
 //! * [`recovery`]: what is made of it when nobody does.
 //! * [`readable`]: what a reader is given, of replicas and of open blocks.
-//! * [`kept_open`]: replicas that stay open between two reads.
+//! * [`handle_cache`]: replicas that stay open between two reads.
 //! * [`removal`]: quarantine and drop.
 //! * [`taken_out`]: the replicas of a folder that failed.
 //! * [`late_sync`], [`anew`]: the syncs that were not waited for, and what is done if they may have failed.

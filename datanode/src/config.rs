@@ -8,7 +8,7 @@ use doldam_runtime::config::{ByteSize, HumanDuration};
 use doldam_runtime::connection::Deadlines;
 use serde::{Deserialize, Serialize};
 
-use crate::engine::repair_throttle::RepairShare;
+use crate::engine::repair_throttle::RepairThrottle;
 
 /// Address at which a datanode listens if it is not told.
 pub const LISTEN_DEFAULT: &str = "127.0.0.1:8030";
@@ -183,8 +183,8 @@ impl DatanodeConfig {
     }
 
     /// What repair copies may take.
-    pub(crate) fn repair_share(&self) -> RepairShare {
-        RepairShare {
+    pub(crate) fn repair_share(&self) -> RepairThrottle {
+        RepairThrottle {
             percent: self.repair_share_percent,
             bytes_per_sec_min: self.repair_bytes_per_sec_min.0,
         }

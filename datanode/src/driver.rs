@@ -110,7 +110,7 @@ impl Driver {
                             stop.cancel();
                         }
                     }
-                    Action::Answer(answer) => self.node.store.news().answer(answer),
+                    Action::Answer(answer) => self.node.store.pending_reports().answer(answer),
                 }
             }
             let due = self.book.next_deadline().map(|due| due.saturating_sub(now));
@@ -290,7 +290,7 @@ fn report_buckets(node: &Node) -> Result<(), String> {
         hash: sum.to_bytes().to_vec().into(),
     };
     let buckets = node.store.state().inventory.buckets().map(hash).collect();
-    node.store.news().report(vec![Report::Buckets(buckets)])
+    node.store.pending_reports().report(vec![Report::Buckets(buckets)])
 }
 
 fn list_buckets(node: &Node, buckets: &[u32]) -> Result<(), String> {
@@ -307,7 +307,7 @@ fn list_buckets(node: &Node, buckets: &[u32]) -> Result<(), String> {
         part.push(wire::BucketListing { bucket, replicas });
     }
     parts.push(Report::Listings(part));
-    node.store.news().report(parts)
+    node.store.pending_reports().report(parts)
 }
 
 fn listed_entry(replica: ReplicaId) -> wire::ReplicaEntry {

@@ -43,7 +43,7 @@ pub(crate) struct Bundle {
 
 /// Events of replicas, reports and answers to orders that are still to be sent.
 #[derive(Debug, Default)]
-pub(crate) struct News {
+pub(crate) struct PendingReports {
     outbox: Mutex<Outbox>,
     replies: Mutex<Replies>,
     changed: Notify,
@@ -55,7 +55,7 @@ struct Replies {
     answers: VecDeque<Answer>,
 }
 
-impl News {
+impl PendingReports {
     /// Something happened to a replica.
     pub(crate) fn event(&self, key: ReplicaKey, event: ReplicaEvent) {
         self.outbox.lock().push(key, event);
@@ -143,36 +143,36 @@ mod tests {
 
     #[test]
     fn an_answer_follows_the_last_part_of_its_report() {
-        let news = News::default();
+        let pending_reports = PendingReports::default();
         let part =
             |bucket| Report::Listings(vec![wire::BucketListing { bucket, replicas: Vec::new() }]);
-        news.report(vec![part(1), part(2)]).unwrap();
-        news.answer(answer(7));
-        let first = news.take(Duration::ZERO, 10);
+        pending_reports.report(vec![part(1), part(2)]).unwrap();
+        pending_reports.answer(answer(7));
+        let first = pending_reports.take(Duration::ZERO, 10);
         assert_eq!((first.report, first.answers), (Some(part(1)), vec![]));
-        let second = news.take(Duration::ZERO, 10);
+        let second = pending_reports.take(Duration::ZERO, 10);
         assert_eq!((second.report, second.answers), (Some(part(2)), vec![answer(7)]));
-        assert_eq!(news.take(Duration::ZERO, 10), Bundle::default());
+        assert_eq!(pending_reports.take(Duration::ZERO, 10), Bundle::default());
     }
 
     #[test]
     fn a_report_too_many_is_refused_whole() {
-        let news = News::default();
+        let pending_reports = PendingReports::default();
         let parts = vec![Report::Buckets(Vec::new()); REPORTS_MAX];
-        news.report(parts).unwrap();
-        assert!(news.report(vec![Report::Buckets(Vec::new())]).is_err());
+        pending_reports.report(parts).unwrap();
+        assert!(pending_reports.report(vec![Report::Buckets(Vec::new())]).is_err());
     }
 
     #[test]
     fn a_broken_stream_takes_answers_with_it_and_keeps_events() {
-        let news = News::default();
+        let pending_reports = PendingReports::default();
         let key = ReplicaKey::new(1, 1);
-        news.event(key, ReplicaEvent::Dropped);
-        news.answer(answer(7));
-        assert_eq!(news.take(Duration::ZERO, 10).events.len(), 1);
-        news.answer(answer(8));
-        news.stream_lost();
-        let again = news.take(Duration::ZERO, 10);
+        pending_reports.event(key, ReplicaEvent::Dropped);
+        pending_reports.answer(answer(7));
+        assert_eq!(pending_reports.take(Duration::ZERO, 10).events.len(), 1);
+        pending_reports.answer(answer(8));
+        pending_reports.stream_lost();
+        let again = pending_reports.take(Duration::ZERO, 10);
         assert_eq!(again.events, [(key, ReplicaEvent::Dropped)]);
         assert_eq!(again.answers, []);
     }

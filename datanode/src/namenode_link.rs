@@ -121,7 +121,7 @@ pub(crate) async fn keep_link(
         let end = attempt(&node, &driver, &namenode, &mut backoff).await;
         node.membership.set_connected(false);
         node.metrics.registered(false);
-        node.store.news().stream_lost();
+        node.store.pending_reports().stream_lost();
         match end {
             End::Stopping => return Ok(()),
             End::Fatal(cause) => return Err(cause),
@@ -271,7 +271,7 @@ async fn join(node: &Arc<Node>, namenode: &str, cluster: ClusterId) -> Result<()
 fn tell_what_may_go(node: &Node) {
     node.store.tell_open();
     let bad: Vec<_> = node.store.state().inventory.quarantined().map(|(key, _)| key).collect();
-    for key in bad.into_iter().filter(|key| !node.store.news().has_news_of(*key)) {
+    for key in bad.into_iter().filter(|key| !node.store.pending_reports().has_news_of(*key)) {
         node.store.report_bad(key, "found bad before");
     }
 }

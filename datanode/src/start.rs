@@ -24,7 +24,7 @@ use crate::config::{BadSetting, DatanodeConfig};
 use crate::driver::Driver;
 use crate::engine::inventory::Inventory;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
-use crate::incremental_block_report::News;
+use crate::incremental_block_report::PendingReports;
 use crate::metrics::Metrics;
 use crate::namenode_link::{LinkError, keep_link};
 use crate::node::{Membership, Node, Repairs};
@@ -296,7 +296,7 @@ pub(crate) fn take_in(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<BlockS
             info!(blocks = scan.removed, "removed what a crash left of unfinished blocks");
         }
     }
-    let store = Arc::new(BlockStore::new(volumes, inventory, Arc::new(News::default())));
+    let store = Arc::new(BlockStore::new(volumes, inventory, Arc::new(PendingReports::default())));
     let left: Vec<ReplicaKey> = open.iter().map(|(_, found)| found.key).collect();
     for (volume, found) in open {
         store.take_in_open(&volume, found);

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tracing::error;
 
 use crate::blocks::store::BlockStore;
-use crate::blocks::sync::deferred::LateSync;
+use crate::blocks::sync::deferred::DeferredSync;
 use crate::engine::replica::VolumeIndex;
 use crate::node::Node;
 
@@ -28,7 +28,7 @@ const FOUND_BYTES: u64 = 256 << 20;
 const LOGGED_ROUNDS: u32 = 15;
 
 /// The batches that are being synced.
-struct LateSyncer {
+struct SyncWorker {
     store: Arc<BlockStore>,
     running: BTreeMap<VolumeIndex, JoinHandle<bool>>,
     rounds: u32,
@@ -37,7 +37,7 @@ struct LateSyncer {
 /// Syncs until the server stops, and then once more.
 pub(crate) async fn sync_late(node: Arc<Node>) -> Result<(), Infallible> {
     let mut syncer =
-        LateSyncer { store: Arc::clone(&node.store), running: BTreeMap::new(), rounds: 0 };
+        SyncWorker { store: Arc::clone(&node.store), running: BTreeMap::new(), rounds: 0 };
     loop {
         tokio::select! {
             biased;
@@ -61,7 +61,7 @@ pub(crate) async fn sync_late(node: Arc<Node>) -> Result<(), Infallible> {
     }
 }
 
-impl LateSyncer {
+impl SyncWorker {
     /// Begins to sync what waits, but for folders that are not done with what came before.
     async fn begin(&mut self, all_logged: bool) {
         for (index, batch) in self.store.take_late(FOUND_BYTES, all_logged) {
@@ -90,7 +90,11 @@ impl LateSyncer {
 
 /// Syncs the replicas of one folder, several at a time: a file system that journals makes what is synced together
 /// durable together. Says whether nothing panicked.
-async fn sync(store: Arc<BlockStore>, index: VolumeIndex, mut batch: VecDeque<LateSync>) -> bool {
+async fn sync(
+    store: Arc<BlockStore>,
+    index: VolumeIndex,
+    mut batch: VecDeque<DeferredSync>,
+) -> bool {
     let part_length = batch.len().div_ceil(PARTS_MAX).max(PART_LENGTH_MIN);
     let mut parts = Vec::new();
     while !batch.is_empty() {
@@ -136,7 +140,7 @@ mod tests {
 
         disk.hold_syncs_below(one.path());
         let mut syncer =
-            LateSyncer { store: Arc::clone(&store), running: BTreeMap::new(), rounds: 0 };
+            SyncWorker { store: Arc::clone(&store), running: BTreeMap::new(), rounds: 0 };
         syncer.begin(true).await;
         let second = syncer.running.remove(&VolumeIndex(1)).unwrap();
         end(second).await;

@@ -26,7 +26,7 @@ use crate::blocks::startup::{open_layouts, scan};
 use crate::blocks::store::BlockStore;
 use crate::engine::inventory::Inventory;
 use crate::engine::replica::ReplicaKey;
-use crate::incremental_block_report::News;
+use crate::incremental_block_report::PendingReports;
 
 /// Bytes that differ from group to group.
 pub(crate) fn bytes(length: usize) -> Vec<u8> {
@@ -72,7 +72,7 @@ fn store_over(disk: Arc<dyn Disk>, layouts: impl IntoIterator<Item = Layout>) ->
         }
         open.extend(found.open.into_iter().map(|found| (Arc::clone(volume), found)));
     }
-    let store = Arc::new(BlockStore::new(volumes, inventory, Arc::new(News::default())));
+    let store = Arc::new(BlockStore::new(volumes, inventory, Arc::new(PendingReports::default())));
     for (volume, found) in open {
         store.take_in_open(&volume, found);
     }

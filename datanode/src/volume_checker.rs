@@ -18,7 +18,7 @@ use tracing::{error, info, warn};
 
 use crate::blocks::StoreError;
 use crate::blocks::volume::Volume;
-use crate::engine::failed_volume_grace::LetGo;
+use crate::engine::failed_volume_grace::GracePeriod;
 use crate::node::Node;
 use crate::stream::failure::chain;
 use doldam_runtime::tasks::run_blocking;
@@ -65,7 +65,7 @@ impl Watch {
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
         self.take_out().await;
-        let mut let_go = LetGo::default();
+        let mut let_go = GracePeriod::default();
         loop {
             let (now, heard) = (self.node.seams.clock.now(), self.node.membership.is_connected());
             let left = self.node.store.state().inventory.withdrawn_count();

@@ -29,17 +29,17 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tracing::{error, info, warn};
 
-use self::periodic::Upkeep;
-use self::repair_queries::Question;
-use self::shared_state::{Hub, NodeMessage};
-use crate::driver::{Driver, News};
-use crate::engine::cluster::block_report::Inventory;
+use self::periodic::PeriodicTasks;
+use self::repair_queries::RepairQuery;
+use self::shared_state::{ClusterState, NodeMessage};
+use crate::driver::{BlockChanges, Driver};
+use crate::engine::cluster::block_report::BlockReports;
 use crate::engine::cluster::{Transition, Uptime};
-use crate::engine::lease_recovery::{RecoveryPlanner, RecoveryStats};
+use crate::engine::lease_recovery::{LeaseRecoveryPlanner, RecoveryStats};
 use crate::engine::namespace::view;
-use crate::engine::placement::Chance;
+use crate::engine::placement::SeededRng;
 use crate::engine::repair::{
-    Action, Event, OrderEnd, ProposalEnd, RepairLimits, RepairPlanner, RepairStats, Surroundings,
+    Action, Event, OrderEnd, PlannerContext, ProposalEnd, RepairLimits, RepairPlanner, RepairStats,
 };
 
 /// Messages of datanodes that wait; more of them wait in their streams.
@@ -59,17 +59,17 @@ type Orders = BTreeMap<NodeId, Vec<Order>>;
 /// The loop and all it owns.
 pub(crate) struct Control {
     driver: Driver,
-    hub: Arc<Hub>,
+    cluster_state: Arc<ClusterState>,
     planner: RepairPlanner,
-    recovery: RecoveryPlanner,
-    inventory: Inventory,
-    chance: Chance,
+    recovery: LeaseRecoveryPlanner,
+    inventory: BlockReports,
+    rng: SeededRng,
     messages: mpsc::Receiver<NodeMessage>,
-    questions: mpsc::Receiver<Question>,
+    questions: mpsc::Receiver<RepairQuery>,
     /// Changes that wait for their turn to be proposed.
     wanted: VecDeque<Change>,
     proposals: FuturesUnordered<BoxFuture<'static, Proposed>>,
-    upkeep: Upkeep,
+    periodic: PeriodicTasks,
     /// Orders by node, each batch with the command that must be durable before it goes out.
     outgoing: VecDeque<(JournalIndex, Orders)>,
     /// Orders that could not be sent: the planner is told at the next look.
@@ -81,25 +81,25 @@ pub(crate) struct Control {
 impl Control {
     pub(crate) fn new(
         driver: Driver,
-        hub: Arc<Hub>,
-        (messages, questions): (mpsc::Receiver<NodeMessage>, mpsc::Receiver<Question>),
+        cluster_state: Arc<ClusterState>,
+        (messages, questions): (mpsc::Receiver<NodeMessage>, mpsc::Receiver<RepairQuery>),
         limits: RepairLimits,
-        upkeep: Upkeep,
+        periodic: PeriodicTasks,
         seed: u64,
     ) -> Self {
-        let planner = RepairPlanner::new(limits, hub.now());
+        let planner = RepairPlanner::new(limits, cluster_state.now());
         Self {
             driver,
-            hub,
+            cluster_state,
             planner,
-            recovery: RecoveryPlanner::default(),
-            inventory: Inventory::default(),
-            chance: Chance::new(seed),
+            recovery: LeaseRecoveryPlanner::default(),
+            inventory: BlockReports::default(),
+            rng: SeededRng::new(seed),
             messages,
             questions,
             wanted: VecDeque::new(),
             proposals: FuturesUnordered::new(),
-            upkeep,
+            periodic,
             outgoing: VecDeque::new(),
             unsent: Vec::new(),
             was_paused: false,
@@ -122,12 +122,12 @@ impl Control {
                 Some(done) = self.proposals.next() => self.take_proposed(done, &mut events),
                 Some(message) = self.messages.recv() => self.take_messages(message, &mut events),
                 Some(question) = self.questions.recv() => self.answer(question),
-                () = self.hub.has_transitions() => {}
+                () = self.cluster_state.has_transitions() => {}
                 () = next_durable(&self.driver, self.outgoing.front()) => {}
                 () = self.driver.has_news() => {}
                 () = tokio::time::sleep(BUSY_TICK), if is_busy => {}
             }
-            self.take_news(&mut events);
+            self.take_block_changes(&mut events);
             self.work(events);
         }
         Ok(())
@@ -135,8 +135,8 @@ impl Control {
 
     /// Lets the planner see `events` and everything else that happened, and does what it says.
     fn work(&mut self, events: Vec<Event>) {
-        let now = self.hub.now();
-        let transitions = self.hub.take_transitions();
+        let now = self.cluster_state.now();
+        let transitions = self.cluster_state.take_transitions();
         self.wanted.extend(transitions.iter().filter_map(end_of_maintenance));
         let (actions, index) = self.plan(now, transitions, events);
         let orders = self.sort_out(actions);
@@ -157,7 +157,7 @@ impl Control {
         self.note_maintenance();
         let recovery = self.recovery.stats();
         self.note_stuck(&recovery);
-        self.hub.set_repair(stats, recovery);
+        self.cluster_state.set_repair(stats, recovery);
     }
 
     fn plan(
@@ -168,19 +168,19 @@ impl Control {
     ) -> (Vec<Action>, JournalIndex) {
         let (planner, inventory) = (&mut self.planner, &mut self.inventory);
         let recovery = &mut self.recovery;
-        let (hub, chance) = (&self.hub, &mut self.chance);
-        let reserved = hub.reserved();
+        let (cluster_state, rng) = (&self.cluster_state, &mut self.rng);
+        let reserved = cluster_state.reserved();
         let (actions, index) = self.driver.peek(|tables| {
-            let cluster = hub.cluster();
-            let around = Surroundings { cluster: &cluster, reserved: &reserved, tables };
-            let news = transitions.into_iter();
-            let news: Vec<Event> =
-                news.filter_map(|transition| event_of(transition, inventory)).collect();
-            for event in news.into_iter().chain(events) {
+            let cluster = cluster_state.cluster();
+            let around = PlannerContext { cluster: &cluster, reserved: &reserved, tables };
+            let block_changes = transitions.into_iter();
+            let block_changes: Vec<Event> =
+                block_changes.filter_map(|transition| event_of(transition, inventory)).collect();
+            for event in block_changes.into_iter().chain(events) {
                 recovery.handle_event(now, &event, &cluster, tables)?;
                 planner.handle_event(now, event, &around)?;
             }
-            let mut actions = planner.poll_actions(now, &around, chance)?;
+            let mut actions = planner.poll_actions(now, &around, rng)?;
             actions.extend(recovery.poll_actions(now, tables)?);
             Ok(actions)
         });
@@ -207,7 +207,7 @@ impl Control {
             self.outgoing.pop_front_if(|(index, _)| self.driver.is_durable(*index))
         {
             for (node, orders) in orders {
-                let unsent = self.hub.links.send(node, orders).into_iter();
+                let unsent = self.cluster_state.links.send(node, orders).into_iter();
                 let unsent = unsent.map(|order| Event::Answered(node, order, OrderEnd::Unsent));
                 self.unsent.extend(unsent);
             }
@@ -220,38 +220,38 @@ impl Control {
         }
     }
 
-    fn take_news(&mut self, events: &mut Vec<Event>) {
-        let News { touched, unowned, overflowed } = self.driver.take_news();
+    fn take_block_changes(&mut self, events: &mut Vec<Event>) {
+        let BlockChanges { touched, unowned, overflowed } = self.driver.take_block_changes();
         if !unowned.is_empty() {
-            events.push(Event::Unowned(unowned));
+            events.push(Event::OrphanReplicas(unowned));
         }
         if !touched.is_empty() {
-            events.push(Event::Touched(touched));
+            events.push(Event::BlocksChanged(touched));
         }
-        let reported = self.hub.take_doubtful();
+        let reported = self.cluster_state.take_doubtful();
         if !reported.is_empty() {
-            events.push(Event::Touched(reported));
+            events.push(Event::BlocksChanged(reported));
         }
         if overflowed {
             events.push(Event::Overflowed);
         }
-        if self.hub.take_abandoned() {
+        if self.cluster_state.take_abandoned() {
             self.recovery.look_now();
         }
     }
 
     fn tick(&mut self) {
-        let now = self.hub.now();
-        self.hub.tick(now);
-        self.hub.set_unknown_replicas(self.inventory.unknown_replicas());
-        self.wanted.extend(self.upkeep.tick(now, &self.driver, &self.hub));
+        let now = self.cluster_state.now();
+        self.cluster_state.tick(now);
+        self.cluster_state.set_unknown_replicas(self.inventory.unknown_replicas());
+        self.wanted.extend(self.periodic.tick(now, &self.driver, &self.cluster_state));
     }
 
     fn take_proposed(&mut self, (change, outcome): Proposed, events: &mut Vec<Event>) {
         if let (Change::FinishRecovery(closed), Ok(_)) = (&change, &outcome) {
             self.note_closed(closed);
         }
-        let next = self.upkeep.proposed(&change, &outcome, &self.driver, &self.hub);
+        let next = self.periodic.proposed(&change, &outcome, &self.driver, &self.cluster_state);
         self.wanted.extend(next);
         events.push(proposed(change, outcome));
     }
@@ -321,7 +321,7 @@ async fn next_durable(driver: &Driver, next: Option<&(JournalIndex, Orders)>) {
     }
 }
 
-fn event_of(transition: Transition, inventory: &mut Inventory) -> Option<Event> {
+fn event_of(transition: Transition, inventory: &mut BlockReports) -> Option<Event> {
     match transition {
         Transition::Registered(node) => {
             inventory.registered(node);

@@ -34,7 +34,7 @@ use prost::Message;
 use tokio::sync::{Notify, oneshot};
 use tracing::error;
 
-use self::durable_index::Progress;
+use self::durable_index::DurableIndex;
 pub use self::open::{DriverOptions, StartError};
 use self::queue::{Proposal, ProposalQueue, Refused};
 use crate::engine::namespace::NamespaceError;
@@ -56,8 +56,8 @@ struct Shared {
     store: RwLock<Store>,
     journal: JournalWriter,
     queue: ProposalQueue,
-    progress: Progress,
-    news: Mutex<News>,
+    progress: DurableIndex,
+    block_changes: Mutex<BlockChanges>,
     has_news: Notify,
     failed: AtomicBool,
     tasks: BackgroundTasks,
@@ -72,7 +72,7 @@ impl std::fmt::Debug for Shared {
 
 /// A client's request for a change.
 #[derive(Debug, Clone)]
-pub struct Asked {
+pub struct RequestContext {
     /// By which it is applied at most once, however often it is proposed.
     pub request: RequestId,
     /// On whose behalf.
@@ -81,7 +81,7 @@ pub struct Asked {
 
 /// What applied commands mean for repair; all of it is durable.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct News {
+pub struct BlockChanges {
     /// Blocks that came into debt or out of it.
     pub touched: Vec<BlockId>,
     /// Replicas that are nobody's any more.
@@ -91,7 +91,7 @@ pub struct News {
 }
 
 /// Most news kept until somebody takes them.
-const NEWS_MAX: usize = 100_000;
+const BLOCK_CHANGES_MAX: usize = 100_000;
 /// Most bytes of one command: a request's own limits keep it far below.
 const COMMAND_BYTES_MAX: usize = 2 << 20;
 
@@ -116,7 +116,11 @@ impl Driver {
     /// # Errors
     /// The refusal; `Unavailable` if the change is not accepted, since too much is waiting or the namenode is stopping;
     /// `AnswerLost` if it was accepted and the namenode failed: whether it was made shows after a restart.
-    pub async fn propose(&self, asked: Option<Asked>, change: Change) -> Result<Outcome, FsError> {
+    pub async fn propose(
+        &self,
+        asked: Option<RequestContext>,
+        change: Change,
+    ) -> Result<Outcome, FsError> {
         let (request, caller) = asked.map(|asked| (asked.request, asked.caller)).unzip();
         self.submit(request, caller, change).await
     }
@@ -223,8 +227,8 @@ impl Driver {
     }
 
     /// Takes the news that piled up.
-    pub fn take_news(&self) -> News {
-        std::mem::take(&mut *self.shared.news.lock())
+    pub fn take_block_changes(&self) -> BlockChanges {
+        std::mem::take(&mut *self.shared.block_changes.lock())
     }
 
     /// Waits until there may be news. Cancel-safe.
@@ -251,14 +255,14 @@ impl Shared {
         self.tasks.stop();
     }
 
-    fn add_news(&self, news: &mut News) {
-        if *news == News::default() {
+    fn add_block_changes(&self, block_changes: &mut BlockChanges) {
+        if *block_changes == BlockChanges::default() {
             return;
         }
-        let mut all = self.news.lock();
-        if all.touched.len() + all.unowned.len() < NEWS_MAX {
-            all.touched.append(&mut news.touched);
-            all.unowned.append(&mut news.unowned);
+        let mut all = self.block_changes.lock();
+        if all.touched.len() + all.unowned.len() < BLOCK_CHANGES_MAX {
+            all.touched.append(&mut block_changes.touched);
+            all.unowned.append(&mut block_changes.unowned);
         } else {
             all.overflowed = true;
         }

@@ -7,7 +7,7 @@ use doldam_proto::node::NodeState;
 use doldam_runtime::http::{Health, Pages, escape_html};
 use prometheus_client::registry::Registry;
 
-use crate::control::shared_state::Hub;
+use crate::control::shared_state::ClusterState;
 use crate::driver::Driver;
 use crate::engine::cluster::Mode;
 
@@ -18,25 +18,25 @@ const PAUSED: &str =
 /// What the pages look at.
 #[derive(Default)]
 pub(crate) struct Status {
-    serving: OnceLock<(Driver, Arc<Hub>)>,
+    serving: OnceLock<(Driver, Arc<ClusterState>)>,
 }
 
 impl Status {
     /// The namenode serves from now on.
-    pub(crate) fn serve(&self, driver: Driver, hub: Arc<Hub>) {
+    pub(crate) fn serve(&self, driver: Driver, cluster_state: Arc<ClusterState>) {
         // Set once, at the start.
-        let _ = self.serving.set((driver, hub));
+        let _ = self.serving.set((driver, cluster_state));
     }
 
     fn health(&self) -> Health {
-        let Some((driver, hub)) = self.serving.get() else {
+        let Some((driver, cluster_state)) = self.serving.get() else {
             return Health::new(false).with("state", "starting");
         };
         if driver.has_failed() {
             return Health::new(false).with("state", "failed");
         }
-        let repair = hub.repair();
-        let cluster = hub.cluster();
+        let repair = cluster_state.repair();
+        let cluster = cluster_state.cluster();
         Health::new(true)
             .with("state", if repair.paused { "degraded" } else { "serving" })
             .with("cluster", driver.cluster_id().to_string())
@@ -50,11 +50,13 @@ impl Status {
     }
 
     fn page(&self) -> String {
-        let Some((_, hub)) = self.serving.get() else { return "<p>starting</p>".to_owned() };
+        let Some((_, cluster_state)) = self.serving.get() else {
+            return "<p>starting</p>".to_owned();
+        };
         let mut page = "<table><tr><th>datanode<th>address<th>rack<th>state<th>replicas<th>used\
                         <th>available</tr>\n"
             .to_owned();
-        for node in hub.cluster().nodes() {
+        for node in cluster_state.cluster().nodes() {
             let address = node.to_address();
             let state = match address.state {
                 NodeState::Live => "live",

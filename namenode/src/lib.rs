@@ -35,11 +35,11 @@ use tracing::info;
 use self::audit::AuditLog;
 use self::callers::Callers;
 pub use self::config::{BadSetting, NamenodeConfig};
-use self::control::access_times::Reads;
+use self::control::access_times::AccessTimes;
 use self::control::leases::Leases;
-use self::control::periodic::Upkeep;
-use self::control::repair_queries::QUESTIONS_WAITING_MAX;
-use self::control::shared_state::Hub;
+use self::control::periodic::PeriodicTasks;
+use self::control::repair_queries::QUERIES_WAITING_MAX;
+use self::control::shared_state::ClusterState;
 use self::control::{Control, MESSAGES_WAITING_MAX};
 pub use self::driver::StartError;
 use self::driver::{Driver, DriverOptions};
@@ -47,7 +47,7 @@ use self::engine::cluster::{Cluster, Mode, NodeIdentity};
 use self::engine::namespace::view;
 use self::health::Status;
 use self::metrics::Metrics;
-use self::rpc::{Context, Who};
+use self::rpc::{CallerContext, Context};
 
 /// Time that requests in progress have to end when the server stops.
 const STOP_GRACE: Duration = Duration::from_secs(3);
@@ -164,14 +164,14 @@ pub async fn run_with(
     let (disk, stopping) = (Arc::clone(&seams.disk), tasks.stopping());
     let watching = disk_monitor::watch(disk, config.dir.clone(), Arc::clone(&metrics));
     tasks.spawn("room", async move { _ = stopping.run_until_cancelled(watching).await });
-    let hub = start_control(&config, &seams, &driver, &metrics, tasks).await?;
-    status.serve(driver.clone(), Arc::clone(&hub));
+    let cluster_state = start_control(&config, &seams, &driver, &metrics, tasks).await?;
+    status.serve(driver.clone(), Arc::clone(&cluster_state));
     let cluster = driver.cluster_id();
     #[cfg(feature = "simulation")]
     let handle_driver = driver.clone();
     let audit = AuditLog::start(&config, &seams, &metrics.gauges.audit_lines_dropped, tasks);
-    let who = Who { callers, audit };
-    let context = Arc::new(Context::new(driver, hub, metrics, seams, config, who, tasks));
+    let who = CallerContext { callers, audit };
+    let context = Arc::new(Context::new(driver, cluster_state, metrics, seams, config, who, tasks));
     serve(&context, listener, tasks);
     info!(address = local_addr, %cluster, "the namenode serves");
     Ok(NamenodeHandle {
@@ -200,7 +200,7 @@ async fn start_control(
     driver: &Driver,
     metrics: &Arc<Metrics>,
     tasks: &BackgroundTasks,
-) -> Result<Arc<Hub>, NamenodeError> {
+) -> Result<Arc<ClusterState>, NamenodeError> {
     let now = seams.clock.now();
     let known = driver.read(|tables| Ok(view::nodes(tables)?)).await;
     let known = known.map_err(NamenodeError::State)?;
@@ -226,24 +226,26 @@ async fn start_control(
         }
     }
     let (sender, messages) = mpsc::channel(MESSAGES_WAITING_MAX);
-    let (asking, questions) = mpsc::channel(QUESTIONS_WAITING_MAX);
+    let (asking, questions) = mpsc::channel(QUERIES_WAITING_MAX);
     let clock = Arc::clone(&seams.clock);
     let ways_in = (sender, asking);
-    let reads = Reads::new(config.access_time_precision.0);
-    let hub = Hub::new(Arc::clone(&clock), cluster, leases, driver.epoch(), ways_in, reads);
-    let hub = Arc::new(hub);
+    let reads = AccessTimes::new(config.access_time_precision.0);
+    let cluster_state =
+        ClusterState::new(Arc::clone(&clock), cluster, leases, driver.epoch(), ways_in, reads);
+    let cluster_state = Arc::new(cluster_state);
     for node in &known {
         let mode = Mode::of(node.decision, now, clock.wall_ms());
         if mode != Mode::InService {
-            hub.set_mode(node.id, mode);
+            cluster_state.set_mode(node.id, mode);
         }
     }
-    let upkeep = Upkeep::new(clock, Arc::clone(metrics), config);
-    let (control_hub, seed) = (Arc::clone(&hub), seams.random.next_u64());
+    let periodic = PeriodicTasks::new(clock, Arc::clone(metrics), config);
+    let (control_state, seed) = (Arc::clone(&cluster_state), seams.random.next_u64());
     let inbox = (messages, questions);
-    let control = Control::new(driver.clone(), control_hub, inbox, config.repair(), upkeep, seed);
+    let control =
+        Control::new(driver.clone(), control_state, inbox, config.repair(), periodic, seed);
     tasks.spawn_critical("control", control.run(tasks.clone()));
-    Ok(hub)
+    Ok(cluster_state)
 }
 
 fn serve(context: &Arc<Context>, listener: Box<dyn Listener>, tasks: &BackgroundTasks) {

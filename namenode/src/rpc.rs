@@ -41,10 +41,10 @@ use tonic::{Response, Status};
 use crate::audit::AuditLog;
 use crate::callers::Callers;
 use crate::config::NamenodeConfig;
-use crate::control::shared_state::Hub;
-use crate::driver::{Asked, Driver};
+use crate::control::shared_state::ClusterState;
+use crate::driver::{Driver, RequestContext};
 use crate::engine::namespace::view;
-use crate::engine::placement::Chance;
+use crate::engine::placement::SeededRng;
 use crate::engine::repair::policy::rack_repair;
 use crate::metrics::{CallOutcome, Method, Metrics};
 pub(crate) use services::Services;
@@ -52,7 +52,7 @@ pub(crate) use services::Services;
 /// What the services work with.
 pub(crate) struct Context {
     pub(crate) driver: Driver,
-    pub(crate) hub: Arc<Hub>,
+    pub(crate) cluster_state: Arc<ClusterState>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) seams: Seams,
     pub(crate) config: NamenodeConfig,
@@ -67,7 +67,7 @@ pub(crate) struct Context {
 }
 
 /// Who calls, and where that is noted.
-pub(crate) struct Who {
+pub(crate) struct CallerContext {
     pub(crate) callers: Callers,
     pub(crate) audit: Option<AuditLog>,
 }
@@ -89,20 +89,20 @@ pub(crate) fn services(context: &Arc<Context>) -> Services {
 impl Context {
     pub(crate) fn new(
         driver: Driver,
-        hub: Arc<Hub>,
+        cluster_state: Arc<ClusterState>,
         metrics: Arc<Metrics>,
         seams: Seams,
         config: NamenodeConfig,
-        who: Who,
+        who: CallerContext,
         tasks: &BackgroundTasks,
     ) -> Self {
         let (stopping, deciding) = (tasks.stopping(), tokio::sync::Mutex::default());
-        let Who { callers, audit } = who;
+        let CallerContext { callers, audit } = who;
         // A store that failed has stopped the process already.
         let first_block = driver.peek(|tables| Ok(view::next_block(tables)?)).0.unwrap_or_default();
         Self {
             driver,
-            hub,
+            cluster_state,
             metrics,
             seams,
             config,
@@ -136,13 +136,13 @@ impl Context {
         }
     }
 
-    fn chance(&self) -> Chance {
-        Chance::new(self.seams.random.next_u64())
+    fn rng(&self) -> SeededRng {
+        SeededRng::new(self.seams.random.next_u64())
     }
 
     /// The nodes as peers need them, in the same order; those that are not known are left out.
     fn addresses(&self, nodes: &[u32]) -> Vec<wire::NodeAddress> {
-        let cluster = self.hub.cluster();
+        let cluster = self.cluster_state.cluster();
         let address = |node: &u32| cluster.address(NodeId(*node)).map(Into::into);
         nodes.iter().filter_map(address).collect()
     }
@@ -150,7 +150,7 @@ impl Context {
     /// Sees to it that blocks are looked at by repair that were committed with a holder that is not live or not in
     /// service, or on one rack while there are others.
     fn look_at_commits(&self, commits: &[wire::BlockCommit]) {
-        let cluster = self.hub.cluster();
+        let cluster = self.cluster_state.cluster();
         let is_sound = |node: &NodeId| {
             cluster.standing(*node).is_live() && cluster.mode(*node).is_in_service()
         };
@@ -162,7 +162,7 @@ impl Context {
         let doubtful: Vec<BlockId> = doubtful.collect();
         drop(cluster);
         for block in doubtful {
-            self.hub.note_doubtful(block);
+            self.cluster_state.note_doubtful(block);
         }
     }
 }
@@ -171,7 +171,7 @@ impl Context {
 fn request_of(
     caller: Caller,
     request: Option<wire::RequestId>,
-) -> Result<(Asked, ClientId), FsError> {
+) -> Result<(RequestContext, ClientId), FsError> {
     let refuse = |why: &str| FsError::InvalidArgument { field: "request".into(), why: why.into() };
     let request = request.ok_or_else(|| refuse("every change carries a request id"))?;
     let client = ClientId::from_slice(&request.client_id)
@@ -179,7 +179,7 @@ fn request_of(
     if client == ClientId([0; 16]) {
         return Err(refuse("all zeros are no client's id"));
     }
-    Ok((Asked { request, caller }, client))
+    Ok((RequestContext { request, caller }, client))
 }
 
 /// Refuses a text that is too long.

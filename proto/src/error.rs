@@ -4,6 +4,10 @@
 
 pub mod status;
 
+/// The former name of [`PlacementRejection`].
+#[deprecated(note = "renamed to `PlacementRejection`")]
+pub type Refusal = PlacementRejection;
+
 #[cfg(test)]
 mod tests;
 
@@ -30,7 +34,7 @@ pub enum ErrorKind {
 
 /// Why a node was passed over in placement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refusal {
+pub struct PlacementRejection {
     /// The datanode's address; in the last of very many, how many more there are.
     pub node: String,
     /// For people: "suspect", "full", ...
@@ -165,7 +169,7 @@ pub enum FsError {
         /// The file.
         path: String,
         /// Each candidate with its reason; empty if none ever registered.
-        refusals: Vec<Refusal>,
+        refusals: Vec<PlacementRejection>,
     },
     /// This namenode may not decide; the one at `leader` may.
     #[error("not the leader; ask the namenode at {leader}")]
@@ -282,7 +286,7 @@ impl FsError {
     }
 }
 
-fn list(refusals: &[Refusal]) -> String {
+fn list(refusals: &[PlacementRejection]) -> String {
     if refusals.is_empty() {
         return "none has registered".to_owned();
     }

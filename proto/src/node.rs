@@ -31,7 +31,7 @@ pub struct NodeAddress {
 
 /// How near a node is to a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Nearness {
+pub enum Locality {
     /// On the client's own host.
     SameHost,
     /// On the client's own rack.
@@ -43,13 +43,13 @@ pub enum Nearness {
 impl NodeAddress {
     /// How near the node is to a client on `rack` whose host is called by one of `hosts`, a list with commas; either
     /// is empty if it is not known. The namenode and the clients both go by this.
-    pub fn nearness(&self, hosts: &str, rack: &str) -> Nearness {
+    pub fn nearness(&self, hosts: &str, rack: &str) -> Locality {
         if is_on_host(&self.address, hosts) {
-            Nearness::SameHost
+            Locality::SameHost
         } else if !rack.is_empty() && self.rack == rack {
-            Nearness::SameRack
+            Locality::SameRack
         } else {
-            Nearness::Elsewhere
+            Locality::Elsewhere
         }
     }
 }
@@ -77,6 +77,11 @@ impl std::fmt::Display for NodeAddress {
     }
 }
 
+// A re-export, because variants cannot be imported through a type alias.
+/// The former name of [`Locality`].
+#[deprecated(note = "renamed to `Locality`")]
+pub use self::Locality as Nearness;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -97,12 +102,12 @@ mod tests {
     fn a_host_goes_before_a_rack_and_what_is_not_known_is_never_near() {
         let (id, state) = (NodeId(1), NodeState::Live);
         let node = NodeAddress { id, address: "10.0.0.1:80".into(), rack: "/r".into(), state };
-        assert_eq!(node.nearness("dn1,10.0.0.1", "/other"), Nearness::SameHost);
-        assert_eq!(node.nearness("dn1,10.0.0.2", "/r"), Nearness::SameRack);
-        assert_eq!(node.nearness("10.0.0", "/rack"), Nearness::Elsewhere);
+        assert_eq!(node.nearness("dn1,10.0.0.1", "/other"), Locality::SameHost);
+        assert_eq!(node.nearness("dn1,10.0.0.2", "/r"), Locality::SameRack);
+        assert_eq!(node.nearness("10.0.0", "/rack"), Locality::Elsewhere);
         let unnamed = NodeAddress { rack: String::new(), address: ":80".into(), ..node };
-        assert_eq!(unnamed.nearness("", ""), Nearness::Elsewhere);
-        assert!(Nearness::SameHost < Nearness::SameRack);
-        assert!(Nearness::SameRack < Nearness::Elsewhere);
+        assert_eq!(unnamed.nearness("", ""), Locality::Elsewhere);
+        assert!(Locality::SameHost < Locality::SameRack);
+        assert!(Locality::SameRack < Locality::Elsewhere);
     }
 }

@@ -38,11 +38,11 @@ impl Permissions {
     }
 
     /// Whether these let `who` do what `bit` stands for in `rwx`: 4, 2 or 1.
-    pub const fn allow(self, who: Who, bit: u32) -> bool {
+    pub const fn allow(self, who: PermissionClass, bit: u32) -> bool {
         let shift = match who {
-            Who::Owner => 6,
-            Who::Group => 3,
-            Who::Others => 0,
+            PermissionClass::Owner => 6,
+            PermissionClass::Group => 3,
+            PermissionClass::Others => 0,
         };
         (self.0 >> shift) & bit != 0
     }
@@ -55,7 +55,7 @@ impl Permissions {
 
 /// In which relation somebody stands to a file. Who is its owner has the owner's rights only, also if others have more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Who {
+pub enum PermissionClass {
     /// It is theirs.
     Owner,
     /// They are in its group.
@@ -124,6 +124,11 @@ impl fmt::Display for Access {
     }
 }
 
+// A re-export, because variants cannot be imported through a type alias.
+/// The former name of [`PermissionClass`].
+#[deprecated(note = "renamed to `PermissionClass`")]
+pub use self::PermissionClass as Who;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -146,8 +151,8 @@ mod tests {
     fn each_relation_has_bits_of_its_own() {
         let permissions = Permissions::new(0o421).unwrap();
         let allowed = |who| [4, 2, 1].map(|bit| permissions.allow(who, bit));
-        assert_eq!(allowed(Who::Owner), [true, false, false]);
-        assert_eq!(allowed(Who::Group), [false, true, false]);
-        assert_eq!(allowed(Who::Others), [false, false, true]);
+        assert_eq!(allowed(PermissionClass::Owner), [true, false, false]);
+        assert_eq!(allowed(PermissionClass::Group), [false, true, false]);
+        assert_eq!(allowed(PermissionClass::Others), [false, false, true]);
     }
 }

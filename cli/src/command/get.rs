@@ -9,7 +9,7 @@ use doldam_client::{Client, GetOptions, ReadReport};
 use doldam_runtime::Seams;
 use serde::Serialize;
 
-use crate::args::{ParallelArgs, TreeHabit, parse_remote};
+use crate::args::{ParallelArgs, RecursiveFlag, parse_remote};
 use crate::command::cat;
 use crate::error::{CommandError, CommandResult};
 use crate::output::progress::Progress;
@@ -17,7 +17,7 @@ use crate::output::size::{human_bytes, human_rate, human_seconds};
 use crate::output::summary::{Summary, VerificationRecord};
 use crate::session::Session;
 use crate::transfer::destination::{Existing, Names, Placement, place};
-use crate::transfer::preserve::{self, Kept};
+use crate::transfer::preserve::{self, PreservedAttributes};
 use crate::transfer::resume::{self, earlier_copy};
 use crate::transfer::{self, SLOTS_DEFAULT};
 use crate::tree::expansion::expand_files;
@@ -73,7 +73,7 @@ pub(crate) struct GetArgs {
     parallel: ParallelArgs,
 
     #[command(flatten)]
-    _habit: TreeHabit,
+    _habit: RecursiveFlag,
 }
 
 impl GetArgs {
@@ -178,7 +178,8 @@ pub(crate) async fn run(session: &mut Session, args: GetArgs) -> CommandResult {
             Ok(())
         },
     ));
-    let finish = async |(target, kept): (PathBuf, Kept)| kept.set_on_this_machine(&target);
+    let finish =
+        async |(target, kept): (PathBuf, PreservedAttributes)| kept.set_on_this_machine(&target);
     outcomes.add(preserve::finish_beside(transferred, filling, &messages, &finish).await?);
     session.progress.finish();
     if several && !session.output.is_json() && !quiet {

@@ -10,7 +10,7 @@ use doldam_proto::path::FsPath;
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
 
-use crate::args::{ParallelArgs, TreeHabit, WriteArgs, parse_remote};
+use crate::args::{ParallelArgs, RecursiveFlag, WriteArgs, parse_remote};
 use crate::config::Settings;
 use crate::error::{CommandError, CommandResult};
 use crate::output::progress::Progress;
@@ -19,8 +19,8 @@ use crate::output::size::{human_bytes, human_rate, human_seconds};
 use crate::output::summary::Summary;
 use crate::session::Session;
 use crate::transfer::destination::{Existing, Names, Placement, place, remote_path};
-use crate::transfer::preserve::{self, Kept};
-use crate::transfer::resume::{self, Patience, earlier_copy};
+use crate::transfer::preserve::{self, PreservedAttributes};
+use crate::transfer::resume::{self, LeaseWait, earlier_copy};
 use crate::transfer::streaming::{self, StreamFailure};
 use crate::transfer::{self, SLOTS_DEFAULT};
 use crate::tree::local_tree::{self, FoundPaths, LocalKind};
@@ -77,7 +77,7 @@ pub(crate) struct PutArgs {
     parallel: ParallelArgs,
 
     #[command(flatten)]
-    _habit: TreeHabit,
+    _habit: RecursiveFlag,
 }
 
 impl PutArgs {
@@ -156,7 +156,7 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
         options: put_options(&settings, &args),
         preserve: args.preserve,
         resumes: args.resume,
-        patience: Patience::new(&session.messages, &session.seams),
+        patience: LeaseWait::new(&session.messages, &session.seams),
         progress: session.progress.clone(),
         clock: session.seams.clone(),
     };
@@ -309,7 +309,7 @@ struct Store {
     options: PutOptions,
     preserve: bool,
     resumes: bool,
-    patience: Patience,
+    patience: LeaseWait,
     progress: Progress,
     clock: doldam_runtime::Seams,
 }
@@ -321,7 +321,7 @@ impl Store {
         let mut options = self.options.clone();
         options.progress = Some(progress.advance());
         let is_kept = self.preserve && !is_stdin(&job.source);
-        let kept = is_kept.then(|| Kept::of_local(&job.source)).transpose()?;
+        let kept = is_kept.then(|| PreservedAttributes::of_local(&job.source)).transpose()?;
         // Its owner may write to it until it has its time, and so may a later try that goes on with it.
         options.create.permissions = kept.map(|kept| preserve::writable(kept.permissions));
         let report = if let LocalKind::File(bytes) = job.kind {
@@ -345,7 +345,10 @@ impl Store {
     }
 
     /// Gives a directory what it keeps, now that all in it is there.
-    async fn finish(&self, (target, kept): (FsPath, Kept)) -> Result<(), CommandError> {
+    async fn finish(
+        &self,
+        (target, kept): (FsPath, PreservedAttributes),
+    ) -> Result<(), CommandError> {
         let now = self.client.stat(&target).await;
         let now = now.map_err(CommandError::cluster("stat", &target))?;
         kept.set_in_cluster(&self.client, &target, &now).await

@@ -21,9 +21,9 @@ use crate::exit_code::ExitCode;
 use crate::session::Session;
 
 /// Longest wait for an answer, so that a cluster that is away is seen to be.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for each step of asking a datanode, since what is shown waits for that.
-const PATIENCE_WITH_NODES: Duration = Duration::from_secs(1);
+const TIMEOUT_WITH_NODES: Duration = Duration::from_secs(1);
 /// Copies that are looked at, the oldest first.
 const COPIES_MAX: u32 = 5;
 /// With --once: looks until every live datanode has told of itself twice, at the most.
@@ -57,7 +57,7 @@ pub(crate) struct TopArgs {
 /// If the cluster does not answer, or the terminal or standard output fails.
 pub(crate) async fn run(session: &mut Session, args: TopArgs) -> CommandResult {
     let hurry = |config: &mut doldam_client::ClientConfig| {
-        config.operation_timeout = config.operation_timeout.min(PATIENCE);
+        config.operation_timeout = config.operation_timeout.min(TIMEOUT);
     };
     let client = session.connect_with(hurry).await?;
     if args.once || session.output.is_json() || !io::stdout().is_terminal() {
@@ -92,7 +92,7 @@ async fn once(session: &mut Session, client: &Client, every: Duration) -> Comman
         sleep(every).await;
     };
     let mut answers = Answers::default();
-    answers.ask(&report, client.cluster_id(), PATIENCE, &session.seams).await;
+    answers.ask(&report, client.cluster_id(), TIMEOUT, &session.seams).await;
     session.output.record(&TopRecord::new(&report, &repair, &rates, &answers))?;
     Ok(ExitCode::Done)
 }
@@ -107,7 +107,7 @@ async fn watch(session: &mut Session, client: &Client, every: Duration) -> Comma
             Ok((report, repair)) => {
                 rates.note(session.now(), &report);
                 let cluster = client.cluster_id();
-                answers.ask(&report, cluster, PATIENCE_WITH_NODES, &session.seams).await;
+                answers.ask(&report, cluster, TIMEOUT_WITH_NODES, &session.seams).await;
                 last = Some(TopRecord::new(&report, &repair, &rates, &answers));
                 None
             }

@@ -19,9 +19,9 @@ use crate::config::{ConfigFile, NAMENODE_DEFAULT};
 use crate::parser::help;
 
 /// How long the cluster may take if nobody says: longer, and one would have typed the path.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 /// Who says otherwise, for clusters that are far away.
-const PATIENCE_VARIABLE: &str = "DOLDAM_COMPLETE_TIMEOUT";
+const TIMEOUT_VARIABLE: &str = "DOLDAM_COMPLETE_TIMEOUT";
 /// More are of no help.
 const CANDIDATES_MAX: usize = 500;
 
@@ -137,7 +137,7 @@ fn remote_paths(current: &OsStr) -> Vec<CompletionCandidate> {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return Vec::new() };
-    let patience = patience(std::env::var(PATIENCE_VARIABLE).ok().as_deref());
+    let patience = patience(std::env::var(TIMEOUT_VARIABLE).ok().as_deref());
     let listing = async { tokio::time::timeout(patience, list(current, patience)).await };
     let found = runtime.block_on(listing);
     runtime.shutdown_background();
@@ -147,7 +147,7 @@ fn remote_paths(current: &OsStr) -> Vec<CompletionCandidate> {
 
 /// How long the cluster may take, given what the environment says; what cannot be read counts as nothing.
 fn patience(set: Option<&str>) -> Duration {
-    set.and_then(|text| parse_duration(text).ok()).unwrap_or(PATIENCE)
+    set.and_then(|text| parse_duration(text).ok()).unwrap_or(TIMEOUT)
 }
 
 async fn list(current: &str, patience: Duration) -> Result<Vec<String>, ClientError> {
@@ -200,7 +200,7 @@ mod tests {
     fn a_cluster_that_is_far_away_may_be_given_more_time() {
         assert_eq!(patience(Some("5s")), Duration::from_secs(5));
         for none in [None, Some(""), Some("long"), Some("0s")] {
-            assert_eq!(patience(none), PATIENCE, "{none:?}");
+            assert_eq!(patience(none), TIMEOUT, "{none:?}");
         }
     }
 

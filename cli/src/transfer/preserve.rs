@@ -14,18 +14,18 @@ use doldam_client::{Client, ClientError, FileStatus, FsPath, Permissions};
 use doldam_proto::permissions::Who;
 
 use crate::error::CommandError;
-pub(crate) use filling::{Inside, Way, finish_beside, way};
+pub(crate) use filling::{DirectoryGuard, DirectoryStack, finish_beside, way};
 
 /// What is kept of a file or directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Kept {
+pub(crate) struct PreservedAttributes {
     /// Who may do what with it.
     pub(crate) permissions: Permissions,
     /// Last change, in milliseconds since the Unix epoch.
     modified_ms: u64,
 }
 
-impl Kept {
+impl PreservedAttributes {
     /// Of what is at a local path, through symbolic links.
     ///
     /// # Errors
@@ -86,7 +86,7 @@ impl Kept {
     }
 }
 
-impl From<&FileStatus> for Kept {
+impl From<&FileStatus> for PreservedAttributes {
     fn from(status: &FileStatus) -> Self {
         Self { permissions: status.permissions, modified_ms: status.modified_ms }
     }

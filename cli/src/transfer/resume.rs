@@ -35,13 +35,13 @@ pub(crate) fn saved_line(bytes: u64, done: &str) -> String {
 }
 
 /// Waits for writers that may be gone: a process that was killed keeps its files until its lease ends.
-pub(crate) struct Patience {
+pub(crate) struct LeaseWait {
     messages: Messages,
     seams: Seams,
     has_said: AtomicBool,
 }
 
-impl Patience {
+impl LeaseWait {
     /// Says through `messages` what it waits for, once.
     pub(crate) fn new(messages: &Messages, seams: &Seams) -> Self {
         let has_said = AtomicBool::new(false);
@@ -95,7 +95,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_writer_that_is_gone_is_outlasted_and_other_errors_are_not_waited_for() {
-        let patience = Patience::new(&silent(), &Seams::system());
+        let patience = LeaseWait::new(&silent(), &Seams::system());
         let attempts = AtomicU32::new(0);
         let held = |ends_in_secs| FsError::LeaseHeld {
             path: "/a".to_owned(),

@@ -58,7 +58,7 @@ impl Client {
     ///
     /// # Errors
     /// If the datanode is unknown or the duration is 0 or more than a year.
-    pub async fn maintain(
+    pub async fn enter_maintenance(
         &self,
         node: &str,
         duration: Duration,
@@ -66,6 +66,19 @@ impl Client {
         let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let request = mode_request(node, wire::NodeMode::Maintenance);
         self.metadata().set_node_mode(wire::SetNodeModeRequest { duration_ms, ..request }).await
+    }
+
+    /// The former name of [`enter_maintenance`](Self::enter_maintenance).
+    ///
+    /// # Errors
+    /// As [`enter_maintenance`](Self::enter_maintenance).
+    #[deprecated(note = "renamed to `enter_maintenance`")]
+    pub async fn maintain(
+        &self,
+        node: &str,
+        duration: Duration,
+    ) -> Result<DatanodeReport, ClientError> {
+        self.enter_maintenance(node, duration).await
     }
 
     /// Begins to move blocks until the used share of each datanode is within `threshold_ppm` millionths of the share

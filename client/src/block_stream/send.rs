@@ -29,7 +29,7 @@ use tokio::time::{Instant, timeout};
 
 use super::probe::find_stuck;
 use super::{StreamFailure, Streams, is_disconnect};
-use crate::engine::stall_detector::Silence;
+use crate::engine::stall_detector::StallDetector;
 use crate::engine::write_pipeline::ResumeAt;
 use crate::error::ClientError;
 use crate::write::source::{BlockSource, SourceFailure};
@@ -232,7 +232,7 @@ async fn watch_silence(
     heard: impl Fn() -> (u64, bool),
 ) -> StreamFailure {
     let began = Instant::now();
-    let mut silence = Silence::new(streams.probe_after);
+    let mut silence = StallDetector::new(streams.probe_after);
     loop {
         let (answers, is_owed) = heard();
         if silence.handle(began.elapsed(), answers, is_owed)

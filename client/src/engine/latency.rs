@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use doldam_proto::id::NodeId;
-use doldam_proto::node::{Nearness, NodeAddress, NodeState};
+use doldam_proto::node::{Locality, NodeAddress, NodeState};
 use doldam_runtime::clock::Uptime;
 
 /// Nodes remembered; beyond these the one heard of least lately is forgotten.
@@ -51,7 +51,7 @@ struct Seen {
     /// Tried last until then.
     held_until: Uptime,
     /// Gets no new blocks until then.
-    shunned_until: Uptime,
+    excluded_until: Uptime,
 }
 
 /// What decides the order, the first field first.
@@ -59,7 +59,7 @@ struct Seen {
 struct Rank {
     held: bool,
     state: NodeState,
-    nearness: Nearness,
+    nearness: Locality,
     class: u32,
 }
 
@@ -79,7 +79,7 @@ impl Latencies {
         now: Uptime,
     ) {
         let seen = self.seen(node, now);
-        (seen.failures, seen.held_until, seen.shunned_until) = (0, Uptime::ZERO, Uptime::ZERO);
+        (seen.failures, seen.held_until, seen.excluded_until) = (0, Uptime::ZERO, Uptime::ZERO);
         if let Some(took) = took.filter(|_| bytes >= PIECE_BYTES_MIN) {
             add_sample(&mut seen.mebibyte, micros(took).saturating_mul(1 << 20) / bytes);
         }
@@ -97,12 +97,12 @@ impl Latencies {
     pub(crate) fn stuck(&mut self, node: NodeId, now: Uptime) {
         self.failed(node, now);
         let seen = self.seen(node, now);
-        seen.shunned_until = seen.held_until;
+        seen.excluded_until = seen.held_until;
     }
 
     /// Nodes that did not answer a short time ago, and have delivered nothing since.
     pub(crate) fn shunned(&self, now: Uptime) -> Vec<NodeId> {
-        let shunned = self.nodes.iter().filter(|(_, seen)| now < seen.shunned_until);
+        let shunned = self.nodes.iter().filter(|(_, seen)| now < seen.excluded_until);
         shunned.map(|(node, _)| *node).collect()
     }
 
@@ -115,7 +115,7 @@ impl Latencies {
     pub(crate) fn order(
         &self,
         replicas: &mut [NodeAddress],
-        nearness: impl Fn(&NodeAddress) -> Nearness,
+        nearness: impl Fn(&NodeAddress) -> Locality,
         now: Uptime,
     ) {
         let known = |node: &NodeAddress| self.nodes.get(&node.id);

@@ -10,22 +10,22 @@ use std::time::Duration;
 /// How many times longer than the slowest that answered a node may take, ...
 const FACTOR: u32 = 8;
 /// ... but not given up before, ...
-const PATIENCE_MIN: Duration = Duration::from_secs(1);
+const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// ... and not waited for longer. Where nobody answers, it may be this client that is cut off.
-const PATIENCE_MAX: Duration = Duration::from_secs(3);
+const TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// How many times longer than at first the wait between two looks may grow.
 const WAIT_GROWTH_MAX: u32 = 8;
 
 /// How long a pipeline that owes answers has been silent.
 #[derive(Debug)]
-pub(crate) struct Silence {
+pub(crate) struct StallDetector {
     first_wait: Duration,
     wait: Duration,
     /// Since when nothing was heard, or since the last look, and how far it had got by then.
     since: Option<(Duration, u64)>,
 }
 
-impl Silence {
+impl StallDetector {
     /// To be looked into after `first_wait`.
     pub(crate) fn new(first_wait: Duration) -> Self {
         Self { first_wait, wait: first_wait, since: None }
@@ -61,8 +61,8 @@ impl Answers {
 
     /// How long after they were asked the others count as stuck.
     pub(crate) fn patience(&self) -> Duration {
-        let patience = self.slowest.map_or(PATIENCE_MAX, |slowest| slowest.saturating_mul(FACTOR));
-        patience.clamp(PATIENCE_MIN, PATIENCE_MAX)
+        let patience = self.slowest.map_or(TIMEOUT_MAX, |slowest| slowest.saturating_mul(FACTOR));
+        patience.clamp(TIMEOUT_MIN, TIMEOUT_MAX)
     }
 
     /// Whether waiting until then proves anything: who notices much later that time is up was kept from running itself,
@@ -83,16 +83,16 @@ mod tests {
 
     #[test]
     fn a_pipeline_is_looked_into_when_it_owes_something_and_nothing_is_heard() {
-        let mut silence = Silence::new(ms(500));
+        let mut silence = StallDetector::new(ms(500));
         assert!(!silence.handle(ms(0), 0, true));
         assert!(!silence.handle(ms(499), 0, true));
         assert!(silence.handle(ms(500), 0, true));
-        let mut silence = Silence::new(ms(500));
+        let mut silence = StallDetector::new(ms(500));
         silence.handle(ms(0), 0, true);
         assert!(!silence.handle(ms(500), 1, true), "something was heard");
         assert!(!silence.handle(ms(999), 1, true));
         assert!(silence.handle(ms(1000), 1, true));
-        let mut silence = Silence::new(ms(500));
+        let mut silence = StallDetector::new(ms(500));
         silence.handle(ms(0), 0, false);
         assert!(!silence.handle(ms(500), 0, true), "it owes something only now");
         assert!(silence.handle(ms(1000), 0, true));
@@ -100,8 +100,8 @@ mod tests {
 
     #[test]
     fn while_all_answer_it_is_looked_into_less_and_less_often_until_something_is_heard() {
-        let mut silence = Silence::new(ms(500));
-        let looks = |silence: &mut Silence, from: u64, heard| {
+        let mut silence = StallDetector::new(ms(500));
+        let looks = |silence: &mut StallDetector, from: u64, heard| {
             let times = (from..from + 20_000).step_by(100);
             times.filter(|at| silence.handle(ms(*at), heard, true)).collect::<Vec<_>>()
         };

@@ -13,7 +13,7 @@ use doldam_proto::permissions::Access;
 use doldam_proto::wire;
 use doldam_runtime::telemetry::TraceId;
 
-use super::{Metadata, Patience};
+use super::{Metadata, Timeouts};
 use crate::engine::write_pipeline::Allocation;
 use crate::error::ClientError;
 use crate::namespace::policy::PolicyChange;
@@ -46,9 +46,9 @@ pub(crate) struct Located {
 }
 
 /// How long a report of a bad replica may hold up a read.
-const REPORT_PATIENCE: Duration = Duration::from_secs(5);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long giving up a write may hold up the error that is the reason.
-const ABANDON_PATIENCE: Duration = Duration::from_secs(5);
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Makes one call of `ClientService` that changes no file or directory.
 macro_rules! call {
@@ -210,7 +210,7 @@ impl Metadata {
     pub(crate) async fn abandon(&self, inode: InodeId, trace: &TraceId) -> Result<(), ClientError> {
         let guard = self.requests.begin();
         let request = wire::AbandonRequest { request: guard.id(), inode_id: inode.0 };
-        let patience = Patience { total: ABANDON_PATIENCE, placement: Duration::ZERO };
+        let patience = Timeouts { total: ABANDON_TIMEOUT, placement: Duration::ZERO };
         change!(self.abandon("abandon", patience, trace, request)).await?;
         Ok(())
     }
@@ -254,7 +254,7 @@ impl Metadata {
             node_id: node.0,
             what: what[..end.unwrap_or(0)].to_owned(),
         };
-        let patience = Patience { total: REPORT_PATIENCE, placement: Duration::ZERO };
+        let patience = Timeouts { total: REPORT_TIMEOUT, placement: Duration::ZERO };
         call!(self.report_bad_replica("report bad replica", patience, trace, request)).await?;
         Ok(())
     }
@@ -447,12 +447,12 @@ impl Metadata {
     }
 
     /// With nodes excluded, having none left is an answer: the caller then does with less.
-    pub(super) fn excluding_patience(&self, excluded: &[NodeId]) -> Patience {
+    pub(super) fn excluding_patience(&self, excluded: &[NodeId]) -> Timeouts {
         if excluded.is_empty() { self.placement_patience() } else { self.patience() }
     }
 
     /// A block needs datanodes: right after a start they may take a moment to register.
-    fn placement_patience(&self) -> Patience {
-        Patience { placement: self.config.placement_timeout, ..self.patience() }
+    fn placement_patience(&self) -> Timeouts {
+        Timeouts { placement: self.config.placement_timeout, ..self.patience() }
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::calls::call;
-use super::{Metadata, Patience};
+use super::{Metadata, Timeouts};
 
 /// Whatever the namenode says, renewals leave time for other things.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -63,7 +63,7 @@ async fn renew(metadata: Arc<Metadata>) {
     let metadata = &*metadata;
     let Some(hello) = metadata.hello.get() else { return };
     let interval = (hello.lease_soft / 3).max(INTERVAL_MIN);
-    let patience = Patience { total: interval, placement: Duration::ZERO };
+    let patience = Timeouts { total: interval, placement: Duration::ZERO };
     let client_id = metadata.requests.client().to_bytes();
     loop {
         tokio::time::sleep(interval).await;

@@ -8,7 +8,7 @@ use doldam_runtime::clock::Uptime;
 use doldam_runtime::retry::Backoff;
 use tonic::{Code, Status};
 
-use super::{Endpoint, Metadata, Patience};
+use super::{Endpoint, Metadata, Timeouts};
 use crate::error::{ClientError, NamenodeFailure};
 
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
@@ -98,7 +98,7 @@ impl From<Tried> for NamenodeFailure {
 pub(super) struct Retry<'a> {
     metadata: &'a Metadata,
     operation: &'static str,
-    patience: Patience,
+    patience: Timeouts,
     started: Uptime,
     backoff: Backoff,
     tries: usize,
@@ -112,7 +112,7 @@ pub(super) struct Retry<'a> {
 }
 
 impl<'a> Retry<'a> {
-    pub(super) fn new(metadata: &'a Metadata, operation: &'static str, patience: Patience) -> Self {
+    pub(super) fn new(metadata: &'a Metadata, operation: &'static str, patience: Timeouts) -> Self {
         Self {
             metadata,
             operation,
@@ -131,7 +131,7 @@ impl<'a> Retry<'a> {
     pub(super) fn for_change(
         metadata: &'a Metadata,
         operation: &'static str,
-        patience: Patience,
+        patience: Timeouts,
     ) -> Self {
         Self { is_change: true, ..Self::new(metadata, operation, patience) }
     }
@@ -291,7 +291,7 @@ mod tests {
     fn a_refusal_that_does_not_say_what_became_of_a_lost_try_leaves_it_open() {
         let metadata = metadata();
         let long = Duration::from_secs(1000);
-        let patience = Patience { total: long, placement: long };
+        let patience = Timeouts { total: long, placement: long };
         let change = || Retry::for_change(&metadata, "complete", patience);
         let busy = FsError::Unavailable { why: "full".into() };
         let refuse = |refusal: &FsError| Status::from(refusal.clone());

@@ -15,7 +15,7 @@ use doldam_proto::limits::GROUP_BYTES;
 use crate::block_stream::receive::{GroupValues, VerifiedStream};
 use crate::engine::read_plan::{ReadPlan, ReadStep};
 use crate::error::ClientError;
-use crate::read::buffer_pool::Rooms;
+use crate::read::buffer_pool::BufferPool;
 use crate::read::open_file::OpenFile;
 
 /// Before the locations are asked for again: a datanode that is being restarted may be back by then.
@@ -86,14 +86,14 @@ impl BlockReader {
         Ok(None)
     }
 
-    /// [`next`](Self::next) in one of the `rooms`.
+    /// [`next`](Self::next) in one of the `buffer_pool`.
     pub(crate) async fn next_in(
         &mut self,
-        rooms: &mut Rooms,
+        buffer_pool: &mut BufferPool,
     ) -> Result<Option<Bytes>, ClientError> {
-        let mut room = rooms.take();
+        let mut room = buffer_pool.take();
         let next = self.next(&mut room).await;
-        rooms.put_back(room);
+        buffer_pool.put_back(room);
         next
     }
 

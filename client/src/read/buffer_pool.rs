@@ -10,9 +10,9 @@ const ROOMS_MAX: usize = 6;
 /// Buffers whose pieces were handed out. One whose piece was dropped since is used again: else its memory is
 /// given back to the system and fetched anew, page by page.
 #[derive(Debug, Default)]
-pub(crate) struct Rooms(VecDeque<BytesMut>);
+pub(crate) struct BufferPool(VecDeque<BytesMut>);
 
-impl Rooms {
+impl BufferPool {
     /// A buffer that nobody uses, or a new one.
     pub(crate) fn take(&mut self) -> BytesMut {
         let free = self.0.iter_mut().position(|room| room.try_reclaim(1));
@@ -35,33 +35,33 @@ mod tests {
     use super::*;
 
     /// Reads a piece, as a stream does.
-    fn read(rooms: &mut Rooms) -> Bytes {
-        let mut room = rooms.take();
+    fn read(buffer_pool: &mut BufferPool) -> Bytes {
+        let mut room = buffer_pool.take();
         room.clear();
         room.reserve(1024);
         let length = room.capacity();
         room.resize(length, 7);
         let piece = room.split().freeze();
-        rooms.put_back(room);
+        buffer_pool.put_back(room);
         piece
     }
 
     #[test]
     fn what_a_consumer_dropped_is_used_again_whatever_else_it_holds() {
-        let mut rooms = Rooms::default();
-        let (first, second) = (read(&mut rooms), read(&mut rooms));
+        let mut buffer_pool = BufferPool::default();
+        let (first, second) = (read(&mut buffer_pool), read(&mut buffer_pool));
         let place = first.as_ptr();
         assert_ne!(second.as_ptr(), place, "both are held");
         drop(first);
-        let third = read(&mut rooms);
-        assert_eq!((third.as_ptr(), rooms.0.len()), (place, 2));
+        let third = read(&mut buffer_pool);
+        assert_eq!((third.as_ptr(), buffer_pool.0.len()), (place, 2));
         assert_eq!(second, vec![7; second.len()]);
     }
 
     #[test]
     fn of_a_consumer_that_keeps_everything_little_is_remembered() {
-        let mut rooms = Rooms::default();
-        let kept: Vec<Bytes> = (0..100).map(|_| read(&mut rooms)).collect();
-        assert_eq!((kept.len(), rooms.0.len()), (100, ROOMS_MAX));
+        let mut buffer_pool = BufferPool::default();
+        let kept: Vec<Bytes> = (0..100).map(|_| read(&mut buffer_pool)).collect();
+        assert_eq!((kept.len(), buffer_pool.0.len()), (100, ROOMS_MAX));
     }
 }

@@ -13,7 +13,7 @@ use futures::{Stream, StreamExt};
 use crate::engine::ranges::segments;
 use crate::error::ClientError;
 use crate::read::block_reader::BlockReader;
-use crate::read::buffer_pool::Rooms;
+use crate::read::buffer_pool::BufferPool;
 use crate::read::open_file::OpenFile;
 
 /// The bytes of a range, verified, as they arrive: see [`FileReader::stream`](crate::FileReader::stream).
@@ -26,18 +26,19 @@ impl ByteStream {
     /// Reads `range`, which does not go beyond the end of the file.
     pub(crate) fn new(file: Arc<OpenFile>, range: Range<u64>) -> Self {
         let parts = segments(range, file.status.block_bytes);
-        let start = (file, parts, None::<BlockReader>, Rooms::default());
-        let pieces = stream::try_unfold(start, async |(file, mut parts, mut block, mut rooms)| {
-            loop {
-                if let Some(reader) = &mut block
-                    && let Some(bytes) = reader.next_in(&mut rooms).await?
-                {
-                    return Ok(Some((bytes, (file, parts, block, rooms))));
+        let start = (file, parts, None::<BlockReader>, BufferPool::default());
+        let pieces =
+            stream::try_unfold(start, async |(file, mut parts, mut block, mut buffer_pool)| {
+                loop {
+                    if let Some(reader) = &mut block
+                        && let Some(bytes) = reader.next_in(&mut buffer_pool).await?
+                    {
+                        return Ok(Some((bytes, (file, parts, block, buffer_pool))));
+                    }
+                    let Some(part) = parts.next() else { return Ok(None) };
+                    block = Some(BlockReader::open(&file, part.index, part.range).await?);
                 }
-                let Some(part) = parts.next() else { return Ok(None) };
-                block = Some(BlockReader::open(&file, part.index, part.range).await?);
-            }
-        });
+            });
         Self(pieces.boxed())
     }
 }

@@ -21,7 +21,7 @@ use crate::engine::ranges::{join, segments};
 use crate::engine::read_plan::ReadAhead;
 use crate::error::ClientError;
 use crate::read::block_reader::BlockReader;
-use crate::read::buffer_pool::Rooms;
+use crate::read::buffer_pool::BufferPool;
 use crate::read::byte_stream::ByteStream;
 use crate::read::open_file::OpenFile;
 
@@ -299,14 +299,14 @@ struct Stream {
     position: u64,
     ahead: ReadAhead,
     block: Option<(u32, BlockReader)>,
-    rooms: Rooms,
+    buffer_pool: BufferPool,
 }
 
 impl Stream {
     fn at(file: &Arc<OpenFile>, position: u64) -> Box<Self> {
-        let (file, rooms) = (Arc::clone(file), Rooms::default());
+        let (file, buffer_pool) = (Arc::clone(file), BufferPool::default());
         let ahead = ReadAhead::starting_at(position);
-        Box::new(Self { file, position, ahead, block: None, rooms })
+        Box::new(Self { file, position, ahead, block: None, buffer_pool })
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
@@ -322,7 +322,7 @@ impl Stream {
                     &mut block.insert((index, reader)).1
                 }
             };
-            if let Some(bytes) = reader.next_in(&mut self.rooms).await? {
+            if let Some(bytes) = reader.next_in(&mut self.buffer_pool).await? {
                 self.position += bytes.len() as u64;
                 return Ok(Some(bytes));
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::id::NodeId;
-use doldam_proto::node::{Nearness, NodeAddress};
+use doldam_proto::node::{Locality, NodeAddress};
 use doldam_runtime::clock::{Clock, Uptime};
 use parking_lot::Mutex;
 
@@ -37,7 +37,7 @@ impl ReplicaChoice {
     pub(crate) fn order(
         &self,
         replicas: &mut [NodeAddress],
-        nearness: impl Fn(&NodeAddress) -> Nearness,
+        nearness: impl Fn(&NodeAddress) -> Locality,
     ) {
         self.seen.lock().0.order(replicas, nearness, self.now());
     }

@@ -12,12 +12,12 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::engine::write_pipeline::WriteEvent;
 use crate::error::ClientError;
-use crate::write::driver::Supply;
+use crate::write::driver::BlockProvider;
 use crate::write::source::{BlockSource, Buffers, RetainedBlock};
 
 /// Blocks that were written and are not acknowledged.
 #[derive(Debug)]
-pub(crate) struct Feed {
+pub(crate) struct WriteBuffer {
     state: Mutex<State>,
     changed: Notify,
     buffers: Buffers,
@@ -40,7 +40,7 @@ struct State {
     abandoned: bool,
 }
 
-impl Feed {
+impl WriteBuffer {
     /// Bounded by `permits`; the first block is the one at `first_index`. So much is visible already.
     pub(crate) fn new(permits: Arc<Semaphore>, first_index: u32, visible: Option<u64>) -> Self {
         let state = State {
@@ -170,7 +170,7 @@ impl State {
     }
 }
 
-impl Supply for Feed {
+impl BlockProvider for WriteBuffer {
     fn poll_events(&self) -> Result<Vec<WriteEvent>, ClientError> {
         let state = self.state.lock();
         if state.abandoned {

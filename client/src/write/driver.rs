@@ -44,7 +44,7 @@ use tracked::{Tracked, Watch};
 const ROUND_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
 
 /// Where the driver gets the blocks from.
-pub(crate) trait Supply: Send + Sync {
+pub(crate) trait BlockProvider: Send + Sync {
     /// How far the source is, as events for the engine; an error if it was given up.
     fn poll_events(&self) -> Result<Vec<WriteEvent>, ClientError>;
     /// Resolves when [`poll_events`](Self::poll_events) may have something new. Cancel-safe.
@@ -167,7 +167,7 @@ impl Drop for OpenWrite {
 type Answer = BoxFuture<'static, Result<WriteEvent, ClientError>>;
 
 /// The driver of one write.
-pub(crate) struct Session<S> {
+pub(crate) struct WriteDriver<S> {
     write: OpenWrite,
     supply: Arc<S>,
     pipeline: WritePipeline,
@@ -185,7 +185,7 @@ pub(crate) struct Session<S> {
     progress: Option<Progress>,
 }
 
-impl<S: Supply + 'static> Session<S> {
+impl<S: BlockProvider + 'static> WriteDriver<S> {
     /// `tree` is that of the bytes before `start`, if it is inside a block.
     pub(crate) fn new(
         write: OpenWrite,
@@ -391,7 +391,7 @@ impl<S: Supply + 'static> Session<S> {
             tracked.or_insert_with(|| Arc::new(Tracked::new(BlockTree::new(file_offset))));
         let watch = Watch {
             tracked: Arc::clone(tracked),
-            supply: Arc::clone(&self.supply) as Arc<dyn Supply>,
+            supply: Arc::clone(&self.supply) as Arc<dyn BlockProvider>,
             progress: self.progress.clone(),
             index,
             events: self.events.0.clone(),

@@ -8,7 +8,7 @@ use crate::client::{Client, parse};
 use crate::engine::write_pipeline::{WriteEvent, WriteStart};
 use crate::error::ClientError;
 use crate::write::create::{WriteOptions, check_options};
-use crate::write::driver::{OpenWrite, Session, Supply};
+use crate::write::driver::{BlockProvider, OpenWrite, WriteDriver};
 use crate::write::source::BlockSource;
 use crate::write::writer::WriteReport;
 
@@ -30,7 +30,8 @@ impl Client {
         check_options(&options)?;
         let (write, first) = OpenWrite::create(self.inner(), path, &options, false).await?;
         Box::pin(
-            Session::new(write, WriteStart::New { first }, None, Arc::new(Nothing), 1, None).run(),
+            WriteDriver::new(write, WriteStart::New { first }, None, Arc::new(Nothing), 1, None)
+                .run(),
         )
         .await
     }
@@ -39,7 +40,7 @@ impl Client {
 /// A source that ends where it begins.
 struct Nothing;
 
-impl Supply for Nothing {
+impl BlockProvider for Nothing {
     fn poll_events(&self) -> Result<Vec<WriteEvent>, ClientError> {
         Ok(vec![WriteEvent::Ended { length: 0 }])
     }

@@ -16,7 +16,7 @@ use crate::engine::write_pipeline::{WriteEvent, WriteStart};
 use crate::error::ClientError;
 use crate::resume::Resume;
 use crate::write::create::{WriteOptions, check_options};
-use crate::write::driver::{OpenWrite, Session, Supply};
+use crate::write::driver::{BlockProvider, OpenWrite, WriteDriver};
 use crate::write::source::{BlockSource, LocalFile};
 use crate::write::writer::WriteReport;
 
@@ -93,23 +93,23 @@ async fn put_at_once(
     let allocate_first = file.bytes() > 0;
     let created = OpenWrite::create(inner, target, &options.create, allocate_first);
     let (write, first) = created.await?;
-    let supply = FileSupply { file, block_bytes: write.block_bytes.get(), kept: None };
+    let supply = FileBlockProvider { file, block_bytes: write.block_bytes.get(), kept: None };
     send(write, WriteStart::New { first }, supply, options).await
 }
 
 async fn send(
     write: OpenWrite,
     start: WriteStart,
-    supply: FileSupply,
+    supply: FileBlockProvider,
     options: PutOptions,
 ) -> Result<WriteReport, ClientError> {
     let PutOptions { parallel, progress, .. } = options;
-    let session = Session::new(write, start, None, Arc::new(supply), parallel, progress);
+    let session = WriteDriver::new(write, start, None, Arc::new(supply), parallel, progress);
     Box::pin(session.run()).await
 }
 
 /// All of a local file, or what is missing of it.
-struct FileSupply {
+struct FileBlockProvider {
     file: Arc<LocalFile>,
     block_bytes: u64,
     /// If the cluster is to keep what is finished, whatever happens: how far it has come.
@@ -172,7 +172,7 @@ impl Kept {
     }
 }
 
-impl Supply for FileSupply {
+impl BlockProvider for FileBlockProvider {
     fn poll_events(&self) -> Result<Vec<WriteEvent>, ClientError> {
         let length = self.file.bytes();
         let blocks = length.div_ceil(self.block_bytes) as u32;

@@ -24,8 +24,8 @@ use tokio_util::sync::PollSemaphore;
 use crate::engine::write_pipeline::WriteStart;
 use crate::error::ClientError;
 use crate::write::append::Tail;
-use crate::write::buffer::Feed;
-use crate::write::driver::{OpenWrite, Session};
+use crate::write::buffer::WriteBuffer;
+use crate::write::driver::{OpenWrite, WriteDriver};
 use filling::Filling;
 pub(crate) use filling::TailEnd;
 
@@ -46,7 +46,7 @@ pub(crate) use filling::TailEnd;
 pub struct FileWriter {
     path: FsPath,
     durability: Durability,
-    feed: Arc<Feed>,
+    feed: Arc<WriteBuffer>,
     permits: PollSemaphore,
     filling: Filling,
     length: u64,
@@ -91,8 +91,8 @@ impl FileWriter {
         };
         let permits = Arc::new(Semaphore::new((bound / FRAME_PAYLOAD_BYTES as u64) as usize));
         let first_index = (length / block_bytes) as u32;
-        let feed = Arc::new(Feed::new(Arc::clone(&permits), first_index, visible));
-        let session = Session::new(write, start, tree, Arc::clone(&feed), 1, None);
+        let feed = Arc::new(WriteBuffer::new(Arc::clone(&permits), first_index, visible));
+        let session = WriteDriver::new(write, start, tree, Arc::clone(&feed), 1, None);
         let ended = Arc::clone(&feed);
         // In a box, which is moved in place of some kilobytes.
         let run = Box::pin(async move {

@@ -67,7 +67,7 @@ async fn decisions_about_a_datanode_arrive_as_they_are_meant() {
     let client = cluster.client().await;
     let drained = client.decommission("a:1", true).await.unwrap();
     assert_eq!((drained.mode, drained.node.id.0), (NodeMode::Draining, 7));
-    let away = client.maintain("7", Duration::from_secs(2)).await.unwrap();
+    let away = client.enter_maintenance("7", Duration::from_secs(2)).await.unwrap();
     assert_eq!((away.mode, away.maintenance_left_ms), (NodeMode::Maintenance, 2000));
     let back = client.recommission("a").await.unwrap();
     assert_eq!(back.mode, NodeMode::InService);

@@ -19,7 +19,7 @@ use super::format::layout::{FileKind, Layout, ReplicaName};
 use super::format::scrub_file::{load_position, save_position};
 use super::startup::{Refused, open_folders, open_layouts, scan};
 use super::store::BlockStore;
-use super::write::clone::Twin;
+use super::write::clone::CloneRequest;
 use super::write::takeover::Start;
 use crate::engine::receive::Ordered;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
@@ -230,7 +230,7 @@ const TWINS: Scenario = Scenario {
             promises.durable.insert(FULL);
         }
         for (original, twin) in [(FULL, FULL_TWIN), (HELD, HELD_TWIN)] {
-            if make_twin(store, original, twin).is_ok() {
+            if clone_replica(store, original, twin).is_ok() {
                 promises.durable.insert(twin);
             }
         }
@@ -250,9 +250,9 @@ const TWINS: Scenario = Scenario {
     },
 };
 
-fn make_twin(store: &Arc<BlockStore>, original: u64, twin: u64) -> Result<(), StoreError> {
+fn clone_replica(store: &Arc<BlockStore>, original: u64, twin: u64) -> Result<(), StoreError> {
     let bytes = content(original);
-    let twin = Twin {
+    let twin = CloneRequest {
         key: key(twin),
         original: key(original),
         file_offset: 0,
@@ -260,7 +260,7 @@ fn make_twin(store: &Arc<BlockStore>, original: u64, twin: u64) -> Result<(), St
         value: tree_of(0, &bytes).1.chaining_value,
         block_bytes: 2 * GROUP_BYTES,
     };
-    store.make_twin(&twin, true, &AtomicU64::new(0)).map(drop)
+    store.clone_replica(&twin, true, &AtomicU64::new(0)).map(drop)
 }
 
 const SCRUB_SAVE: Scenario = Scenario {

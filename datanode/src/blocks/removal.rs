@@ -65,7 +65,7 @@ impl BlockStore {
     pub(crate) fn report_bad(&self, key: ReplicaKey, what: &str) {
         if let Some(replica) = self.state().inventory.get(key).filter(|held| !held.is_good()) {
             let what = what.to_owned();
-            self.news().event(key, ReplicaEvent::Bad { length: replica.length, what });
+            self.pending_reports().event(key, ReplicaEvent::Bad { length: replica.length, what });
         }
     }
 
@@ -99,7 +99,7 @@ impl BlockStore {
         };
         if forgotten {
             self.close_kept(key);
-            self.news().event(key, ReplicaEvent::Dropped);
+            self.pending_reports().event(key, ReplicaEvent::Dropped);
             return Ok(true);
         }
         self.drop_if(key, |replica| !replica.is_good())
@@ -167,7 +167,7 @@ impl BlockStore {
             self.remove_other_bad(key);
         }
         drop((moving, claim));
-        self.news().event(key, ReplicaEvent::Dropped);
+        self.pending_reports().event(key, ReplicaEvent::Dropped);
         Ok(true)
     }
 
@@ -219,7 +219,7 @@ impl BlockStore {
         }
         empty_trash(volume, &name);
         drop(claim);
-        self.news().event(key, ReplicaEvent::Dropped);
+        self.pending_reports().event(key, ReplicaEvent::Dropped);
         Ok(true)
     }
 

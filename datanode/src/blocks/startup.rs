@@ -22,7 +22,7 @@ use super::removal::{empty_trash, move_files};
 use super::sync::wal::replay::replay;
 use super::volume::{FolderError, Volume};
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
-use crate::engine::startup_plan::{Found, Place, Standing, plan};
+use crate::engine::startup_plan::{Found, Place, StartupState, plan};
 
 /// What is found in one data folder.
 #[derive(Debug, Default)]
@@ -256,14 +256,14 @@ fn settle(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut Scan) {
     }
     if plan.is_open {
         keep_open(volume, key, files, scan);
-    } else if plan.standing == Standing::Gone {
+    } else if plan.standing == StartupState::Gone {
         scan.removed += 1;
     }
     match plan.standing {
-        Standing::Gone => {}
-        Standing::Published => settle_published(volume, key, files, scan),
-        Standing::HalfPublished => finish_publishing(volume, key, files, scan),
-        Standing::Quarantined { damage } => {
+        StartupState::Gone => {}
+        StartupState::Published => settle_published(volume, key, files, scan),
+        StartupState::HalfPublished => finish_publishing(volume, key, files, scan),
+        StartupState::Quarantined { damage } => {
             let name_from = [Place::Quarantine, Place::Blocks];
             settle_bad(volume, key, files, name_from, damage.map(str::to_owned), scan);
         }

@@ -17,18 +17,18 @@ use tokio_util::sync::CancellationToken;
 
 use super::format::layout::{FileKind, ReplicaName};
 use super::format::sidecar::Sidecar;
-use super::read::handle_cache::KeptOpen;
-use super::sync::deferred::LateSyncs;
+use super::read::handle_cache::ReplicaHandleCache;
+use super::sync::deferred::DeferredSyncs;
 use super::volume::Volume;
 use super::write::open::OpenFile;
 use super::write::partial::Purpose;
-use super::write::partial_copies::KeptCopies;
+use super::write::partial_copies::PartialCopies;
 use super::{StoreError, is_damage};
 use crate::engine::inventory::Inventory;
 use crate::engine::open_blocks::{Claimed, OpenBlocks};
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 use crate::engine::startup_plan::Place;
-use crate::incremental_block_report::News;
+use crate::incremental_block_report::PendingReports;
 
 /// The replicas of a node.
 pub(crate) struct BlockStore {
@@ -36,9 +36,9 @@ pub(crate) struct BlockStore {
     state: Mutex<State>,
     /// For each data folder: held while files go to its quarantine or out of it, so that none is left behind there.
     quarantining: Vec<Mutex<()>>,
-    late_syncs: LateSyncs,
-    kept_copies: KeptCopies,
-    news: Arc<News>,
+    late_syncs: DeferredSyncs,
+    kept_copies: PartialCopies,
+    pending_reports: Arc<PendingReports>,
     /// Somebody gave back a block.
     released: Notify,
 }
@@ -50,7 +50,7 @@ pub(crate) struct State {
     /// What is being received, was left by its writer, or is being removed.
     pub(crate) open: OpenBlocks<Arc<OpenFile>, CancellationToken>,
     /// Replicas that were read lately.
-    pub(super) kept_open: KeptOpen,
+    pub(super) handle_cache: ReplicaHandleCache,
     /// More bad copies of replicas, which a start found in other folders than the one that the inventory names.
     pub(crate) other_bad: BTreeMap<ReplicaKey, Vec<Replica>>,
 }
@@ -73,14 +73,18 @@ pub(crate) struct OpenReplica {
 
 impl BlockStore {
     /// Over the data folders and what was found in them.
-    pub(crate) fn new(volumes: Vec<Arc<Volume>>, inventory: Inventory, news: Arc<News>) -> Self {
-        let (open, kept_open) = (OpenBlocks::default(), KeptOpen::default());
-        let state = State { inventory, open, kept_open, other_bad: BTreeMap::new() };
+    pub(crate) fn new(
+        volumes: Vec<Arc<Volume>>,
+        inventory: Inventory,
+        pending_reports: Arc<PendingReports>,
+    ) -> Self {
+        let (open, handle_cache) = (OpenBlocks::default(), ReplicaHandleCache::default());
+        let state = State { inventory, open, handle_cache, other_bad: BTreeMap::new() };
         let quarantining = volumes.iter().map(|_| Mutex::default()).collect();
-        let late_syncs = LateSyncs::default();
-        let (kept_copies, released) = (KeptCopies::default(), Notify::new());
+        let late_syncs = DeferredSyncs::default();
+        let (kept_copies, released) = (PartialCopies::default(), Notify::new());
         let state = Mutex::new(state);
-        Self { volumes, state, quarantining, late_syncs, kept_copies, news, released }
+        Self { volumes, state, quarantining, late_syncs, kept_copies, pending_reports, released }
     }
 
     /// The data folders in the order of the configuration.
@@ -104,18 +108,18 @@ impl BlockStore {
     }
 
     /// The syncs that were not waited for.
-    pub(crate) fn late_syncs(&self) -> &LateSyncs {
+    pub(crate) fn late_syncs(&self) -> &DeferredSyncs {
         &self.late_syncs
     }
 
     /// What is kept of repair copies that broke.
-    pub(super) fn kept_copies(&self) -> &KeptCopies {
+    pub(super) fn kept_copies(&self) -> &PartialCopies {
         &self.kept_copies
     }
 
     /// Where the namenode is told from.
-    pub(crate) fn news(&self) -> &News {
-        &self.news
+    pub(crate) fn pending_reports(&self) -> &PendingReports {
+        &self.pending_reports
     }
 
     /// The replica `key` if it may be read.

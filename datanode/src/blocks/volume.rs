@@ -19,7 +19,7 @@ use tracing::error;
 use super::format::layout::Layout;
 use super::format::sidecar::sidecar_bytes;
 use super::format::version_file::{FolderIdentity, VERSION_FILE_BYTES, VersionFileError};
-use super::sync::wal::SmallLog;
+use super::sync::wal::Wal;
 use super::{StoreError, is_folder_failure};
 use crate::config::RESERVE_PERCENT_MAX;
 use crate::engine::replica::VolumeIndex;
@@ -117,7 +117,7 @@ pub(crate) struct Volume {
     checks: AtomicU64,
     /// Of its disk, as seen last.
     seen_space: Mutex<Space>,
-    small_log: SmallLog,
+    small_log: Wal,
     /// Held while a large file is removed.
     removing: Mutex<()>,
     failure: Mutex<Option<Failure>>,
@@ -173,7 +173,7 @@ impl Volume {
             scrub: Mutex::default(),
             checks: AtomicU64::new(0),
             seen_space: Mutex::new(Space { total: 0, available: 0 }),
-            small_log: SmallLog::default(),
+            small_log: Wal::default(),
             removing: Mutex::default(),
             failure: Mutex::new(None),
             _lock: None,
@@ -263,7 +263,7 @@ impl Volume {
     }
 
     /// The log of its small blocks.
-    pub(crate) fn small_log(&self) -> &SmallLog {
+    pub(crate) fn small_log(&self) -> &Wal {
         &self.small_log
     }
 

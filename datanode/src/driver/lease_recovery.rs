@@ -32,7 +32,7 @@ pub(super) async fn recover(
     let store = Arc::clone(&node.store);
     let recovered = in_thread(move || store.recover(&take, order)).await?;
     let report = Report::Recovered(report_of(order_id, key, recovered));
-    node.store.news().report(vec![report]).map_err(|why| failed("reporting", why))
+    node.store.pending_reports().report(vec![report]).map_err(|why| failed("reporting", why))
 }
 
 fn report_of(order_id: u64, key: ReplicaKey, recovered: Recovered) -> wire::RecoveredReplica {
@@ -75,7 +75,7 @@ pub(super) async fn finish(node: Arc<Node>, order: FinishOrder) -> Result<(), St
                     }
                     return Err(StoreError::OtherBytes { key, length });
                 }
-                store.news().event(key, ReplicaEvent::Stored { length, value });
+                store.pending_reports().event(key, ReplicaEvent::Stored { length, value });
                 Ok(())
             })
             .await;

@@ -13,12 +13,12 @@ pub(crate) const LET_GO_TIME: Duration = Duration::from_mins(1);
 
 /// The wait of one folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct LetGo {
+pub(crate) struct GracePeriod {
     /// Since when nothing happened, and how many replicas were left then.
     quiet: Option<(Uptime, u64)>,
 }
 
-impl LetGo {
+impl GracePeriod {
     /// Looks at the wait now, with so many replicas left; says whether it is over. A stream that broke begins it anew,
     /// for orders may be lost.
     pub(crate) fn is_over(&mut self, now: Uptime, connected: bool, left: u64) -> bool {
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn only_time_with_an_unbroken_stream_counts() {
-        let mut wait = LetGo::default();
+        let mut wait = GracePeriod::default();
         assert!(!wait.is_over(START, false, 5));
         assert!(!wait.is_over(START + LET_GO_TIME, true, 5));
         assert!(!wait.is_over(START + LET_GO_TIME + ALMOST, true, 5));
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn a_namenode_that_is_still_letting_go_is_given_more_time() {
-        let mut wait = LetGo::default();
+        let mut wait = GracePeriod::default();
         for round in 0..10_u32 {
             let now = START + ALMOST * round;
             assert!(!wait.is_over(now, true, 100 - u64::from(round)), "{round}");

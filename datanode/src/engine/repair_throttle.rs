@@ -10,14 +10,14 @@ use std::time::Duration;
 
 /// What repair is granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RepairShare {
+pub(crate) struct RepairThrottle {
     /// Share of the time in which copies are sent, and received, while others are served, in percent, 1 to 100.
     pub(crate) percent: u32,
     /// Bytes per second that each copy may move in any case; not 0.
     pub(crate) bytes_per_sec_min: u64,
 }
 
-impl RepairShare {
+impl RepairThrottle {
     /// How long a copy pauses after it moved `bytes` in `took`, while `copies` (this one too) go the same way.
     pub(crate) fn pause_after(
         &self,
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const SHARE: RepairShare = RepairShare { percent: 25, bytes_per_sec_min: 4 * MIB };
+    const SHARE: RepairThrottle = RepairThrottle { percent: 25, bytes_per_sec_min: 4 * MIB };
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn the_whole_share_is_no_limit() {
-        let whole = RepairShare { percent: 100, ..SHARE };
+        let whole = RepairThrottle { percent: 100, ..SHARE };
         assert_eq!(whole.pause_after(MIB, ms(10), true, 1), Duration::ZERO);
     }
 
@@ -79,7 +79,7 @@ mod tests {
         fn no_copy_falls_below_the_least_rate_because_of_its_pauses(
             took_ms in 0..10_000_u64, has_clients: bool, copies in 0..100_usize, percent: u32,
         ) {
-            let share = RepairShare { percent, ..SHARE };
+            let share = RepairThrottle { percent, ..SHARE };
             let pause = share.pause_after(MIB, ms(took_ms), has_clients, copies);
             prop_assert!(ms(took_ms) + pause <= ms(took_ms).max(ms(250)));
         }

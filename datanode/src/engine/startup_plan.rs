@@ -60,7 +60,7 @@ pub(crate) struct Found {
 
 /// What a replica turns out to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum StartupState {
     /// Whole and published.
     Published,
     /// Whole, with the sidecar still in `writing`: it is to be moved to the data file, and all is to be verified.
@@ -78,7 +78,7 @@ pub(crate) enum Standing {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
     /// What it is from now on.
-    pub(crate) standing: Standing,
+    pub(crate) standing: StartupState,
     /// Whether the data file in `writing` stays, as an open block.
     pub(crate) is_open: bool,
     /// Where data files are to be removed from.
@@ -92,19 +92,21 @@ pub(crate) fn plan(found: Found) -> Plan {
     let standing = standing(found);
     let is_dropped = found.data.trash || found.side.trash;
     let is_whole = match standing {
-        Standing::Published | Standing::HalfPublished => true,
-        Standing::Quarantined { .. } | Standing::Gone => false,
+        StartupState::Published | StartupState::HalfPublished => true,
+        StartupState::Quarantined { .. } | StartupState::Gone => false,
     };
     let is_open = found.data.writing && !is_whole && !is_dropped;
     let keeps = |place: Place, of: Places| match standing {
-        Standing::Published => place == Place::Blocks,
+        StartupState::Published => place == Place::Blocks,
         // The sidecar is moved, the data file is where it belongs.
-        Standing::HalfPublished => place == if of.blocks { Place::Blocks } else { Place::Writing },
+        StartupState::HalfPublished => {
+            place == if of.blocks { Place::Blocks } else { Place::Writing }
+        }
         // A half in `blocks` is moved, unless quarantine has that half already.
-        Standing::Quarantined { .. } => {
+        StartupState::Quarantined { .. } => {
             place == Place::Quarantine || (place == Place::Blocks && !of.quarantine)
         }
-        Standing::Gone => false,
+        StartupState::Gone => false,
     };
     let remove =
         |of: Places| -> Vec<Place> { of.iter().filter(|place| !keeps(*place, of)).collect() };
@@ -113,32 +115,36 @@ pub(crate) fn plan(found: Found) -> Plan {
     Plan { standing, is_open, remove_data, remove_side }
 }
 
-fn standing(found: Found) -> Standing {
+fn standing(found: Found) -> StartupState {
     let Found { data, side } = found;
     if data.blocks && side.blocks {
-        return Standing::Published;
+        return StartupState::Published;
     }
     if data.quarantine && side.quarantine {
-        return Standing::Quarantined { damage: None };
+        return StartupState::Quarantined { damage: None };
     }
     // Halves from here on. One whose partner is being written was never acknowledged, one whose
     // partner is being removed was dropped by order.
     let bad_copy = data.quarantine || side.quarantine;
     if data.blocks && side.writing && !data.writing && !bad_copy {
         let is_dropped = data.trash || side.trash;
-        return if is_dropped { Standing::Gone } else { Standing::HalfPublished };
+        return if is_dropped { StartupState::Gone } else { StartupState::HalfPublished };
     }
     if (data.blocks || side.blocks) && data.writing || data.blocks && side.writing {
-        return if bad_copy { Standing::Quarantined { damage: None } } else { Standing::Gone };
+        return if bad_copy {
+            StartupState::Quarantined { damage: None }
+        } else {
+            StartupState::Gone
+        };
     }
     let kept = |of: Places| of.blocks || of.quarantine;
     match (kept(data), kept(side)) {
-        (true, true) => Standing::Quarantined { damage: None },
-        (true, false) if side.trash => Standing::Gone,
-        (false, true) if data.trash => Standing::Gone,
-        (true, false) => Standing::Quarantined { damage: Some("its sidecar is missing") },
-        (false, true) => Standing::Quarantined { damage: Some("its data file is missing") },
-        (false, false) => Standing::Gone,
+        (true, true) => StartupState::Quarantined { damage: None },
+        (true, false) if side.trash => StartupState::Gone,
+        (false, true) if data.trash => StartupState::Gone,
+        (true, false) => StartupState::Quarantined { damage: Some("its sidecar is missing") },
+        (false, true) => StartupState::Quarantined { damage: Some("its data file is missing") },
+        (false, false) => StartupState::Gone,
     }
 }
 
@@ -179,11 +185,11 @@ mod tests {
         places
     }
 
-    fn judge(data: &[Place], side: &[Place]) -> Standing {
+    fn judge(data: &[Place], side: &[Place]) -> StartupState {
         plan(Found { data: places(data), side: places(side) }).standing
     }
 
-    const BAD: Standing = Standing::Quarantined { damage: None };
+    const BAD: StartupState = StartupState::Quarantined { damage: None };
 
     fn is_open(data: &[Place], side: &[Place]) -> bool {
         plan(Found { data: places(data), side: places(side) }).is_open
@@ -192,22 +198,22 @@ mod tests {
     #[test]
     fn every_single_crash_point_is_recognised() {
         use Place::{Blocks, Quarantine, Trash, Writing};
-        assert_eq!(judge(&[Blocks], &[Blocks]), Standing::Published);
-        assert_eq!(judge(&[Blocks], &[Writing]), Standing::HalfPublished);
+        assert_eq!(judge(&[Blocks], &[Blocks]), StartupState::Published);
+        assert_eq!(judge(&[Blocks], &[Writing]), StartupState::HalfPublished);
         for side in [&[][..], &[Writing], &[Blocks]] {
-            assert_eq!(judge(&[Writing], side), Standing::Gone, "{side:?}");
+            assert_eq!(judge(&[Writing], side), StartupState::Gone, "{side:?}");
             assert!(is_open(&[Writing], side), "{side:?}");
             // Both names of the data file survived.
             assert!(side == [Blocks] || is_open(&[Writing, Blocks], side), "{side:?}");
         }
         assert!(!is_open(&[Writing, Blocks], &[Blocks]), "it is published");
-        assert_eq!(judge(&[], &[Writing]), Standing::Gone);
+        assert_eq!(judge(&[], &[Writing]), StartupState::Gone);
         assert_eq!(judge(&[Quarantine], &[Quarantine]), BAD);
         assert_eq!(judge(&[Quarantine], &[Blocks]), BAD);
         assert_eq!(judge(&[Blocks], &[Quarantine]), BAD);
         for other in [&[Blocks][..], &[Quarantine], &[Trash], &[Writing], &[]] {
             for (data, side) in [(&[Trash][..], other), (other, &[Trash])] {
-                assert_eq!(judge(data, side), Standing::Gone, "{data:?} {side:?}");
+                assert_eq!(judge(data, side), StartupState::Gone, "{data:?} {side:?}");
                 assert!(!is_open(data, side), "{data:?} {side:?}");
             }
         }
@@ -218,7 +224,7 @@ mod tests {
         for place in [Place::Blocks, Place::Quarantine] {
             for (data, side) in [(&[place][..], &[][..]), (&[], &[place])] {
                 let plan = plan(Found { data: places(data), side: places(side) });
-                assert!(matches!(plan.standing, Standing::Quarantined { damage: Some(_) }));
+                assert!(matches!(plan.standing, StartupState::Quarantined { damage: Some(_) }));
                 assert!(plan.remove_data.is_empty() && plan.remove_side.is_empty(), "{plan:?}");
             }
         }
@@ -241,7 +247,7 @@ mod tests {
         let published =
             plan(Found { data: places(&[Blocks, Trash]), side: places(&[Blocks, Quarantine]) });
         let expected = Plan {
-            standing: Standing::Published,
+            standing: StartupState::Published,
             is_open: false,
             remove_data: vec![Trash],
             remove_side: vec![Quarantine],
@@ -272,20 +278,20 @@ mod tests {
                     data_left.retain(|place| *place != Place::Writing);
                 }
                 match plan.standing {
-                    Standing::Published => {
+                    StartupState::Published => {
                         assert_eq!(
                             (data_left, side_left),
                             (vec![Place::Blocks], vec![Place::Blocks])
                         );
                     }
-                    Standing::HalfPublished => {
+                    StartupState::HalfPublished => {
                         assert_eq!(
                             (data_left, side_left),
                             (vec![Place::Blocks], vec![Place::Writing])
                         );
                     }
-                    Standing::Gone => assert!(data_left.is_empty() && side_left.is_empty()),
-                    Standing::Quarantined { .. } => {
+                    StartupState::Gone => assert!(data_left.is_empty() && side_left.is_empty()),
+                    StartupState::Quarantined { .. } => {
                         assert!(data_left.len() <= 1 && side_left.len() <= 1);
                         assert!(data_left.len() + side_left.len() >= 1);
                         let allowed = [Place::Blocks, Place::Quarantine];
@@ -296,10 +302,10 @@ mod tests {
                 }
                 // A published pair is never touched; nothing unacknowledged or dropped ever comes
                 // back.
-                assert_eq!(data.blocks && side.blocks, plan.standing == Standing::Published);
+                assert_eq!(data.blocks && side.blocks, plan.standing == StartupState::Published);
                 // What a writer may rely on is there, whatever else is.
                 let is_whole =
-                    matches!(plan.standing, Standing::Published | Standing::HalfPublished);
+                    matches!(plan.standing, StartupState::Published | StartupState::HalfPublished);
                 let is_dropped = data.trash || side.trash;
                 assert!(!data.writing || is_dropped || is_whole || plan.is_open);
             }

@@ -31,7 +31,7 @@ struct Segment {
 
 /// The segments of a log.
 #[derive(Debug)]
-pub(crate) struct LogSegments {
+pub(crate) struct WalSegments {
     first: u64,
     segments: [Segment; SEGMENTS],
     active: usize,
@@ -52,7 +52,7 @@ pub(crate) struct Slot {
     pub(crate) sequence: u64,
 }
 
-impl LogSegments {
+impl WalSegments {
     /// Without any segment; records begin at `first` in each.
     pub(crate) fn new(first: u64) -> Self {
         let segments = Default::default();

@@ -84,7 +84,7 @@ impl Session<'_> {
                 biased; // In an order in which no flood of orders holds a heartbeat up.
                 () = self.node.stopping.cancelled() => return End::Stopping,
                 _ = beat.tick() => {}
-                () = self.node.store.news().changed() => {}
+                () = self.node.store.pending_reports().changed() => {}
                 message = orders.message() => match message {
                     Ok(Some(message)) => {
                         if self.hear(driver, message).await.is_err() {
@@ -117,7 +117,7 @@ impl Session<'_> {
                 Err(bad) => {
                     warn!(order = id, %bad, "an order makes no sense");
                     let (epoch, result) = (self.registration.epoch, Err(bad.to_string()));
-                    self.node.store.news().answer(Answer { epoch, order: id, result });
+                    self.node.store.pending_reports().answer(Answer { epoch, order: id, result });
                 }
             }
         }
@@ -130,13 +130,13 @@ impl Session<'_> {
     /// Sends a heartbeat with all there is to tell.
     async fn send(&mut self) -> Result<(), End> {
         let now = self.node.seams.clock.now();
-        let news = self.node.store.news();
-        news.stream_alive(now);
+        let pending_reports = self.node.store.pending_reports();
+        pending_reports.stream_alive(now);
         if now.saturating_sub(self.told_at) >= TELL_AGAIN_INTERVAL {
             self.told_at = now;
             tell_what_may_go(self.node);
         }
-        let mut bundle = news.take(now, EVENTS_PER_MESSAGE);
+        let mut bundle = pending_reports.take(now, EVENTS_PER_MESSAGE);
         for answer in &mut bundle.answers {
             if let Err(why) = &mut answer.result {
                 why.truncate(why.floor_char_boundary(TEXT_BYTES_MAX));

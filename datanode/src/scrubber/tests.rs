@@ -31,7 +31,7 @@ async fn one_pass(node: &TestNode) -> ScrubPosition {
 }
 
 fn bad_blocks(node: &TestNode) -> Vec<u64> {
-    let events = node.store.news().take(Duration::ZERO, 100).events;
+    let events = node.store.pending_reports().take(Duration::ZERO, 100).events;
     let bad = events.into_iter().filter(|(_, event)| matches!(event, ReplicaEvent::Bad { .. }));
     bad.map(|(key, _)| key.block.0).collect()
 }

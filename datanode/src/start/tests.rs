@@ -127,7 +127,7 @@ async fn what_stands_in_for_a_bad_copy_gets_its_late_sync_and_is_not_called_bad(
     same_node(&one, &two);
     let store = opened(&[&one, &two]).await;
     assert_eq!(store.find(key(1)).unwrap().state, ReplicaState::Unsynced);
-    let events = store.news().take(Duration::ZERO, 10).events;
+    let events = store.pending_reports().take(Duration::ZERO, 10).events;
     assert!(events.is_empty(), "{events:?}");
     store.sync_late();
     assert_eq!(store.find(key(1)).unwrap().state, ReplicaState::Final);
@@ -195,7 +195,7 @@ async fn a_thousand_replicas_are_found_from_their_names() {
     }
     let store = opened(&[&dir]).await;
     assert_eq!(store.state().inventory.len(), 1000);
-    assert!(!store.news().take(Duration::ZERO, 10).events.iter().any(|_| true));
+    assert!(!store.pending_reports().take(Duration::ZERO, 10).events.iter().any(|_| true));
 }
 
 #[tokio::test]

@@ -24,7 +24,7 @@ use super::failure::{Code, Failure, chain};
 use super::serve::{After, refuse};
 use crate::blocks::StoreError;
 use crate::blocks::write::assembly::{Assembled, Assembly};
-use crate::blocks::write::clone::Twin;
+use crate::blocks::write::clone::CloneRequest;
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Operation;
 use crate::node::Node;
@@ -94,7 +94,7 @@ async fn compose(
         return Err(Failure::here(Code::Busy, "not registered with a namenode yet").into());
     };
     tell(connection, 0).await?;
-    let made = match make_twin(node, connection, &request, key).await? {
+    let made = match clone_replica(node, connection, &request, key).await? {
         Some(made) => made,
         None => assemble(node, connection, request, key, trace).await?,
     };
@@ -111,7 +111,7 @@ async fn compose(
 
 /// Makes the block of one that is here and has the same bytes at the same place. `None` if it is not such a block, or
 /// that cannot be: then its bytes are read, from others if need be.
-async fn make_twin(
+async fn clone_replica(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
     request: &ComposeBlock,
@@ -124,7 +124,7 @@ async fn make_twin(
     if !is_same || source.length > request.block_bytes.get() {
         return Ok(None);
     }
-    let twin = Twin {
+    let twin = CloneRequest {
         key,
         original: ReplicaKey { block: source.id, generation: source.generation },
         file_offset: source.offset,
@@ -134,7 +134,7 @@ async fn make_twin(
     };
     let (store, sync, copied) = (Arc::clone(&node.store), request.sync, Arc::default());
     let progress = Arc::clone(&copied);
-    let making = run_blocking(move || store.make_twin(&twin, sync, &copied));
+    let making = run_blocking(move || store.clone_replica(&twin, sync, &copied));
     match telling(connection, &progress, making).await? {
         Ok(Ok(made)) => Ok(Some(made)),
         Ok(Err(failure @ (StoreError::Exists { .. } | StoreError::BeingWritten { .. }))) => {

@@ -20,8 +20,8 @@ use doldam_runtime::telemetry::TraceId;
 use tracing::info;
 
 use super::failure::{Code, Failure};
-use super::write::ack::Exchange;
-use super::write::forward::{self, Patience};
+use super::write::ack::AckTracker;
+use super::write::forward::{self, Timeouts};
 use crate::blocks::StoreError;
 use crate::blocks::store::OpenReplica;
 use crate::engine::replica::ReplicaKey;
@@ -76,7 +76,7 @@ async fn send_copy(
         return Err(Failure::here(Code::BadRequest, "a copy to nowhere"));
     };
     let downstream: Vec<NodeAddress> = targets.collect();
-    let patience = Patience::of(&node.config, downstream.len());
+    let timeouts = Timeouts::of(&node.config, downstream.len());
     let expected = ExpectedBlock { length: order.length, chaining_value: order.chaining_value };
     let request = WriteBlock {
         id: order.block,
@@ -92,11 +92,11 @@ async fn send_copy(
     };
     let mut connection = forward::open(node, &next, request, trace).await?;
     let done = {
-        let here = forward::what_is_there(&mut connection, &next, order.length, patience).await?;
-        let exchange = Exchange::new(here, Some(here));
+        let here = forward::what_is_there(&mut connection, &next, order.length, timeouts).await?;
+        let exchange = AckTracker::new(here, Some(here));
         let (answers, frames) = connection.halves();
         let sending = pin!(send_frames(node, &replica, here, frames, &exchange, &next));
-        let watching = pin!(forward::watch(answers, &exchange, &next, patience));
+        let watching = pin!(forward::watch(answers, &exchange, &next, timeouts));
         let ((), done) = tokio::try_join!(sending, watching)?;
         done
     };
@@ -127,7 +127,7 @@ async fn send_frames(
     replica: &OpenReplica,
     from: u64,
     writer: &mut ConnectionWriter,
-    exchange: &Exchange,
+    exchange: &AckTracker,
     next: &NodeAddress,
 ) -> Result<(), Failure> {
     let key = replica.key;

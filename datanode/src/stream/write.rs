@@ -32,9 +32,9 @@ use doldam_runtime::telemetry::TraceId;
 use futures::future::try_join;
 use tracing::{debug, info};
 
-use self::ack::Exchange;
+use self::ack::AckTracker;
 use self::catch_up::{Source, feed};
-use self::forward::{self, Patience};
+use self::forward::{self, Timeouts};
 use self::pipeline_recovery::{Begun, begin, open_next};
 use super::failure::{Code, Failure, chain};
 use super::serve::{After, refuse};
@@ -65,7 +65,7 @@ impl<F: Into<Failure>> From<F> for Stop {
 pub(super) struct Next {
     pub(super) address: NodeAddress,
     pub(super) connection: PooledConnection,
-    pub(super) patience: Patience,
+    pub(super) timeouts: Timeouts,
     /// Bytes of the block that it has already.
     pub(super) has: u64,
 }
@@ -141,7 +141,7 @@ async fn receive_block(
     }
     let mut next = tokio::select! {
         biased;
-        () = fenced.cancelled() => return Err(overtaken(key)),
+        () = fenced.cancelled() => return Err(fenced_error(key)),
         next = open_next(node, request, trace) => next?,
     };
 
@@ -182,22 +182,22 @@ async fn receive_frames(
     (here, sync): (NodeId, bool),
 ) -> Result<(Stored, Vec<wire::ReplicaReceipt>), Stop> {
     let (key, fenced) = (partial.key(), partial.fenced());
-    let exchange = Exchange::new(receiver.length(), next.as_ref().map(|next| next.has));
+    let tracker = AckTracker::new(receiver.length(), next.as_ref().map(|next| next.has));
     let (reader, writer) = connection.halves();
-    let acknowledging = exchange.acknowledge(writer, here.0);
+    let acknowledging = tracker.acknowledge(writer, here.0);
     let storing = async {
-        let Some(Next { address, connection, patience, has }) = next else {
-            let incoming = Incoming { node, exchange: &exchange, next: None };
+        let Some(Next { address, connection, timeouts, has }) = next else {
+            let incoming = Incoming { node, tracker: &tracker, next: None };
             return Ok((incoming.store(reader, receiver, partial, sync).await?, Vec::new()));
         };
         let (answers, frames) = connection.halves();
-        let mut incoming = Incoming { node, exchange: &exchange, next: Some((&*address, frames)) };
+        let mut incoming = Incoming { node, tracker: &tracker, next: Some((&*address, frames)) };
         let storing = async {
             incoming.feed(&partial, &receiver, *has).await?;
             incoming.store(reader, receiver, partial, sync).await
         };
         let watching = async {
-            let done = forward::watch(answers, &exchange, address, *patience).await;
+            let done = forward::watch(answers, &tracker, address, *timeouts).await;
             done.map_err(Stop::from)
         };
         let (stored, done) = tokio::try_join!(storing, watching)?;
@@ -208,15 +208,15 @@ async fn receive_frames(
     let storing = async {
         tokio::select! {
             biased;
-            () = fenced.cancelled() => Err(overtaken(key)),
+            () = fenced.cancelled() => Err(fenced_error(key)),
             stored = storing => stored,
         }
     };
-    side_by_side(&exchange, storing, acknowledging).await
+    side_by_side(&tracker, storing, acknowledging).await
 }
 
 /// The block is gone on with under a newer generation: this writer is late.
-fn overtaken(key: ReplicaKey) -> Stop {
+fn fenced_error(key: ReplicaKey) -> Stop {
     let message = format!("{key} is gone on with under a newer generation");
     Failure::here(Code::StaleGeneration, message).into()
 }
@@ -224,7 +224,7 @@ fn overtaken(key: ReplicaKey) -> Stop {
 /// Runs `storing` to its end while acknowledgements go out. Those are never cut in the middle of
 /// one, so that the sender can still be told how it ended.
 async fn side_by_side<T>(
-    exchange: &Exchange,
+    tracker: &AckTracker,
     storing: impl Future<Output = Result<T, Stop>>,
     acknowledging: impl Future<Output = Result<(), StreamError>>,
 ) -> Result<T, Stop> {
@@ -237,7 +237,7 @@ async fn side_by_side<T>(
             return Err(Stop::SenderGone(gone));
         }
     };
-    exchange.finish();
+    tracker.finish();
     let acknowledged = acknowledging.await;
     let stored = stored?;
     acknowledged.map_err(Stop::SenderGone)?;
@@ -247,7 +247,7 @@ async fn side_by_side<T>(
 /// The frames of a block on their way in, and on to the next node.
 struct Incoming<'a> {
     node: &'a Arc<Node>,
-    exchange: &'a Exchange,
+    tracker: &'a AckTracker,
     next: Option<(&'a NodeAddress, &'a mut ConnectionWriter)>,
 }
 
@@ -269,7 +269,7 @@ impl Incoming<'_> {
             length: receiver.length(),
             groups: receiver.tree().groups(),
         };
-        Ok(feed(self.node, &source, writer, self.exchange, next).await?)
+        Ok(feed(self.node, &source, writer, self.tracker, next).await?)
     }
 
     /// Receives all frames, then publishes the block.
@@ -305,17 +305,17 @@ impl Incoming<'_> {
             };
             let finished = self.forward_then(&buffer, &header, (before, end), store).await?;
             self.node.metrics.received(end - before);
-            self.exchange.written(end);
+            self.tracker.written(end);
             if header.sync {
                 sync_open(Arc::clone(partial.file())).await?;
-                self.exchange.synced(end);
+                self.tracker.synced(end);
             }
             if let Some(digest) = finished {
                 break digest;
             }
             if receiver.is_ordered() {
                 let took = self.node.seams.clock.now().saturating_sub(begun);
-                give_way(self.node, end - before, took).await;
+                throttle_repair(self.node, end - before, took).await;
             }
         };
         drop(buffer); // It may serve another stream while this block is synced.
@@ -333,7 +333,7 @@ impl Incoming<'_> {
                 // Whatever becomes of the nodes behind this one. Blocks of clients are committed by
                 // their clients.
                 let (length, value) = (receiver.length(), digest.chaining_value);
-                node.store.news().event(key, ReplicaEvent::Stored { length, value });
+                node.store.pending_reports().event(key, ReplicaEvent::Stored { length, value });
             }
             Ok::<_, StoreError>(durable)
         });
@@ -357,13 +357,13 @@ impl Incoming<'_> {
         let Some((next, writer)) = &mut self.next else {
             let stored = store();
             let took = clock.now().saturating_sub(begun);
-            self.exchange.worked(end - before, took, Duration::ZERO);
+            self.tracker.worked(end - before, took, Duration::ZERO);
             return stored;
         };
         if header.sync {
-            self.exchange.forwarding_sync(end);
+            self.tracker.forwarding_sync(end);
         }
-        self.exchange.forwarding(end, header.last);
+        self.tracker.forwarding(end, header.last);
         // Polled in order: first as much as the socket takes, then our own work, then the rest. The
         // first error ends both: a damaged frame must not wait for a slow neighbour.
         let parts = [frame];
@@ -377,7 +377,7 @@ impl Incoming<'_> {
         };
         let joined = try_join(sending, storing).await;
         let forward_took = clock.now().saturating_sub(begun).saturating_sub(store_took);
-        self.exchange.worked(end - before, store_took, forward_took);
+        self.tracker.worked(end - before, store_took, forward_took);
         match joined {
             Ok(((), stored)) => {
                 self.node.metrics.sent(end - before);
@@ -390,7 +390,7 @@ impl Incoming<'_> {
 }
 
 /// A repair copy lets go first what clients wait for, here as at its source.
-async fn give_way(node: &Node, bytes: u64, took: Duration) {
+async fn throttle_repair(node: &Node, bytes: u64, took: Duration) {
     let (has_clients, copies) = (node.has_clients(), node.repairs.receiving());
     let pause = node.config.repair_share().pause_after(bytes, took, has_clients, copies);
     if !pause.is_zero() {
@@ -412,7 +412,7 @@ fn tell_again_if_stored(node: &Node, key: ReplicaKey, ordered: Option<Ordered>, 
         && held.length == length
         && held.sidecar.header().value == value
     {
-        node.store.news().event(key, ReplicaEvent::Stored { length, value });
+        node.store.pending_reports().event(key, ReplicaEvent::Stored { length, value });
     }
 }
 

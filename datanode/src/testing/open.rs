@@ -88,7 +88,7 @@ pub(crate) fn read(store: &BlockStore, key: ReplicaKey, length: usize) -> Vec<u8
 }
 
 pub(crate) fn events(store: &BlockStore) -> Vec<(ReplicaKey, ReplicaEvent)> {
-    store.news().take(Duration::ZERO, 100).events
+    store.pending_reports().take(Duration::ZERO, 100).events
 }
 
 pub(crate) fn recover_order(generation: u64) -> RecoverOrder {

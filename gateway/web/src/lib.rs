@@ -41,7 +41,7 @@ const FILE_REQUESTS_MAX: usize = CONNECTIONS_MAX - 16;
 /// Files that are read and written at once.
 const TRANSFERS_MAX: usize = 16;
 /// How long a transfer waits for another one to end.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// What is kept of each file that is written, until enough datanodes have it.
 const RETAINED_BYTES_MAX: u64 = 16 << 20;
 
@@ -100,10 +100,10 @@ impl Web {
         Router { paths, registry: Arc::new(registry) }
     }
 
-    /// Tells the cluster of what was given up half-way; see [`Client::settle`]. For a server that is about to end.
+    /// Tells the cluster of what was given up half-way; see [`Client::wait_for_cleanup`]. For a server that is about to end.
     pub async fn settle(&self, within: Duration) {
         if let Some(client) = self.shared.client.get() {
-            client.settle(within).await;
+            client.wait_for_cleanup(within).await;
         }
     }
 
@@ -125,7 +125,7 @@ impl Web {
     /// A place among the transfers.
     async fn transfer(&self) -> Result<OwnedSemaphorePermit, HttpError> {
         let place = Arc::clone(&self.shared.transfers).acquire_owned();
-        match timeout(TRANSFER_PATIENCE, place).await {
+        match timeout(TRANSFER_TIMEOUT, place).await {
             Ok(Ok(permit)) => Ok(permit),
             Ok(Err(_)) | Err(_) => Err(HttpError::busy(TRANSFERS_MAX, "transfers")),
         }

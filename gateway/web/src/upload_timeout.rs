@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// How long a sender may be waited for, in all, for each [`PIECE_BYTES`].
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Somebody sends too little.
@@ -14,15 +14,15 @@ pub(crate) struct TooSlow;
 
 /// What is left of the patience with one sender.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct UploadTimeout {
     left: Duration,
     received: usize,
 }
 
-impl Pace {
+impl UploadTimeout {
     /// At the start of a transfer.
     pub(crate) fn new() -> Self {
-        Self { left: PATIENCE, received: 0 }
+        Self { left: TIMEOUT, received: 0 }
     }
 
     /// Waits for `next`. Time that passes between two calls is not the sender's fault.
@@ -50,16 +50,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_sender_may_take_hours_and_one_that_trickles_may_not() {
-        let (mut slow, mut trickle) = (Pace::new(), Pace::new());
+        let (mut slow, mut trickle) = (UploadTimeout::new(), UploadTimeout::new());
         for _ in 0..1000 {
-            slow.wait(sleep(PATIENCE * 9 / 10)).await.unwrap();
+            slow.wait(sleep(TIMEOUT * 9 / 10)).await.unwrap();
             slow.received(PIECE_BYTES);
-            sleep(2 * PATIENCE).await; // Ours to answer for.
+            sleep(2 * TIMEOUT).await; // Ours to answer for.
         }
         for _ in 0..9 {
-            trickle.wait(sleep(PATIENCE / 10)).await.unwrap();
+            trickle.wait(sleep(TIMEOUT / 10)).await.unwrap();
             trickle.received(1);
         }
-        assert_eq!(trickle.wait(sleep(PATIENCE / 5)).await, Err(TooSlow));
+        assert_eq!(trickle.wait(sleep(TIMEOUT / 5)).await, Err(TooSlow));
     }
 }

@@ -24,7 +24,7 @@ use crate::fill::registration;
 use crate::tree::{BLOCK_LENGTH, GENERATION, GROUPS, blocks_of, first_node};
 
 /// Longest wait for the namenode.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// Messages on their way to the namenode.
 const MESSAGES_WAITING: usize = 16;
 
@@ -68,7 +68,7 @@ impl Datanode {
     /// Registers, and opens the stream.
     pub(crate) async fn join(place: Place) -> Outcome<Self> {
         let number = first_node(place.group) + place.member;
-        let channel = channel(Arc::clone(&place.net), &place.address, PATIENCE)?;
+        let channel = channel(Arc::clone(&place.net), &place.address, TIMEOUT)?;
         let mut client = DatanodeServiceClient::new(channel)
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);

@@ -14,7 +14,7 @@ use crate::Outcome;
 use crate::machine::{self, Memory, round};
 
 /// Longest wait for an answer: a start replays a journal first.
-const PATIENCE: Duration = Duration::from_mins(5);
+const TIMEOUT: Duration = Duration::from_mins(5);
 /// Between two looks whether the port is open.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 /// Connections of the client that measures.
@@ -66,7 +66,7 @@ impl Namenode {
 
     /// A client, as soon as the namenode answers what `path` is.
     pub(crate) async fn client(&self, path: &str) -> Outcome<Client> {
-        let deadline = self.seams.clock.now() + PATIENCE;
+        let deadline = self.seams.clock.now() + TIMEOUT;
         // The client itself would wait longer and longer between its attempts.
         while self.seams.net.connect(&self.address()).await.is_err() {
             if self.seams.clock.now() > deadline {
@@ -75,9 +75,9 @@ impl Namenode {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         let config = ClientConfig {
-            connect_timeout: PATIENCE,
-            attempt_timeout: PATIENCE,
-            operation_timeout: PATIENCE,
+            connect_timeout: TIMEOUT,
+            attempt_timeout: TIMEOUT,
+            operation_timeout: TIMEOUT,
             metadata_channels: CONNECTIONS,
             ..ClientConfig::default()
         };

@@ -23,7 +23,7 @@ const ROUNDS: usize = 3;
 /// Bytes of the local file that are written at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 /// Longest wait until the datanodes have dropped what was deleted.
-const DROP_PATIENCE: Duration = Duration::from_mins(1);
+const DROP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// So many streams.
 #[derive(Debug, Serialize)]
@@ -154,7 +154,7 @@ impl Bench {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::time::timeout(DROP_PATIENCE, dropped).await?
+        tokio::time::timeout(DROP_TIMEOUT, dropped).await?
     }
 }
 

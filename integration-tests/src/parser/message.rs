@@ -6,7 +6,7 @@ use doldam_proto::block::{AllocatedBlock, BlockCommit, LocatedBlock};
 use doldam_proto::convert::block_stream::{BlockOperation, BlockRequest, ReadBlock};
 use doldam_proto::convert::datanode::Order;
 use doldam_proto::digest::{ChainingValue, FileDigest};
-use doldam_proto::error::Refusal;
+use doldam_proto::error::PlacementRejection;
 use doldam_proto::file::{DirectoryPolicy, Durability, FileKind, FileStatus};
 use doldam_proto::id::{BlockId, Generation, InodeId, NodeId};
 use doldam_proto::node::{NodeAddress, NodeState};
@@ -24,7 +24,7 @@ pub fn error_status(bytes: &[u8]) {
 }
 
 pub(super) fn error_status_seeds() -> Vec<Vec<u8>> {
-    let refusals = vec![Refusal { node: "a:8030".into(), reason: "full".into() }];
+    let refusals = vec![PlacementRejection { node: "a:8030".into(), reason: "full".into() }];
     [
         FsError::NotFound { path: "/ü".into() },
         FsError::LeaseHeld { path: "/a".into(), holder: "host:1".into(), ends_in_secs: 42 },

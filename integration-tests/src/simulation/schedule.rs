@@ -32,7 +32,7 @@ enum Trouble {
     SlowLinks,
     SlowMachine,
     Resets,
-    Refusals,
+    Watermarks,
     Flip,
     ReadErrors,
     SyncError,
@@ -55,7 +55,7 @@ const TROUBLES: [Trouble; 20] = [
     Trouble::SlowLinks,
     Trouble::SlowMachine,
     Trouble::Resets,
-    Trouble::Refusals,
+    Trouble::Watermarks,
     Trouble::Flip,
     Trouble::ReadErrors,
     Trouble::SyncError,
@@ -126,7 +126,7 @@ fn make(world: &World, trouble: Trouble, chance: &SeededRandom) {
         | Trouble::SlowLinks
         | Trouble::SlowMachine
         | Trouble::Resets
-        | Trouble::Refusals => trouble_network(world, trouble, chance),
+        | Trouble::Watermarks => trouble_network(world, trouble, chance),
         Trouble::Flip => flip(world, chance),
         Trouble::ClockJump => {
             world.jump(server, HOUR_MS - i64::from(chance.below(7_200_000) as u32));
@@ -165,7 +165,7 @@ fn trouble_network(world: &World, trouble: Trouble, chance: &SeededRandom) {
             let latency_max_ms = 10 + chance.below(500);
             world.network.set_faults(LinkFaults { latency_max_ms, ..LinkFaults::default() });
         }
-        Trouble::Refusals => {
+        Trouble::Watermarks => {
             let refused = 100 + chance.below(800);
             world.network.set_faults(LinkFaults { refused, ..LinkFaults::default() });
         }

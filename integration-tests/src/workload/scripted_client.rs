@@ -160,14 +160,14 @@ async fn carry_out(
 
 /// That process, for who tells it what to do; `kill -9` ends it when this is dropped.
 #[derive(Debug)]
-pub struct Hand {
+pub struct ScriptedClient {
     child: Child,
     orders: ChildStdin,
     answers: Option<BufReader<ChildStdout>>,
     was_killed: bool,
 }
 
-impl Hand {
+impl ScriptedClient {
     /// Starts `binary`; `None` if it was killed before it had reached the namenode.
     pub async fn start(binary: &Path, namenode: &str, killer: &Notify) -> Option<Self> {
         let mut command = Command::new(binary);
@@ -222,7 +222,7 @@ impl Hand {
     }
 }
 
-impl Drop for Hand {
+impl Drop for ScriptedClient {
     fn drop(&mut self) {
         self.kill();
     }

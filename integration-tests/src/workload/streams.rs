@@ -13,7 +13,7 @@ use doldam_client::Client;
 use doldam_runtime::random::{Random, SeededRandom};
 use tokio::sync::Notify;
 
-use super::scripted_client::{Answer, Hand, Order};
+use super::scripted_client::{Answer, Order, ScriptedClient};
 use super::verdict::patient_client;
 use super::{Shared, count};
 use crate::cluster::content::bytes;
@@ -130,7 +130,7 @@ pub(super) struct Streamer {
     file: usize,
     client: Client,
     random: SeededRandom,
-    hand: Option<Hand>,
+    hand: Option<ScriptedClient>,
 }
 
 impl Streamer {
@@ -253,7 +253,7 @@ impl Streamer {
     async fn ask(&mut self, shared: &Shared, order: &Order) -> Answer {
         let (streams, killer) = (&self.streams, &self.streams.files[self.file].killer);
         if self.hand.is_none() {
-            self.hand = Hand::start(&streams.binary, &streams.namenode, killer).await;
+            self.hand = ScriptedClient::start(&streams.binary, &streams.namenode, killer).await;
         }
         let Some(hand) = &mut self.hand else { return Answer::Killed };
         let answer = hand.ask(order, killer).await;

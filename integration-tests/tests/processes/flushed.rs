@@ -6,7 +6,7 @@ use doldam_client::Client;
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::layout::{Layout, SHORT_LEASES};
-use doldam_integration_tests::workload::scripted_client::{Answer, Hand, Order};
+use doldam_integration_tests::workload::scripted_client::{Answer, Order, ScriptedClient};
 use tokio::sync::Notify;
 
 /// Two whole blocks and a part of a third.
@@ -25,7 +25,7 @@ async fn flushed_bytes_outlive_their_client_and_any_one_datanode() {
     for victim in 0..3 {
         let (path, seed) = (format!("/{victim}"), victim as u64);
         let content = bytes(seed, FLUSHED_BYTES);
-        let mut writer = Hand::start(binary, cluster.address(), &never).await.unwrap();
+        let mut writer = ScriptedClient::start(binary, cluster.address(), &never).await.unwrap();
         for order in [Order::Create(path.clone()), Order::Write(seed, FLUSHED_BYTES), Order::Flush]
         {
             assert_eq!(writer.ask(&order, &never).await, Answer::Done(0), "{order}");

@@ -15,12 +15,12 @@ const WAITING_MAX: usize = 100_000;
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Reads {
+pub(crate) struct AccessTimes {
     precision_ms: u64,
     waiting: Mutex<BTreeSet<InodeId>>,
 }
 
-impl Reads {
+impl AccessTimes {
     /// Notes reads that are `precision` later than the last one noted; none at all if that is 0.
     pub(crate) fn new(precision: Duration) -> Self {
         Self { precision_ms: precision.as_millis() as u64, waiting: Mutex::default() }
@@ -80,7 +80,7 @@ mod tests {
         }
     }
 
-    fn taken(reads: &Reads) -> usize {
+    fn taken(reads: &AccessTimes) -> usize {
         match reads.take() {
             Some(Change::NoteReads(command)) => command.inode_ids.len(),
             other => {
@@ -95,7 +95,7 @@ mod tests {
         for (precision, accessed_ms, noted) in
             [(1000, 5000, 1), (1000, 5001, 0), (1000, 7000, 1), (0, 0, 0)]
         {
-            let reads = Reads::new(Duration::from_millis(precision));
+            let reads = AccessTimes::new(Duration::from_millis(precision));
             reads.note(&read_at(accessed_ms, 2), 6000);
             reads.note(&read_at(accessed_ms, 2), 6000);
             assert_eq!(taken(&reads), noted, "{precision} {accessed_ms}");
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn many_accesses_are_noted_in_slices() {
-        let reads = Reads::new(Duration::from_secs(1));
+        let reads = AccessTimes::new(Duration::from_secs(1));
         let count = READS_NOTED_MAX as u64 + 5;
         (0..count).for_each(|inode| reads.note(&read_at(0, inode), 6000));
         assert_eq!([taken(&reads), taken(&reads), taken(&reads)], [READS_NOTED_MAX, 5, 0]);

@@ -9,8 +9,8 @@ use tracing::debug;
 
 use super::Control;
 use super::shared_state::NodeMessage;
-use crate::engine::cluster::block_report::{ANSWER_MAX, Inventory, Step};
-use crate::engine::cluster::{Session, Standing, Uptime};
+use crate::engine::cluster::block_report::{ANSWER_MAX, BlockReports, Step};
+use crate::engine::cluster::{Liveness, Session, Uptime};
 use crate::engine::repair::Event;
 use crate::engine::tables::{StoreError, Tables};
 
@@ -19,15 +19,15 @@ impl Control {
     pub(super) fn take_message(&mut self, message: NodeMessage, events: &mut Vec<Event>) {
         let NodeMessage { node, session, sum, events: reported, buckets, listings, recovered } =
             message;
-        let now = self.hub.now();
+        let now = self.cluster_state.now();
         for replica in recovered {
             self.recovery.recovered(now, node, replica);
         }
         events.extend(reported);
         let is_current = {
-            let cluster = self.hub.cluster();
+            let cluster = self.cluster_state.cluster();
             cluster.node(node).is_some_and(|node| node.session() == session)
-                && cluster.standing(node) != Standing::Dead
+                && cluster.standing(node) != Liveness::Dead
         };
         if !is_current {
             return; // What happened, happened; but the inventory starts anew with each registration.
@@ -54,7 +54,7 @@ impl Control {
         let kind = match step {
             Step::Confirmed => return self.confirm((node, session), events),
             Step::Shown(at) => {
-                events.push(Event::NodeShown { node, at });
+                events.push(Event::BlockReportConfirmed { node, at });
                 return self.confirm((node, session), events);
             }
             Step::ReportBuckets => order::Kind::ReportBuckets(ReportBuckets {}),
@@ -62,11 +62,11 @@ impl Control {
         };
         let order = self.planner.order(kind, ANSWER_MAX);
         // One that is not sent is not answered, and asked for again in time.
-        self.hub.links.send(node, vec![order]);
+        self.cluster_state.links.send(node, vec![order]);
     }
 
     fn confirm(&self, (node, session): (NodeId, Session), events: &mut Vec<Event>) {
-        if self.hub.confirm(node, session) {
+        if self.cluster_state.confirm(node, session) {
             debug!(%node, "what the datanode holds is known");
             events.push(Event::NodeConfirmed(node));
         }
@@ -82,7 +82,7 @@ struct Report {
 }
 
 fn compare(
-    inventory: &mut Inventory,
+    inventory: &mut BlockReports,
     now: Uptime,
     node: NodeId,
     report: &Report,

@@ -17,7 +17,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use tracing::info;
 
-use super::shared_state::Hub;
+use super::shared_state::ClusterState;
 use super::trash::TrashKeeper;
 use crate::config::NamenodeConfig;
 use crate::driver::Driver;
@@ -40,7 +40,7 @@ const NOTE_READS_EVERY: Duration = Duration::from_secs(5);
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 
 /// See the module.
-pub(crate) struct Upkeep {
+pub(crate) struct PeriodicTasks {
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
     retention: Duration,
@@ -54,7 +54,7 @@ pub(crate) struct Upkeep {
     note_reads_at: Uptime,
 }
 
-impl Upkeep {
+impl PeriodicTasks {
     pub(crate) fn new(
         clock: Arc<dyn Clock>,
         metrics: Arc<Metrics>,
@@ -76,9 +76,14 @@ impl Upkeep {
     }
 
     /// The changes that are due.
-    pub(super) fn tick(&mut self, now: Uptime, driver: &Driver, hub: &Hub) -> Vec<Change> {
-        let mut changes = expired_leases(now, driver, hub);
-        changes.extend(self.collect(driver, hub));
+    pub(super) fn tick(
+        &mut self,
+        now: Uptime,
+        driver: &Driver,
+        cluster_state: &ClusterState,
+    ) -> Vec<Change> {
+        let mut changes = expired_leases(now, driver, cluster_state);
+        changes.extend(self.collect(driver, cluster_state));
         changes.extend(self.trash.tick(now));
         if now >= self.forget_at && !self.forgetting {
             self.forget_at = now + FORGET_EVERY;
@@ -86,13 +91,13 @@ impl Upkeep {
         }
         if now >= self.note_reads_at {
             // While more wait than one command holds, the next follows at the next tick.
-            let noted = hub.reads.take();
+            let noted = cluster_state.reads.take();
             self.note_reads_at = if noted.is_some() { now } else { now + NOTE_READS_EVERY };
             changes.extend(noted);
         }
         if now >= self.measure_at {
             self.measure_at = now + MEASURE_EVERY;
-            self.measure(driver, hub);
+            self.measure(driver, cluster_state);
         }
         changes
     }
@@ -103,7 +108,7 @@ impl Upkeep {
         change: &Change,
         outcome: &Result<Outcome, FsError>,
         driver: &Driver,
-        hub: &Hub,
+        cluster_state: &ClusterState,
     ) -> Option<Change> {
         let more = match outcome {
             Ok(Outcome {
@@ -116,7 +121,7 @@ impl Upkeep {
                 self.collecting = false;
                 // What came meanwhile waits for the next tick. To ask for it and then not to propose it would leave
                 // `collecting` set for ever.
-                if more { self.collect(driver, hub) } else { None }
+                if more { self.collect(driver, cluster_state) } else { None }
             }
             Change::ExpireTrash(_) => self.trash.done(outcome),
             Change::ForgetRequests(_) => {
@@ -127,7 +132,7 @@ impl Upkeep {
                 if outcome.is_err()
                     && let Some(client) = ClientId::from_slice(&expire.client_id)
                 {
-                    hub.leases().renew(client, self.clock.now()); // It expires another time.
+                    cluster_state.leases().renew(client, self.clock.now()); // It expires another time.
                 }
                 more.then(|| change.clone())
             }
@@ -135,8 +140,8 @@ impl Upkeep {
         }
     }
 
-    fn collect(&mut self, driver: &Driver, hub: &Hub) -> Option<Change> {
-        if self.collecting || hub.repair().drops_waiting > DROPS_WAITING_MAX {
+    fn collect(&mut self, driver: &Driver, cluster_state: &ClusterState) -> Option<Change> {
+        if self.collecting || cluster_state.repair().drops_waiting > DROPS_WAITING_MAX {
             return None;
         }
         let (waits, _) = driver.peek(|tables| Ok(view::garbage_waits(tables)?));
@@ -160,16 +165,16 @@ impl Upkeep {
         })
     }
 
-    fn measure(&self, driver: &Driver, hub: &Hub) {
+    fn measure(&self, driver: &Driver, cluster_state: &ClusterState) {
         let gauges = &self.metrics.gauges;
         {
-            let cluster = hub.cluster();
+            let cluster = cluster_state.cluster();
             set(&gauges.nodes_live, cluster.count(NodeState::Live) as u64);
             set(&gauges.nodes_suspect, cluster.count(NodeState::Suspect) as u64);
         }
-        measure_room(gauges, hub);
-        measure_leaving(gauges, driver, hub);
-        let repair = hub.repair();
+        measure_room(gauges, cluster_state);
+        measure_leaving(gauges, driver, cluster_state);
+        let repair = cluster_state.repair();
         set(&gauges.repair_todo_bytes, repair.todo_bytes);
         set(&gauges.balance_moves_running, repair.moves_running as u64);
         let count = |counter: &Counter, total: u64| {
@@ -183,14 +188,15 @@ impl Upkeep {
         set(&gauges.repairs_waiting, repair.waiting as u64);
         set(&gauges.repair_paused, u64::from(repair.paused));
         set(&gauges.drops_waiting, repair.drops_waiting as u64);
-        let recovery = hub.recovery();
+        let recovery = cluster_state.recovery();
         set(&gauges.recoveries_running, recovery.running as u64);
         set(&gauges.recoveries_waiting, recovery.waiting as u64);
         set(&gauges.recoveries_stuck, recovery.stuck as u64);
         count(&gauges.recoveries_shortened, recovery.shortened);
         count(&gauges.recoveries_lost_bytes, recovery.lost_bytes);
         set(&gauges.proposals_waiting, driver.waiting() as u64);
-        let (unsure, _) = driver.peek(|tables| Ok(unsure_blocks(&hub.cluster(), tables)?));
+        let (unsure, _) =
+            driver.peek(|tables| Ok(unsure_blocks(&cluster_state.cluster(), tables)?));
         let (totals, _) = driver.peek(|tables| Ok(view::totals(tables)?));
         if let (Ok(totals), Ok(unsure)) = (totals, unsure) {
             let under = totals.under_replicated.max(repair.counts.under_replicated);
@@ -209,9 +215,11 @@ fn set(gauge: &Gauge, value: u64) {
 }
 
 /// Disks of all nodes but the dead ones, as the report for administrators adds them up.
-fn measure_room(gauges: &Gauges, hub: &Hub) {
+fn measure_room(gauges: &Gauges, cluster_state: &ClusterState) {
     let (mut capacity, mut available) = (0_u64, 0_u64);
-    for node in hub.cluster().nodes().filter(|node| node.standing().state() != NodeState::Dead) {
+    for node in
+        cluster_state.cluster().nodes().filter(|node| node.standing().state() != NodeState::Dead)
+    {
         capacity = capacity.saturating_add(node.load.capacity);
         available = available.saturating_add(node.load.available);
     }
@@ -221,9 +229,9 @@ fn measure_room(gauges: &Gauges, hub: &Hub) {
 
 /// Nodes that administrators took out of service, what is left on those that are drained, and the dead ones. Who was
 /// told to go and is empty, or may go for a while, is not missed: it does not count as dead.
-fn measure_leaving(gauges: &Gauges, driver: &Driver, hub: &Hub) {
+fn measure_leaving(gauges: &Gauges, driver: &Driver, cluster_state: &ClusterState) {
     let (mut draining, mut in_maintenance, mut dead) = (Vec::new(), 0, 0);
-    for node in hub.cluster().nodes() {
+    for node in cluster_state.cluster().nodes() {
         let is_dead = node.standing().state() == NodeState::Dead;
         match node.mode {
             Mode::InService => dead += u64::from(is_dead),
@@ -252,9 +260,10 @@ fn measure_leaving(gauges: &Gauges, driver: &Driver, hub: &Hub) {
 ///
 /// In an old copy of the state those are spared that were not heard of since the start. They may have completed their
 /// files in the newer state, and with the very replicas that would be dropped here.
-fn expired_leases(now: Uptime, driver: &Driver, hub: &Hub) -> Vec<Change> {
-    let (keeps_newer, _) = driver.peek(|tables| Ok(view::SkippedIds::of(tables)?.keeps_any()));
-    let expired = hub.leases().take_expired(now, keeps_newer.unwrap_or(true));
+fn expired_leases(now: Uptime, driver: &Driver, cluster_state: &ClusterState) -> Vec<Change> {
+    let (keeps_newer, _) =
+        driver.peek(|tables| Ok(view::ReservedIdRanges::of(tables)?.keeps_any()));
+    let expired = cluster_state.leases().take_expired(now, keeps_newer.unwrap_or(true));
     let writes = |client: &ClientId| {
         let (writes, _) = driver.peek(|tables| Ok(view::writes_anything(tables, *client)?));
         writes.unwrap_or(false)

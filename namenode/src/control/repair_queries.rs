@@ -13,15 +13,15 @@ use crate::engine::repair::copy::progress::Copied;
 use crate::engine::repair::copy::task::CopyTask;
 use crate::engine::repair::explain::Explanation;
 use crate::engine::repair::policy::pause;
-use crate::engine::repair::{RepairStats, Surroundings};
+use crate::engine::repair::{PlannerContext, RepairStats};
 use crate::engine::tables::StoreError;
 
 /// Questions that wait; who asks beyond that is told so.
-pub(crate) const QUESTIONS_WAITING_MAX: usize = 16;
+pub(crate) const QUERIES_WAITING_MAX: usize = 16;
 
 /// What is asked.
 #[derive(Debug)]
-pub(crate) struct Question {
+pub(crate) struct RepairQuery {
     /// Waiting blocks to explain, and stuck files to name, at the most.
     pub(crate) blocks_max: usize,
     /// Running copies to tell of at the most.
@@ -33,7 +33,7 @@ pub(crate) struct Question {
 }
 
 /// Where the asking side puts questions in.
-pub(crate) type Questions = mpsc::Sender<Question>;
+pub(crate) type RepairQueries = mpsc::Sender<RepairQuery>;
 
 /// Repair at one moment.
 #[derive(Debug)]
@@ -59,13 +59,13 @@ pub(crate) struct RepairView {
 
 impl Control {
     /// Answers one question.
-    pub(super) fn answer(&self, question: Question) {
-        let Question { blocks_max, copies_max, about, answer } = question;
-        let now = self.hub.now();
-        let reserved = self.hub.reserved();
+    pub(super) fn answer(&self, question: RepairQuery) {
+        let RepairQuery { blocks_max, copies_max, about, answer } = question;
+        let now = self.cluster_state.now();
+        let reserved = self.cluster_state.reserved();
         let (explained, _) = self.driver.peek(|tables| {
-            let cluster = self.hub.cluster();
-            let around = Surroundings { cluster: &cluster, reserved: &reserved, tables };
+            let cluster = self.cluster_state.cluster();
+            let around = PlannerContext { cluster: &cluster, reserved: &reserved, tables };
             let explanations = if about.is_empty() {
                 self.planner.explain_waiting(now, blocks_max, &around)?
             } else {
@@ -90,7 +90,7 @@ impl Control {
         });
         // A store that failed has stopped the process already.
         let Ok((waiting, stuck)) = explained else { return };
-        let cluster = self.hub.cluster();
+        let cluster = self.cluster_state.cluster();
         let stats = self.planner.stats();
         let limits = self.planner.limits();
         let is_asked = |task: &&CopyTask| about.is_empty() || about.contains(&task.block);
@@ -116,11 +116,11 @@ impl Control {
 
     /// How far the nodes are that are in maintenance.
     pub(super) fn note_maintenance(&self) {
-        let cluster = self.hub.cluster();
+        let cluster = self.cluster_state.cluster();
         let nodes = cluster.nodes().filter(|node| node.mode.is_maintenance());
         let left = |id: NodeId| Some((id, self.planner.left_on(id)?));
         let left = nodes.filter_map(|node| left(node.identity.id)).collect();
         drop(cluster);
-        self.hub.set_maintenance_left(left);
+        self.cluster_state.set_maintenance_left(left);
     }
 }

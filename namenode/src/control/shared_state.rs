@@ -12,10 +12,10 @@ use doldam_runtime::clock::{Clock, Uptime};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::access_times::Reads;
+use super::access_times::AccessTimes;
 use super::leases::Leases;
 use super::links::Links;
-use super::repair_queries::{Question, Questions, RepairView};
+use super::repair_queries::{RepairQueries, RepairQuery, RepairView};
 use crate::engine::cluster::capacity::{Reservations, Reserved};
 use crate::engine::cluster::{
     Cluster, Load, Mode, NodeIdentity, NotRegistered, Session, Transition,
@@ -46,7 +46,7 @@ pub(crate) struct NodeMessage {
 const DOUBTFUL_MAX: usize = 100_000;
 
 /// See the module.
-pub(crate) struct Hub {
+pub(crate) struct ClusterState {
     clock: Arc<dyn Clock>,
     cluster: RwLock<Cluster>,
     transitions: Mutex<Vec<Transition>>,
@@ -59,21 +59,21 @@ pub(crate) struct Hub {
     has_abandoned: AtomicBool,
     unknown_replicas: AtomicU64,
     messages: mpsc::Sender<NodeMessage>,
-    questions: Questions,
+    questions: RepairQueries,
     /// The datanodes' streams.
     pub(crate) links: Links,
     /// Files whose access times are to be noted.
-    pub(crate) reads: Reads,
+    pub(crate) reads: AccessTimes,
 }
 
-impl Hub {
+impl ClusterState {
     pub(crate) fn new(
         clock: Arc<dyn Clock>,
         cluster: Cluster,
         leases: Leases,
         epoch: Epoch,
-        (messages, questions): (mpsc::Sender<NodeMessage>, Questions),
-        reads: Reads,
+        (messages, questions): (mpsc::Sender<NodeMessage>, RepairQueries),
+        reads: AccessTimes,
     ) -> Self {
         Self {
             clock,
@@ -282,7 +282,7 @@ impl Hub {
         about: Vec<BlockId>,
     ) -> Option<RepairView> {
         let (answer, answered) = oneshot::channel();
-        self.questions.try_send(Question { blocks_max, copies_max, about, answer }).ok()?;
+        self.questions.try_send(RepairQuery { blocks_max, copies_max, about, answer }).ok()?;
         answered.await.ok()
     }
 
@@ -325,15 +325,15 @@ mod tests {
         let cluster = Cluster::new(NamenodeConfig::default().liveness(), [], Duration::ZERO);
         let leases = Leases::new(Duration::ZERO, Duration::ZERO);
         let ways_in = (mpsc::channel(1).0, mpsc::channel(1).0);
-        let (clock, reads) = (Arc::new(ManualClock::default()), Reads::new(Duration::ZERO));
-        let hub = Hub::new(clock, cluster, leases, Epoch(1), ways_in, reads);
+        let (clock, reads) = (Arc::new(ManualClock::default()), AccessTimes::new(Duration::ZERO));
+        let cluster_state = ClusterState::new(clock, cluster, leases, Epoch(1), ways_in, reads);
         let register = || {
             let (uuid, address, rack) = (NodeUuid([1; 16]), "h1:1".to_owned(), "/r".to_owned());
-            hub.register(NodeIdentity { id: NODE, uuid, address, rack }, String::new());
-            hub.open_stream(NODE).unwrap()
+            cluster_state.register(NodeIdentity { id: NODE, uuid, address, rack }, String::new());
+            cluster_state.open_stream(NODE).unwrap()
         };
         let (older, newer) = (register(), register());
-        assert!(!hub.confirm(NODE, older));
-        assert!(hub.confirm(NODE, newer));
+        assert!(!cluster_state.confirm(NODE, older));
+        assert!(cluster_state.confirm(NODE, newer));
     }
 }

@@ -9,29 +9,29 @@ use doldam_proto::wire::Outcome;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::News;
+use super::BlockChanges;
 use super::queue::Answer;
 
 /// Answers that may go out once the command before them is durable.
 #[derive(Debug, Default)]
-pub(super) struct Held {
+pub(super) struct PendingReplies {
     pub(super) answers: Vec<(Answer, Result<Outcome, FsError>)>,
-    pub(super) news: News,
+    pub(super) block_changes: BlockChanges,
 }
 
-impl Held {
-    fn release(self) -> News {
+impl PendingReplies {
+    fn release(self) -> BlockChanges {
         for (answer, outcome) in self.answers {
             // Who asked may have gone; what was decided stands.
             let _ = answer.send(outcome);
         }
-        self.news
+        self.block_changes
     }
 }
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct DurableIndex {
     durable: AtomicU64,
     inner: Mutex<Inner>,
 }
@@ -44,11 +44,11 @@ struct Inner {
 
 #[derive(Debug, Default)]
 struct Waiting {
-    held: Vec<Held>,
+    held: Vec<PendingReplies>,
     readers: Vec<oneshot::Sender<()>>,
 }
 
-impl Progress {
+impl DurableIndex {
     /// All up to `durable` is.
     pub(super) fn new(durable: JournalIndex) -> Self {
         let durable = AtomicU64::new(durable.0);
@@ -77,7 +77,7 @@ impl Progress {
     }
 
     /// Holds answers back until `index` is durable; returns their news if it is already.
-    pub(super) fn hold(&self, index: JournalIndex, held: Held) -> Option<News> {
+    pub(super) fn hold(&self, index: JournalIndex, held: PendingReplies) -> Option<BlockChanges> {
         let mut inner = self.inner.lock();
         if self.durable() >= index {
             drop(inner);
@@ -90,7 +90,7 @@ impl Progress {
     }
 
     /// All up to `index` is durable: lets out what waited for it, and hands its news to `tell`.
-    pub(super) fn advance(&self, index: JournalIndex, mut tell: impl FnMut(&mut News)) {
+    pub(super) fn advance(&self, index: JournalIndex, mut tell: impl FnMut(&mut BlockChanges)) {
         let mut inner = self.inner.lock();
         self.durable.fetch_max(index.0, Ordering::AcqRel);
         let later = inner.waiting.split_off(&index.next());
@@ -134,11 +134,14 @@ mod tests {
 
     #[test]
     fn nobody_is_let_out_before_its_command_is_durable() {
-        let progress = Progress::new(JournalIndex(4));
+        let progress = DurableIndex::new(JournalIndex(4));
         assert!(progress.reached(JournalIndex(4)).is_none());
         let mut reader = progress.reached(AT).unwrap();
         let (answer, mut answered) = oneshot::channel();
-        let held = Held { answers: vec![(answer, Ok(Outcome::default()))], ..Held::default() };
+        let held = PendingReplies {
+            answers: vec![(answer, Ok(Outcome::default()))],
+            ..PendingReplies::default()
+        };
         assert!(progress.hold(AT, held).is_none());
         progress.advance(JournalIndex(4), |_| {});
         assert!(reader.try_recv().is_err() && answered.try_recv().is_err());
@@ -149,7 +152,7 @@ mod tests {
 
     #[test]
     fn after_a_failure_everybody_is_told_and_nobody_waits() {
-        let progress = Progress::new(JournalIndex(4));
+        let progress = DurableIndex::new(JournalIndex(4));
         let mut before = progress.reached(AT).unwrap();
         progress.fail();
         let mut after = progress.reached(AT).unwrap();

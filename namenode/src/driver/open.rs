@@ -20,10 +20,10 @@ use tokio::sync::{Notify, oneshot};
 use tracing::{info, warn};
 
 use super::checkpoint::{checkpoints, policy};
-use super::durable_index::Progress;
+use super::durable_index::DurableIndex;
 use super::identity::{self, IdentityError};
 use super::queue::ProposalQueue;
-use super::{Driver, News, Shared, writer};
+use super::{BlockChanges, Driver, Shared, writer};
 use crate::engine::namespace::{apply_again, view};
 use crate::engine::tables::StoreError;
 use crate::journal::{self, JournalEnd, JournalError, JournalOptions, Replay};
@@ -283,8 +283,8 @@ fn start_threads(
         store: RwLock::new(store),
         journal,
         queue: ProposalQueue::new(options.proposals_max),
-        progress: Progress::new(applied),
-        news: Mutex::new(News::default()),
+        progress: DurableIndex::new(applied),
+        block_changes: Mutex::new(BlockChanges::default()),
         has_news: Notify::new(),
         failed: AtomicBool::new(false),
         tasks: tasks.clone(),

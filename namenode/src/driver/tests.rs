@@ -21,7 +21,7 @@ use doldam_runtime::random::SeededRandom;
 use doldam_runtime::tasks::BackgroundTasks;
 use prometheus_client::registry::Registry;
 
-use super::{Asked, Driver, DriverOptions, StartError};
+use super::{Driver, DriverOptions, RequestContext, StartError};
 use crate::engine::namespace::view;
 use crate::journal::JournalOptions;
 use crate::metrics::Metrics;
@@ -91,5 +91,5 @@ async fn mkdir(driver: &Driver, number: u64) -> Result<Outcome, FsError> {
         RequestId { client_id: CLIENT.to_vec().into(), sequence: number + 1, answered_below: 0 };
     let command = MkdirCommand { path: format!("/d{number}"), parents: false, permissions: None };
     let caller = Caller { superuser: true, ..Caller::default() };
-    driver.propose(Some(Asked { request, caller }), Change::Mkdir(command)).await
+    driver.propose(Some(RequestContext { request, caller }), Change::Mkdir(command)).await
 }

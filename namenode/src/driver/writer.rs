@@ -9,17 +9,17 @@ use doldam_proto::wire::{Command, Outcome};
 use doldam_runtime::planted::{Bug, is_planted};
 
 use super::checkpoint::Checkpoints;
-use super::durable_index::Held;
+use super::durable_index::PendingReplies;
 use super::queue::{Proposal, Taken};
-use super::{News, Shared, StartError};
-use crate::engine::namespace::{Refusals, apply};
+use super::{BlockChanges, Shared, StartError};
+use crate::engine::namespace::{Watermarks, apply};
 use crate::engine::tables::{Changes, StoreError, Table};
 use crate::journal::{JournalError, Record};
 
 /// Commands applied between two hand-overs to the journal.
 const BATCH_COMMANDS_MAX: usize = 256;
 /// How long the thread sleeps at the most when there is nothing to do.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why the thread ended early.
 #[derive(Debug, thiserror::Error)]
@@ -45,9 +45,9 @@ pub(super) async fn run(shared: &Arc<Shared>, checkpoints: Checkpoints) -> Resul
 }
 
 async fn work(shared: &Arc<Shared>, mut checkpoints: Checkpoints) -> Result<(), WriterError> {
-    let mut refusals = Refusals::default();
+    let mut refusals = Watermarks::default();
     loop {
-        match shared.queue.take(PATIENCE).await {
+        match shared.queue.take(TIMEOUT).await {
             Taken::Proposals(mut proposals) => {
                 while !proposals.is_empty() {
                     let count = proposals.len().min(BATCH_COMMANDS_MAX);
@@ -65,11 +65,11 @@ async fn work(shared: &Arc<Shared>, mut checkpoints: Checkpoints) -> Result<(), 
 /// Applies a batch of proposals and hands their records to the journal.
 fn decide(
     shared: &Arc<Shared>,
-    refusals: &mut Refusals,
+    refusals: &mut Watermarks,
     proposals: impl Iterator<Item = Proposal>,
 ) -> Result<(), WriterError> {
     let mut records = Vec::new();
-    let mut held = Held::default();
+    let mut held = PendingReplies::default();
     for Proposal { command, payload, answer } in proposals {
         let applied = {
             let store = shared.store.read();
@@ -79,7 +79,7 @@ fn decide(
         let mut outcome = applied.outcome;
         if !applied.changes.is_empty() {
             if let Ok(outcome) = &mut outcome {
-                collect_news(&mut held.news, &command, outcome, &applied.changes);
+                collect_block_changes(&mut held.block_changes, &command, outcome, &applied.changes);
             }
             let mut store = shared.store.write();
             let index = store.applied_index().next();
@@ -92,8 +92,8 @@ fn decide(
     let last = records.last().map(|record| record.index);
     let rests_on = last.unwrap_or_else(|| shared.store.read().applied_index());
     let rests_on = if is_planted(Bug::AnswerBeforeJournal) { JournalIndex(0) } else { rests_on };
-    if let Some(mut news) = shared.progress.hold(rests_on, held) {
-        shared.add_news(&mut news);
+    if let Some(mut block_changes) = shared.progress.hold(rests_on, held) {
+        shared.add_block_changes(&mut block_changes);
     }
     match last {
         Some(last) => Ok(append(shared, records, last)?),
@@ -110,18 +110,28 @@ fn append(
     shared.journal.append(
         records,
         Box::new(move |written| match written {
-            Ok(()) => progress.progress.advance(last, |news| progress.add_news(news)),
+            Ok(()) => progress
+                .progress
+                .advance(last, |block_changes| progress.add_block_changes(block_changes)),
             Err(cause) => progress.fail(&cause),
         }),
     )
 }
 
 /// What a change means for repair, taken out of the outcome, which its client needs not.
-fn collect_news(news: &mut News, command: &Command, outcome: &mut Outcome, changes: &Changes) {
-    let is_in_debt_or_was = |block: &u64| changes.get(Table::Debts, &block.to_be_bytes()).is_some();
+fn collect_block_changes(
+    block_changes: &mut BlockChanges,
+    command: &Command,
+    outcome: &mut Outcome,
+    changes: &Changes,
+) {
+    let is_in_debt_or_was =
+        |block: &u64| changes.get(Table::Misreplicated, &block.to_be_bytes()).is_some();
     let touched = std::mem::take(&mut outcome.touched_blocks);
-    news.touched.extend(touched.into_iter().filter(is_in_debt_or_was).map(BlockId));
-    news.touched.extend(std::mem::take(&mut outcome.late_commits).into_iter().map(BlockId));
+    block_changes.touched.extend(touched.into_iter().filter(is_in_debt_or_was).map(BlockId));
+    block_changes
+        .touched
+        .extend(std::mem::take(&mut outcome.late_commits).into_iter().map(BlockId));
     let dropped = std::mem::take(&mut outcome.dropped).into_iter();
     let dropped = dropped.map(|replica| {
         (NodeId(replica.node_id), BlockId(replica.block_id), Generation(replica.generation))
@@ -129,11 +139,11 @@ fn collect_news(news: &mut News, command: &Command, outcome: &mut Outcome, chang
     match &command.change {
         // The replica a new one replaces stays on its node until it is confirmed that it is not needed.
         Some(Change::AddReplica(add)) => {
-            news.unowned.extend(dropped.filter(|(node, _, _)| node.0 == add.node_id));
+            block_changes.unowned.extend(dropped.filter(|(node, _, _)| node.0 == add.node_id));
         }
         // Whoever proposed the removal knows whether the node is to drop the replica.
         Some(Change::RemoveReplica(_)) => {}
-        Some(_) | None => news.unowned.extend(dropped),
+        Some(_) | None => block_changes.unowned.extend(dropped),
     }
 }
 

@@ -18,7 +18,7 @@ use doldam_proto::node::{NodeAddress, NodeState};
 
 pub use liveness::{LivenessLimits, NotRegistered, Transition};
 pub use mode::Mode;
-pub use node::{Load, Node, NodeIdentity, Session, Standing, VolumeLoad};
+pub use node::{Liveness, Load, Node, NodeIdentity, Session, VolumeLoad};
 
 /// Time since the namenode started, on a monotonic clock.
 pub type Uptime = Duration;
@@ -65,8 +65,8 @@ impl Cluster {
     }
 
     /// What may be done with a node; one that is not known counts as dead.
-    pub fn standing(&self, id: NodeId) -> Standing {
-        self.nodes.get(&id).map_or(Standing::Dead, Node::standing)
+    pub fn standing(&self, id: NodeId) -> Liveness {
+        self.nodes.get(&id).map_or(Liveness::Dead, Node::standing)
     }
 
     /// The node as a peer needs it; `None` if it is not known.

@@ -11,7 +11,7 @@
 //! under the generation of the attempt, every one has answered, and none has it (`lost.rs`). While any of them does not
 //! answer, the file waits for it.
 //!
-//! [`RecoveryPlanner`] is used as [`RepairPlanner`](super::repair::RepairPlanner) is: told what happened, and asked
+//! [`LeaseRecoveryPlanner`] is used as [`RepairPlanner`](super::repair::RepairPlanner) is: told what happened, and asked
 //! what to do.
 
 mod common_prefix;
@@ -32,7 +32,7 @@ use doldam_proto::wire::{
 
 use self::common_prefix::{Agreed, agree};
 use self::phase::{Asking, Finishing, Phase, Stuck};
-use self::salvage::{Remains, remains};
+use self::salvage::{SalvagedLength, remains};
 use super::cluster::{Cluster, Node, Uptime};
 use super::namespace::view::{self, Recovering};
 use super::repair::{Action, Event, OrderEnd, ProposalEnd};
@@ -114,7 +114,7 @@ pub struct StuckFile {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct RecoveryPlanner {
+pub struct LeaseRecoveryPlanner {
     files: BTreeMap<InodeId, Phase>,
     /// When a phase ends by itself.
     timers: BTreeSet<(Uptime, InodeId)>,
@@ -126,7 +126,7 @@ pub struct RecoveryPlanner {
     actions: Vec<Action>,
 }
 
-impl RecoveryPlanner {
+impl LeaseRecoveryPlanner {
     /// What is to be done at `now`.
     ///
     /// # Errors
@@ -187,10 +187,10 @@ impl RecoveryPlanner {
             // What was found comes with its own word; the rest is of no account here.
             Event::Answered(_, _, OrderEnd::Done)
             | Event::NodeConfirmed(_)
-            | Event::NodeShown { .. }
-            | Event::Touched(_)
+            | Event::BlockReportConfirmed { .. }
+            | Event::BlocksChanged(_)
             | Event::Overflowed
-            | Event::Unowned(_)
+            | Event::OrphanReplicas(_)
             | Event::Dropped(..)
             | Event::Open(..)
             | Event::Bad(..)
@@ -345,8 +345,8 @@ impl RecoveryPlanner {
         let missing = asking.missing();
         let remains = if missing.is_empty() { remains(&what, &asking.found) } else { None };
         match remains {
-            Some(Remains::Block(agreed)) => self.finish(now, inode, what, agreed),
-            Some(Remains::Nothing) => {
+            Some(SalvagedLength::Block(agreed)) => self.finish(now, inode, what, agreed),
+            Some(SalvagedLength::Nothing) => {
                 let lost = what.length.saturating_sub(what.floor.length());
                 self.propose_end(inode, None, what.generation, lost);
             }

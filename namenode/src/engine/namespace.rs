@@ -49,7 +49,7 @@ use doldam_proto::FsError;
 use doldam_proto::wire::Outcome;
 
 pub use apply::{apply, apply_again};
-pub use retry_cache::watermarks::Refusals;
+pub use retry_cache::watermarks::Watermarks;
 
 use super::tables::{Changes, StoreError};
 

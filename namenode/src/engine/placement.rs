@@ -9,12 +9,12 @@ pub mod policy;
 pub mod rack_aware;
 pub mod rng;
 
-use doldam_proto::error::Refusal;
+use doldam_proto::error::PlacementRejection;
 use doldam_proto::id::NodeId;
 
 pub use policy::{Candidate, PlacementPolicy};
 pub use rack_aware::RackAware;
-pub use rng::Chance;
+pub use rng::SeededRng;
 
 use super::cluster::Cluster;
 use super::cluster::capacity::Reserved;
@@ -43,13 +43,13 @@ pub fn place(
     cluster: &Cluster,
     reserved: &Reserved,
     request: &PlacementRequest<'_>,
-    chance: &mut Chance,
-) -> Result<Vec<NodeId>, Vec<Refusal>> {
+    rng: &mut SeededRng,
+) -> Result<Vec<NodeId>, Vec<PlacementRejection>> {
     let candidates = explain::candidates(cluster, reserved, request);
     if candidates.is_empty() {
         return Err(explain::refusals(cluster, reserved, request));
     }
-    Ok(policy.choose(cluster, candidates, request, chance))
+    Ok(policy.choose(cluster, candidates, request, rng))
 }
 
 #[cfg(test)]

@@ -15,12 +15,12 @@
 //! | `NodeUuids` | [`node_uuids`] | uuid 16 bytes | node u32 |
 //! | `Garbage` | [`garbage`] | position u64 | `GarbageRecord` |
 //! | `Requests` | [`requests`] | client 16 bytes, sequence u64 | `RequestRecord` |
-//! | `Debts` | [`debts`] | block u64 | nothing |
+//! | `Misreplicated` | [`debts`] | block u64 | nothing |
 //! | `Xattrs` | [`xattrs`] | inode u64, name (UTF-8) | the value as it is |
 //! | `Totals` | [`totals`] | inode u64 of a directory | `TotalsRecord` |
 //! | `Snapshots` | [`snapshots`] | inode u64 of a directory, name (UTF-8) | `SnapshotRecord` |
 //! | `History`, `HistoryOf` | [`history`] | see there | `HistoryRecord`, nothing |
-//! | `Kept` | [`kept`] | inode u64 | `KeptRecord` |
+//! | `SnapshotRefs` | [`kept`] | inode u64 | `KeptRecord` |
 //!
 //! A visitor of a scan must not read from the tables it scans: a store may hold a lock meanwhile.
 //!

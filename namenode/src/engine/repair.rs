@@ -11,7 +11,7 @@
 //!
 //! What it promises: a copy comes from a live node only; a replica is dropped only after it has durably left its
 //! set, and only while enough others stay that are known to be there; a good one leaves only once those that stay have
-//! shown that they are there ([`partings`]); none joins a set that may yet be dropped ([`joins`]); the limits per node
+//! shown that they are there ([`pending_removals`]); none joins a set that may yet be dropped ([`pending_additions`]); the limits per node
 //! hold.
 
 pub mod assess;
@@ -37,24 +37,24 @@ use doldam_proto::wire::{Order, order};
 
 use self::assess::Assessment;
 use self::balance::moves::{Balancing, Move};
-use self::copy::budget::{Budget, BudgetLimits, Hand};
+use self::copy::budget::{Budget, BudgetLimits, Resource};
 use self::copy::progress::{Copied, Progress};
 use self::copy::task::{CopyTask, Tasks};
-use self::copy::throttle::Pace;
+use self::copy::throttle::RateLimiter;
 use self::policy::maintenance;
 use self::policy::pause;
 use self::policy::pause::PauseLimits;
-use self::replica_set::deletions::{DROPS_ORDERED_MAX, Drops, Verifications};
+use self::replica_set::deletions::{DELETIONS_PENDING_MAX, Deletions, Verifications};
 use self::replica_set::over_replicated::Removal;
-use self::replica_set::pending_additions::Joins;
-use self::replica_set::pending_removals::Partings;
+use self::replica_set::pending_additions::PendingAdditions;
+use self::replica_set::pending_removals::PendingRemovals;
 use self::scan::{PassSlice, Scans};
 use self::under_replicated::RepairQueue;
 use super::cluster::block_report::Finding;
 use super::cluster::capacity::Reserved;
 use super::cluster::{Cluster, Node, Uptime};
 use super::namespace::view::{self, Block};
-use super::placement::Chance;
+use super::placement::SeededRng;
 use super::tables::{StoreError, Tables};
 
 /// Settings of repair.
@@ -99,18 +99,18 @@ pub enum Event {
     /// What it holds was compared with the state.
     NodeConfirmed(NodeId),
     /// It has all that it was listed with when it was asked.
-    NodeShown {
+    BlockReportConfirmed {
         /// Which.
         node: NodeId,
         /// When it was asked.
         at: Uptime,
     },
     /// Blocks whose replicas, or their wanted number, changed.
-    Touched(Vec<BlockId>),
+    BlocksChanged(Vec<BlockId>),
     /// More blocks were touched than could be told.
     Overflowed,
     /// These replicas are nobody's, and the change that made them so is durable.
-    Unowned(Vec<(NodeId, BlockId, Generation)>),
+    OrphanReplicas(Vec<(NodeId, BlockId, Generation)>),
     /// The node says that it has stored a replica.
     Stored(NodeId, ReplicaId, ChainingValue),
     /// The node says that it no longer has a replica.
@@ -162,7 +162,7 @@ pub enum Action {
 
 /// What the planner sees of the world.
 #[derive(Clone, Copy)]
-pub struct Surroundings<'a> {
+pub struct PlannerContext<'a> {
     /// The datanodes.
     pub cluster: &'a Cluster,
     /// Room promised to writers.
@@ -201,15 +201,15 @@ pub struct RepairPlanner {
     queue: RepairQueue,
     tasks: Tasks,
     budget: Budget,
-    drops: Drops,
-    joins: Joins,
+    drops: Deletions,
+    pending_additions: PendingAdditions,
     verifications: Verifications,
     scans: Scans,
-    partings: Partings,
+    pending_removals: PendingRemovals,
     /// Removals that were proposed, one for a block at most.
     removing: BTreeMap<BlockId, Removal>,
     /// Replicas said to be lost or bad, whose change of the set is under way: nothing may rest on them.
-    doubted: BTreeSet<(BlockId, NodeId, Doubt)>,
+    doubted: BTreeSet<(BlockId, NodeId, SuspectedFault)>,
     /// Last failed pair of source and target per block, for the next attempt to choose others.
     failed: BTreeMap<BlockId, (NodeId, NodeId)>,
     /// Targets of copies that broke, which keep what came for a while: the next attempt goes there, once.
@@ -217,7 +217,7 @@ pub struct RepairPlanner {
     actions: Vec<Action>,
     last_order: u64,
     paused: bool,
-    pace: Pace,
+    pace: RateLimiter,
     progress: Progress,
     failures: u64,
     /// Racks of nodes that took replicas when they were last looked at...
@@ -233,7 +233,7 @@ pub struct RepairPlanner {
 
 /// What a replica in a set is said to be, and so what change of the set is under way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Doubt {
+enum SuspectedFault {
     /// Not there: it is to leave the set.
     Lost,
     /// Bad: it is to be marked so.
@@ -257,11 +257,11 @@ impl RepairPlanner {
             queue: RepairQueue::new(limits.tracked_max),
             tasks: Tasks::default(),
             budget: Budget::new(limits.budget),
-            drops: Drops::default(),
-            joins: Joins::default(),
+            drops: Deletions::default(),
+            pending_additions: PendingAdditions::default(),
             verifications: Verifications::default(),
             scans: Scans::new(now),
-            partings: Partings::default(),
+            pending_removals: PendingRemovals::default(),
             removing: BTreeMap::new(),
             doubted: BTreeSet::new(),
             failed: BTreeMap::new(),
@@ -269,7 +269,7 @@ impl RepairPlanner {
             actions: Vec::new(),
             last_order: 0,
             paused: false,
-            pace: Pace::new(limits.bytes_per_sec),
+            pace: RateLimiter::new(limits.bytes_per_sec),
             progress: Progress::default(),
             failures: 0,
             racks: BTreeSet::new(),
@@ -288,15 +288,15 @@ impl RepairPlanner {
     pub fn poll_actions(
         &mut self,
         now: Uptime,
-        around: &Surroundings<'_>,
-        chance: &mut Chance,
+        around: &PlannerContext<'_>,
+        rng: &mut SeededRng,
     ) -> Result<Vec<Action>, StoreError> {
         self.give_up_overdue(now, around)?;
         let has_stream = |node| around.cluster.node(node).is_some_and(Node::has_stream);
         for block in self.drops.expire(now, has_stream) {
             self.queue.unpark(block); // Its node may take it again.
         }
-        self.joins.expire(now);
+        self.pending_additions.expire(now);
         self.queue.unpark_due(now);
         self.update_pause(now, around.cluster);
         self.unblock(now);
@@ -319,17 +319,17 @@ impl RepairPlanner {
             self.scans.passed(now, &pass, needy);
         }
         if self.paused {
-            if self.partings.clear() {
+            if self.pending_removals.clear() {
                 self.scans.start_tracked();
             }
         } else {
             for _ in 0..PLANNED_MAX {
-                let Some(block) = self.partings.due(now) else { break };
-                self.plan(now, block, around, chance)?;
+                let Some(block) = self.pending_removals.due(now) else { break };
+                self.plan(now, block, around, rng)?;
             }
             for _ in 0..PLANNED_MAX {
                 let Some(block) = self.queue.pop_ready() else { break };
-                self.plan(now, block, around, chance)?;
+                self.plan(now, block, around, rng)?;
             }
         }
         self.hand_out_drops(now, around)?;
@@ -339,39 +339,41 @@ impl RepairPlanner {
 
     /// Whether another call of [`poll_actions`](Self::poll_actions) has something to do at once.
     pub fn has_backlog(&self) -> bool {
-        let has_plans = self.queue.has_ready() || self.partings.has_news();
+        let has_plans = self.queue.has_ready() || self.pending_removals.has_news();
         self.scans.has_work() || (!self.paused && has_plans)
     }
 
-    /// Whether something waits for the node to be asked what it holds, and for [`Event::NodeShown`].
+    /// Whether something waits for the node to be asked what it holds, and for [`Event::BlockReportConfirmed`].
     pub fn awaits(&self, node: NodeId) -> bool {
-        self.partings.awaits(node)
+        self.pending_removals.awaits(node)
     }
 
     /// Blocks are ready for which there is room again. All that wait to lose a replica share the room for partings, and
     /// with what is ready already: else many would be planned only to wait again.
     fn unblock(&mut self, now: Uptime) {
         let hands = self.queue.hands();
-        let losing = hands.iter().filter(|hand| matches!(hand, Hand::Drops(_))).count();
-        let left = self.partings.room().saturating_sub(self.queue.ready());
+        let losing = hands.iter().filter(|hand| matches!(hand, Resource::Deletions(_))).count();
+        let left = self.pending_removals.room().saturating_sub(self.queue.ready());
         let share = left.div_ceil(losing.max(1));
         for hand in hands {
             let room = self.room(now, hand);
-            let is_shared = matches!(hand, Hand::Drops(_));
+            let is_shared = matches!(hand, Resource::Deletions(_));
             self.queue.unblock(hand, if is_shared { room.min(share) } else { room });
         }
     }
 
     /// How many of the blocks that wait for this may be planned now.
-    fn room(&self, now: Uptime, hand: Hand) -> usize {
+    fn room(&self, now: Uptime, hand: Resource) -> usize {
         match hand {
-            Hand::Pace if !self.pace.may_start(now) => 0,
+            Resource::RateLimiter if !self.pace.may_start(now) => 0,
             // What leaves its set is to be dropped soon after, for what the others showed grows old.
-            Hand::Drops(node) => {
-                let drops = DROPS_ORDERED_MAX.saturating_sub(self.drops.pending(node));
-                drops.min(self.partings.room()).min(PLANNED_MAX)
+            Resource::Deletions(node) => {
+                let drops = DELETIONS_PENDING_MAX.saturating_sub(self.drops.pending(node));
+                drops.min(self.pending_removals.room()).min(PLANNED_MAX)
             }
-            Hand::Sends(_) | Hand::Receives(_) | Hand::Pace => self.budget.room(hand),
+            Resource::Sends(_) | Resource::Receives(_) | Resource::RateLimiter => {
+                self.budget.room(hand)
+            }
         }
     }
 
@@ -447,7 +449,7 @@ impl RepairPlanner {
     fn consider_pass(
         &mut self,
         pass: &PassSlice,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<u64, StoreError> {
         let cluster = around.cluster;
         let is_confirmed = |id: &NodeId| cluster.node(*id).is_some_and(|node| node.confirmed);

@@ -47,7 +47,7 @@ pub enum Table {
     /// (client id, sequence) -> `RequestRecord`.
     Requests = 13,
     /// Block id -> nothing: committed, and its replicas are not what is wanted.
-    Debts = 14,
+    Misreplicated = 14,
     /// (inode id, name) -> value of an extended attribute.
     Xattrs = 15,
     /// Inode id of a directory -> `TotalsRecord`: what is below it, and what is set for it.
@@ -59,7 +59,7 @@ pub enum Table {
     /// (snapshot, table, key) -> nothing: the same by snapshot.
     HistoryOf = 19,
     /// Inode id -> `KeptRecord`: what snapshots have to do with an inode that is not where they see it.
-    Kept = 20,
+    SnapshotRefs = 20,
 }
 
 impl Table {
@@ -81,13 +81,13 @@ impl Table {
         Self::NodeUuids,
         Self::Garbage,
         Self::Requests,
-        Self::Debts,
+        Self::Misreplicated,
         Self::Xattrs,
         Self::Totals,
         Self::Snapshots,
         Self::History,
         Self::HistoryOf,
-        Self::Kept,
+        Self::SnapshotRefs,
     ];
 
     /// The place of the table in [`ALL`](Self::ALL).

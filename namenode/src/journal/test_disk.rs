@@ -78,19 +78,19 @@ impl Change {
     /// Applies a part: any of the sectors, or any prefix.
     fn apply_torn(&self, bytes: &mut Vec<u8>, chaos: &SeededRandom) {
         let Self::Write(offset, written) = self else {
-            if chance(chaos, 2) {
+            if rng(chaos, 2) {
                 self.apply(bytes);
             }
             return;
         };
-        if chance(chaos, 2) {
+        if rng(chaos, 2) {
             let kept = below(chaos, written.len() + 1);
             return Self::Write(*offset, written[..kept].to_vec()).apply(bytes);
         }
         let mut start = 0;
         while start < written.len() {
             let end = written.len().min(start + SECTOR_BYTES - (offset + start) % SECTOR_BYTES);
-            if chance(chaos, 2) {
+            if rng(chaos, 2) {
                 Self::Write(offset + start, written[start..end].to_vec()).apply(bytes);
             }
             start = end;
@@ -102,7 +102,7 @@ fn below(chaos: &SeededRandom, bound: usize) -> usize {
     chaos.below(bound as u64) as usize
 }
 
-fn chance(chaos: &SeededRandom, one_in: usize) -> bool {
+fn rng(chaos: &SeededRandom, one_in: usize) -> bool {
     below(chaos, one_in) == 0
 }
 

@@ -106,14 +106,14 @@ impl AdminService for AdminApi {
 impl Context {
     async fn report(&self) -> Result<wire::ReportResponse, FsError> {
         // First: what it does not count any more, because a node is back, the node itself is asked for.
-        let repair = self.hub.repair();
+        let repair = self.cluster_state.repair();
         let read = self.driver.read(|tables| {
-            let unsure = unsure_blocks(&self.hub.cluster(), tables)?;
+            let unsure = unsure_blocks(&self.cluster_state.cluster(), tables)?;
             Ok((view::totals(tables)?, unsure))
         });
         let (totals, unsure) = read.await?;
         let under_replicated = totals.under_replicated.max(repair.counts.under_replicated);
-        let now = self.hub.now();
+        let now = self.cluster_state.now();
         let datanodes = self.reports_of(|_| true).await?;
         let unknown_replicas = self.unknown_replicas().await?;
         let disk = self.metrics.seen_disk();

@@ -178,7 +178,7 @@ impl Context {
         tracing::warn!(block_id, generation, node_id, what, "a reader reports a bad replica");
         let block = (BlockId(block_id), Generation(generation));
         let event = Event::Suspected(NodeId(node_id), block.0, block.1);
-        if !self.hub.tell(event).await {
+        if !self.cluster_state.tell(event).await {
             return Err(FsError::Unavailable { why: "the namenode is stopping".to_owned() });
         }
         Ok(wire::ReportBadReplicaResponse {})

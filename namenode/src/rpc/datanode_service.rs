@@ -21,7 +21,7 @@ use tracing::{info, warn};
 
 use super::{Context, check_text, heartbeat, wrong_outcome};
 use crate::control::links::LinkEnd;
-use crate::control::shared_state::{Hub, NodeMessage};
+use crate::control::shared_state::{ClusterState, NodeMessage};
 use crate::engine::cluster::topology::{host_of, normal_rack};
 use crate::engine::cluster::{NodeIdentity, Session};
 use crate::metrics::{CallOutcome, Method};
@@ -90,7 +90,7 @@ impl Context {
         let id = NodeId(registered.node_id);
         self.heed_newer_blocks(id, BlockId(request.last_block)).await?;
         info!(node = %id, address, rack, %uuid, "a datanode registered");
-        self.hub.register(NodeIdentity { id, uuid, address, rack }, request.version);
+        self.cluster_state.register(NodeIdentity { id, uuid, address, rack }, request.version);
         Ok(wire::RegisterResponse {
             cluster_id: cluster.to_bytes(),
             node_id: id.0,
@@ -124,13 +124,13 @@ struct OpenLink {
     node: NodeId,
     session: Session,
     orders: LinkEnd,
-    hub: Arc<Hub>,
+    cluster_state: Arc<ClusterState>,
 }
 
 impl Drop for OpenLink {
     fn drop(&mut self) {
         info!(node = %self.node, "the heartbeat stream of a datanode ended");
-        self.hub.stream_closed(self.node, self.session);
+        self.cluster_state.stream_closed(self.node, self.session);
     }
 }
 
@@ -171,7 +171,7 @@ impl Link {
         let node = NodeId(message.node_id);
         let session = self.session(node, message.epoch)?;
         let report = heartbeat::check(node, message, context.seams.clock.wall_ms())?;
-        let registered = context.hub.heartbeat(node, session, report.load);
+        let registered = context.cluster_state.heartbeat(node, session, report.load);
         registered.map_err(|_| FsError::NotRegistered { node: node.0 })?;
         let message = NodeMessage {
             node,
@@ -182,7 +182,7 @@ impl Link {
             listings: report.listings,
             recovered: report.recovered,
         };
-        if !context.hub.deliver(message).await {
+        if !context.cluster_state.deliver(message).await {
             return Err(FsError::Unavailable { why: "the namenode is stopping".to_owned() });
         }
         let took = context.seams.clock.now().saturating_sub(started);
@@ -199,10 +199,10 @@ impl Link {
         if let Some(open) = &self.open {
             return if open.node == node { Ok(open.session) } else { Err(refused) };
         }
-        let hub = Arc::clone(&self.context.hub);
-        let session = hub.open_stream(node).map_err(|_| refused)?;
-        let orders = hub.links.open(node, session);
-        self.open = Some(OpenLink { node, session, orders, hub });
+        let cluster_state = Arc::clone(&self.context.cluster_state);
+        let session = cluster_state.open_stream(node).map_err(|_| refused)?;
+        let orders = cluster_state.links.open(node, session);
+        self.open = Some(OpenLink { node, session, orders, cluster_state });
         Ok(session)
     }
 

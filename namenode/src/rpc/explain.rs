@@ -43,7 +43,7 @@ impl Context {
             return Err(FsError::IsADirectory { path: path.to_string() });
         }
         let mut explained = {
-            let cluster = self.hub.cluster();
+            let cluster = self.cluster_state.cluster();
             blocks.iter().map(|block| explain(block, &cluster)).collect::<Vec<_>>()
         };
         // Who names no block is told of all that wait.

@@ -97,7 +97,7 @@ impl Walk {
             let blocks = read.await?;
             let is_full = blocks.len() == BLOCKS_AT_ONCE;
             first = blocks.last().filter(|_| is_full).map(|block| block.index + 1);
-            let cluster = self.context.hub.cluster();
+            let cluster = self.context.cluster_state.cluster();
             for block in blocks {
                 self.add_block(&mut file, &block, &cluster);
             }

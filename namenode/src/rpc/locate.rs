@@ -11,7 +11,7 @@ use super::{Context, check_text};
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::normal_rack;
 use crate::engine::namespace::view::{self, Block};
-use crate::engine::placement::Chance;
+use crate::engine::placement::SeededRng;
 
 impl Context {
     pub(super) async fn locate(
@@ -29,15 +29,15 @@ impl Context {
             view::locate(tables, &path, offset, max, expected)
         });
         let located = located.await?;
-        self.hub.reads.note(&located.status, self.seams.clock.wall_ms());
-        let mut chance = self.chance();
-        let cluster = self.hub.cluster();
+        self.cluster_state.reads.note(&located.status, self.seams.clock.wall_ms());
+        let mut rng = self.rng();
+        let cluster = self.cluster_state.cluster();
         let (hosts, rack) = match &wanted_rack {
             Some(rack) => (&*request.client_host, rack.as_str()),
             None => (&*request.client_host, cluster.rack_of_host(&request.client_host)),
         };
         let blocks = located.blocks.into_iter().map(|block| {
-            let replicas = best_first(&cluster, &block, (hosts, rack), &mut chance);
+            let replicas = best_first(&cluster, &block, (hosts, rack), &mut rng);
             self::located(&block, replicas)
         });
         let blocks = blocks.collect();
@@ -77,13 +77,13 @@ pub(super) fn best_first(
     cluster: &Cluster,
     block: &Block,
     (hosts, rack): (&str, &str),
-    chance: &mut Chance,
+    rng: &mut SeededRng,
 ) -> Vec<NodeAddress> {
     let mut holders = block.good.clone();
     if holders.is_empty() {
         holders.clone_from(&block.bad);
     }
-    chance.shuffle(&mut holders);
+    rng.shuffle(&mut holders);
     let mut holders: Vec<NodeAddress> =
         holders.into_iter().filter_map(|node| cluster.address(node)).collect();
     holders.sort_by_key(|node| (node.state, node.nearness(hosts, rack)));

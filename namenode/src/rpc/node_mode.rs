@@ -34,14 +34,14 @@ impl Context {
             field: "mode".to_owned(),
             why: format!("{} is unknown", request.mode),
         })?;
-        let node = find(&self.hub.cluster(), &request.node)?;
+        let node = find(&self.cluster_state.cluster(), &request.node)?;
         let _deciding = self.deciding.lock().await;
         let mut command =
             SetNodeModeCommand { node_id: node.0, mode: mode as i32, ..Default::default() };
         match mode {
             NodeMode::Unspecified => {}
             NodeMode::Draining => {
-                let is_draining = self.hub.cluster().mode(node).is_draining();
+                let is_draining = self.cluster_state.cluster().mode(node).is_draining();
                 if !request.force && !is_draining {
                     self.check_enough_stay(node).await?;
                 }
@@ -60,21 +60,21 @@ impl Context {
                 Decision::Maintain { until_ms: command.until_ms, duration_ms: command.duration_ms }
             }
         };
-        let mode = Mode::of(decision, self.hub.now(), self.seams.clock.wall_ms());
+        let mode = Mode::of(decision, self.cluster_state.now(), self.seams.clock.wall_ms());
         info!(%node, ?mode, "an administrator decided");
-        self.hub.set_mode(node, mode);
+        self.cluster_state.set_mode(node, mode);
         let report = self.report_of(node).await?;
         Ok(wire::SetNodeModeResponse { node: Some(report) })
     }
 
     fn accepts_fewer(&self, node: NodeId) -> bool {
-        matches!(self.hub.cluster().mode(node), Mode::Draining { accept_fewer: true })
+        matches!(self.cluster_state.cluster().mode(node), Mode::Draining { accept_fewer: true })
     }
 
     /// Refuses to drain a node if some block of it could then never have all its replicas.
     async fn check_enough_stay(&self, node: NodeId) -> Result<(), FsError> {
         let (stay, address) = {
-            let cluster = self.hub.cluster();
+            let cluster = self.cluster_state.cluster();
             let mode = cluster.mode(node);
             let counts = mode.is_in_service() && cluster.standing(node).is_present();
             let address = cluster.address(node).map(|node| node.address).unwrap_or_default();
@@ -124,9 +124,9 @@ impl Context {
         &self,
         is_wanted: impl Fn(&Node) -> bool,
     ) -> Result<Vec<wire::DatanodeReport>, FsError> {
-        let now = self.hub.now();
+        let now = self.cluster_state.now();
         let nodes: Vec<Node> =
-            self.hub.cluster().nodes().filter(|node| is_wanted(node)).cloned().collect();
+            self.cluster_state.cluster().nodes().filter(|node| is_wanted(node)).cloned().collect();
         let mut reports = Vec::with_capacity(nodes.len());
         for node in nodes {
             let mut report = datanode(&node, now);
@@ -166,7 +166,7 @@ impl Context {
                 report.maintenance_until_ms = until_ms;
                 report.maintenance_left_ms = until.saturating_sub(now).as_millis() as u64;
                 // Until its blocks were gone through once any of them may be in need.
-                let left = self.hub.maintenance_left(id);
+                let left = self.cluster_state.maintenance_left(id);
                 report.blocks_left = left.unwrap_or(replicas);
                 report.safe_to_stop = open == 0 && (left == Some(0) || replicas == 0);
             }

@@ -56,7 +56,7 @@ impl Context {
             balance: Some(status(&view.balance)),
             bytes_per_sec: view.bytes_per_sec,
             drops_waiting: view.stats.drops_waiting as u64,
-            stuck: self.hub.recovery().stuck as u64,
+            stuck: self.cluster_state.recovery().stuck as u64,
             stuck_files: view
                 .stuck
                 .iter()
@@ -79,7 +79,7 @@ impl Context {
             Action::Stop => Some(Event::BalanceStopped),
         };
         if let Some(event) = event
-            && !self.hub.tell(event).await
+            && !self.cluster_state.tell(event).await
         {
             return Err(FsError::Unavailable { why: "the namenode is stopping".to_owned() });
         }
@@ -101,14 +101,14 @@ impl Context {
         Ok(Event::BalanceStarted { threshold_ppm, bytes_per_sec })
     }
 
-    /// As [`Hub::ask_repair`](crate::control::shared_state::Hub::ask_repair).
+    /// As [`ClusterState::ask_repair`](crate::control::shared_state::ClusterState::ask_repair).
     pub(super) async fn repair_view(
         &self,
         blocks: usize,
         copies: usize,
         about: Vec<BlockId>,
     ) -> Result<RepairView, FsError> {
-        let view = self.hub.ask_repair(blocks, copies, about).await;
+        let view = self.cluster_state.ask_repair(blocks, copies, about).await;
         view.ok_or_else(|| FsError::Unavailable { why: "too many ask about repair".to_owned() })
     }
 
@@ -129,14 +129,14 @@ impl Context {
     }
 
     fn name(&self, id: NodeId) -> String {
-        match self.hub.cluster().address(id) {
+        match self.cluster_state.cluster().address(id) {
             Some(node) => node.to_string(),
             None => format!("datanode {id}"),
         }
     }
 
     pub(super) fn copy(&self, task: &CopyTask, age: Duration) -> wire::RunningCopy {
-        let address = |id| self.hub.cluster().address(id).map(Into::into);
+        let address = |id| self.cluster_state.cluster().address(id).map(Into::into);
         let reason = match task.reason {
             CopyReason::Repair => wire::CopyReason::Repair,
             CopyReason::Drain => wire::CopyReason::Drain,

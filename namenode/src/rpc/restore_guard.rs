@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::Context;
 use crate::engine::cluster::Session;
-use crate::engine::namespace::view::{self, SkippedIds};
+use crate::engine::namespace::view::{self, ReservedIdRanges};
 
 /// No namenode gives such ids. Who has one all the same must not use up the others.
 const IDS_MAX: u64 = 1 << 62;
@@ -29,10 +29,15 @@ impl Context {
         }
         let (next, known_to) = self
             .driver
-            .read(|tables| Ok((view::next_block(tables)?, SkippedIds::of(tables)?.known_to())))
+            .read(|tables| {
+                Ok((view::next_block(tables)?, ReservedIdRanges::of(tables)?.known_to()))
+            })
             .await?;
-        let was_here =
-            self.hub.cluster().node(node).is_some_and(|node| node.session() != Session(0));
+        let was_here = self
+            .cluster_state
+            .cluster()
+            .node(node)
+            .is_some_and(|node| node.session() != Session(0));
         // Who was not here in this run has no block of this run.
         let first_newer = if was_here { next } else { self.first_block.max(known_to) };
         if last_block < first_newer {
@@ -52,8 +57,9 @@ impl Context {
 
     /// Replicas that are kept although the state does not know their blocks, as far as they were found.
     pub(super) async fn unknown_replicas(&self) -> Result<u64, FsError> {
-        let keeps_any = self.driver.read(|tables| Ok(SkippedIds::of(tables)?.keeps_any())).await?;
-        Ok(if keeps_any { self.hub.unknown_replicas() } else { 0 })
+        let keeps_any =
+            self.driver.read(|tables| Ok(ReservedIdRanges::of(tables)?.keeps_any())).await?;
+        Ok(if keeps_any { self.cluster_state.unknown_replicas() } else { 0 })
     }
 
     /// Gives them up: the comparison with each datanode then has them dropped.

@@ -38,7 +38,7 @@ use tonic::{Response, Status};
 use crate::{NamenodeConfig, NamenodeHandle};
 
 /// Nothing here takes as long unless it hangs.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// The digest of a file of one block.
 const ROOT: FileDigest = FileDigest([8; 32]);
 
@@ -88,12 +88,12 @@ impl Server {
     }
 
     async fn stop(self) {
-        self.tasks.shutdown(PATIENCE).await.unwrap();
+        self.tasks.shutdown(TIMEOUT).await.unwrap();
     }
 
     fn channel(&self) -> Channel {
         let address = self.handle.local_addr();
-        doldam_runtime::grpc::channel(Arc::new(RealNet), address, PATIENCE).unwrap()
+        doldam_runtime::grpc::channel(Arc::new(RealNet), address, TIMEOUT).unwrap()
     }
 
     fn client(&self) -> ClientServiceClient<Channel> {
@@ -226,6 +226,6 @@ fn commit(block: &wire::AllocatedBlock, nodes: &[u32]) -> wire::BlockCommit {
 
 /// Fails with `what` instead of hanging.
 async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
-    let in_time = tokio::time::timeout(PATIENCE, future).await;
+    let in_time = tokio::time::timeout(TIMEOUT, future).await;
     in_time.unwrap_or_else(|_elapsed| panic!("did not happen: {what}"))
 }

@@ -15,9 +15,9 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome;
 use doldam_proto::wire::{self, Caller, Outcome};
 
-use self::placement::{Wish, check_placement_fields};
+use self::placement::{BlockToPlace, check_placement_fields};
 use super::{Context, check_text, request_of, wrong_outcome};
-use crate::driver::Asked;
+use crate::driver::RequestContext;
 use crate::engine::namespace::view;
 
 impl Context {
@@ -29,7 +29,7 @@ impl Context {
         let path = view::parse_path(&request.path)?;
         let (asked, client) = request_of(caller, request.request.clone())?;
         let mut command = self.create_command(&path, &request)?;
-        let wish = Wish {
+        let wish = BlockToPlace {
             replicas: command.replication as usize,
             block_bytes: command.block_bytes,
             client_host: &request.client_host,
@@ -43,7 +43,7 @@ impl Context {
                 Err(refusal) => nobody = Some(refusal),
             }
         }
-        self.hub.leases().renew(client, self.hub.now());
+        self.cluster_state.leases().renew(client, self.cluster_state.now());
         let (durability, replication) = (command.durability, command.replication);
         let propose =
             |take_over| Change::Create(wire::CreateCommand { take_over, ..command.clone() });
@@ -111,7 +111,7 @@ impl Context {
     /// while there were some, and its sender not have heard of it; or it is wrong anyway, and its sender should know.
     async fn propose_in_vain(
         &self,
-        asked: Asked,
+        asked: RequestContext,
         change: Change,
         nobody: FsError,
     ) -> Result<Outcome, FsError> {
@@ -131,8 +131,8 @@ impl Context {
         let inode = InodeId(request.inode_id);
         let write = self.driver.read(|tables| view::unfinished_write(tables, inode)).await?;
         let write = write.ok_or(FsError::LeaseLost { inode: inode.0 })?;
-        self.hub.leases().renew(client, self.hub.now());
-        let wish = Wish {
+        self.cluster_state.leases().renew(client, self.cluster_state.now());
+        let wish = BlockToPlace {
             replicas: write.replication as usize,
             block_bytes: write.block_bytes,
             client_host: &request.client_host,
@@ -161,7 +161,7 @@ impl Context {
         };
         self.committed(inode, &request.commits);
         if request.replaces_block_id != 0 {
-            self.hub.release_blocks(inode, [BlockId(request.replaces_block_id)]);
+            self.cluster_state.release_blocks(inode, [BlockId(request.replaces_block_id)]);
         }
         let block = (BlockId(allocated.block_id), allocated.generation);
         let (index, targets) = (request.index, &allocated.targets);
@@ -175,7 +175,7 @@ impl Context {
         request: wire::CommitBlocksRequest,
     ) -> Result<wire::CommitBlocksResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
-        self.hub.leases().renew(client, self.hub.now());
+        self.cluster_state.leases().renew(client, self.cluster_state.now());
         let (inode_id, commits) = (request.inode_id, request.commits.clone());
         let command = wire::CommitBlocksCommand { inode_id, commits };
         self.driver.propose(Some(asked), Change::CommitBlocks(command)).await?;
@@ -196,7 +196,7 @@ impl Context {
             return Err(wrong_outcome());
         };
         self.look_at_commits(&commits);
-        self.hub.release_write(InodeId(inode_id));
+        self.cluster_state.release_write(InodeId(inode_id));
         Ok(wire::CompleteResponse {
             status: completed.status,
             under_replicated_blocks: completed.under_replicated_blocks,
@@ -209,7 +209,7 @@ impl Context {
         request: wire::FlushRequest,
     ) -> Result<wire::FlushResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
-        self.hub.leases().renew(client, self.hub.now());
+        self.cluster_state.leases().renew(client, self.cluster_state.now());
         let wire::FlushRequest { inode_id, length, commits, open, synced, .. } = request;
         let asked_about = open.as_ref().filter(|_| request.ask_for_nodes);
         let holders = asked_about.map(|open| open.node_ids.clone());
@@ -235,8 +235,8 @@ impl Context {
         let (asked, _) = request_of(caller, request.request)?;
         let command = wire::AbandonCommand { inode_id: request.inode_id };
         self.driver.propose(Some(asked), Change::Abandon(command)).await?;
-        self.hub.note_abandoned();
-        self.hub.release_write(InodeId(request.inode_id));
+        self.cluster_state.note_abandoned();
+        self.cluster_state.release_write(InodeId(request.inode_id));
         Ok(wire::AbandonResponse {})
     }
 
@@ -251,11 +251,11 @@ impl Context {
         };
         let client = ClientId::from_slice(&request.client_id).ok_or_else(bad)?;
         // Only writers are remembered, whoever may ask.
-        let is_known = self.hub.leases().renew_known(client, self.hub.now());
+        let is_known = self.cluster_state.leases().renew_known(client, self.cluster_state.now());
         let writes =
             |tables: &dyn crate::engine::tables::Tables| Ok(view::writes_anything(tables, client)?);
         if !is_known && self.driver.read(writes).await? {
-            self.hub.leases().renew(client, self.hub.now());
+            self.cluster_state.leases().renew(client, self.cluster_state.now());
         }
         Ok(wire::RenewLeaseResponse {})
     }
@@ -263,7 +263,7 @@ impl Context {
     fn committed(&self, inode: InodeId, commits: &[wire::BlockCommit]) {
         self.look_at_commits(commits);
         let blocks = commits.iter().map(|commit| BlockId(commit.block_id));
-        self.hub.release_blocks(inode, blocks);
+        self.cluster_state.release_blocks(inode, blocks);
     }
 
     fn allocated(
@@ -275,7 +275,7 @@ impl Context {
         bytes: u64,
     ) -> wire::AllocatedBlock {
         let nodes: Vec<NodeId> = targets.iter().copied().map(NodeId).collect();
-        self.hub.reserve(inode, block, &nodes, bytes);
+        self.cluster_state.reserve(inode, block, &nodes, bytes);
         let targets = self.addresses(targets);
         wire::AllocatedBlock { block_id: block.0, generation, index, targets }
     }

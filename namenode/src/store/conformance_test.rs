@@ -138,7 +138,7 @@ enum Step {
 }
 
 fn table() -> impl Strategy<Value = Table> {
-    prop::sample::select(vec![Table::Meta, Table::Children, Table::Debts])
+    prop::sample::select(vec![Table::Meta, Table::Children, Table::Misreplicated])
 }
 
 /// Few keys, so that they meet; some are prefixes of others, one is empty.

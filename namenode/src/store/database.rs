@@ -201,13 +201,13 @@ const fn definition(table: Table) -> TableDefinition<'static, &'static [u8], &'s
         Table::NodeUuids => "node_uuids",
         Table::Garbage => "garbage",
         Table::Requests => "requests",
-        Table::Debts => "debts",
+        Table::Misreplicated => "debts",
         Table::Xattrs => "xattrs",
         Table::Totals => "totals",
         Table::Snapshots => "snapshots",
         Table::History => "history",
         Table::HistoryOf => "history_of",
-        Table::Kept => "kept",
+        Table::SnapshotRefs => "kept",
     })
 }
 

@@ -25,7 +25,7 @@ use tokio::sync::Semaphore;
 use tracing::{debug, warn};
 
 pub use self::permit::keep_place;
-use self::write_timeout::Paced;
+use self::write_timeout::WriteTimeout;
 use crate::net::{Incoming, Listener};
 use crate::tasks::BackgroundTasks;
 
@@ -146,7 +146,8 @@ async fn serve_connection(incoming: Box<dyn Incoming>, router: axum::Router) {
             .keep_alive(false)
             .max_buf_size(REQUEST_BYTES_MAX);
         let service = TowerToHyperService::new(router);
-        let served = builder.serve_connection(TokioIo::new(Paced::new(stream)), service).await;
+        let served =
+            builder.serve_connection(TokioIo::new(WriteTimeout::new(stream)), service).await;
         served.map_err(io::Error::other)
     };
     if let Err(cause) = serve.await {

@@ -6,15 +6,15 @@ use proptest::prelude::*;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-use super::{ErrorKind, FsError, Refusal};
+use super::{ErrorKind, FsError, PlacementRejection};
 use crate::limits::{PATH_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::permissions::{Access, Permissions};
 
 /// What HTTP/2 peers accept for all headers of an answer together.
 const HEADERS_BYTES_MAX: usize = 16 << 10;
 
-fn refusals(count: usize, text: &str) -> Vec<Refusal> {
-    vec![Refusal { node: text.to_owned(), reason: text.to_owned() }; count]
+fn refusals(count: usize, text: &str) -> Vec<PlacementRejection> {
+    vec![PlacementRejection { node: text.to_owned(), reason: text.to_owned() }; count]
 }
 
 /// Every variant, with `path` and `text` for what it holds, its code and its kind.

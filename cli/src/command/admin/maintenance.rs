@@ -38,7 +38,7 @@ pub(crate) async fn run(session: &mut Session, args: MaintenanceArgs) -> Command
     let client = session.connect().await?;
     let (nodes, duration) = (args.nodes.nodes, args.duration);
     change_all(session, &client, &nodes, Some(&args.wait), |client, node| async move {
-        let done = client.maintain(&node, duration).await;
+        let done = client.enter_maintenance(&node, duration).await;
         done.map_err(CommandError::cluster("maintain", node))
     })
     .await

@@ -13,7 +13,7 @@ use crate::error::CommandError;
 use crate::output::progress::Progress;
 use crate::transfer::Job;
 use crate::transfer::destination::Placement;
-use crate::transfer::preserve::{Inside, Kept, Way};
+use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, PreservedAttributes};
 use crate::tree::expansion::Found;
 use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 
@@ -25,7 +25,7 @@ pub(crate) struct GetJob {
     /// On this machine.
     pub(crate) target: PathBuf,
     /// The directory that waits for it, with `--preserve`.
-    pub(crate) inside: Option<Inside>,
+    pub(crate) inside: Option<DirectoryGuard>,
 }
 
 impl Job for GetJob {
@@ -41,7 +41,7 @@ pub(crate) struct Tree {
     target: PathBuf,
     placement: Placement,
     /// With `--preserve`.
-    way: Option<Way<(PathBuf, Kept)>>,
+    way: Option<DirectoryStack<(PathBuf, PreservedAttributes)>>,
     current: Option<Current>,
 }
 
@@ -64,7 +64,7 @@ impl Tree {
         sources: Found,
         target: PathBuf,
         placement: Placement,
-        way: Option<Way<(PathBuf, Kept)>>,
+        way: Option<DirectoryStack<(PathBuf, PreservedAttributes)>>,
     ) -> Self {
         Self { client: client.clone(), sources, target, placement, way, current: None }
     }
@@ -119,7 +119,7 @@ impl Current {
     async fn visit(
         &mut self,
         entry: RemoteEntry,
-        mut way: Option<&mut Way<(PathBuf, Kept)>>,
+        mut way: Option<&mut DirectoryStack<(PathBuf, PreservedAttributes)>>,
     ) -> Option<Result<GetJob, CommandError>> {
         if self.unmade.as_ref().is_some_and(|unmade| entry.path.starts_with(unmade)) {
             return None;
@@ -149,7 +149,7 @@ impl Current {
             return Some(Err(error));
         }
         if let Some(way) = way.filter(|_| is_kept) {
-            way.enter(relative, (target, Kept::from(&entry.status)));
+            way.enter(relative, (target, PreservedAttributes::from(&entry.status)));
         }
         None
     }

@@ -12,7 +12,9 @@ use crate::error::CommandError;
 use crate::output::progress::Progress;
 use crate::transfer::Job;
 use crate::transfer::destination::{Claim, Existing, Placement, Source, below};
-use crate::transfer::preserve::{Inside, Kept, Way, keep_private, reopen};
+use crate::transfer::preserve::{
+    DirectoryGuard, DirectoryStack, PreservedAttributes, keep_private, reopen,
+};
 use crate::tree::local_tree::{self, FoundPaths, LocalEntry, LocalKind};
 
 /// One file to store.
@@ -25,7 +27,7 @@ pub(crate) struct PutJob {
     /// File or stream.
     pub(crate) kind: LocalKind,
     /// The directory that waits for it, with `--preserve`.
-    pub(crate) inside: Option<Inside>,
+    pub(crate) inside: Option<DirectoryGuard>,
 }
 
 impl PutJob {
@@ -52,7 +54,7 @@ pub(crate) struct Tree {
     placement: Placement,
     parents: bool,
     /// With `--preserve`.
-    way: Option<Way<(FsPath, Kept)>>,
+    way: Option<DirectoryStack<(FsPath, PreservedAttributes)>>,
     current: Option<Current>,
 }
 
@@ -73,7 +75,7 @@ impl Tree {
         target: FsPath,
         placement: Placement,
         parents: bool,
-        way: Option<Way<(FsPath, Kept)>>,
+        way: Option<DirectoryStack<(FsPath, PreservedAttributes)>>,
     ) -> Self {
         Self { client: client.clone(), sources, target, placement, parents, way, current: None }
     }
@@ -183,7 +185,7 @@ impl Tree {
         // One that only takes the content of the source is no copy of it.
         let is_copy = self.placement == Placement::As || *target != self.target;
         if let Some(way) = self.way.as_mut().filter(|_| is_copy) {
-            let kept = Kept::of_local(&entry.path)?;
+            let kept = PreservedAttributes::of_local(&entry.path)?;
             if is_new {
                 let umask = self.client.config().umask;
                 let private = keep_private(&self.client, kept.permissions, target, umask);

@@ -19,7 +19,7 @@ use crate::config::Settings;
 use crate::error::CommandError;
 use crate::output::progress::Progress;
 use crate::session::Session;
-use crate::transfer::resume::{Patience, choose};
+use crate::transfer::resume::{LeaseWait, choose};
 use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 
 /// Which of the two is changed.
@@ -40,7 +40,7 @@ pub(super) struct Ends {
     trash: bool,
     put: PutOptions,
     get: GetOptions,
-    patience: Arc<Patience>,
+    patience: Arc<LeaseWait>,
     progress: Progress,
 }
 
@@ -60,7 +60,7 @@ impl Ends {
         if let Some(parallel) = settings.parallel {
             (put.parallel, get.parallel) = (parallel, parallel);
         }
-        let patience = Arc::new(Patience::new(&session.messages, &session.seams));
+        let patience = Arc::new(LeaseWait::new(&session.messages, &session.seams));
         let progress = session.progress.clone();
         let trash = settings.trash;
         Self { client, local, remote, towards, trash, put, get, patience, progress }

@@ -15,7 +15,7 @@ use crate::exit_code::Tally;
 use crate::output::messages::Messages;
 
 /// Held by whatever goes into a directory, until it is there. Nothing is ever sent.
-pub(crate) type Inside = mpsc::Sender<Infallible>;
+pub(crate) type DirectoryGuard = mpsc::Sender<Infallible>;
 
 /// Directories that are being filled.
 pub(crate) type Filling<T> = UnboundedReceiverStream<Directory<T>>;
@@ -27,25 +27,25 @@ pub(crate) struct Directory<T> {
     /// Ends when nobody is inside any more.
     inside: mpsc::Receiver<Infallible>,
     /// It is itself in another.
-    above: Option<Inside>,
+    above: Option<DirectoryGuard>,
 }
 
 /// The directories that a walk is in, by their paths below its root.
-pub(crate) struct Way<T> {
-    open: Vec<(String, Inside)>,
+pub(crate) struct DirectoryStack<T> {
+    open: Vec<(String, DirectoryGuard)>,
     entered: mpsc::UnboundedSender<Directory<T>>,
 }
 
 /// A way for walks, one after the other, and the directories that they enter on it: for [`finish_beside`].
-pub(crate) fn way<T>() -> (Way<T>, Filling<T>) {
+pub(crate) fn way<T>() -> (DirectoryStack<T>, Filling<T>) {
     let (entered, filling) = mpsc::unbounded_channel();
-    (Way { open: Vec::new(), entered }, UnboundedReceiverStream::new(filling))
+    (DirectoryStack { open: Vec::new(), entered }, UnboundedReceiverStream::new(filling))
 }
 
-impl<T> Way<T> {
+impl<T> DirectoryStack<T> {
     /// Goes on to the entry at `relative`, `/` between the names, and so out of the directories that this is not in.
     /// Returns what the entry is to hold until it is there.
-    pub(crate) fn go_to(&mut self, relative: &str) -> Option<Inside> {
+    pub(crate) fn go_to(&mut self, relative: &str) -> Option<DirectoryGuard> {
         while self.open.pop_if(|(directory, _)| !is_in(relative, directory)).is_some() {}
         self.open.last().map(|(_, inside)| inside.clone())
     }

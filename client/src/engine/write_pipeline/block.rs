@@ -8,7 +8,7 @@ use doldam_proto::node::NodeAddress;
 use doldam_runtime::clock::Uptime;
 
 use super::messages::{Allocation, OpenTail, Recovery, ResumeAt, WriteAction};
-use super::replace_datanode::Renewal;
+use super::replace_datanode::DatanodeReplacement;
 use crate::error::NodeFailure;
 
 /// A pipeline that breaks sooner than this broke at once.
@@ -57,7 +57,7 @@ pub(super) struct Block {
     began: Uptime,
     /// Pipelines that broke at once, in a row, whatever they got done.
     hasty: u32,
-    pub(super) renewal: Renewal,
+    pub(super) renewal: DatanodeReplacement,
     /// Whether it went on behind what survivors had, and whether it started again.
     pub(super) recovered: bool,
     pub(super) resent: bool,
@@ -77,7 +77,7 @@ impl Block {
             rounds: 0,
             began: Uptime::ZERO,
             hasty: 0,
-            renewal: Renewal::new(),
+            renewal: DatanodeReplacement::new(),
             recovered: false,
             resent: false,
         }

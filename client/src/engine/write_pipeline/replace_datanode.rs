@@ -20,13 +20,13 @@ const PAUSE_MAX: Duration = Duration::from_hours(1);
 
 /// For one block.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Renewal {
+pub(super) struct DatanodeReplacement {
     /// When its pipeline was begun, or the namenode was asked.
     since: Uptime,
     pause: Duration,
 }
 
-impl Renewal {
+impl DatanodeReplacement {
     pub(super) fn new() -> Self {
         Self { since: Uptime::ZERO, pause: PAUSE_MIN }
     }

@@ -8,7 +8,7 @@ use doldam_proto::digest::BlockTree;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
-use super::Supply;
+use super::BlockProvider;
 use crate::Progress;
 use crate::block_stream::send::SendWatch;
 use crate::engine::write_pipeline::WriteEvent;
@@ -41,7 +41,7 @@ impl Tracked {
 /// Hears of the try under way.
 pub(super) struct Watch {
     pub(super) tracked: Arc<Tracked>,
-    pub(super) supply: Arc<dyn Supply>,
+    pub(super) supply: Arc<dyn BlockProvider>,
     pub(super) progress: Option<Progress>,
     pub(super) index: u32,
     pub(super) events: mpsc::Sender<WriteEvent>,

@@ -12,7 +12,7 @@ use doldam_proto::file::FileStatus;
 use doldam_proto::path::FsPath;
 use futures::StreamExt;
 
-use super::{FileSupply, Kept, PutOptions, put_at_once, send};
+use super::{FileBlockProvider, Kept, PutOptions, put_at_once, send};
 use crate::client::Inner;
 use crate::engine::write_pipeline::WriteStart;
 use crate::error::ClientError;
@@ -128,7 +128,7 @@ async fn go_on(
 ) -> Result<WriteReport, ClientError> {
     let block_bytes = write.block_bytes.get();
     let kept = Kept::behind(length, file.bytes(), block_bytes);
-    let supply = FileSupply { file, block_bytes, kept };
+    let supply = FileBlockProvider { file, block_bytes, kept };
     send(write, start, supply, options).await
 }
 

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::write::buffer::Feed;
+use crate::write::buffer::WriteBuffer;
 use crate::write::source::{RetainedBlock, Then};
 
 /// The end of a block that is gone on with: its length and the bytes of its last group.
@@ -19,7 +19,7 @@ pub(crate) struct TailEnd {
 /// Takes bytes up in pieces of a frame and hands these over, earlier if a flush wants them.
 #[derive(Debug)]
 pub(super) struct Filling {
-    feed: Arc<Feed>,
+    feed: Arc<WriteBuffer>,
     block_bytes: u64,
     /// Given to the feed with its first piece.
     block: Option<Arc<RetainedBlock>>,
@@ -37,7 +37,7 @@ pub(super) struct Filling {
 }
 
 impl Filling {
-    pub(super) fn new(feed: Arc<Feed>, block_bytes: u64, tail: Option<TailEnd>) -> Self {
+    pub(super) fn new(feed: Arc<WriteBuffer>, block_bytes: u64, tail: Option<TailEnd>) -> Self {
         let (behind, last_group) =
             tail.map_or((0, Bytes::new()), |tail| (tail.length, tail.last_group));
         Self {

@@ -19,7 +19,7 @@ const KEPT_MAX: usize = 64;
 
 /// The replicas that are kept open.
 #[derive(Default)]
-pub(crate) struct KeptOpen {
+pub(crate) struct ReplicaHandleCache {
     replicas: BTreeMap<ReplicaKey, Kept>,
     reads: u64,
 }
@@ -29,7 +29,7 @@ struct Kept {
     last_read: u64,
 }
 
-impl KeptOpen {
+impl ReplicaHandleCache {
     /// What is open of the replica that is held as `held`.
     fn get(&mut self, key: ReplicaKey, held: Replica) -> Option<Arc<OpenReplica>> {
         let kept = self.replicas.get_mut(&key)?;
@@ -68,7 +68,7 @@ impl BlockStore {
     /// As there.
     pub(crate) fn open_for_reader(&self, key: ReplicaKey) -> Result<Arc<OpenReplica>, StoreError> {
         let replica = self.find(key)?;
-        let kept = self.state().kept_open.get(key, replica);
+        let kept = self.state().handle_cache.get(key, replica);
         if let Some(open) = kept.filter(|_| !self.volume(replica.volume).is_silent()) {
             return Ok(open);
         }
@@ -77,7 +77,7 @@ impl BlockStore {
             let state = &mut *self.state();
             // It may have been dropped meanwhile.
             let is_held = state.inventory.get(key).is_some_and(|held| is_of(&open, held));
-            is_held.then(|| state.kept_open.keep(Arc::clone(&open)))
+            is_held.then(|| state.handle_cache.keep(Arc::clone(&open)))
         };
         Ok(open)
     }
@@ -85,7 +85,7 @@ impl BlockStore {
     /// Closes a replica that is kept open. To be called once the inventory says that it is not to be read any more, or
     /// if it may not be what the inventory says.
     pub(crate) fn close_kept(&self, key: ReplicaKey) {
-        let closed = self.state().kept_open.forget(key);
+        let closed = self.state().handle_cache.forget(key);
         drop(closed); // The lock is given back by now.
     }
 }

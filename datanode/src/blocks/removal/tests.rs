@@ -28,7 +28,7 @@ impl Fixture {
     }
 
     fn events(&self) -> Vec<ReplicaEvent> {
-        let events = self.store.news().take(Duration::ZERO, 10).events;
+        let events = self.store.pending_reports().take(Duration::ZERO, 10).events;
         events.into_iter().map(|(_, event)| event).collect()
     }
 }

@@ -215,7 +215,7 @@ fn a_replica_without_its_sync_is_found_as_such_and_verified_before_it_is_confirm
     assert_eq!(store.state().inventory.get(key).unwrap().state, ReplicaState::Final);
     assert_eq!(store.state().inventory.get(other).unwrap().state, ReplicaState::Quarantined);
     assert!(folder.path().join("blocks/02/0000000000000002_1_100000.side").exists());
-    let events = store.news().take(std::time::Duration::ZERO, 10).events;
+    let events = store.pending_reports().take(std::time::Duration::ZERO, 10).events;
     assert!(matches!(&events[..], [(bad, ReplicaEvent::Bad { .. })] if *bad == other));
 }
 

@@ -31,8 +31,8 @@ const WAITING_MAX: usize = 1024;
 
 /// Replicas that wait for their sync.
 #[derive(Debug, Default)]
-pub(crate) struct LateSyncs {
-    waiting: Mutex<VecDeque<LateSync>>,
+pub(crate) struct DeferredSyncs {
+    waiting: Mutex<VecDeque<DeferredSync>>,
     /// Of those that wait, the ones that are in no log and that no start found.
     bare: AtomicUsize,
     /// Those found at the start that are not verified yet.
@@ -45,7 +45,7 @@ pub(crate) struct LateSyncs {
 
 /// A replica that waits for its sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LateSync {
+pub(crate) struct DeferredSync {
     /// Which.
     key: ReplicaKey,
     /// It was found at a start.
@@ -54,14 +54,14 @@ pub(crate) struct LateSync {
     is_logged: bool,
 }
 
-impl LateSync {
+impl DeferredSync {
     /// Whether writers are held to how many of these there are.
     fn is_bare(&self) -> bool {
         !self.is_logged && !self.verify_first
     }
 }
 
-impl LateSyncs {
+impl DeferredSyncs {
     /// Whether another replica may wait.
     pub(crate) fn has_room(&self) -> bool {
         self.bare.load(Ordering::Relaxed) < WAITING_MAX
@@ -82,15 +82,15 @@ impl LateSyncs {
         if verify_first {
             self.unverified.lock().insert(key);
         }
-        self.add(LateSync { key, verify_first, is_logged: false });
+        self.add(DeferredSync { key, verify_first, is_logged: false });
     }
 
     /// Adds a replica that a log has.
     pub(crate) fn push_logged(&self, key: ReplicaKey) {
-        self.add(LateSync { key, verify_first: false, is_logged: true });
+        self.add(DeferredSync { key, verify_first: false, is_logged: true });
     }
 
-    fn add(&self, late: LateSync) {
+    fn add(&self, late: DeferredSync) {
         self.bare.fetch_add(usize::from(late.is_bare()), Ordering::Relaxed);
         self.waiting.lock().push_back(late);
         self.arrived.notify_one();
@@ -108,14 +108,14 @@ impl LateSyncs {
         self.unverified.lock().len() as u64
     }
 
-    fn take(&self) -> VecDeque<LateSync> {
+    fn take(&self) -> VecDeque<DeferredSync> {
         let mut waiting = self.waiting.lock();
         self.bare.store(0, Ordering::Relaxed);
         std::mem::take(&mut *waiting)
     }
 
     /// Replicas that were taken and have to wait on.
-    pub(crate) fn put_back(&self, mut batch: VecDeque<LateSync>) {
+    pub(crate) fn put_back(&self, mut batch: VecDeque<DeferredSync>) {
         let bare = batch.iter().filter(|late| late.is_bare()).count();
         self.bare.fetch_add(bare, Ordering::Relaxed);
         self.waiting.lock().append(&mut batch);
@@ -158,8 +158,8 @@ impl BlockStore {
         &self,
         found_bytes: u64,
         all_logged: bool,
-    ) -> BTreeMap<VolumeIndex, VecDeque<LateSync>> {
-        let mut batches: BTreeMap<VolumeIndex, VecDeque<LateSync>> = BTreeMap::new();
+    ) -> BTreeMap<VolumeIndex, VecDeque<DeferredSync>> {
+        let mut batches: BTreeMap<VolumeIndex, VecDeque<DeferredSync>> = BTreeMap::new();
         let waiting = self.late_syncs().take();
         for volume in self.volumes().iter().filter(|volume| volume.small_log().is_used()) {
             batches.insert(volume.index(), VecDeque::new());
@@ -201,7 +201,7 @@ impl BlockStore {
     /// the disk.
     pub(crate) fn sync_part(
         self: &Arc<Self>,
-        part: VecDeque<LateSync>,
+        part: VecDeque<DeferredSync>,
     ) -> Vec<(ReplicaKey, Replica)> {
         let mut synced: Vec<(ReplicaKey, Replica)> = Vec::new();
         for late in part {
@@ -243,7 +243,7 @@ impl BlockStore {
         if !self.late_syncs().is_doubtful(key) {
             return self.verify(key, None);
         }
-        match self.write_anew(key) {
+        match self.rewrite_after_failed_sync(key) {
             Err(failure) if failure.is_full() => {
                 self.verify(key, None)?;
                 // Most often this is all that is missing. It proves nothing, so the next start looks again.
@@ -279,7 +279,7 @@ impl BlockStore {
             return Err(StoreError::disk(path(FileKind::Data), "syncing a replica")(cause));
         }
         if self.late_syncs().is_doubtful(key) {
-            self.write_anew(key)?;
+            self.rewrite_after_failed_sync(key)?;
         }
         let synced = sync_file(volume, &path(FileKind::Data)).and_then(|()| {
             // The late sync may be giving it its final name just now.

@@ -32,7 +32,10 @@ impl BlockStore {
     ///
     /// # Errors
     /// If somebody has the replica in hand, if it is bad or was dropped, or if the disk is full or fails.
-    pub(crate) fn write_anew(self: &Arc<Self>, key: ReplicaKey) -> Result<(), StoreError> {
+    pub(crate) fn rewrite_after_failed_sync(
+        self: &Arc<Self>,
+        key: ReplicaKey,
+    ) -> Result<(), StoreError> {
         let (replica, _claim) = {
             let mut state = self.state();
             let replica = state.inventory.get(key).ok_or(StoreError::NotFound { key })?;

@@ -28,13 +28,13 @@ use crate::blocks::store::BlockStore;
 use crate::blocks::volume::Volume;
 use crate::blocks::write::partial::remove_unfinished;
 use crate::engine::replica::{ReplicaKey, ReplicaState};
-use crate::engine::wal_segments::{LogSegments, SEGMENTS};
+use crate::engine::wal_segments::{SEGMENTS, WalSegments};
 
 /// A disk has clearly room for the log if that takes no more than one part in so many of what is free.
 const FREE_PARTS: u64 = 16;
 
 /// The log of one data folder.
-pub(crate) struct SmallLog {
+pub(crate) struct Wal {
     state: Mutex<State>,
     /// A batch was written, or failed.
     written: Condvar,
@@ -44,7 +44,7 @@ struct State {
     /// Of segments that are made; 0 if nothing is to be logged.
     segment_bytes: u64,
     phase: Phase,
-    segments: LogSegments,
+    segments: WalSegments,
     files: [Option<Arc<dyn DiskFile>>; SEGMENTS],
     /// What is to be written next.
     batch: Batch,
@@ -85,12 +85,12 @@ impl Drop for Logged {
     }
 }
 
-impl Default for SmallLog {
+impl Default for Wal {
     fn default() -> Self {
         let state = State {
             segment_bytes: 0,
             phase: Phase::Unused,
-            segments: LogSegments::new(SECTOR_BYTES as u64),
+            segments: WalSegments::new(SECTOR_BYTES as u64),
             files: Default::default(),
             batch: Batch { number: 1, place: None, bytes: Vec::new() },
             is_writing: false,
@@ -116,7 +116,7 @@ pub(crate) struct FoundSegment {
     pub(crate) is_stuck: bool,
 }
 
-impl SmallLog {
+impl Wal {
     /// Small blocks are logged from now on, in segments of so many bytes; 0 for not at all.
     pub(crate) fn set_segment_bytes(&self, bytes: u64) {
         self.state.lock().segment_bytes = bytes;

@@ -115,7 +115,7 @@ mod tests {
             after = Some(next);
         }
         assert_eq!(listed(&store), [2]);
-        let events = store.news().take(std::time::Duration::ZERO, 10).events;
+        let events = store.pending_reports().take(std::time::Duration::ZERO, 10).events;
         let bad = |event: &ReplicaEvent| matches!(event, ReplicaEvent::Bad { .. });
         assert_eq!(events[0], (key(1), ReplicaEvent::Dropped));
         assert!(events[1].0 == key(3) && bad(&events[1].1), "{events:?}");

@@ -112,7 +112,7 @@ impl BlockStore {
             state.open.without_writer().map(|(key, file)| (key, file.length())).collect()
         };
         for (key, length) in left {
-            self.news().event(key, ReplicaEvent::Open { length });
+            self.pending_reports().event(key, ReplicaEvent::Open { length });
         }
     }
 

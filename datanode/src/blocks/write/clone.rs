@@ -30,7 +30,7 @@ use crate::engine::startup_plan::Place;
 
 /// A replica that is to be made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Twin {
+pub(crate) struct CloneRequest {
     /// The new one.
     pub(crate) key: ReplicaKey,
     /// The one that is here.
@@ -52,9 +52,9 @@ impl BlockStore {
     ///
     /// # Errors
     /// If the original is not here, has other bytes or is damaged, or the disk is full or fails.
-    pub(crate) fn make_twin(
+    pub(crate) fn clone_replica(
         self: &Arc<Self>,
-        twin: &Twin,
+        twin: &CloneRequest,
         sync: bool,
         done: &AtomicU64,
     ) -> Result<Assembled, StoreError> {
@@ -81,7 +81,7 @@ impl BlockStore {
     /// The file of `replica` under the name of its twin; `None` if they cannot share it.
     fn link(
         self: &Arc<Self>,
-        twin: &Twin,
+        twin: &CloneRequest,
         replica: &OpenReplica,
     ) -> Result<Option<PartialReplica>, StoreError> {
         // Of a single group the digest needs the bytes, and nothing is saved.
@@ -118,7 +118,7 @@ impl BlockStore {
     /// Copies the bytes, which must have the values `groups`.
     fn copy_verified(
         self: &Arc<Self>,
-        twin: &Twin,
+        twin: &CloneRequest,
         original: &Readable,
         groups: &[ChainingValue],
         done: &AtomicU64,

@@ -189,7 +189,7 @@ impl BlockStore {
         let (partial, tree) = self.take_over(take, start)?;
         let Some(digest) = tree.digest() else { return Err(StoreError::NotFound { key }) };
         partial.publish(&tree, &digest, true)?;
-        self.news().event(key, ReplicaEvent::Stored { length, value });
+        self.pending_reports().event(key, ReplicaEvent::Stored { length, value });
         Ok(())
     }
 }

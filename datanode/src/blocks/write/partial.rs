@@ -261,7 +261,7 @@ impl PartialReplica {
         }
         // Who overtook the writer has it in hand from here on.
         if !self.fenced.is_cancelled() {
-            self.store.news().event(self.key, ReplicaEvent::Open { length });
+            self.store.pending_reports().event(self.key, ReplicaEvent::Open { length });
         }
     }
 }

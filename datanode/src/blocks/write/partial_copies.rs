@@ -26,7 +26,7 @@ const KEPT_MAX: usize = 4;
 
 /// The parts that are kept, the oldest first.
 #[derive(Default)]
-pub(crate) struct KeptCopies {
+pub(crate) struct PartialCopies {
     parts: Mutex<VecDeque<Kept>>,
 }
 
@@ -37,7 +37,7 @@ struct Kept {
     seen: Option<Uptime>,
 }
 
-impl KeptCopies {
+impl PartialCopies {
     fn take(&self, key: ReplicaKey) -> Option<Arc<OpenFile>> {
         let mut parts = self.parts.lock();
         let place = parts.iter().position(|kept| kept.key == key)?;

@@ -50,7 +50,7 @@ use crate::engine::startup_plan::Place;
 
 /// How a block is published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum SyncMode {
     /// Its files are synced before it is acknowledged.
     Synced,
     /// It is in the log before it is acknowledged, if that takes it.
@@ -59,7 +59,7 @@ enum Way {
     Unsynced,
 }
 
-impl Way {
+impl SyncMode {
     /// The replica's state once its files are in place.
     fn state(self) -> ReplicaState {
         match self {
@@ -86,7 +86,7 @@ impl PartialReplica {
     ) -> Result<bool, StoreError> {
         self.spoiled = true; // Of a copy that cannot be published nothing is kept.
         let way = self.way(tree.length(), sync);
-        let sync = way == Way::Synced;
+        let sync = way == SyncMode::Synced;
         let name = ReplicaName::whole(self.key, tree.length());
         let layout = self.volume.layout();
         let aside = layout.file(Place::Writing, &name, FileKind::Side);
@@ -103,9 +103,9 @@ impl PartialReplica {
             .and_then(|()| self.rename(&open, &data));
         let published = prepared.and_then(|()| {
             let renamed = self.rename(&aside, &side).and_then(|()| match way {
-                Way::Synced => self.sync_folder(&data).map(|()| (state, None)),
-                Way::Unsynced => Ok((state, None)),
-                Way::Logged => self.log_or_sync(&name, &sidecar, digest),
+                SyncMode::Synced => self.sync_folder(&data).map(|()| (state, None)),
+                SyncMode::Unsynced => Ok((state, None)),
+                SyncMode::Logged => self.log_or_sync(&name, &sidecar, digest),
             });
             renamed.inspect_err(|_| {
                 let sides = [FileKind::UnsyncedSide, FileKind::Side];
@@ -127,11 +127,11 @@ impl PartialReplica {
         self.published = true;
         self.enter(name, state, logged.is_some());
         drop(logged); // From here on the inventory says whether the record is needed.
-        Ok(way != Way::Unsynced)
+        Ok(way != SyncMode::Unsynced)
     }
 
     /// How a block of `length` bytes is published.
-    fn way(&self, length: u64, sync: bool) -> Way {
+    fn way(&self, length: u64, sync: bool) -> SyncMode {
         let is_logged = || {
             let inventory = &self.store.state().inventory;
             self.purpose == Purpose::Write
@@ -140,13 +140,13 @@ impl PartialReplica {
                 && !self.volume.has_failed()
         };
         if self.file.was_synced() {
-            Way::Synced
+            SyncMode::Synced
         } else if sync || self.replaces_durable() {
-            if is_logged() { Way::Logged } else { Way::Synced }
+            if is_logged() { SyncMode::Logged } else { SyncMode::Synced }
         } else if self.store.late_syncs().has_room() {
-            Way::Unsynced
+            SyncMode::Unsynced
         } else {
-            Way::Synced
+            SyncMode::Synced
         }
     }
 

@@ -85,35 +85,35 @@ impl BlockStore {
     /// Waits until nobody has `key`'s block in hand under an older generation.
     ///
     /// # Errors
-    /// If somebody still has after `patience`.
+    /// If somebody still has after `timeouts`.
     pub(crate) async fn writers_out(
         &self,
         key: ReplicaKey,
-        patience: Duration,
+        timeouts: Duration,
     ) -> Result<(), StoreError> {
-        self.until(key, patience, |state| !state.open.is_claimed_below(key)).await
+        self.until(key, timeouts, |state| !state.open.is_claimed_below(key)).await
     }
 
     /// Tells the writer of `key`, if there is one, to leave, and waits until it has.
     ///
     /// # Errors
-    /// If it still writes after `patience`.
+    /// If it still writes after `timeouts`.
     pub(crate) async fn end_writer(
         &self,
         key: ReplicaKey,
-        patience: Duration,
+        timeouts: Duration,
     ) -> Result<(), StoreError> {
         match self.state().open.claimed(key) {
             Some(Claimed::Writer(fenced)) => fenced.cancel(),
             Some(Claimed::Copy | Claimed::Taken) | None => return Ok(()),
         }
-        self.until(key, patience, |state| state.open.claimed(key).is_none()).await
+        self.until(key, timeouts, |state| state.open.claimed(key).is_none()).await
     }
 
     async fn until(
         &self,
         key: ReplicaKey,
-        patience: Duration,
+        timeouts: Duration,
         is_so: impl Fn(&State) -> bool,
     ) -> Result<(), StoreError> {
         let waiting = async {
@@ -126,7 +126,7 @@ impl BlockStore {
                 released.await;
             }
         };
-        let waited = tokio::time::timeout(patience, waiting).await;
+        let waited = tokio::time::timeout(timeouts, waiting).await;
         waited.map_err(|_elapsed| StoreError::BeingWritten { key })
     }
 

@@ -40,7 +40,7 @@ fn finish_order(generation: u64, content: &[u8]) -> FinishOrder {
 }
 
 fn reported(node: &TestNode) -> wire::RecoveredReplica {
-    match node.store.news().take(Duration::ZERO, 9).report {
+    match node.store.pending_reports().take(Duration::ZERO, 9).report {
         Some(Report::Recovered(recovered)) => recovered,
         other => panic!("{other:?}"),
     }
@@ -93,12 +93,12 @@ async fn a_writer_is_ended_its_bytes_reported_and_made_a_replica() {
     finish(Arc::clone(&node.node), order).await.unwrap();
     let (length, value) = (order.length, order.chaining_value);
     let stored = (of_generation(key(1), 3), ReplicaEvent::Stored { length, value });
-    let events = node.store.news().take(Duration::ZERO, 9).events;
+    let events = node.store.pending_reports().take(Duration::ZERO, 9).events;
     assert_eq!(events, std::slice::from_ref(&stored));
     node.store.verify(of_generation(key(1), 3), None).unwrap();
     // The order may come again, and another one must not be taken for it.
     finish(Arc::clone(&node.node), order).await.unwrap();
-    assert_eq!(node.store.news().take(Duration::ZERO, 9).events, [stored]);
+    assert_eq!(node.store.pending_reports().take(Duration::ZERO, 9).events, [stored]);
     let other = finish(Arc::clone(&node.node), finish_order(3, &block[..GROUP])).await;
     assert!(matches!(other, Err(StoreError::OtherBytes { .. })), "{other:?}");
 }

@@ -13,8 +13,8 @@ fn key(block: u64) -> ReplicaKey {
 }
 
 /// Two empty segments with room for four records of 10 bytes each.
-fn two() -> LogSegments {
-    let mut segments = LogSegments::new(FIRST);
+fn two() -> WalSegments {
+    let mut segments = WalSegments::new(FIRST);
     for index in 0..SEGMENTS {
         let epoch = segments.take_epoch();
         segments.made(index, FIRST + 40, epoch);
@@ -22,7 +22,7 @@ fn two() -> LogSegments {
     segments
 }
 
-fn place(segments: &mut LogSegments, block: u64) -> Option<(usize, u64)> {
+fn place(segments: &mut WalSegments, block: u64) -> Option<(usize, u64)> {
     let slot = segments.place(key(block), 10, None)?;
     segments.entered(slot.segment);
     Some((slot.segment, slot.offset))
@@ -44,7 +44,7 @@ fn only_what_is_in_the_way_of_new_records_is_to_be_made_durable_soon() {
     assert_eq!(segments.full(), (0..4).map(key).collect());
     assert!(place(&mut segments, 4).is_some());
     assert_eq!(segments.full(), (0..4).map(key).collect(), "the other is being filled");
-    let mut found = LogSegments::new(FIRST);
+    let mut found = WalSegments::new(FIRST);
     found.found(0, FIRST + 40, (1, 1), vec![key(1)], false);
     assert_eq!(found.full(), BTreeSet::from([key(1)]), "nothing goes behind what a start found");
 }
@@ -82,7 +82,7 @@ fn a_batch_stays_in_its_segment() {
 
 #[test]
 fn what_a_start_found_is_kept_and_its_numbers_are_not_used_again() {
-    let mut segments = LogSegments::new(FIRST);
+    let mut segments = WalSegments::new(FIRST);
     segments.found(0, 50, (7, 90), vec![key(1)], false);
     segments.found(1, 50, (8, 20), vec![], true);
     assert!(segments.is_used());

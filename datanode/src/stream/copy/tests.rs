@@ -35,7 +35,7 @@ async fn copy(source: &TestNode, order: CopyOrder) -> Result<(), Failure> {
 }
 
 fn events(node: &TestNode) -> Vec<(ReplicaKey, ReplicaEvent)> {
-    node.store.news().take(Duration::ZERO, 100).events
+    node.store.pending_reports().take(Duration::ZERO, 100).events
 }
 
 #[tokio::test]

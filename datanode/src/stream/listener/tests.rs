@@ -19,7 +19,7 @@ use crate::testing::{bytes, store_block, tree_of};
 
 const MIB: usize = 1 << 20;
 /// What the nodes below have with a client that is silent.
-const PATIENCE: Duration = Duration::from_secs(7);
+const TIMEOUT: Duration = Duration::from_secs(7);
 
 #[tokio::test]
 async fn who_connects_is_greeted_while_the_thread_that_is_to_serve_waits_for_a_disk() {
@@ -61,7 +61,7 @@ async fn connected() -> (TestNode, BlockConnection) {
     let client = connecting.await.unwrap();
     let mut incoming = listener.accept().await.unwrap();
     incoming.greet(&handshake::encode(CLUSTER)).unwrap();
-    let limit = |config: &mut DatanodeConfig| config.client_timeout = short(PATIENCE);
+    let limit = |config: &mut DatanodeConfig| config.client_timeout = short(TIMEOUT);
     let node = TestNode::over(1, Seams::system(), ADDRESS.to_owned(), limit);
     let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
     node.tasks.spawn("block stream", start(Arc::clone(&node.node), CLUSTER, incoming, permit));
@@ -78,7 +78,7 @@ async fn a_writer_that_falls_silent_in_mid_block_is_left_in_time() {
     let _: wire::BlockResponse = client.recv_message().await.unwrap();
     assert_eq!(node.node.active_streams(), 1);
     node.until_left(key(1), MIB as u64).await;
-    assert_eq!(began.elapsed().as_secs(), PATIENCE.as_secs());
+    assert_eq!(began.elapsed().as_secs(), TIMEOUT.as_secs());
 }
 
 #[tokio::test(start_paused = true)]
@@ -91,5 +91,5 @@ async fn a_reader_that_takes_nothing_more_is_left_in_time() {
     let _: wire::BlockResponse = client.recv_message().await.unwrap();
     assert_eq!(node.node.active_streams(), 1);
     node.until(|node| node.node.active_streams() == 0).await;
-    assert_eq!(began.elapsed().as_secs(), PATIENCE.as_secs());
+    assert_eq!(began.elapsed().as_secs(), TIMEOUT.as_secs());
 }

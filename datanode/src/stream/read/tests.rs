@@ -86,7 +86,7 @@ async fn an_unreadable_sector_ends_the_read_quarantines_the_replica_and_reports_
     let cut = read_verified(&mut connection, key(1), &digest, 0, 3 << 20).await;
     let Err(ReadError::CutShort(failure)) = cut else { panic!("{cut:?}") };
     assert_eq!(failure.code(), Code::Corrupt);
-    let events = node.store.news().take(Duration::ZERO, 9).events;
+    let events = node.store.pending_reports().take(Duration::ZERO, 9).events;
     assert!(
         matches!(&events[..], [(bad, ReplicaEvent::Bad { .. })] if *bad == key(1)),
         "{events:?}"
@@ -129,7 +129,7 @@ async fn files_that_vanished_are_found_missing_and_reported() {
         let Err(ReadError::Refused(failure)) = refused else { panic!("{refused:?}") };
         assert_eq!(failure.code(), Code::Corrupt);
     }
-    assert_eq!(node.store.news().take(Duration::ZERO, 9).events.len(), 2);
+    assert_eq!(node.store.pending_reports().take(Duration::ZERO, 9).events.len(), 2);
 }
 
 /// Every byte of both files of a small replica, and of a larger one its sidecar and a sample of its

@@ -19,7 +19,7 @@ const REPORT_BYTES: u64 = 16 << 20;
 
 /// What the parts of one write share.
 #[derive(Debug)]
-pub(crate) struct Exchange {
+pub(crate) struct AckTracker {
     progress: Mutex<Progress>,
     sent: AtomicU64,
     to_sync: AtomicU64,
@@ -45,7 +45,7 @@ struct Work {
     moved: AtomicU64,
 }
 
-impl Exchange {
+impl AckTracker {
     /// At the start of a write of which `here` bytes are here already, and `behind` with the next node, if there is
     /// one.
     pub(crate) fn new(here: u64, behind: Option<u64>) -> Self {

@@ -12,7 +12,7 @@ use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use doldam_proto::node::NodeAddress;
 use doldam_runtime::connection::ConnectionWriter;
 
-use super::ack::Exchange;
+use super::ack::AckTracker;
 use super::forward;
 use crate::blocks::StoreError;
 use crate::blocks::write::open::OpenFile;
@@ -40,7 +40,7 @@ pub(crate) async fn feed(
     node: &Arc<Node>,
     source: &Source<'_>,
     writer: &mut ConnectionWriter,
-    exchange: &Exchange,
+    tracker: &AckTracker,
     next: &NodeAddress,
 ) -> Result<(), Failure> {
     let mut buffer = node.buffers.take();
@@ -50,12 +50,12 @@ pub(crate) async fn feed(
         let count = (source.length - offset).min(FRAME_PAYLOAD_BYTES as u64);
         source.read_frame(offset, count as usize, &mut buffer)?;
         offset += count;
-        exchange.forwarding(offset, false);
+        tracker.forwarding(offset, false);
         if let Err(cause) = writer.write_all_vectored(&[&buffer]).await {
             return Err(forward::cannot_send(next, &cause).await);
         }
         node.metrics.sent(count);
-        exchange.fed(count, node.seams.clock.now().saturating_sub(begun));
+        tracker.fed(count, node.seams.clock.now().saturating_sub(begun));
     }
     Ok(())
 }

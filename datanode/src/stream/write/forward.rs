@@ -15,7 +15,7 @@ use doldam_runtime::pool::PooledConnection;
 use doldam_runtime::telemetry::TraceId;
 use tokio::time::Instant;
 
-use super::ack::Exchange;
+use super::ack::AckTracker;
 use crate::config::DatanodeConfig;
 use crate::node::Node;
 use crate::stream::failure::{Code, Failure, chain};
@@ -41,7 +41,7 @@ pub(crate) async fn open(
     let Some(pool) = node.membership.pool() else {
         return Err(Failure::here(Code::Busy, "not registered with a namenode yet"));
     };
-    let timeout = Patience::of(&node.config, request.downstream.len()).acknowledge;
+    let timeout = Timeouts::of(&node.config, request.downstream.len()).acknowledge;
     let mut connection = pool.get(&next.address).await.map_err(|cause| failed(&cause))?;
     let operation = BlockOperation::Write(request);
     let request = BlockRequest { trace: trace.as_str().to_owned(), operation };
@@ -62,18 +62,18 @@ pub(crate) async fn what_is_there(
     connection: &mut PooledConnection,
     next: &NodeAddress,
     length: u64,
-    patience: Patience,
+    timeouts: Timeouts,
 ) -> Result<u64, Failure> {
     use wire::block_response::Kind;
     let (reader, writer) = connection.halves();
     if let Err(cause) = writer.flush().await {
         return Err(cannot_send(next, &cause).await);
     }
-    let answer = tokio::time::timeout(patience.acknowledge, reader.recv_message()).await;
+    let answer = tokio::time::timeout(timeouts.acknowledge, reader.recv_message()).await;
     let answer: wire::BlockResponse = match answer {
         Ok(answer) => answer.map_err(|cause| Failure::downstream(next, chain(&cause)))?,
         Err(_elapsed) => {
-            let message = format!("{next} has not answered for {:?}", patience.acknowledge);
+            let message = format!("{next} has not answered for {:?}", timeouts.acknowledge);
             return Err(Failure::downstream(next, message));
         }
     };
@@ -92,14 +92,14 @@ pub(crate) async fn what_is_there(
 
 /// Deadlines of the next node.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Patience {
+pub(crate) struct Timeouts {
     /// For an acknowledgement of what was sent.
     pub(crate) acknowledge: Duration,
     /// For a sync, and for the end, once everything has arrived: it syncs and publishes.
     pub(crate) finish: Duration,
 }
 
-impl Patience {
+impl Timeouts {
     /// With the next node and `behind` more behind it: one deadline for each, so that of two nodes
     /// who wait for a third the nearer one loses patience first, and the right one is blamed.
     pub(crate) fn of(config: &DatanodeConfig, behind: usize) -> Self {
@@ -117,22 +117,22 @@ impl Patience {
 /// If it fails, falls silent while it owes an answer, closes the connection or talks nonsense.
 pub(crate) async fn watch(
     reader: &mut ConnectionReader,
-    exchange: &Exchange,
+    tracker: &AckTracker,
     next: &NodeAddress,
-    patience: Patience,
+    timeouts: Timeouts,
 ) -> Result<wire::WriteDone, Failure> {
     use wire::block_response::Kind;
     let mut silent_since: Option<Instant> = None;
     loop {
-        let owed = exchange.is_owed_an_answer();
+        let owed = tracker.is_owed_an_answer();
         silent_since = if owed { silent_since.or_else(|| Some(Instant::now())) } else { None };
-        let finishing = exchange.is_finishing();
+        let finishing = tracker.is_finishing();
         // Bytes that it has not even received are no matter of its disk: the wire to it may be cut.
-        let is_for_a_disk = (finishing || exchange.is_syncing()) && exchange.is_all_received();
-        let patience = if is_for_a_disk { patience.finish } else { patience.acknowledge };
+        let is_for_a_disk = (finishing || tracker.is_syncing()) && tracker.is_all_received();
+        let timeouts = if is_for_a_disk { timeouts.finish } else { timeouts.acknowledge };
         let silence = async {
             match silent_since {
-                Some(since) => tokio::time::sleep_until(since + patience).await,
+                Some(since) => tokio::time::sleep_until(since + timeouts).await,
                 None => std::future::pending().await,
             }
         };
@@ -141,16 +141,16 @@ pub(crate) async fn watch(
             response = reader.recv_message() => {
                 response.map_err(|cause| Failure::downstream(next, chain(&cause)))?
             }
-            () = exchange.forwarded() => continue,
+            () = tracker.forwarded() => continue,
             () = silence => {
-                let message = format!("{next} has not answered for {patience:?}");
+                let message = format!("{next} has not answered for {timeouts:?}");
                 return Err(Failure::downstream(next, message));
             }
         };
         silent_since = None;
         match response.kind {
             Some(Kind::Progress(progress)) => {
-                let heard = exchange.heard(progress);
+                let heard = tracker.heard(progress);
                 heard.map_err(|nonsense| Failure::downstream(next, nonsense.to_string()))?;
             }
             Some(Kind::Done(done)) if finishing => return Ok(done),

@@ -10,7 +10,7 @@ use doldam_proto::node::NodeAddress;
 use doldam_runtime::telemetry::TraceId;
 
 use super::Next;
-use super::forward::{self, Patience};
+use super::forward::{self, Timeouts};
 use crate::blocks::write::partial::PartialReplica;
 use crate::blocks::write::takeover::Start;
 use crate::engine::receive::{BlockReceiver, Ordered};
@@ -98,12 +98,12 @@ pub(crate) async fn open_next(
     let mut downstream = request.downstream.into_iter();
     let Some(address) = downstream.next() else { return Ok(None) };
     let downstream: Vec<NodeAddress> = downstream.collect();
-    let patience = Patience::of(&node.config, downstream.len());
+    let timeouts = Timeouts::of(&node.config, downstream.len());
     let resume = request.resume.filter(|resume| resume.holders.contains(&address.id));
     let has = resume.as_ref().map_or(0, |resume| resume.length);
     let request = WriteBlock { downstream, position: request.position + 1, resume, ..request };
     let connection = forward::open(node, &address, request, trace).await?;
-    Ok(Some(Next { address, connection, patience, has }))
+    Ok(Some(Next { address, connection, timeouts, has }))
 }
 
 #[cfg(test)]

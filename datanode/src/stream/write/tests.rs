@@ -189,7 +189,7 @@ async fn a_sender_that_leaves_in_mid_block_leaves_what_is_verified_and_the_namen
     drop(connection);
     for node in &nodes {
         node.until_left(key(1), MIB as u64).await;
-        let events = node.store.news().take(Duration::ZERO, 9).events;
+        let events = node.store.pending_reports().take(Duration::ZERO, 9).events;
         assert_eq!(events, [(key(1), ReplicaEvent::Open { length: MIB as u64 })]);
     }
 }
@@ -376,23 +376,23 @@ async fn a_repair_copy_must_be_as_ordered_and_is_reported() {
     let failure = send_write(&mut node.connect().await, longer, &frames).await.1.unwrap_err();
     assert_eq!(failure.code(), Code::BadRequest);
     let now = Duration::ZERO;
-    assert!(node.store.news().take(now, 9).events.is_empty());
+    assert!(node.store.pending_reports().take(now, 9).events.is_empty());
 
     let right = repair(block.len() as u64, value);
     send_write(&mut node.connect().await, right.clone(), &frames).await.1.unwrap();
     let stored = ReplicaEvent::Stored { length: block.len() as u64, value };
-    assert_eq!(node.store.news().take(now, 9).events, [(key(1), stored.clone())]);
+    assert_eq!(node.store.pending_reports().take(now, 9).events, [(key(1), stored.clone())]);
     // The namenode asks again: it seems not to know.
     let failure = send_write(&mut node.connect().await, right, &frames).await.1.unwrap_err();
     assert_eq!(failure.code(), Code::Exists);
-    assert_eq!(node.store.news().take(now, 9).events, [(key(1), stored)]);
+    assert_eq!(node.store.pending_reports().take(now, 9).events, [(key(1), stored)]);
 }
 
 #[tokio::test]
 async fn a_client_write_is_not_reported_for_the_client_commits_it() {
     let node = TestNode::start(1).await;
     put(key(1), &bytes(10), &[&node], Durability::All).await.unwrap();
-    assert!(node.store.news().take(Duration::ZERO, 9).events.is_empty());
+    assert!(node.store.pending_reports().take(Duration::ZERO, 9).events.is_empty());
 }
 
 #[tokio::test]

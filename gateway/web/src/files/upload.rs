@@ -19,7 +19,7 @@ use super::{DECIDE_ANEW, Target, bad_request};
 use crate::entry::Entry;
 use crate::error::HttpError;
 use crate::metrics::Metrics;
-use crate::upload_timeout::{Pace, TooSlow};
+use crate::upload_timeout::{TooSlow, UploadTimeout};
 
 /// How long the rest of a refused upload is taken and thrown away: most senders listen only when they have sent all.
 const DISCARD_FOR: Duration = Duration::from_secs(5);
@@ -120,7 +120,7 @@ async fn fill(
     body: &mut BodyDataStream,
     metrics: &Metrics,
 ) -> Result<(), HttpError> {
-    let mut pace = Pace::new();
+    let mut pace = UploadTimeout::new();
     loop {
         let bytes = match pace.wait(body.next()).await {
             Ok(None) => return Ok(()),

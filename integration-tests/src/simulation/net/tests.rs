@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout};
 use super::*;
 
 /// Longer than anything takes that is not held up.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A connection from machine `a` to machine `b`.
 struct Link {
@@ -35,7 +35,7 @@ async fn connect(network: &Arc<Network>) -> Link {
 
 /// The next byte, or what comes in its place.
 async fn read(half: &mut BoxReadHalf) -> Result<u8, ErrorKind> {
-    let read = timeout(PATIENCE, half.read_u8()).await;
+    let read = timeout(TIMEOUT, half.read_u8()).await;
     read.unwrap_or(Err(ErrorKind::TimedOut.into())).map_err(|error| error.kind())
 }
 

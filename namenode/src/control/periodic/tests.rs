@@ -17,9 +17,9 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::control::access_times::Reads;
+use crate::control::access_times::AccessTimes;
 use crate::control::leases::Leases;
-use crate::driver::{Asked, DriverOptions};
+use crate::driver::{DriverOptions, RequestContext};
 use crate::engine::cluster::{Cluster, NodeIdentity};
 
 const RETENTION: Duration = Duration::from_hours(1);
@@ -44,8 +44,8 @@ impl Clock for TwoClocks {
 struct World {
     clock: Arc<TwoClocks>,
     driver: Driver,
-    hub: Hub,
-    upkeep: Upkeep,
+    cluster_state: ClusterState,
+    periodic: PeriodicTasks,
     tasks: BackgroundTasks,
     _dir: TempDir,
 }
@@ -63,21 +63,21 @@ impl World {
         let leases = Leases::new(RETENTION, RETENTION);
         let ways_in = (mpsc::channel(1).0, mpsc::channel(1).0);
         let hub_clock = Arc::<TwoClocks>::clone(&clock);
-        let hub = Hub::new(
+        let cluster_state = ClusterState::new(
             hub_clock,
             cluster,
             leases,
             driver.epoch(),
             ways_in,
-            Reads::new(Duration::ZERO),
+            AccessTimes::new(Duration::ZERO),
         );
         let config = NamenodeConfig {
             request_retention: HumanDuration(RETENTION),
             trash_keep: HumanDuration(Duration::ZERO),
             ..NamenodeConfig::default()
         };
-        let upkeep = Upkeep::new(Arc::<TwoClocks>::clone(&clock), metrics, &config);
-        Self { clock, driver, hub, upkeep, tasks, _dir: dir }
+        let periodic = PeriodicTasks::new(Arc::<TwoClocks>::clone(&clock), metrics, &config);
+        Self { clock, driver, cluster_state, periodic, tasks, _dir: dir }
     }
 
     async fn stop(self) {
@@ -85,7 +85,7 @@ impl World {
     }
 
     fn tick(&mut self) -> Vec<Change> {
-        self.upkeep.tick(self.clock.now(), &self.driver, &self.hub)
+        self.periodic.tick(self.clock.now(), &self.driver, &self.cluster_state)
     }
 
     /// Makes garbage.
@@ -100,7 +100,7 @@ impl World {
     }
 
     fn proposed(&mut self, change: &Change, outcome: Result<Outcome, FsError>) -> Option<Change> {
-        self.upkeep.proposed(change, &outcome, &self.driver, &self.hub)
+        self.periodic.proposed(change, &outcome, &self.driver, &self.cluster_state)
     }
 
     /// The client begins to write a file.
@@ -113,7 +113,7 @@ impl World {
             block_bytes: 1 << 20,
             ..CreateCommand::default()
         };
-        let asked = Some(Asked { request, caller });
+        let asked = Some(RequestContext { request, caller });
         self.driver.propose(asked, Change::Create(create)).await.unwrap();
     }
 
@@ -185,8 +185,8 @@ async fn an_old_copy_ends_no_writes_of_clients_it_never_heard_of_until_that_is_d
     for client in [of_the_copy, of_this_run] {
         world.write(client).await;
     }
-    world.hub.leases().inherit(of_the_copy, Duration::ZERO);
-    world.hub.leases().renew(of_this_run, Duration::ZERO);
+    world.cluster_state.leases().inherit(of_the_copy, Duration::ZERO);
+    world.cluster_state.leases().renew(of_this_run, Duration::ZERO);
     let skip = SkipBlocksCommand { first_block: 1, last_block: 9 };
     world.driver.propose(None, Change::SkipBlocks(skip)).await.unwrap();
     assert_eq!(world.ended(RETENTION), [expire(of_this_run)]);
@@ -203,15 +203,15 @@ async fn a_datanode_that_was_let_go_does_not_count_as_dead() {
     for id in 1..=3_u8 {
         let (address, rack) = (format!("dn{id}:1"), "/r".to_owned());
         let (id, uuid) = (NodeId(u32::from(id)), NodeUuid([id; 16]));
-        world.hub.register(NodeIdentity { id, uuid, address, rack }, String::new());
+        world.cluster_state.register(NodeIdentity { id, uuid, address, rack }, String::new());
     }
-    world.hub.set_mode(NodeId(2), Mode::Draining { accept_fewer: false });
+    world.cluster_state.set_mode(NodeId(2), Mode::Draining { accept_fewer: false });
     let until = Duration::from_hours(1);
-    world.hub.set_mode(NodeId(3), Mode::Maintenance { until, until_ms: 0 });
+    world.cluster_state.set_mode(NodeId(3), Mode::Maintenance { until, until_ms: 0 });
     world.clock.monotonic.advance(Duration::from_mins(1));
-    world.hub.tick(world.clock.now());
-    assert_eq!(world.hub.cluster().count(NodeState::Dead), 3);
+    world.cluster_state.tick(world.clock.now());
+    assert_eq!(world.cluster_state.cluster().count(NodeState::Dead), 3);
     world.tick();
-    assert_eq!(world.upkeep.metrics.gauges.nodes_dead.get(), 1);
+    assert_eq!(world.periodic.metrics.gauges.nodes_dead.get(), 1);
     world.stop().await;
 }

@@ -15,7 +15,7 @@
 //! A comparison that shows that something is gone confirms nothing yet. It leaves the sets of its blocks first, and
 //! then the node is compared again: whoever relies on a confirmed node relies on what the state lists for it.
 //!
-//! Replicas that are kept although the state does not know their blocks ([`view::SkippedIds`]) are no findings. They
+//! Replicas that are kept although the state does not know their blocks ([`view::ReservedIdRanges`]) are no findings. They
 //! are added to what the node should hold, or it would be compared again and again on their account.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -47,7 +47,7 @@ const LISTED_REPLICAS_MAX: u64 = 50_000;
 
 /// The comparisons with all nodes.
 #[derive(Debug, Default)]
-pub struct Inventory {
+pub struct BlockReports {
     nodes: BTreeMap<NodeId, Progress>,
 }
 
@@ -125,7 +125,7 @@ impl Progress {
     }
 }
 
-impl Inventory {
+impl BlockReports {
     /// The node registered: all that was known of it is to be found out anew.
     pub fn registered(&mut self, node: NodeId) {
         self.nodes.insert(node, Progress::new());
@@ -168,7 +168,7 @@ impl Inventory {
             return Ok(None);
         }
         progress.phase = Phase::Idle;
-        if !progress.unknown.is_empty() && !view::SkippedIds::of(tables)?.keeps_any() {
+        if !progress.unknown.is_empty() && !view::ReservedIdRanges::of(tables)?.keeps_any() {
             progress.unknown.clear();
         }
         let mut ours = view::replica_sum(tables, node)?.fingerprint;
@@ -251,7 +251,7 @@ impl Inventory {
 
         let mut current = current_replicas(tables, node, bucket)?;
         expected.retain(|block, identity| current.get(block) == Some(identity));
-        let skipped = view::SkippedIds::of(tables)?;
+        let skipped = view::ReservedIdRanges::of(tables)?;
         let mut unknown = ReplicaSum::default();
         let mut findings = Vec::new();
         for replica in theirs {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use doldam_proto::id::NodeId;
 
-use super::node::{Load, Node, NodeIdentity, Session, Standing, Stream};
+use super::node::{Liveness, Load, Node, NodeIdentity, Session, Stream};
 use super::{Cluster, Uptime};
 
 /// How long a node may be silent.
@@ -65,7 +65,7 @@ impl Cluster {
         node.version = version;
         node.confirmed = false;
         node.heard_at = now;
-        node.standing = Standing::Joining;
+        node.standing = Liveness::Joining;
         node.session = Session(self.sessions);
         node.stream = Stream::Admitted;
         transitions.push(Transition::Registered(id));
@@ -100,8 +100,8 @@ impl Cluster {
         node.heard_at = now;
         node.load = load;
         node.lost_at = None;
-        let before = std::mem::replace(&mut node.standing, Standing::Live);
-        Ok((before != Standing::Live).then_some(Transition::Live(id)))
+        let before = std::mem::replace(&mut node.standing, Liveness::Live);
+        Ok((before != Liveness::Live).then_some(Transition::Live(id)))
     }
 
     /// The stream of `session` ended. Says nothing about a node that has registered anew since.
@@ -133,7 +133,7 @@ impl Cluster {
             let silent = now.saturating_sub(node.heard_at);
             if silent >= limits.dead_after {
                 node.die(now, &mut transitions);
-            } else if silent >= limits.suspect_after && node.standing != Standing::Awaited {
+            } else if silent >= limits.suspect_after && node.standing != Liveness::Awaited {
                 transitions.extend(node.lose(now));
             }
         }
@@ -144,23 +144,23 @@ impl Cluster {
 
 impl Node {
     fn lose(&mut self, now: Uptime) -> Option<Transition> {
-        if !matches!(self.standing, Standing::Live | Standing::Joining) {
+        if !matches!(self.standing, Liveness::Live | Liveness::Joining) {
             return None;
         }
-        self.standing = Standing::Suspect;
+        self.standing = Liveness::Suspect;
         self.lost_at.get_or_insert(now);
         Some(Transition::Suspect(self.identity.id))
     }
 
     fn die(&mut self, now: Uptime, transitions: &mut Vec<Transition>) {
-        if self.standing == Standing::Dead {
+        if self.standing == Liveness::Dead {
             return;
         }
         if self.stream == Stream::Open {
             transitions.push(Transition::CloseStream(self.identity.id, self.session));
         }
         self.stream = Stream::Closed;
-        self.standing = Standing::Dead;
+        self.standing = Liveness::Dead;
         self.confirmed = false;
         self.lost_at.get_or_insert(now);
         transitions.push(Transition::Dead(self.identity.id));

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use doldam_proto::id::NodeId;
 
-use super::{Cluster, Node, Standing, Transition, Uptime};
+use super::{Cluster, Liveness, Node, Transition, Uptime};
 use crate::engine::namespace::view::Decision;
 
 /// See the module.
@@ -82,7 +82,7 @@ impl Cluster {
 
     /// Live nodes that may take new replicas.
     pub fn takers(&self) -> impl Iterator<Item = &Node> {
-        self.nodes().filter(|node| node.standing() == Standing::Live && node.mode.is_in_service())
+        self.nodes().filter(|node| node.standing() == Liveness::Live && node.mode.is_in_service())
     }
 
     /// Nodes in service that are not dead: how many replicas of a block there can be in the long run.

@@ -32,7 +32,7 @@ pub struct Session(pub u64);
 
 /// What may be done with a node; see the table of this module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Standing {
+pub enum Liveness {
     /// Known from an earlier run of the namenode and not heard of in this one.
     Awaited,
     /// Registered, but its heartbeats have not begun.
@@ -45,7 +45,7 @@ pub enum Standing {
     Dead,
 }
 
-impl Standing {
+impl Liveness {
     /// The same for peers, who know three states.
     pub fn state(self) -> NodeState {
         match self {
@@ -131,7 +131,7 @@ pub struct Node {
     pub confirmed: bool,
     /// What an administrator decided about it.
     pub mode: Mode,
-    pub(super) standing: Standing,
+    pub(super) standing: Liveness,
     pub(super) heard_at: Uptime,
     pub(super) lost_at: Option<Uptime>,
     pub(super) session: Session,
@@ -158,7 +158,7 @@ impl Node {
             load: Load::default(),
             confirmed: false,
             mode: Mode::InService,
-            standing: Standing::Awaited,
+            standing: Liveness::Awaited,
             heard_at: now,
             lost_at: None,
             session: Session(0),
@@ -167,7 +167,7 @@ impl Node {
     }
 
     /// What may be done with it.
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> Liveness {
         self.standing
     }
 

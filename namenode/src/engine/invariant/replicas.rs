@@ -57,6 +57,6 @@ pub(super) fn check(
         stored.insert(block);
         CONTINUE
     })?;
-    found.compare_sets(Table::Debts, &owed, &stored);
+    found.compare_sets(Table::Misreplicated, &owed, &stored);
     Ok(())
 }

@@ -43,7 +43,7 @@ pub(super) fn check(
     }
     let counted = state.kept.iter().filter(|(_, kept)| kept.references > 0);
     let counted = counted.map(|(id, kept)| (*id, kept.references)).collect();
-    found.compare(Table::Kept, &references, &counted);
+    found.compare(Table::SnapshotRefs, &references, &counted);
 
     let ids: BTreeSet<u64> = by_snapshot.iter().map(|(snapshot, _, _)| *snapshot).collect();
     let mut stored = BTreeSet::new();

@@ -40,7 +40,7 @@ fn a_missing_record_is_found_in_every_table() {
         (Table::Nodes, Table::NodeUuids),
         (Table::NodeUuids, Table::NodeUuids),
         (Table::Garbage, Table::Garbage),
-        (Table::Debts, Table::Debts),
+        (Table::Misreplicated, Table::Misreplicated),
         (Table::Totals, Table::Totals),
         (Table::Blocks, Table::BlockOwners),
         (Table::Meta, Table::Meta),

@@ -17,7 +17,7 @@ use crate::engine::namespace::view::{Floor, Recovering};
 
 /// What a block is to end as.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Remains {
+pub(super) enum SalvagedLength {
     /// As a shorter one.
     Block(Agreed),
     /// As it was committed before it was written on, or not at all.
@@ -29,7 +29,7 @@ pub(super) enum Remains {
 pub(super) fn remains(
     what: &Recovering,
     found: &BTreeMap<NodeId, RecoveredReplica>,
-) -> Option<Remains> {
+) -> Option<SalvagedLength> {
     let is_candidate = |replica: &RecoveredReplica| {
         let has_floor = replica.starts.is_some_and(|starts| starts.floor);
         replica.length > 0
@@ -41,20 +41,20 @@ pub(super) fn remains(
         candidates.map(|(node, replica)| (*node, replica)).collect();
     let agreed = believed(what, &candidates);
     if let Some(agreed) = agreed.filter(|agreed| agreed.length > what.floor.length()) {
-        return Some(Remains::Block(agreed));
+        return Some(SalvagedLength::Block(agreed));
     }
     match what.floor {
-        Floor::Nothing => Some(Remains::Nothing),
+        Floor::Nothing => Some(SalvagedLength::Nothing),
         Floor::Committed { generation, .. }
             if candidates.iter().any(|(_, replica)| is_replica_of(replica, generation)) =>
         {
-            Some(Remains::Nothing)
+            Some(SalvagedLength::Nothing)
         }
         Floor::Committed { length, chaining_value, root_value, .. }
         | Floor::Synced { length, chaining_value, root_value } => {
             let nodes: Vec<NodeId> = candidates.iter().map(|(node, _)| *node).collect();
             let agreed = Agreed { length, chaining_value, root_value, nodes };
-            (!candidates.is_empty()).then_some(Remains::Block(agreed))
+            (!candidates.is_empty()).then_some(SalvagedLength::Block(agreed))
         }
         // Two nodes may agree on it; else nobody knows what it was.
         Floor::Cut { .. } => None,

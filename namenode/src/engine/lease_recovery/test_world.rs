@@ -14,7 +14,7 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::order::Kind;
 use doldam_proto::wire::{Command, FinishOrder, Order, Outcome, outcome};
 
-use super::{RecoveredReplica, RecoveryPlanner, Starts};
+use super::{LeaseRecoveryPlanner, RecoveredReplica, Starts};
 use crate::engine::cluster::{
     Cluster, LivenessLimits, Load, NodeIdentity, Session, Transition, Uptime,
 };
@@ -32,7 +32,7 @@ const CLIENT: [u8; 16] = [1; 16];
 pub(super) struct World {
     pub(super) now: Uptime,
     pub(super) tables: MemoryTables,
-    pub(super) planner: RecoveryPlanner,
+    pub(super) planner: LeaseRecoveryPlanner,
     pub(super) inode: InodeId,
     pub(super) block: BlockId,
     /// What the writer wrote of the block.
@@ -89,7 +89,7 @@ impl World {
         let mut world = Self {
             now: Duration::ZERO,
             tables: MemoryTables::new(),
-            planner: RecoveryPlanner::default(),
+            planner: LeaseRecoveryPlanner::default(),
             inode: InodeId(0),
             block: BlockId(0),
             stream: stream(BLOCK_BYTES),
@@ -294,7 +294,7 @@ impl World {
 
     /// The namenode starts anew; orders of before may still arrive.
     pub(super) fn restart(&mut self) {
-        self.planner = RecoveryPlanner::default();
+        self.planner = LeaseRecoveryPlanner::default();
         self.poll();
     }
 

@@ -10,7 +10,7 @@ use super::attributes::{self, policy, recount_usage, usage, xattr};
 use super::block_map::{node, replica, restore_guard};
 use super::retry_cache::{Known, Late};
 use super::snapshot::{self, copy_on_write};
-use super::transaction::{Draft, Finished};
+use super::transaction::{Finished, Transaction};
 use super::tree::{delete, mkdir, rename, trash};
 use super::write::{
     append, block, complete, concat, create, flush, lease, lease_recovery, pipeline_recovery,
@@ -73,58 +73,58 @@ fn outcome_and_changes(
     if let Some(caller) = &command.caller {
         check_change(tables, caller, change)?;
     }
-    let mut draft = Draft::new(tables, command, client)?;
-    let kind = dispatch(&mut draft, change)?;
+    let mut txn = Transaction::new(tables, command, client)?;
+    let kind = dispatch(&mut txn, change)?;
     // Whoever gives up may always.
     let gives_up = matches!(change, Change::Abandon(_) | Change::Delete(_) | Change::Trash(_));
-    usage::settle(&mut draft, request.is_some() && !gives_up)?;
-    copy_on_write::keep(&mut draft)?;
+    usage::settle(&mut txn, request.is_some() && !gives_up)?;
+    copy_on_write::keep(&mut txn)?;
     let outcome = Outcome { kind: Some(kind), ..Outcome::default() };
     if let Some(request) = request {
-        retry_cache::remember(&mut draft, request, &outcome)?;
+        retry_cache::remember(&mut txn, request, &outcome)?;
     }
-    let Finished { changes, dropped, touched_blocks, late_commits } = draft.finish();
+    let Finished { changes, dropped, touched_blocks, late_commits } = txn.finish();
     Ok((Outcome { dropped, touched_blocks, late_commits, ..outcome }, changes))
 }
 
-fn dispatch(draft: &mut Draft<'_>, change: &Change) -> Result<Kind, NamespaceError> {
+fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kind, NamespaceError> {
     match change {
-        Change::Mkdir(command) => mkdir::mkdir(draft, command),
-        Change::Create(command) => create::create(draft, command),
-        Change::AllocateBlock(command) => block::allocate(draft, command),
-        Change::CommitBlocks(command) => block::commit_blocks(draft, command),
-        Change::Complete(command) => complete::complete(draft, command),
-        Change::Concat(command) => concat::concat(draft, command),
-        Change::Abandon(command) => lease::abandon(draft, *command),
-        Change::ExpireLease(command) => lease::expire(draft, command),
-        Change::RecoverBlock(command) => pipeline_recovery::recover_block(draft, command),
-        Change::Flush(command) => flush::flush(draft, command),
-        Change::Append(command) => append::append(draft, command),
-        Change::BeginRecovery(command) => lease_recovery::begin(draft, *command),
-        Change::FinishRecovery(command) => lease_recovery::finish(draft, command),
-        Change::Rename(command) => rename::rename(draft, command),
-        Change::Delete(command) => delete::delete(draft, command),
-        Change::Trash(command) => trash::trash(draft, command),
-        Change::ExpireTrash(command) => trash::expire(draft, command),
-        Change::SetReplication(command) => attributes::set_replication(draft, command),
-        Change::SetTimes(command) => attributes::set_times(draft, command),
-        Change::SetAttributes(command) => attributes::set_attributes(draft, command),
-        Change::NoteReads(command) => attributes::note_reads(draft, command),
-        Change::SetXattr(command) => xattr::set(draft, command),
-        Change::RemoveXattr(command) => xattr::remove(draft, command),
-        Change::RegisterNode(command) => node::register(draft, command),
-        Change::AddReplica(command) => replica::add(draft, command),
-        Change::RemoveReplica(command) => replica::remove(draft, *command),
-        Change::MarkBadReplica(command) => replica::mark_bad(draft, *command),
-        Change::CollectGarbage(command) => garbage::collect(draft, *command),
-        Change::ForgetRequests(command) => retry_cache::forget(draft, *command),
-        Change::SetNodeMode(command) => node::set_mode(draft, *command),
-        Change::SetPolicy(command) => policy::set_policy(draft, command),
-        Change::CountTotals(command) => recount_usage::count(draft, *command),
-        Change::CreateSnapshot(command) => snapshot::create(draft, command),
-        Change::DeleteSnapshot(command) => snapshot::delete(draft, command),
-        Change::SkipBlocks(command) => restore_guard::skip(draft, *command),
-        Change::DiscardUnknown(_) => restore_guard::discard(draft),
+        Change::Mkdir(command) => mkdir::mkdir(txn, command),
+        Change::Create(command) => create::create(txn, command),
+        Change::AllocateBlock(command) => block::allocate(txn, command),
+        Change::CommitBlocks(command) => block::commit_blocks(txn, command),
+        Change::Complete(command) => complete::complete(txn, command),
+        Change::Concat(command) => concat::concat(txn, command),
+        Change::Abandon(command) => lease::abandon(txn, *command),
+        Change::ExpireLease(command) => lease::expire(txn, command),
+        Change::RecoverBlock(command) => pipeline_recovery::recover_block(txn, command),
+        Change::Flush(command) => flush::flush(txn, command),
+        Change::Append(command) => append::append(txn, command),
+        Change::BeginRecovery(command) => lease_recovery::begin(txn, *command),
+        Change::FinishRecovery(command) => lease_recovery::finish(txn, command),
+        Change::Rename(command) => rename::rename(txn, command),
+        Change::Delete(command) => delete::delete(txn, command),
+        Change::Trash(command) => trash::trash(txn, command),
+        Change::ExpireTrash(command) => trash::expire(txn, command),
+        Change::SetReplication(command) => attributes::set_replication(txn, command),
+        Change::SetTimes(command) => attributes::set_times(txn, command),
+        Change::SetAttributes(command) => attributes::set_attributes(txn, command),
+        Change::NoteReads(command) => attributes::note_reads(txn, command),
+        Change::SetXattr(command) => xattr::set(txn, command),
+        Change::RemoveXattr(command) => xattr::remove(txn, command),
+        Change::RegisterNode(command) => node::register(txn, command),
+        Change::AddReplica(command) => replica::add(txn, command),
+        Change::RemoveReplica(command) => replica::remove(txn, *command),
+        Change::MarkBadReplica(command) => replica::mark_bad(txn, *command),
+        Change::CollectGarbage(command) => garbage::collect(txn, *command),
+        Change::ForgetRequests(command) => retry_cache::forget(txn, *command),
+        Change::SetNodeMode(command) => node::set_mode(txn, *command),
+        Change::SetPolicy(command) => policy::set_policy(txn, command),
+        Change::CountTotals(command) => recount_usage::count(txn, *command),
+        Change::CreateSnapshot(command) => snapshot::create(txn, command),
+        Change::DeleteSnapshot(command) => snapshot::delete(txn, command),
+        Change::SkipBlocks(command) => restore_guard::skip(txn, *command),
+        Change::DiscardUnknown(_) => restore_guard::discard(txn),
         Change::Format(_) => {
             Err(FsError::Internal { what: "format is decided before".to_owned() }.into())
         }

@@ -20,7 +20,7 @@ use doldam_proto::wire::{
 use super::NamespaceError;
 use super::block_map::replica_index;
 use super::resolve::{lookup, parse};
-use super::transaction::Draft;
+use super::transaction::Transaction;
 use super::write::create::check_replication;
 use crate::engine::records::{BREAK, CONTINUE, blocks, inodes};
 
@@ -29,31 +29,31 @@ const SLICE: usize = 1024;
 
 /// Sets how many replicas each block of a file should have; the repair planner does the rest.
 pub(super) fn set_replication(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &SetReplicationCommand,
 ) -> Result<Kind, NamespaceError> {
     let path = parse(&command.path)?;
     check_replication(command.replication)?;
-    let inode = lookup(&draft.set, &path)?;
-    let mut record = inodes::require(&draft.set, inode)?;
+    let inode = lookup(&txn.set, &path)?;
+    let mut record = inodes::require(&txn.set, inode)?;
     let Some(file) = &mut record.file else {
         return Err(FsError::IsADirectory { path: path.as_str().to_owned() }.into());
     };
     let previous = file.replication;
     if previous != command.replication {
         file.replication = command.replication;
-        inodes::put(&mut draft.set, inode, &record);
-        want(draft, inode, command.replication)?;
+        inodes::put(&mut txn.set, inode, &record);
+        want(txn, inode, command.replication)?;
     }
     Ok(Kind::SetReplication(SetReplicationOutcome { previous }))
 }
 
 /// Sets how many replicas are wanted of each block of a file.
-fn want(draft: &mut Draft<'_>, inode: InodeId, wanted: u32) -> Result<(), NamespaceError> {
+fn want(txn: &mut Transaction<'_>, inode: InodeId, wanted: u32) -> Result<(), NamespaceError> {
     let mut from = 0;
     loop {
         let mut slice = Vec::new();
-        blocks::scan(&draft.set, inode, from, &mut |index, block| {
+        blocks::scan(&txn.set, inode, from, &mut |index, block| {
             slice.push((index, block));
             if slice.len() == SLICE { BREAK } else { CONTINUE }
         })?;
@@ -61,21 +61,21 @@ fn want(draft: &mut Draft<'_>, inode: InodeId, wanted: u32) -> Result<(), Namesp
         from = last + 1;
         for (index, before) in slice {
             let after = BlockRecord { wanted, ..before.clone() };
-            blocks::put(&mut draft.set, inode, index, &after);
-            replica_index::update(draft, Some(&before), Some(&after))?;
+            blocks::put(&mut txn.set, inode, index, &after);
+            replica_index::update(txn, Some(&before), Some(&after))?;
         }
     }
 }
 
 /// Sets whose a file or directory is, and what others may do with it.
 pub(super) fn set_attributes(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &SetAttributesCommand,
 ) -> Result<Kind, NamespaceError> {
     let path = parse(&command.path)?;
     let permissions = check_permissions(command.permissions)?;
-    let inode = lookup(&draft.set, &path)?;
-    let mut record = inodes::require(&draft.set, inode)?;
+    let inode = lookup(&txn.set, &path)?;
+    let mut record = inodes::require(&txn.set, inode)?;
     if let Some(permissions) = permissions {
         record.permissions = Some(permissions.bits());
     }
@@ -96,13 +96,13 @@ pub(super) fn set_attributes(
             current.clone_from(name);
         }
     }
-    inodes::put(&mut draft.set, inode, &record);
+    inodes::put(&mut txn.set, inode, &record);
     Ok(Kind::Done(Done {}))
 }
 
 /// Notes that files were read by now; those that are gone are passed over.
 pub(super) fn note_reads(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &NoteReadsCommand,
 ) -> Result<Kind, NamespaceError> {
     if command.inode_ids.len() > READS_NOTED_MAX {
@@ -110,10 +110,10 @@ pub(super) fn note_reads(
         return Err(FsError::InvalidArgument { field: "inode_ids".to_owned(), why }.into());
     }
     for id in command.inode_ids.iter().copied().map(InodeId) {
-        let Some(mut record) = inodes::get(&draft.set, id)? else { continue };
-        if record.file.is_some() && record.parent_id != 0 && record.accessed_ms != draft.time_ms {
-            record.accessed_ms = draft.time_ms;
-            inodes::put(&mut draft.set, id, &record);
+        let Some(mut record) = inodes::get(&txn.set, id)? else { continue };
+        if record.file.is_some() && record.parent_id != 0 && record.accessed_ms != txn.time_ms {
+            record.accessed_ms = txn.time_ms;
+            inodes::put(&mut txn.set, id, &record);
         }
     }
     Ok(Kind::Done(Done {}))
@@ -127,14 +127,14 @@ pub(super) fn check_permissions(bits: Option<u32>) -> Result<Option<Permissions>
 
 /// Sets the time of the last change that is shown for a file or directory.
 pub(super) fn set_times(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &SetTimesCommand,
 ) -> Result<Kind, NamespaceError> {
     let path = parse(&command.path)?;
-    let inode = lookup(&draft.set, &path)?;
-    let mut record = inodes::require(&draft.set, inode)?;
+    let inode = lookup(&txn.set, &path)?;
+    let mut record = inodes::require(&txn.set, inode)?;
     record.modified_ms = command.modified_ms;
-    inodes::put(&mut draft.set, inode, &record);
+    inodes::put(&mut txn.set, inode, &record);
     Ok(Kind::Done(Done {}))
 }
 

@@ -106,7 +106,7 @@ pub(super) fn not_a_directory(path: &FsPath, depth: usize) -> FsError {
 
 /// Where the way up from an inode leads.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Ascent {
+pub(super) enum AncestorPath {
     /// To the root: this is its path.
     Path(String),
     /// To a directory that was unlinked, or to itself if it was; the names from there on.
@@ -115,7 +115,7 @@ pub(super) enum Ascent {
     BeyondLimits(String),
 }
 
-impl Ascent {
+impl AncestorPath {
     /// For an error message: what is not a whole path starts with an ellipsis.
     pub(super) fn for_people(self) -> String {
         match self {
@@ -130,9 +130,9 @@ pub(super) fn ascend(
     tables: &dyn Tables,
     id: InodeId,
     record: &InodeRecord,
-) -> Result<Ascent, StoreError> {
+) -> Result<AncestorPath, StoreError> {
     if id == ROOT_INODE {
-        return Ok(Ascent::Path("/".to_owned()));
+        return Ok(AncestorPath::Path("/".to_owned()));
     }
     let mut names = vec![record.name.clone()];
     let mut path_bytes = record.name.len() + 1;
@@ -141,13 +141,13 @@ pub(super) fn ascend(
         let record = inodes::require(tables, parent)?;
         path_bytes += record.name.len() + 1;
         if names.len() == PATH_DEPTH_MAX || path_bytes > PATH_BYTES_MAX {
-            return Ok(Ascent::BeyondLimits(joined(&names)));
+            return Ok(AncestorPath::BeyondLimits(joined(&names)));
         }
         parent = InodeId(record.parent_id);
         names.push(record.name);
     }
     let path = joined(&names);
-    Ok(if parent == ROOT_INODE { Ascent::Path(path) } else { Ascent::Unlinked(path) })
+    Ok(if parent == ROOT_INODE { AncestorPath::Path(path) } else { AncestorPath::Unlinked(path) })
 }
 
 /// Names from the last to the first as a path.

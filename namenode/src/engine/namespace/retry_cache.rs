@@ -20,7 +20,7 @@ use doldam_proto::wire::{
 use prost::Message;
 
 use super::NamespaceError;
-use super::transaction::Draft;
+use super::transaction::Transaction;
 use super::write::lease_recovery::NAMENODE;
 use crate::engine::records::retry_cache::{self, FLOOR};
 use crate::engine::records::{BREAK, CONTINUE, damaged, meta};
@@ -112,40 +112,40 @@ fn check(request: &RequestId) -> Result<ClientId, FsError> {
 
 /// Keeps the outcome, and raises the client's floor.
 pub(super) fn remember(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     request: Request,
     outcome: &Outcome,
 ) -> Result<(), StoreError> {
     let record = RequestRecord {
         outcome: outcome.encode_to_vec().into(),
-        age_ms: draft.counters.age_ms,
+        age_ms: txn.counters.age_ms,
         ..RequestRecord::default()
     };
-    retry_cache::put(&mut draft.set, request.client, request.sequence, &record);
+    retry_cache::put(&mut txn.set, request.client, request.sequence, &record);
     let Request { client, answered_below, mut floor, .. } = request;
     // Below the first request there is none.
     if answered_below <= floor.answered_below.max(FLOOR + 1) {
         return Ok(());
     }
     floor.answered_below = answered_below;
-    floor.age_ms = draft.counters.age_ms;
+    floor.age_ms = txn.counters.age_ms;
     if answered_below >= floor.forgotten_below.saturating_add(PRUNE_STEP) {
-        floor.forgotten_below = prune(draft, client, &floor)?;
+        floor.forgotten_below = prune(txn, client, &floor)?;
     }
-    retry_cache::put(&mut draft.set, client, FLOOR, &floor);
+    retry_cache::put(&mut txn.set, client, FLOOR, &floor);
     Ok(())
 }
 
 /// Forgets outcomes below the floor, and says below which sequence none is left.
 fn prune(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     client: ClientId,
     floor: &RequestRecord,
 ) -> Result<u64, StoreError> {
     let mut answered = Vec::new();
     let mut forgotten_below = floor.answered_below;
     let from = floor.forgotten_below.max(FLOOR + 1);
-    retry_cache::scan_sequences(&draft.set, client, from, &mut |sequence| {
+    retry_cache::scan_sequences(&txn.set, client, from, &mut |sequence| {
         if sequence >= floor.answered_below {
             return BREAK;
         }
@@ -157,7 +157,7 @@ fn prune(
         CONTINUE
     })?;
     for sequence in answered {
-        retry_cache::delete(&mut draft.set, client, sequence);
+        retry_cache::delete(&mut txn.set, client, sequence);
     }
     Ok(forgotten_below)
 }
@@ -165,17 +165,17 @@ fn prune(
 /// Lets the state age, and forgets the requests of clients that went away: looks at the next `max_items` and removes
 /// those that are older than the retention, which must be longer than any retry or delay.
 pub(super) fn forget(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: ForgetRequestsCommand,
 ) -> Result<Kind, NamespaceError> {
     let max = command.max_items.clamp(1, FORGET_MAX) as usize;
-    let age_ms = draft.counters.age_ms.saturating_add(command.passed_ms);
-    draft.counters.age_ms = age_ms;
-    let before = meta::forgotten_to(&draft.set)?;
+    let age_ms = txn.counters.age_ms.saturating_add(command.passed_ms);
+    txn.counters.age_ms = age_ms;
+    let before = meta::forgotten_to(&txn.set)?;
     let mut old = Vec::new();
     let mut seen = 0;
     let mut last = None;
-    retry_cache::scan_after(&draft.set, &before, &mut |client, sequence, record| {
+    retry_cache::scan_after(&txn.set, &before, &mut |client, sequence, record| {
         if seen == max {
             return BREAK;
         }
@@ -187,15 +187,15 @@ pub(super) fn forget(
         CONTINUE
     })?;
     for (client, sequence) in &old {
-        retry_cache::delete(&mut draft.set, *client, *sequence);
+        retry_cache::delete(&mut txn.set, *client, *sequence);
     }
     let more = seen == max;
     match last.filter(|_| more) {
         Some((client, sequence)) => {
-            meta::put_forgotten_to(&mut draft.set, Some(&retry_cache::key(client, sequence)));
+            meta::put_forgotten_to(&mut txn.set, Some(&retry_cache::key(client, sequence)));
         }
         None if before.is_empty() => {}
-        None => meta::put_forgotten_to(&mut draft.set, None),
+        None => meta::put_forgotten_to(&mut txn.set, None),
     }
     Ok(Kind::Garbage(GarbageOutcome { more, items: old.len() as u32 }))
 }

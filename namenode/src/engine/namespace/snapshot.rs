@@ -19,57 +19,57 @@ use doldam_proto::wire::{
 
 use super::NamespaceError;
 use super::resolve::{already_exists, lookup, not_found, parse};
-use super::transaction::Draft;
+use super::transaction::Transaction;
 use crate::engine::records::{BREAK, CONTINUE, children, garbage, inodes, snapshots, totals};
 use crate::engine::tables::StoreError;
 
 /// Makes a snapshot of a directory under a name that is free.
 pub(super) fn create(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &CreateSnapshotCommand,
 ) -> Result<Kind, NamespaceError> {
-    let (path, directory) = directory(draft, &command.path)?;
+    let (path, directory) = directory(txn, &command.path)?;
     let named = named(&path, &command.name)?;
-    if snapshots::get(&draft.set, directory, &command.name)?.is_some() {
+    if snapshots::get(&txn.set, directory, &command.name)?.is_some() {
         return Err(already_exists(&named).into());
     }
-    let before = totals::require(&draft.set, directory)?;
+    let before = totals::require(&txn.set, directory)?;
     if before.snapshots >= SNAPSHOTS_MAX {
         let why = format!("has {SNAPSHOTS_MAX} snapshots already; delete some first");
         return Err(FsError::NotAllowed { path: path.as_str().to_owned(), why }.into());
     }
-    draft.counters.last_snapshot += 1;
-    draft.counters.snapshots += 1;
-    let id = draft.counters.last_snapshot;
-    let record = SnapshotRecord { id, created_ms: draft.time_ms, changes_noted: true };
-    snapshots::put(&mut draft.set, directory, &command.name, &record);
+    txn.counters.last_snapshot += 1;
+    txn.counters.snapshots += 1;
+    let id = txn.counters.last_snapshot;
+    let record = SnapshotRecord { id, created_ms: txn.time_ms, changes_noted: true };
+    snapshots::put(&mut txn.set, directory, &command.name, &record);
     let after = TotalsRecord { snapshots: before.snapshots + 1, newest_snapshot: id, ..before };
-    draft.snapshots_below = Some((InodeId(before.parent_id), 1));
-    totals::put(&mut draft.set, directory, &after);
+    txn.snapshots_below = Some((InodeId(before.parent_id), 1));
+    totals::put(&mut txn.set, directory, &after);
     Ok(Kind::Done(Done {}))
 }
 
 /// Deletes a snapshot. What only it sees is collected later.
 pub(super) fn delete(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &DeleteSnapshotCommand,
 ) -> Result<Kind, NamespaceError> {
-    let (path, directory) = directory(draft, &command.path)?;
+    let (path, directory) = directory(txn, &command.path)?;
     let named = named(&path, &command.name)?;
-    let gone = snapshots::get(&draft.set, directory, &command.name)?;
+    let gone = snapshots::get(&txn.set, directory, &command.name)?;
     let gone = gone.ok_or_else(|| not_found(&named))?;
-    snapshots::delete(&mut draft.set, directory, &command.name);
-    draft.counters.snapshots = draft.counters.snapshots.saturating_sub(1);
-    let before = totals::require(&draft.set, directory)?;
-    let newest_snapshot = snapshots::newest(&draft.set, directory, &(1..=u64::MAX))?;
+    snapshots::delete(&mut txn.set, directory, &command.name);
+    txn.counters.snapshots = txn.counters.snapshots.saturating_sub(1);
+    let before = totals::require(&txn.set, directory)?;
+    let newest_snapshot = snapshots::newest(&txn.set, directory, &(1..=u64::MAX))?;
     let snapshots = before.snapshots.saturating_sub(1);
     let after = TotalsRecord { snapshots, newest_snapshot, ..before };
-    draft.snapshots_below = Some((InodeId(before.parent_id), 1_u64.wrapping_neg()));
-    totals::put(&mut draft.set, directory, &after);
+    txn.snapshots_below = Some((InodeId(before.parent_id), 1_u64.wrapping_neg()));
+    totals::put(&mut txn.set, directory, &after);
     let (inode_id, snapshot_id) = (directory.0, gone.id);
     let entry = GarbageRecord { inode_id, snapshot_id, ..GarbageRecord::default() };
-    garbage::put(&mut draft.set, draft.counters.garbage_tail, &entry);
-    draft.counters.garbage_tail += 1;
+    garbage::put(&mut txn.set, txn.counters.garbage_tail, &entry);
+    txn.counters.garbage_tail += 1;
     Ok(Kind::Done(Done {}))
 }
 
@@ -84,10 +84,10 @@ fn named(directory: &FsPath, name: &str) -> Result<FsPath, FsError> {
     Ok(named)
 }
 
-fn directory(draft: &Draft<'_>, text: &str) -> Result<(FsPath, InodeId), NamespaceError> {
+fn directory(txn: &Transaction<'_>, text: &str) -> Result<(FsPath, InodeId), NamespaceError> {
     let path = parse(text)?;
-    let inode = lookup(&draft.set, &path)?;
-    if inodes::require(&draft.set, inode)?.file.is_some() {
+    let inode = lookup(&txn.set, &path)?;
+    if inodes::require(&txn.set, inode)?.file.is_some() {
         return Err(FsError::NotADirectory { path: path.as_str().to_owned() }.into());
     }
     Ok((path, inode))
@@ -119,21 +119,21 @@ pub(super) fn explained(refusal: FsError, command: &Command) -> FsError {
 }
 
 /// Whether a directory, or one below it, has snapshots.
-pub(super) fn has_snapshots(draft: &Draft<'_>, id: InodeId) -> Result<bool, StoreError> {
-    let Some(totals) = totals::get(&draft.set, id)? else { return Ok(false) };
+pub(super) fn has_snapshots(txn: &Transaction<'_>, id: InodeId) -> Result<bool, StoreError> {
+    let Some(totals) = totals::get(&txn.set, id)? else { return Ok(false) };
     Ok(totals.snapshots != 0 || totals.below.is_some_and(|below| below.snapshots != 0))
 }
 
 /// Refuses to delete such a directory: snapshots are there to outlive that.
 pub(super) fn refuse_with_snapshots(
-    draft: &Draft<'_>,
+    txn: &Transaction<'_>,
     id: InodeId,
     path: &FsPath,
 ) -> Result<(), NamespaceError> {
-    if !has_snapshots(draft, id)? {
+    if !has_snapshots(txn, id)? {
         return Ok(());
     }
-    let why = format!("{} has snapshots; delete them first", owner(draft, id, path)?);
+    let why = format!("{} has snapshots; delete them first", owner(txn, id, path)?);
     Err(FsError::NotAllowed { path: path.as_str().to_owned(), why }.into())
 }
 
@@ -141,11 +141,11 @@ pub(super) fn refuse_with_snapshots(
 const LOOKED_AT_MAX: usize = 1000;
 
 /// Names the first directory with snapshots, at `path` or below; if there is too much to look through, one above it.
-fn owner(draft: &Draft<'_>, id: InodeId, path: &FsPath) -> Result<String, StoreError> {
+fn owner(txn: &Transaction<'_>, id: InodeId, path: &FsPath) -> Result<String, StoreError> {
     let (mut directory, mut path, mut left) = (id, path.as_str().to_owned(), LOOKED_AT_MAX);
-    while totals::require(&draft.set, directory)?.snapshots == 0 {
+    while totals::require(&txn.set, directory)?.snapshots == 0 {
         let mut entries = Vec::new();
-        children::scan(&draft.set, directory, "", &mut |name, child| {
+        children::scan(&txn.set, directory, "", &mut |name, child| {
             if entries.len() == left {
                 return BREAK;
             }
@@ -155,7 +155,7 @@ fn owner(draft: &Draft<'_>, id: InodeId, path: &FsPath) -> Result<String, StoreE
         left -= entries.len();
         let mut found = None;
         for (name, child) in entries {
-            if has_snapshots(draft, child)? {
+            if has_snapshots(txn, child)? {
                 found = Some((name, child));
                 break;
             }

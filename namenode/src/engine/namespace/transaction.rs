@@ -14,7 +14,7 @@ use crate::engine::records::{damaged, garbage, inodes, leases, meta};
 use crate::engine::tables::{Changes, StoreError, Table, Tables, WriteSet};
 
 /// Read through it, write to it; dropped with all it holds if the command is refused.
-pub(super) struct Draft<'a> {
+pub(super) struct Transaction<'a> {
     /// The state with the changes so far.
     pub(super) set: WriteSet<'a>,
     /// Ids to give next and totals; written once, at the end.
@@ -50,7 +50,7 @@ pub(super) struct Finished {
     pub(super) late_commits: Vec<u64>,
 }
 
-impl<'a> Draft<'a> {
+impl<'a> Transaction<'a> {
     /// Starts on the state `tables` with the request of `client`.
     pub(super) fn new(
         tables: &'a dyn Tables,

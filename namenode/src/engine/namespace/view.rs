@@ -13,7 +13,7 @@ mod walk;
 mod writes;
 
 pub use blocks::{
-    Block, Standing, block, blocks_after, debts, file_blocks, file_blocks_below, next_block,
+    Block, ReplicaVerdict, block, blocks_after, debts, file_blocks, file_blocks_below, next_block,
     seen_block, standing,
 };
 pub use nodes::{
@@ -40,9 +40,9 @@ use super::NamespaceError;
 pub use super::attributes::access::check_read;
 use super::attributes::access::permissions_of;
 pub use super::attributes::xattr::xattrs;
-pub use super::block_map::restore_guard::SkippedIds;
-use super::resolve::{self, Ascent, lookup_if_exists};
-use super::snapshot::snapshot_view::Past;
+pub use super::block_map::restore_guard::ReservedIdRanges;
+use super::resolve::{self, AncestorPath, lookup_if_exists};
+use super::snapshot::snapshot_view::SnapshotView;
 pub use crate::engine::records::fingerprints::ReplicaSum;
 use crate::engine::records::{
     BREAK, CONTINUE, children, damaged, inodes, totals as totals_records,
@@ -202,8 +202,8 @@ pub fn path_of(tables: &dyn Tables, inode: InodeId) -> Result<Option<String>, St
         return Ok(None);
     }
     Ok(match resolve::ascend(tables, inode, &record)? {
-        Ascent::Path(path) => Some(path),
-        Ascent::Unlinked(_) | Ascent::BeyondLimits(_) => None,
+        AncestorPath::Path(path) => Some(path),
+        AncestorPath::Unlinked(_) | AncestorPath::BeyondLimits(_) => None,
     })
 }
 
@@ -252,7 +252,11 @@ fn with_totals(status: FileStatus, totals: TotalsRecord) -> FileStatus {
 }
 
 /// What `stat` tells of something that a snapshot sees. Nobody writes there.
-fn past_status(past: &Past<'_>, path: String, inode: InodeId) -> Result<FileStatus, StoreError> {
+fn past_status(
+    past: &SnapshotView<'_>,
+    path: String,
+    inode: InodeId,
+) -> Result<FileStatus, StoreError> {
     let status = whole_status(past, path, inode, &inodes::require(past, inode)?)?;
     let changed_below = status.changed_below.filter(|_| past.changes_are_noted());
     Ok(FileStatus { being_written: false, changed_below, ..status })

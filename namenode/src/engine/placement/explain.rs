@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use doldam_proto::error::Refusal;
+use doldam_proto::error::PlacementRejection;
 
 use super::{Candidate, PlacementRequest};
 use crate::engine::cluster::capacity::Reserved;
-use crate::engine::cluster::{Cluster, Mode, Node, Standing};
+use crate::engine::cluster::{Cluster, Liveness, Mode, Node};
 
 /// What stands against a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,11 +71,11 @@ pub(crate) fn judge(
 ) -> Result<u64, RefusalReason> {
     let id = node.identity.id;
     match node.standing() {
-        Standing::Live => {}
-        Standing::Awaited => return Err(RefusalReason::Awaited),
-        Standing::Joining => return Err(RefusalReason::Joining),
-        Standing::Suspect => return Err(RefusalReason::Suspect),
-        Standing::Dead => return Err(RefusalReason::Dead),
+        Liveness::Live => {}
+        Liveness::Awaited => return Err(RefusalReason::Awaited),
+        Liveness::Joining => return Err(RefusalReason::Joining),
+        Liveness::Suspect => return Err(RefusalReason::Suspect),
+        Liveness::Dead => return Err(RefusalReason::Dead),
     }
     match node.mode {
         Mode::InService => {}
@@ -118,17 +118,17 @@ pub(super) fn refusals(
     cluster: &Cluster,
     reserved: &Reserved,
     request: &PlacementRequest<'_>,
-) -> Vec<Refusal> {
+) -> Vec<PlacementRejection> {
     let judged = cluster.nodes().map(|node| (node, judge(node, reserved, request)));
     let refused: Vec<(&Node, RefusalReason)> =
         judged.filter_map(|(node, judgement)| Some((node, judgement.err()?))).collect();
     let all = refused.len();
     let shown = if all > REFUSALS_MAX { REFUSALS_MAX - 1 } else { all };
-    let refusal = |(node, reason): &(&Node, RefusalReason)| Refusal {
+    let refusal = |(node, reason): &(&Node, RefusalReason)| PlacementRejection {
         node: node.identity.address.clone(),
         reason: reason.to_string(),
     };
-    let mut refusals: Vec<Refusal> = refused.iter().take(shown).map(refusal).collect();
+    let mut refusals: Vec<PlacementRejection> = refused.iter().take(shown).map(refusal).collect();
     if shown < all {
         let mut rest = BTreeMap::<String, usize>::new();
         for (_, reason) in &refused[shown..] {
@@ -139,7 +139,7 @@ pub(super) fn refusals(
         let reasons: Vec<String> =
             rest.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
         let (node, reason) = (format!("{} more", all - shown), reasons.join(", "));
-        refusals.push(Refusal { node, reason });
+        refusals.push(PlacementRejection { node, reason });
     }
     refusals
 }

@@ -2,7 +2,7 @@
 
 use doldam_proto::id::NodeId;
 
-use super::{Chance, PlacementRequest};
+use super::{PlacementRequest, SeededRng};
 use crate::engine::cluster::Cluster;
 
 /// A node that could take the block.
@@ -33,6 +33,6 @@ pub trait PlacementPolicy: Send + Sync {
         cluster: &Cluster,
         candidates: Vec<Candidate<'_>>,
         request: &PlacementRequest<'_>,
-        chance: &mut Chance,
+        rng: &mut SeededRng,
     ) -> Vec<NodeId>;
 }

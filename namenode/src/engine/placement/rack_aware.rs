@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use doldam_proto::id::NodeId;
 
-use super::{Candidate, Chance, PlacementPolicy, PlacementRequest};
+use super::{Candidate, PlacementPolicy, PlacementRequest, SeededRng};
 use crate::engine::cluster::Cluster;
 
 /// The rule for people.
@@ -22,19 +22,19 @@ impl PlacementPolicy for RackAware {
         cluster: &Cluster,
         mut candidates: Vec<Candidate<'_>>,
         request: &PlacementRequest<'_>,
-        chance: &mut Chance,
+        rng: &mut SeededRng,
     ) -> Vec<NodeId> {
         let mut racks: Vec<&str> = request.holders.iter().map(|id| cluster.rack(*id)).collect();
         let is_new_block = racks.is_empty();
         let mut chosen = Vec::new();
         while chosen.len() < request.replicas {
             let wish = match racks.as_slice() {
-                [] => Wish::Host(request.client_host),
-                [first] => Wish::NotRack(first),
-                [first, second] if is_new_block && first != second => Wish::Rack(second),
-                _ => Wish::Spread,
+                [] => NodePreference::Host(request.client_host),
+                [first] => NodePreference::NotRack(first),
+                [first, second] if is_new_block && first != second => NodePreference::Rack(second),
+                _ => NodePreference::Spread,
             };
-            let Some(index) = pick(cluster, &candidates, &racks, wish, chance) else { break };
+            let Some(index) = pick(cluster, &candidates, &racks, wish, rng) else { break };
             let candidate = candidates.swap_remove(index);
             racks.push(candidate.rack);
             chosen.push(candidate.node);
@@ -45,7 +45,7 @@ impl PlacementPolicy for RackAware {
 
 /// What the next node should be like; if none is, any will do.
 #[derive(Debug, Clone, Copy)]
-enum Wish<'a> {
+enum NodePreference<'a> {
     Host(&'a str),
     NotRack(&'a str),
     Rack(&'a str),
@@ -57,22 +57,22 @@ fn pick(
     cluster: &Cluster,
     candidates: &[Candidate<'_>],
     racks: &[&str],
-    wish: Wish<'_>,
-    chance: &mut Chance,
+    wish: NodePreference<'_>,
+    rng: &mut SeededRng,
 ) -> Option<usize> {
     let fewest = match wish {
-        Wish::Spread => fewest_on_a_rack(candidates, racks),
-        Wish::Host(_) | Wish::NotRack(_) | Wish::Rack(_) => 0,
+        NodePreference::Spread => fewest_on_a_rack(candidates, racks),
+        NodePreference::Host(_) | NodePreference::NotRack(_) | NodePreference::Rack(_) => 0,
     };
     let suits = |candidate: &Candidate<'_>| match wish {
-        Wish::Host(host) => cluster.is_on_host(candidate.node, host),
-        Wish::NotRack(rack) => candidate.rack != rack,
-        Wish::Rack(rack) => candidate.rack == rack,
-        Wish::Spread => on_rack(racks, candidate.rack) == fewest,
+        NodePreference::Host(host) => cluster.is_on_host(candidate.node, host),
+        NodePreference::NotRack(rack) => candidate.rack != rack,
+        NodePreference::Rack(rack) => candidate.rack == rack,
+        NodePreference::Spread => on_rack(racks, candidate.rack) == fewest,
     };
     let weight = |candidate: &Candidate<'_>| if suits(candidate) { candidate.weight() } else { 0 };
-    let drawn = chance.weighted(candidates.iter().map(weight));
-    drawn.or_else(|| chance.weighted(candidates.iter().map(Candidate::weight)))
+    let drawn = rng.weighted(candidates.iter().map(weight));
+    drawn.or_else(|| rng.weighted(candidates.iter().map(Candidate::weight)))
 }
 
 fn on_rack(racks: &[&str], rack: &str) -> usize {

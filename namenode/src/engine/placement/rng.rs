@@ -2,9 +2,9 @@
 
 /// A `SplitMix64` sequence (Steele, Lea and Flood, "Fast splittable pseudorandom number generators", 2014).
 #[derive(Debug, Clone)]
-pub struct Chance(u64);
+pub struct SeededRng(u64);
 
-impl Chance {
+impl SeededRng {
     /// The sequence of `seed`.
     pub fn new(seed: u64) -> Self {
         Self(seed)
@@ -53,8 +53,8 @@ mod tests {
     #[test]
     fn one_seed_gives_one_sequence_and_another_seed_another() {
         let draw = |seed| {
-            let mut chance = Chance::new(seed);
-            [chance.next_u64(), chance.next_u64()]
+            let mut rng = SeededRng::new(seed);
+            [rng.next_u64(), rng.next_u64()]
         };
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
@@ -62,20 +62,20 @@ mod tests {
 
     #[test]
     fn weights_decide_and_a_weight_of_zero_is_never_drawn() {
-        let mut chance = Chance::new(7);
+        let mut rng = SeededRng::new(7);
         let mut drawn = [0; 3];
         for _ in 0..10_000 {
-            drawn[chance.weighted([1, 0, 3].into_iter()).unwrap()] += 1;
+            drawn[rng.weighted([1, 0, 3].into_iter()).unwrap()] += 1;
         }
         assert_eq!(drawn[1], 0);
         assert!((2_200..2_800).contains(&drawn[0]), "{drawn:?}");
-        assert_eq!(chance.weighted([0, 0].into_iter()), None);
+        assert_eq!(rng.weighted([0, 0].into_iter()), None);
     }
 
     #[test]
     fn a_shuffle_keeps_every_item() {
         let mut items: Vec<u32> = (0..20).collect();
-        Chance::new(3).shuffle(&mut items);
+        SeededRng::new(3).shuffle(&mut items);
         assert_ne!(items, (0..20).collect::<Vec<_>>());
         items.sort_unstable();
         assert_eq!(items, (0..20).collect::<Vec<_>>());

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use doldam_proto::FsError;
-use doldam_proto::error::Refusal;
+use doldam_proto::error::PlacementRejection;
 use doldam_proto::id::{BlockId, InodeId, NodeId, NodeUuid};
 use proptest::prelude::*;
 
@@ -37,7 +37,7 @@ fn join(cluster: &mut Cluster, id: u32, rack: &str, available: u64) {
 
 fn choose(cluster: &Cluster, request: &PlacementRequest<'_>, seed: u64) -> Vec<NodeId> {
     let none = Reserved::default();
-    place(&RackAware, cluster, &none, request, &mut Chance::new(seed)).unwrap()
+    place(&RackAware, cluster, &none, request, &mut SeededRng::new(seed)).unwrap()
 }
 
 fn ids(ids: &[u32]) -> Vec<NodeId> {
@@ -134,8 +134,8 @@ fn every_refused_node_is_listed_with_its_reason() {
         holders: &ids(&[4]),
         ..Default::default()
     };
-    let mut chance = Chance::new(0);
-    let refusals = place(&RackAware, &cluster, reserved.sums(), &request, &mut chance).unwrap_err();
+    let mut rng = SeededRng::new(0);
+    let refusals = place(&RackAware, &cluster, reserved.sums(), &request, &mut rng).unwrap_err();
     let reasons: Vec<_> = refusals.iter().map(|refusal| refusal.reason.as_str()).collect();
     assert_eq!(
         reasons,
@@ -156,10 +156,10 @@ fn of_very_many_refused_nodes_the_error_says_how_many_more_there_are_and_why() {
     let cluster = cluster(&["/a"; 40]);
     let excluded = ids(&[20, 30]);
     let request = PlacementRequest { bytes: u64::MAX, excluded: &excluded, ..Default::default() };
-    let (none, mut chance) = (Reserved::default(), Chance::new(0));
-    let refusals = place(&RackAware, &cluster, &none, &request, &mut chance).unwrap_err();
+    let (none, mut rng) = (Reserved::default(), SeededRng::new(0));
+    let refusals = place(&RackAware, &cluster, &none, &request, &mut rng).unwrap_err();
     assert_eq!((refusals[0].node.as_str(), refusals[14].node.as_str()), ("h1:1", "h15:1"));
-    let Refusal { node, reason } = &refusals[15];
+    let PlacementRejection { node, reason } = &refusals[15];
     assert_eq!((refusals.len(), node.as_str()), (16, "25 more"));
     assert_eq!(reason, "23 full, 2 excluded by the writer");
     let error = FsError::NoDatanodes { path: "/f".to_owned(), refusals };
@@ -170,7 +170,7 @@ fn of_very_many_refused_nodes_the_error_says_how_many_more_there_are_and_why() {
 fn without_any_node_there_is_nothing_to_list() {
     let (cluster, none) = (cluster(&[]), Reserved::default());
     let request = PlacementRequest { replicas: 1, ..Default::default() };
-    let refused = place(&RackAware, &cluster, &none, &request, &mut Chance::new(0));
+    let refused = place(&RackAware, &cluster, &none, &request, &mut SeededRng::new(0));
     assert_eq!(refused, Err(vec![]));
 }
 
@@ -180,9 +180,9 @@ fn room_is_needed_to_the_byte() {
     join(&mut cluster, 1, "/a", GIB);
     let request = |bytes| PlacementRequest { replicas: 1, bytes, ..Default::default() };
     let none = Reserved::default();
-    let mut chance = Chance::new(0);
-    assert!(place(&RackAware, &cluster, &none, &request(GIB), &mut chance).is_ok());
-    assert!(place(&RackAware, &cluster, &none, &request(GIB + 1), &mut chance).is_err());
+    let mut rng = SeededRng::new(0);
+    assert!(place(&RackAware, &cluster, &none, &request(GIB), &mut rng).is_ok());
+    assert!(place(&RackAware, &cluster, &none, &request(GIB + 1), &mut rng).is_err());
 }
 
 proptest! {
@@ -199,7 +199,7 @@ proptest! {
         let allowed: BTreeSet<NodeId> =
             cluster.nodes().map(|node| node.identity.id).filter(|id| !excluded.contains(id)).collect();
         let none = Reserved::default();
-        match place(&RackAware, &cluster, &none, &request, &mut Chance::new(seed)) {
+        match place(&RackAware, &cluster, &none, &request, &mut SeededRng::new(seed)) {
             Err(refusals) => {
                 prop_assert!(allowed.is_empty());
                 prop_assert_eq!(refusals.len(), racks.len());

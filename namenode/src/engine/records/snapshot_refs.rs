@@ -1,4 +1,4 @@
-//! `Kept`: what snapshots have to do with an inode that was moved, unlinked, or is seen under a name it has no more.
+//! `SnapshotRefs`: what snapshots have to do with an inode that was moved, unlinked, or is seen under a name it has no more.
 //!
 //! Key: inode id (8 bytes). Value: `KeptRecord`. Most inodes have none.
 
@@ -12,16 +12,16 @@ use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
 /// The record; an empty one if there is none.
 pub(crate) fn get(tables: &dyn Tables, id: InodeId) -> Result<KeptRecord, StoreError> {
-    let value = tables.get(Table::Kept, &id.0.to_be_bytes())?;
-    value.map_or(Ok(KeptRecord::default()), |value| decode(Table::Kept, value))
+    let value = tables.get(Table::SnapshotRefs, &id.0.to_be_bytes())?;
+    value.map_or(Ok(KeptRecord::default()), |value| decode(Table::SnapshotRefs, value))
 }
 
 /// Sets the record, or removes it if it says nothing.
 pub(crate) fn put(set: &mut WriteSet<'_>, id: InodeId, record: &KeptRecord) {
     if *record == KeptRecord::default() {
-        set.delete(Table::Kept, &id.0.to_be_bytes());
+        set.delete(Table::SnapshotRefs, &id.0.to_be_bytes());
     } else {
-        set.put(Table::Kept, &id.0.to_be_bytes(), encode(record));
+        set.put(Table::SnapshotRefs, &id.0.to_be_bytes(), encode(record));
     }
 }
 
@@ -30,8 +30,8 @@ pub(crate) fn scan_all(
     tables: &dyn Tables,
     visit: &mut dyn FnMut(InodeId, KeptRecord) -> Flow,
 ) -> Result<(), StoreError> {
-    super::scan(tables, Table::Kept, &[], Bound::Unbounded, &mut |key, value| {
-        let id = InodeId(u64::from_be_bytes(exactly(Table::Kept, key)?));
-        visit(id, decode(Table::Kept, bytes::Bytes::copy_from_slice(value))?)
+    super::scan(tables, Table::SnapshotRefs, &[], Bound::Unbounded, &mut |key, value| {
+        let id = InodeId(u64::from_be_bytes(exactly(Table::SnapshotRefs, key)?));
+        visit(id, decode(Table::SnapshotRefs, bytes::Bytes::copy_from_slice(value))?)
     })
 }

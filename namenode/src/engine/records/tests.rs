@@ -308,7 +308,7 @@ fn what_does_not_decode_is_damage_and_names_its_table() {
     is_damage(at, requests::get(&garbled(at, &client, bad), ClientId([9; 16]), 1).map(drop));
     let tables = garbled(at, bad, b"");
     is_damage(at, requests::scan_after(&tables, &[], &mut |_, _, _| CONTINUE));
-    let at = Table::Debts;
+    let at = Table::Misreplicated;
     is_damage(at, debts::scan(&garbled(at, bad, b""), BlockId(0), &mut |_| CONTINUE));
     let at = Table::Meta;
     is_damage(at, meta::counters(&MemoryTables::new()).map(drop));

@@ -8,7 +8,7 @@ use doldam_proto::id::NodeId;
 
 use super::copy::task::CopyReason;
 use super::policy::{decommission, maintenance, rack_repair};
-use crate::engine::cluster::{Cluster, Mode, Node, Standing};
+use crate::engine::cluster::{Cluster, Liveness, Mode, Node};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::tables::{StoreError, Tables};
 
@@ -106,11 +106,11 @@ impl Assessment {
         let mode = cluster.mode(node);
         let standing = cluster.standing(node);
         match standing {
-            Standing::Suspect | Standing::Dead if mode.is_maintenance() => self.excused.push(node),
-            Standing::Live => self.live.push(node),
-            Standing::Awaited | Standing::Joining => self.awaited.push(node),
-            Standing::Suspect => self.suspect.push(node),
-            Standing::Dead => self.dead.push(node),
+            Liveness::Suspect | Liveness::Dead if mode.is_maintenance() => self.excused.push(node),
+            Liveness::Live => self.live.push(node),
+            Liveness::Awaited | Liveness::Joining => self.awaited.push(node),
+            Liveness::Suspect => self.suspect.push(node),
+            Liveness::Dead => self.dead.push(node),
         }
         match mode {
             Mode::Draining { .. } if standing.is_present() => self.draining.push(node),

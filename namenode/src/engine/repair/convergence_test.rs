@@ -15,11 +15,11 @@ use proptest::prelude::*;
 
 use super::test_world::{LIMITS, LIVENESS, World, copies, replica, sum};
 use super::{Action, Event, OrderEnd};
-use crate::engine::cluster::block_report::{Inventory, Step};
+use crate::engine::cluster::block_report::{BlockReports, Step};
 use crate::engine::cluster::{Mode, Session, Uptime};
 use crate::engine::invariant;
 use crate::engine::namespace::view;
-use crate::engine::placement::Chance;
+use crate::engine::placement::SeededRng;
 
 /// What happens in one second.
 #[derive(Debug, Clone)]
@@ -74,8 +74,8 @@ struct InFlight {
 
 struct Simulation {
     world: World,
-    inventory: Inventory,
-    chance: Chance,
+    inventory: BlockReports,
+    rng: SeededRng,
     /// Good replicas on each disk; bad ones were put aside.
     disks: BTreeMap<NodeId, BTreeSet<BlockId>>,
     up: BTreeSet<NodeId>,
@@ -96,8 +96,8 @@ impl Simulation {
             disks: nodes.iter().map(|node| (*node, BTreeSet::new())).collect(),
             up: nodes.into_iter().collect(),
             world,
-            inventory: Inventory::default(),
-            chance: Chance::new(seed),
+            inventory: BlockReports::default(),
+            rng: SeededRng::new(seed),
             files: Vec::new(),
             orders: Vec::new(),
             lossy: true,
@@ -243,7 +243,7 @@ impl Simulation {
                 None => return,
                 Some(Step::Confirmed) => return self.world.confirm(node),
                 Some(Step::Shown(at)) => {
-                    self.world.event(Event::NodeShown { node, at });
+                    self.world.event(Event::BlockReportConfirmed { node, at });
                     return self.world.confirm(node);
                 }
                 Some(Step::ReportBuckets) => {
@@ -291,7 +291,7 @@ impl Simulation {
                         self.check_drop(node, &order);
                         self.note_cancelled(node, &order);
                         if !self.is_lost() {
-                            let wait = Duration::from_secs(self.chance.below(4));
+                            let wait = Duration::from_secs(self.rng.below(4));
                             let (owner, due) = (node, self.world.now + wait);
                             let sessions = self.world.sessions.clone();
                             let is_void = false;
@@ -367,7 +367,7 @@ impl Simulation {
     }
 
     fn is_lost(&mut self) -> bool {
-        self.lossy && self.chance.below(8) == 0
+        self.lossy && self.rng.below(8) == 0
     }
 
     fn carry_out_orders(&mut self) {

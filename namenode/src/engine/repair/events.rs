@@ -9,13 +9,15 @@ use doldam_proto::wire::{
 };
 
 use super::assess::Assessment;
-use super::replica_set::deletions::{Drop, DropReason, Key};
+use super::replica_set::deletions::{Deletion, DeletionReason, Key};
 use super::replica_set::over_replicated;
 use super::under_replicated::Place;
-use super::{Action, Doubt, Event, OrderEnd, RepairPlanner, SHORT_ORDER_TIMEOUT, Surroundings};
+use super::{
+    Action, Event, OrderEnd, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT, SuspectedFault,
+};
 use crate::engine::cluster::block_report::Finding;
 use crate::engine::cluster::{Mode, Node, Uptime};
-use crate::engine::namespace::view::{self, Block, Standing};
+use crate::engine::namespace::view::{self, Block, ReplicaVerdict};
 use crate::engine::tables::StoreError;
 
 impl RepairPlanner {
@@ -27,7 +29,7 @@ impl RepairPlanner {
         &mut self,
         now: Uptime,
         event: Event,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         match event {
             Event::NodeLive(node) => {
@@ -55,16 +57,16 @@ impl RepairPlanner {
                 self.end_tasks_of(node, around)?;
             }
             Event::NodeConfirmed(_) => self.scans.start_tracked(),
-            Event::NodeShown { node, at } => self.partings.shown(node, at),
-            Event::Touched(blocks) => {
+            Event::BlockReportConfirmed { node, at } => self.pending_removals.shown(node, at),
+            Event::BlocksChanged(blocks) => {
                 for block in blocks {
                     self.consider(block, around)?;
                 }
             }
             Event::Overflowed => self.scans.start_debts(),
-            Event::Unowned(replicas) => {
+            Event::OrphanReplicas(replicas) => {
                 for (node, block, generation) in replicas {
-                    let why = DropReason::Unowned;
+                    let why = DeletionReason::Unowned;
                     self.drop_if_reachable(node, block, generation, why, around);
                 }
             }
@@ -74,7 +76,7 @@ impl RepairPlanner {
             }
             Event::Open(node, block, generation) => self.open(node, block, generation, around)?,
             Event::Bad(node, block, generation) => {
-                self.joins.denied(now, (node, block, generation));
+                self.pending_additions.denied(now, (node, block, generation));
                 self.bad(node, block, generation, around)?;
             }
             Event::Suspected(node, block, generation) => {
@@ -88,7 +90,7 @@ impl RepairPlanner {
     }
 
     /// A node is to be emptied, may be away, or is in service again: all its blocks are looked at.
-    fn mode_changed(&mut self, now: Uptime, node: NodeId, around: &Surroundings<'_>) {
+    fn mode_changed(&mut self, now: Uptime, node: NodeId, around: &PlannerContext<'_>) {
         self.look_at_racks = true;
         match around.cluster.mode(node) {
             Mode::InService => {
@@ -107,7 +109,7 @@ impl RepairPlanner {
     pub(super) fn consider(
         &mut self,
         id: BlockId,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let Some(block) = view::block(around.tables, id)?.filter(|block| !block.unlinked) else {
             self.forget(id);
@@ -129,7 +131,7 @@ impl RepairPlanner {
         } else if assessment.is_settled() && self.tasks.of_block(id).next().is_none() {
             self.forget(id);
         } else {
-            self.partings.forget(id);
+            self.pending_removals.forget(id);
             self.queue.watch(id, health);
         }
         Ok(())
@@ -137,7 +139,7 @@ impl RepairPlanner {
 
     pub(super) fn forget(&mut self, id: BlockId) {
         self.queue.forget(id);
-        self.partings.forget(id);
+        self.pending_removals.forget(id);
         self.failed.remove(&id);
         self.resumable.remove(&id);
     }
@@ -147,11 +149,11 @@ impl RepairPlanner {
         node: NodeId,
         block: BlockId,
         generation: Generation,
-        why: DropReason,
-        around: &Surroundings<'_>,
+        why: DeletionReason,
+        around: &PlannerContext<'_>,
     ) {
         if around.cluster.node(node).is_some_and(Node::has_stream) {
-            self.drops.push(node, Drop { block, generation, why });
+            self.drops.push(node, Deletion { block, generation, why });
         }
     }
 
@@ -160,21 +162,23 @@ impl RepairPlanner {
         node: NodeId,
         replica: &ReplicaId,
         value: ChainingValue,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         self.verifications.end(node, replica.block);
-        self.joins.told(&(node, replica.block, replica.generation));
+        self.pending_additions.told(&(node, replica.block, replica.generation));
         if let Some(task) = self.tasks.mark_stored(replica.block, node) {
             self.budget.give_back(task.source, task.target, task.bytes);
         }
         match view::standing(around.tables, node, replica)? {
-            Standing::Unlisted | Standing::Bad => self.propose_add(node, replica, value, around),
-            Standing::Unowned => {
+            ReplicaVerdict::Unlisted | ReplicaVerdict::Bad => {
+                self.propose_add(node, replica, value, around)
+            }
+            ReplicaVerdict::Unowned => {
                 let (block, generation) = (replica.block, replica.generation);
-                self.drop_if_reachable(node, block, generation, DropReason::Unowned, around);
+                self.drop_if_reachable(node, block, generation, DeletionReason::Unowned, around);
                 Ok(())
             }
-            Standing::Good | Standing::BeingWritten | Standing::Contradiction => {
+            ReplicaVerdict::Good | ReplicaVerdict::BeingWritten | ReplicaVerdict::Contradiction => {
                 self.end_task(replica.block, node);
                 self.consider(replica.block, around)
             }
@@ -182,13 +186,13 @@ impl RepairPlanner {
     }
 
     /// Has a replica join the set of its block, unless it may yet be dropped: then it is left to the next comparison
-    /// with its node. See [`joins`](super::replica_set::pending_additions).
+    /// with its node. See [`pending_additions`](super::replica_set::pending_additions).
     fn propose_add(
         &mut self,
         node: NodeId,
         replica: &ReplicaId,
         value: ChainingValue,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let key = (node, replica.block, replica.generation);
         if self.drops.is_under_way(&key) {
@@ -196,7 +200,7 @@ impl RepairPlanner {
             return self.consider(replica.block, around);
         }
         let Some(block) = view::block(around.tables, replica.block)? else { return Ok(()) };
-        if !self.joins.start(key) {
+        if !self.pending_additions.start(key) {
             return Ok(());
         }
         let replaces = Assessment::of(&block, around.cluster).holder_to_replace();
@@ -216,14 +220,14 @@ impl RepairPlanner {
         &mut self,
         now: Uptime,
         (node, id, generation): Key,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         self.drops.dropped(node, id, generation);
         self.queue.unpark(id); // The node may take it again.
         if this_generation(id, generation, around)?.is_none() {
             return Ok(()); // It can be in no set, nor join one.
         }
-        self.joins.denied(now, (node, id, generation));
+        self.pending_additions.denied(now, (node, id, generation));
         self.lost(node, id, generation, around)
     }
 
@@ -233,14 +237,14 @@ impl RepairPlanner {
         node: NodeId,
         id: BlockId,
         generation: Generation,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let Some(block) = this_generation(id, generation, around)? else { return Ok(()) };
         if block.good == [node] {
             return self.bad(node, id, generation, around); // The last one never leaves its set.
         }
         if block.good.contains(&node) || block.bad.contains(&node) {
-            self.doubted.insert((id, node, Doubt::Lost));
+            self.doubted.insert((id, node, SuspectedFault::Lost));
             self.actions.push(Action::Propose(Change::RemoveReplica(RemoveReplicaCommand {
                 block_id: id.0,
                 generation: generation.0,
@@ -257,7 +261,7 @@ impl RepairPlanner {
         node: NodeId,
         id: BlockId,
         generation: Generation,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let is_useless = if let Some(block) = this_generation(id, generation, around)? {
             if block.good.is_empty() {
@@ -271,10 +275,10 @@ impl RepairPlanner {
                 && !self.tasks.of_block(id).any(|task| task.target == node)
         } else {
             let replica = ReplicaId { block: id, generation, length: 0 };
-            view::standing(around.tables, node, &replica)? == Standing::Unowned
+            view::standing(around.tables, node, &replica)? == ReplicaVerdict::Unowned
         };
         if is_useless {
-            self.drop_if_reachable(node, id, generation, DropReason::Unowned, around);
+            self.drop_if_reachable(node, id, generation, DeletionReason::Unowned, around);
         }
         Ok(())
     }
@@ -284,7 +288,7 @@ impl RepairPlanner {
     ///
     /// Not while the block is written on: its writer, or who recovers it, may go on with that very part. The node tells
     /// of it again.
-    fn finish(&mut self, node: NodeId, block: &Block, around: &Surroundings<'_>) {
+    fn finish(&mut self, node: NodeId, block: &Block, around: &PlannerContext<'_>) {
         if block.being_written || !around.cluster.node(node).is_some_and(Node::has_stream) {
             return;
         }
@@ -305,18 +309,18 @@ impl RepairPlanner {
         node: NodeId,
         id: BlockId,
         generation: Generation,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         self.verifications.end(node, id);
         let Some(block) = this_generation(id, generation, around)? else {
             let replica = ReplicaId { block: id, generation, length: 0 };
-            if view::standing(around.tables, node, &replica)? == Standing::Unowned {
-                self.drop_if_reachable(node, id, generation, DropReason::Unowned, around);
+            if view::standing(around.tables, node, &replica)? == ReplicaVerdict::Unowned {
+                self.drop_if_reachable(node, id, generation, DeletionReason::Unowned, around);
             }
             return Ok(());
         };
         if block.good.contains(&node) {
-            if self.doubted.insert((id, node, Doubt::Bad)) {
+            if self.doubted.insert((id, node, SuspectedFault::Bad)) {
                 self.actions.push(Action::Propose(Change::MarkBadReplica(MarkBadReplicaCommand {
                     block_id: id.0,
                     generation: generation.0,
@@ -325,7 +329,7 @@ impl RepairPlanner {
             }
         } else if !block.bad.contains(&node) && !block.good.is_empty() {
             // It has left its set already, and the order to drop it was lost.
-            self.drop_if_reachable(node, id, generation, DropReason::Bad, around);
+            self.drop_if_reachable(node, id, generation, DeletionReason::Bad, around);
         }
         Ok(())
     }
@@ -336,7 +340,7 @@ impl RepairPlanner {
         node: NodeId,
         id: BlockId,
         generation: Generation,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let Some(block) = this_generation(id, generation, around)? else { return Ok(()) };
         let is_reachable = around.cluster.node(node).is_some_and(Node::has_stream);
@@ -362,11 +366,13 @@ impl RepairPlanner {
         now: Uptime,
         node: NodeId,
         finding: Finding,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let replica = match finding {
             // Each comparison finds the same until the set has changed.
-            Finding::Missing(block, _) if self.doubted.contains(&(block, node, Doubt::Lost)) => {
+            Finding::Missing(block, _)
+                if self.doubted.contains(&(block, node, SuspectedFault::Lost)) =>
+            {
                 return Ok(());
             }
             Finding::Missing(block, generation) => {
@@ -378,33 +384,33 @@ impl RepairPlanner {
         let is_leaving = self.drops.is_ordered(node, replica.block)
             || self.drops.is_waiting(&key)
             || self.removing.contains_key(&replica.block)
-            || self.joins.is_denied(now, &key);
+            || self.pending_additions.is_denied(now, &key);
         if is_leaving {
             return Ok(()); // It is on its way out, or gone; the next comparison tells.
         }
         let standing = view::standing(around.tables, node, &replica)?;
-        if matches!(standing, Standing::Unlisted | Standing::Contradiction)
-            && view::SkippedIds::of(around.tables)?.is_ambiguous(&replica)
+        if matches!(standing, ReplicaVerdict::Unlisted | ReplicaVerdict::Contradiction)
+            && view::ReservedIdRanges::of(around.tables)?.is_ambiguous(&replica)
         {
             return self.found_ambiguous(now, node, &replica, around);
         }
         match standing {
-            Standing::Unlisted | Standing::Bad => {
+            ReplicaVerdict::Unlisted | ReplicaVerdict::Bad => {
                 let Some(block) = view::block(around.tables, replica.block)? else {
                     return Ok(());
                 };
                 self.propose_add(node, &replica, block.chaining_value, around)
             }
-            Standing::Unowned => {
+            ReplicaVerdict::Unowned => {
                 let (block, generation) = (replica.block, replica.generation);
-                self.drop_if_reachable(node, block, generation, DropReason::Unowned, around);
+                self.drop_if_reachable(node, block, generation, DeletionReason::Unowned, around);
                 Ok(())
             }
             // Of another length, if it is known at all: then its own check shows that it is bad.
-            Standing::Contradiction => {
+            ReplicaVerdict::Contradiction => {
                 self.verify(now, node, replica.block, replica.generation, around)
             }
-            Standing::Good | Standing::BeingWritten => Ok(()),
+            ReplicaVerdict::Good | ReplicaVerdict::BeingWritten => Ok(()),
         }
     }
 
@@ -415,7 +421,7 @@ impl RepairPlanner {
         now: Uptime,
         node: NodeId,
         replica: &ReplicaId,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let (id, generation) = (replica.block, replica.generation);
         let Some(block) = this_generation(id, generation, around)? else { return Ok(()) };
@@ -424,7 +430,7 @@ impl RepairPlanner {
         }
         let assessment = Assessment::of(&block, around.cluster);
         if over_replicated::sure_replicas(&assessment, around.cluster) >= assessment.wanted.max(1) {
-            self.drop_if_reachable(node, id, generation, DropReason::Surplus, around);
+            self.drop_if_reachable(node, id, generation, DeletionReason::Surplus, around);
         } else if self.verifications.start(now, (node, id), now + self.timeout_for(block.length)) {
             self.finish(node, &block, around);
         }
@@ -436,7 +442,7 @@ impl RepairPlanner {
         now: Uptime,
         (node, order): (NodeId, u64),
         end: OrderEnd,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         if end == OrderEnd::Unsent && self.drops.unsent(now, node, order) {
             return Ok(()); // It is ordered again.
@@ -462,7 +468,7 @@ impl RepairPlanner {
 fn this_generation(
     id: BlockId,
     generation: Generation,
-    around: &Surroundings<'_>,
+    around: &PlannerContext<'_>,
 ) -> Result<Option<Block>, StoreError> {
     let block = view::block(around.tables, id)?;
     Ok(block.filter(|block| block.generation == generation))

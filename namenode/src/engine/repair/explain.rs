@@ -6,11 +6,11 @@ use std::time::Duration;
 use doldam_proto::id::{BlockId, NodeId};
 
 use super::assess::Assessment;
-use super::copy::budget::Hand;
+use super::copy::budget::Resource;
 use super::policy::rack_repair;
 use super::replica_set::over_replicated;
 use super::under_replicated::Place;
-use super::{RepairPlanner, Surroundings};
+use super::{PlannerContext, RepairPlanner};
 use crate::engine::cluster::{Node, Uptime};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::PlacementRequest;
@@ -19,7 +19,7 @@ use crate::engine::tables::StoreError;
 
 /// What a block waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Why {
+pub enum WaitReason {
     /// It is next in turn.
     InTurn,
     /// Repair holds still.
@@ -27,7 +27,7 @@ pub enum Why {
     /// No live node has a good replica: these have one, and one of them must come back.
     NoLiveReplica,
     /// The limit of all copies together is used up.
-    Pace,
+    RateLimiter,
     /// All holders send, or all possible targets receive, as much as they may.
     Busy,
     /// No node can take a replica.
@@ -55,7 +55,7 @@ pub struct Explanation {
     /// Replicas its file asks for.
     pub wanted: usize,
     /// What it waits for.
-    pub why: Why,
+    pub why: WaitReason,
     /// What stands against each node that could help, at most [`NODES_MAX`] of them.
     pub nodes: Vec<(NodeId, String)>,
     /// Nodes beyond these that something stands against.
@@ -67,7 +67,7 @@ pub struct Explanation {
 /// Most nodes that one explanation names.
 const NODES_MAX: usize = 100;
 
-impl Why {
+impl WaitReason {
     /// As a sentence.
     pub fn sentence(&self) -> String {
         match self {
@@ -76,7 +76,7 @@ impl Why {
             Self::NoLiveReplica => {
                 "no good replica is on a live datanode: bring one of its holders back".to_owned()
             }
-            Self::Pace => "repair_bytes_per_sec is used up for the moment".to_owned(),
+            Self::RateLimiter => "repair_bytes_per_sec is used up for the moment".to_owned(),
             Self::Busy => "the nodes that could help copy as much as they may".to_owned(),
             Self::NoTarget => "no datanode can take another replica".to_owned(),
             Self::Failed { failures } => format!("{failures} attempts failed"),
@@ -101,7 +101,7 @@ impl RepairPlanner {
         &self,
         now: Uptime,
         count: usize,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<Vec<Explanation>, StoreError> {
         let mut explanations = Vec::new();
         for block in self.queue.nearest_to_loss(count) {
@@ -118,7 +118,7 @@ impl RepairPlanner {
         &self,
         now: Uptime,
         id: BlockId,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<Option<Explanation>, StoreError> {
         let Some(block) = view::block(around.tables, id)?.filter(|block| !block.unlinked) else {
             return Ok(None);
@@ -143,37 +143,38 @@ impl RepairPlanner {
         block: &Block,
         assessment: &Assessment,
         place: Option<(Place, u32)>,
-        around: &Surroundings<'_>,
-    ) -> Why {
+        around: &PlannerContext<'_>,
+    ) -> WaitReason {
         if assessment.live.is_empty() {
-            return Why::NoLiveReplica;
+            return WaitReason::NoLiveReplica;
         }
         let under_way = self.tasks.of_block(block.id).count();
         if assessment.copies_needed() <= under_way {
             let removal = over_replicated::removal(assessment, around.cluster, None);
             return if under_way > 0 {
-                Why::UnderWay
+                WaitReason::UnderWay
             } else if !assessment.awaited.is_empty() || !assessment.suspect.is_empty() {
-                Why::HoldersAway
-            } else if removal.is_none() || self.partings.leaves(block.id).is_some() {
-                Why::Unconfirmed
+                WaitReason::HoldersAway
+            } else if removal.is_none() || self.pending_removals.leaves(block.id).is_some() {
+                WaitReason::Unconfirmed
             } else {
-                Why::InTurn
+                WaitReason::InTurn
             };
         }
         if self.paused {
-            return Why::Paused;
+            return WaitReason::Paused;
         }
         match place {
-            Some((Place::Blocked(Hand::Pace), _)) => Why::Pace,
-            Some((Place::Blocked(Hand::Sends(_) | Hand::Receives(_)), _)) => Why::Busy,
+            Some((Place::Blocked(Resource::RateLimiter), _)) => WaitReason::RateLimiter,
+            Some((Place::Blocked(Resource::Sends(_) | Resource::Receives(_)), _)) => {
+                WaitReason::Busy
+            }
             Some((Place::Parked(_), failures)) if self.failed.contains_key(&block.id) => {
-                Why::Failed { failures }
+                WaitReason::Failed { failures }
             }
-            Some((Place::Parked(_), _)) => Why::NoTarget,
-            Some((Place::Blocked(Hand::Drops(_)) | Place::Ready | Place::Watched, _)) | None => {
-                Why::InTurn
-            }
+            Some((Place::Parked(_), _)) => WaitReason::NoTarget,
+            Some((Place::Blocked(Resource::Deletions(_)) | Place::Ready | Place::Watched, _))
+            | None => WaitReason::InTurn,
         }
     }
 
@@ -182,8 +183,8 @@ impl RepairPlanner {
         &self,
         block: &Block,
         assessment: &Assessment,
-        why: &Why,
-        around: &Surroundings<'_>,
+        why: &WaitReason,
+        around: &PlannerContext<'_>,
     ) -> (Vec<(NodeId, String)>, usize) {
         let cluster = around.cluster;
         let holders_away = || {
@@ -197,12 +198,15 @@ impl RepairPlanner {
             nodes.map(|node| (*node, "what it holds is not yet confirmed".to_owned()))
         };
         match why {
-            Why::NoLiveReplica | Why::HoldersAway => first(holders_away()),
-            Why::Unconfirmed => first(holders_away().chain(unconfirmed())),
-            Why::Busy | Why::NoTarget | Why::Failed { .. } => {
+            WaitReason::NoLiveReplica | WaitReason::HoldersAway => first(holders_away()),
+            WaitReason::Unconfirmed => first(holders_away().chain(unconfirmed())),
+            WaitReason::Busy | WaitReason::NoTarget | WaitReason::Failed { .. } => {
                 self.against_copies(block, assessment, around)
             }
-            Why::InTurn | Why::Paused | Why::Pace | Why::UnderWay => (Vec::new(), 0),
+            WaitReason::InTurn
+            | WaitReason::Paused
+            | WaitReason::RateLimiter
+            | WaitReason::UnderWay => (Vec::new(), 0),
         }
     }
 
@@ -211,7 +215,7 @@ impl RepairPlanner {
         &self,
         block: &Block,
         assessment: &Assessment,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> (Vec<(NodeId, String)>, usize) {
         let (failed_source, failed_target) = self.failed.get(&block.id).copied().unzip();
         let request =
@@ -260,13 +264,13 @@ fn first<R: Into<String>>(
     (named.collect(), nodes.count())
 }
 
-fn state(node: NodeId, around: &Surroundings<'_>) -> &'static str {
-    use crate::engine::cluster::Standing;
+fn state(node: NodeId, around: &PlannerContext<'_>) -> &'static str {
+    use crate::engine::cluster::Liveness;
     match around.cluster.standing(node) {
-        Standing::Awaited => "not heard of since the namenode started",
-        Standing::Joining => "joining",
-        Standing::Live => "live",
-        Standing::Suspect => "suspect",
-        Standing::Dead => "dead",
+        Liveness::Awaited => "not heard of since the namenode started",
+        Liveness::Joining => "joining",
+        Liveness::Live => "live",
+        Liveness::Suspect => "suspect",
+        Liveness::Dead => "dead",
     }
 }

@@ -81,7 +81,7 @@ fn a_part_is_kept_until_a_holder_that_came_back_shows_its_replica_or_that_it_is_
 fn what_is_left_of_another_generation_is_kept_as_long_unless_the_file_is_gone() {
     let mut world = World::new(&["/a", "/b"]);
     let [kept, deleted] = ["/kept", "/deleted"].map(|path| world.file(path, 1, &[1]));
-    let told = |block| Event::Unowned(vec![(NodeId(2), block, Generation(7))]);
+    let told = |block| Event::OrphanReplicas(vec![(NodeId(2), block, Generation(7))]);
     world.come_back(1);
     let path = "/deleted".to_owned();
     world.apply(Change::Delete(wire::DeleteCommand { path, recursive: false }));
@@ -159,7 +159,7 @@ fn a_commit_that_comes_into_force_late_is_looked_at_again() {
 fn a_node_that_drops_an_old_part_of_a_block_may_take_the_block_as_soon_as_it_has() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     let block = world.file("/f", 2, &[2, 3]);
-    world.event(Event::Unowned(vec![(NodeId(1), block, Generation(7))]));
+    world.event(Event::OrphanReplicas(vec![(NodeId(1), block, Generation(7))]));
     assert_eq!(drops(&world.poll()), [(block.0, 1)]);
     let path = "/f".to_owned();
     world.apply(Change::SetReplication(wire::SetReplicationCommand { path, replication: 3 }));

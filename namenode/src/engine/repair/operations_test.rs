@@ -7,9 +7,9 @@ use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::wire::RemoveReplicaCommand;
 use doldam_proto::wire::command::Change;
 
-use super::explain::{Explanation, Why};
+use super::explain::{Explanation, WaitReason};
 use super::plan::PARKED_FOR;
-use super::replica_set::deletions::DROPS_ORDERED_MAX;
+use super::replica_set::deletions::DELETIONS_PENDING_MAX;
 use super::test_world::{LENGTH, LIMITS, LIVENESS, World, copies, drops, proposals};
 use super::{Event, OrderEnd};
 use crate::engine::cluster::Mode;
@@ -75,7 +75,7 @@ fn a_drain_begins_though_many_blocks_wait_to_lose_a_replica() {
     let mut world = World::new(&["/a", "/a", "/b", "/b"]);
     let block = world.file("/drained", 2, &[1, 4]);
     let gone = |block| (NodeId(2), BlockId((1 << 40) + block), Generation(1));
-    world.event(Event::Unowned((0..DROPS_ORDERED_MAX as u64).map(gone).collect()));
+    world.event(Event::OrphanReplicas((0..DELETIONS_PENDING_MAX as u64).map(gone).collect()));
     world.poll();
     for file in 0..1100 {
         world.file(&format!("/f{file}"), 2, &[1, 2, 3]);
@@ -144,7 +144,7 @@ fn with_too_few_nodes_a_drain_waits_unless_fewer_replicas_are_accepted() {
     world.set_mode(1, DRAINING);
     assert_eq!(settle(&mut world), []);
     let explanation = explain(&world, block);
-    assert_eq!((explanation.why, explanation.retry_in), (Why::NoTarget, Some(PARKED_FOR)));
+    assert_eq!((explanation.why, explanation.retry_in), (WaitReason::NoTarget, Some(PARKED_FOR)));
     world.set_mode(1, Mode::Draining { accept_fewer: true });
     assert_eq!(settle(&mut world), [(block.0, 1)]);
     assert_eq!(world.good(block), set(&[2, 3]));
@@ -235,12 +235,12 @@ fn when_a_second_rack_joins_every_block_gets_a_replica_there_and_then_loses_one(
 fn what_cannot_be_spread_waits_for_the_rack_and_for_nothing_else() {
     let mut world = World::new(&["/a", "/a", "/a", "/b"]);
     let block = world.file("/f", 3, &[1, 2, 3]);
-    let touched = Event::Touched(vec![block]);
+    let touched = Event::BlocksChanged(vec![block]);
     world.set_room(4, LENGTH - 1);
     world.event(touched.clone());
     assert_eq!(world.poll(), []);
     let explanation = explain(&world, block);
-    assert_eq!(explanation.why, Why::NoTarget);
+    assert_eq!(explanation.why, WaitReason::NoTarget);
     let reasons: Vec<&str> = explanation.nodes.iter().map(|(_, reason)| reason.as_str()).collect();
     let holder = "has the block already";
     assert_eq!(reasons, [holder, holder, holder, "full: 999 bytes free, 1000 needed"]);
@@ -258,7 +258,7 @@ fn of_very_many_nodes_the_first_are_named_and_the_others_counted() {
     let block = world.file("/f", 2, &[1]);
     assert_eq!(world.poll(), []);
     let explanation = explain(&world, block);
-    assert_eq!(explanation.why, Why::NoTarget);
+    assert_eq!(explanation.why, WaitReason::NoTarget);
     assert_eq!((explanation.nodes.len(), explanation.more_nodes), (100, 30));
 }
 
@@ -270,7 +270,7 @@ fn the_limit_of_all_copies_together_holds_and_is_told() {
     let blocks = files.map(|(path, node)| world.file(path, 2, &[node]));
     world.advance_to(Duration::from_secs(10));
     assert_eq!(copies(&world.poll()).len(), 2, "one second was saved");
-    assert_eq!(explain(&world, blocks[2]).why, Why::Pace);
+    assert_eq!(explain(&world, blocks[2]).why, WaitReason::RateLimiter);
     world.advance_to(Duration::from_millis(10_999));
     assert_eq!(copies(&world.poll()), []);
     world.advance_to(Duration::from_secs(11));
@@ -283,21 +283,21 @@ fn each_reason_to_wait_is_told() {
     let blocks: Vec<BlockId> =
         (0..4).map(|file| world.file(&format!("/f{file}"), 2, &[1])).collect();
     let actions = world.poll();
-    assert_eq!(explain(&world, blocks[0]).why, Why::UnderWay);
+    assert_eq!(explain(&world, blocks[0]).why, WaitReason::UnderWay);
     let busy = explain(&world, blocks[3]);
-    assert_eq!(busy.why, Why::Busy);
+    assert_eq!(busy.why, WaitReason::Busy);
     let source = (NodeId(1), "sends as much for repair as it may".to_owned());
     assert!(busy.nodes.contains(&source), "{busy:?}");
 
     let super::Action::Order(node, order) = &actions[0] else { panic!("{actions:?}") };
     world.event(Event::Answered(*node, order.order_id, OrderEnd::Failed));
     let failed = explain(&world, blocks[0]);
-    assert_eq!(failed.why, Why::Failed { failures: 1 });
+    assert_eq!(failed.why, WaitReason::Failed { failures: 1 });
     assert_eq!(failed.retry_in, Some(Duration::from_secs(1)));
 
     world.lose(1);
     let missing = explain(&world, blocks[0]);
-    assert_eq!(missing.why, Why::NoLiveReplica);
+    assert_eq!(missing.why, WaitReason::NoLiveReplica);
     assert_eq!(missing.nodes, [(NodeId(1), "has a good replica and is suspect".to_owned())]);
     let nearest = world.explain_waiting(10);
     assert_eq!(nearest.len(), 4, "blocks without a live replica wait for a node");
@@ -306,7 +306,7 @@ fn each_reason_to_wait_is_told() {
     }
     let other = world.file("/other", 2, &[4]);
     world.poll();
-    assert_eq!(explain(&world, other).why, Why::Paused);
+    assert_eq!(explain(&world, other).why, WaitReason::Paused);
     assert!(world.planner.stats().paused);
 }
 
@@ -380,7 +380,7 @@ fn a_stray_replica_is_not_dropped_while_another_copy_comes_to_its_node() {
     world.poll();
     world.lose(3);
     world.advance_to(LIVENESS.dead_after);
-    world.event(Event::Unowned(vec![(NodeId(4), block, Generation(1))]));
+    world.event(Event::OrphanReplicas(vec![(NodeId(4), block, Generation(1))]));
     let actions = world.poll();
     assert_eq!((copies(&actions), drops(&actions)), (vec![(block.0, 1, 4)], vec![]));
 }

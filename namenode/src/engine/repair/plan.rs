@@ -7,17 +7,19 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{CopyOrder, DropOrder, RemoveReplicaCommand, order};
 
 use super::assess::Assessment;
-use super::copy::budget::Hand;
+use super::copy::budget::Resource;
 use super::copy::task::{CopyReason, CopyTask};
 use super::policy::{decommission, rack_repair};
-use super::replica_set::deletions::{Drop, DropReason};
+use super::replica_set::deletions::{Deletion, DeletionReason};
 use super::replica_set::over_replicated;
 use super::replica_set::over_replicated::Removal;
-use super::replica_set::pending_removals::Parting;
-use super::{Action, DROPS_AT_ONCE, Doubt, RepairPlanner, SHORT_ORDER_TIMEOUT, Surroundings};
+use super::replica_set::pending_removals::PendingRemoval;
+use super::{
+    Action, DROPS_AT_ONCE, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT, SuspectedFault,
+};
 use crate::engine::cluster::{Cluster, Node, Uptime};
 use crate::engine::namespace::view::{self, Block};
-use crate::engine::placement::{Chance, PlacementRequest, RackAware, place};
+use crate::engine::placement::{PlacementRequest, RackAware, SeededRng, place};
 use crate::engine::tables::StoreError;
 
 /// After this time a refused proposal is made again.
@@ -30,7 +32,7 @@ const RETRY_MAX: Duration = Duration::from_mins(1);
 enum Pair {
     Found(NodeId, NodeId),
     /// There is one, but this hand of it is full.
-    Busy(Hand),
+    Busy(Resource),
     /// There is none.
     None,
 }
@@ -48,8 +50,8 @@ impl RepairPlanner {
         &mut self,
         now: Uptime,
         id: BlockId,
-        around: &Surroundings<'_>,
-        chance: &mut Chance,
+        around: &PlannerContext<'_>,
+        rng: &mut SeededRng,
     ) -> Result<(), StoreError> {
         let Some(block) = view::block(around.tables, id)?.filter(|block| !block.unlinked) else {
             self.forget(id);
@@ -61,7 +63,7 @@ impl RepairPlanner {
         let needed = assessment.copies_needed().saturating_sub(under_way);
         let is_leaving = self.removing.contains_key(&id);
         // Who is the fullest may be another by now: what has begun goes on.
-        let preferred = self.partings.leaves(id).or_else(|| self.moved_from(id));
+        let preferred = self.pending_removals.leaves(id).or_else(|| self.moved_from(id));
         let removal = over_replicated::removal(&assessment, around.cluster, preferred);
         // While another replica may be about to leave, the set is not sure: what comes of that is told.
         let may_remove = under_way == 0 && !is_leaving && !self.is_doubted(id);
@@ -69,7 +71,7 @@ impl RepairPlanner {
         if is_leaving {
             self.queue.watch(id, health);
         } else if needed > 0 {
-            self.start_copies(now, &block, &assessment, needed, around, chance);
+            self.start_copies(now, &block, &assessment, needed, around, rng);
             // What cannot be spread for now is not kept from the rest.
             removal = removal.filter(|_| assessment.only_spreads() && self.queue.is_parked(id));
         } else if assessment.is_settled() && under_way == 0 {
@@ -79,7 +81,7 @@ impl RepairPlanner {
         }
         match removal {
             Some(removal) => self.remove(now, &block, &assessment, removal, around.cluster),
-            None => self.partings.forget(id),
+            None => self.pending_removals.forget(id),
         }
         Ok(())
     }
@@ -96,12 +98,12 @@ impl RepairPlanner {
         let Some(keepers) = over_replicated::keepers(assessment, removal, cluster) else {
             return self.propose_removal(block, removal);
         };
-        let hand = Hand::Drops(removal.node());
-        if self.partings.leaves(block.id).is_none() && self.room(now, hand) == 0 {
+        let hand = Resource::Deletions(removal.node());
+        if self.pending_removals.leaves(block.id).is_none() && self.room(now, hand) == 0 {
             return self.queue.block_on(block.id, assessment.health(), hand);
         }
         let leaves = (removal.node(), block.id, block.generation);
-        if self.partings.may_leave(now, Parting { leaves, keepers }) {
+        if self.pending_removals.may_leave(now, PendingRemoval { leaves, keepers }) {
             self.propose_removal(block, removal);
         }
     }
@@ -121,15 +123,15 @@ impl RepairPlanner {
         block: &Block,
         assessment: &Assessment,
         needed: usize,
-        around: &Surroundings<'_>,
-        chance: &mut Chance,
+        around: &PlannerContext<'_>,
+        rng: &mut SeededRng,
     ) {
         let health = assessment.health();
         for _ in 0..needed {
             if !self.pace.may_start(now) {
-                return self.queue.block_on(block.id, health, Hand::Pace);
+                return self.queue.block_on(block.id, health, Resource::RateLimiter);
             }
-            match self.choose_pair(block, assessment, around, chance) {
+            match self.choose_pair(block, assessment, around, rng) {
                 Pair::Found(source, target) => {
                     self.pace.take(now, block.length);
                     let reason = assessment.reason();
@@ -184,18 +186,18 @@ impl RepairPlanner {
         &self,
         block: &Block,
         assessment: &Assessment,
-        around: &Surroundings<'_>,
-        chance: &mut Chance,
+        around: &PlannerContext<'_>,
+        rng: &mut SeededRng,
     ) -> Pair {
         let (failed_source, failed_target) = self.failed.get(&block.id).copied().unzip();
         let only_spreads = assessment.only_spreads();
-        let target = self.choose_target(block, only_spreads, failed_target, around, chance);
+        let target = self.choose_target(block, only_spreads, failed_target, around, rng);
         let Some(target) = target else {
             return Pair::None;
         };
         let target = match target {
             Target::Free(target) => target,
-            Target::Busy(target) => return Pair::Busy(Hand::Receives(target)),
+            Target::Busy(target) => return Pair::Busy(Resource::Receives(target)),
         };
         let costs = |node: &&NodeId| {
             let is_full = !self.budget.may_send(**node, block.length);
@@ -205,7 +207,7 @@ impl RepairPlanner {
             Some(source) if self.budget.may_send(source, block.length) => {
                 Pair::Found(source, target)
             }
-            Some(source) => Pair::Busy(Hand::Sends(source)),
+            Some(source) => Pair::Busy(Resource::Sends(source)),
             None => Pair::None,
         }
     }
@@ -216,8 +218,8 @@ impl RepairPlanner {
         block: &Block,
         only_spreads: bool,
         failed: Option<NodeId>,
-        around: &Surroundings<'_>,
-        chance: &mut Chance,
+        around: &PlannerContext<'_>,
+        rng: &mut SeededRng,
     ) -> Option<Target> {
         let coming = self.tasks.of_block(block.id).map(|task| task.target);
         let holders: Vec<NodeId> = block.good.iter().copied().chain(coming).collect();
@@ -230,12 +232,12 @@ impl RepairPlanner {
             around.cluster.nodes().filter(dropping).map(|node| node.identity.id).collect();
         let fit_without = unfit.len();
         unfit.extend(&block.bad);
-        if let Some(target) = self.target_that_resumes(block, &holders, &unfit, around, chance) {
+        if let Some(target) = self.target_that_resumes(block, &holders, &unfit, around, rng) {
             return Some(Target::Free(target));
         }
         for excluded in [&unfit[..], &unfit[..fit_without]] {
             if let Some(target) =
-                self.target_outside(block, &holders, excluded, failed, around, chance)
+                self.target_outside(block, &holders, excluded, failed, around, rng)
             {
                 return Some(target);
             }
@@ -249,8 +251,8 @@ impl RepairPlanner {
         block: &Block,
         holders: &[NodeId],
         unfit: &[NodeId],
-        around: &Surroundings<'_>,
-        chance: &mut Chance,
+        around: &PlannerContext<'_>,
+        rng: &mut SeededRng,
     ) -> Option<NodeId> {
         let target = self.resumable.get(&block.id).copied()?;
         if unfit.contains(&target) || !self.budget.may_receive(target, block.length) {
@@ -258,7 +260,7 @@ impl RepairPlanner {
         }
         let others = around.cluster.nodes().map(|node| node.identity.id);
         let excluded: Vec<NodeId> = others.filter(|node| *node != target).collect();
-        place_one(block, holders, &excluded, around, chance)
+        place_one(block, holders, &excluded, around, rng)
     }
 
     fn target_outside(
@@ -267,14 +269,14 @@ impl RepairPlanner {
         holders: &[NodeId],
         excluded: &[NodeId],
         failed: Option<NodeId>,
-        around: &Surroundings<'_>,
-        chance: &mut Chance,
+        around: &PlannerContext<'_>,
+        rng: &mut SeededRng,
     ) -> Option<Target> {
         let busy = around.cluster.nodes().map(|node| node.identity.id);
         let busy: Vec<NodeId> =
             busy.filter(|node| !self.budget.may_receive(*node, block.length)).collect();
         let mut choose =
-            |also: &[NodeId]| place_one(block, holders, &[excluded, also].concat(), around, chance);
+            |also: &[NodeId]| place_one(block, holders, &[excluded, also].concat(), around, rng);
         let other_than_failed: Vec<NodeId> = busy.iter().copied().chain(failed).collect();
         choose(&other_than_failed)
             .or_else(|| choose(&busy))
@@ -300,7 +302,7 @@ impl RepairPlanner {
         &mut self,
         now: Uptime,
         order: u64,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let Some(task) = self.release_task(order) else { return Ok(()) };
         self.failures += 1;
@@ -323,7 +325,7 @@ impl RepairPlanner {
     pub(super) fn end_tasks_of(
         &mut self,
         node: NodeId,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         for order in self.tasks.of_node(node) {
             if self.tasks.get(order).is_some_and(|task| task.is_stored) {
@@ -343,7 +345,7 @@ impl RepairPlanner {
     pub(super) fn give_up_overdue(
         &mut self,
         now: Uptime,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         for order in self.tasks.due(now) {
             self.fail_task(now, order, around)?;
@@ -353,7 +355,8 @@ impl RepairPlanner {
 
     /// Whether a replica of the block may be about to leave its set, so that what the set shows is not sure.
     pub(super) fn is_doubted(&self, block: BlockId) -> bool {
-        let of_block = (block, NodeId(0), Doubt::Lost)..=(block, NodeId(u32::MAX), Doubt::Bad);
+        let of_block = (block, NodeId(0), SuspectedFault::Lost)
+            ..=(block, NodeId(u32::MAX), SuspectedFault::Bad);
         self.doubted.range(of_block).next().is_some()
     }
 
@@ -370,7 +373,7 @@ impl RepairPlanner {
     pub(super) fn hand_out_drops(
         &mut self,
         now: Uptime,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let mut left = DROPS_AT_ONCE;
         for node in self.drops.nodes_waiting() {
@@ -397,13 +400,13 @@ impl RepairPlanner {
         &mut self,
         now: Uptime,
         node: NodeId,
-        drop: &Drop,
+        drop: &Deletion,
         before: Option<u64>,
         cluster: &Cluster,
     ) {
         let (block_id, generation) = (drop.block.0, drop.generation.0);
         // Whatever was heard in which order: as bad goes only what its node knows to be bad.
-        let only_bad = drop.why == DropReason::Bad;
+        let only_bad = drop.why == DeletionReason::Bad;
         let order = order::Kind::Drop(DropOrder { block_id, generation, only_bad });
         let mut order = self.order(order, SHORT_ORDER_TIMEOUT);
         order.order_id = before.unwrap_or(order.order_id);
@@ -414,14 +417,14 @@ impl RepairPlanner {
     }
 
     /// Whether `node` may drop its replica by what is known now: it is not in the set, nor on its way into it (see
-    /// [`joins`](super::replica_set::pending_additions)), and what stays is enough. Of a block that is gone nothing has to stay.
+    /// [`pending_additions`](super::replica_set::pending_additions)), and what stays is enough. Of a block that is gone nothing has to stay.
     fn may_drop(
         &self,
         node: NodeId,
-        drop: &Drop,
-        around: &Surroundings<'_>,
+        drop: &Deletion,
+        around: &PlannerContext<'_>,
     ) -> Result<bool, StoreError> {
-        if self.joins.is_under_way(&(node, drop.block, drop.generation)) {
+        if self.pending_additions.is_under_way(&(node, drop.block, drop.generation)) {
             return Ok(false);
         }
         let Some(block) = view::block(around.tables, drop.block)? else { return Ok(true) };
@@ -434,17 +437,20 @@ impl RepairPlanner {
         }
         let assessment = Assessment::of(&block, around.cluster);
         Ok(match drop.why {
-            DropReason::Surplus if is_current => {
+            DeletionReason::Surplus if is_current => {
                 over_replicated::sure_replicas(&assessment, around.cluster)
                     >= assessment.wanted.max(1)
             }
-            DropReason::Drained if is_current => {
+            DeletionReason::Drained if is_current => {
                 let goal = decommission::goal(assessment.wanted, &[node], around.cluster).max(1);
                 over_replicated::sure_replicas(&assessment, around.cluster) >= goal
             }
             // It may be all that is left, until one that is listed has shown its replica: who comes back may have lost
             // its disk.
-            DropReason::Surplus | DropReason::Drained | DropReason::Bad | DropReason::Unowned => {
+            DeletionReason::Surplus
+            | DeletionReason::Drained
+            | DeletionReason::Bad
+            | DeletionReason::Unowned => {
                 assessment.live.len() > assessment.unconfirmed(around.cluster)
             }
         })
@@ -456,11 +462,11 @@ fn place_one(
     block: &Block,
     holders: &[NodeId],
     excluded: &[NodeId],
-    around: &Surroundings<'_>,
-    chance: &mut Chance,
+    around: &PlannerContext<'_>,
+    rng: &mut SeededRng,
 ) -> Option<NodeId> {
     let (replicas, bytes) = (1, block.length);
     let request = PlacementRequest { replicas, bytes, excluded, holders, ..Default::default() };
-    let chosen = place(&RackAware, around.cluster, around.reserved, &request, chance);
+    let chosen = place(&RackAware, around.cluster, around.reserved, &request, rng);
     chosen.ok().and_then(|nodes| nodes.first().copied())
 }

@@ -8,9 +8,9 @@ use doldam_proto::wire::{AddReplicaCommand, RemoveReplicaCommand};
 
 use super::copy::task::CopyReason;
 use super::plan::RETRY_AFTER;
-use super::replica_set::deletions::DropReason;
+use super::replica_set::deletions::DeletionReason;
 use super::replica_set::over_replicated::Removal;
-use super::{Doubt, ProposalEnd, RepairPlanner, Surroundings};
+use super::{PlannerContext, ProposalEnd, RepairPlanner, SuspectedFault};
 use crate::engine::cluster::Uptime;
 use crate::engine::tables::StoreError;
 
@@ -21,14 +21,14 @@ impl RepairPlanner {
         now: Uptime,
         change: &Change,
         end: ProposalEnd,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         match change {
             Change::AddReplica(command) => self.joined(now, command, end, around),
             Change::RemoveReplica(command) => self.left(now, command, end, around),
             Change::MarkBadReplica(command) => {
                 let (block, node) = (BlockId(command.block_id), NodeId(command.node_id));
-                self.doubted.remove(&(block, node, Doubt::Bad));
+                self.doubted.remove(&(block, node, SuspectedFault::Bad));
                 self.after_proposal(now, block, end, around)
             }
             Change::Mkdir(_)
@@ -74,11 +74,11 @@ impl RepairPlanner {
         now: Uptime,
         command: &AddReplicaCommand,
         end: ProposalEnd,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let (block, node) = (BlockId(command.block_id), NodeId(command.node_id));
         let generation = Generation(command.generation);
-        let was_denied = self.joins.ended(&(node, block, generation));
+        let was_denied = self.pending_additions.ended(&(node, block, generation));
         self.after_copy(now, block, node, end);
         if was_denied {
             self.lost(node, block, generation, around)?;
@@ -92,20 +92,20 @@ impl RepairPlanner {
         now: Uptime,
         command: &RemoveReplicaCommand,
         end: ProposalEnd,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let (block, node) = (BlockId(command.block_id), NodeId(command.node_id));
         let generation = Generation(command.generation);
-        let is_doubted = self.doubted.remove(&(block, node, Doubt::Lost));
+        let is_doubted = self.doubted.remove(&(block, node, SuspectedFault::Lost));
         let why = match self.removing.entry(block) {
             Entry::Occupied(entry) if entry.get().node() == node => match entry.remove() {
-                Removal::Surplus(_) => Some(DropReason::Surplus),
-                Removal::Drained(_) => Some(DropReason::Drained),
-                Removal::Bad(_) => Some(DropReason::Bad),
+                Removal::Surplus(_) => Some(DeletionReason::Surplus),
+                Removal::Drained(_) => Some(DeletionReason::Drained),
+                Removal::Bad(_) => Some(DeletionReason::Bad),
                 Removal::Gone(_) => None,
             },
             // Its node did not list it: it may have just found it bad, and keeps it in quarantine.
-            Entry::Occupied(_) | Entry::Vacant(_) => Some(DropReason::Bad),
+            Entry::Occupied(_) | Entry::Vacant(_) => Some(DeletionReason::Bad),
         };
         self.move_left(now, block, node);
         if let Some(why) = why.filter(|_| end == ProposalEnd::Changed) {
@@ -140,7 +140,7 @@ impl RepairPlanner {
         now: Uptime,
         block: BlockId,
         end: ProposalEnd,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         self.consider(block, around)?;
         if end == ProposalEnd::Refused {

@@ -29,7 +29,7 @@ fn listed(block: BlockId) -> Event {
 }
 
 fn unowned(block: BlockId) -> Event {
-    Event::Unowned(vec![(EXTRA, block, Generation(1))])
+    Event::OrphanReplicas(vec![(EXTRA, block, Generation(1))])
 }
 
 fn remove(block: BlockId, node: u32) -> Change {
@@ -221,7 +221,7 @@ impl Crossing {
             Step::Tell(_) => {}
             Step::Disown(node) => {
                 let replicas = vec![(NodeId(node), self.block, Generation(1))];
-                self.world.event(Event::Unowned(replicas));
+                self.world.event(Event::OrphanReplicas(replicas));
             }
             Step::Apply => _ = self.apply(),
             Step::Obey(node) => _ = self.obey(node),
@@ -267,7 +267,7 @@ impl Crossing {
             let unexpected = Finding::Unexpected(replica(self.block));
             self.world.event(Event::Found(NodeId(node), unexpected));
         }
-        self.world.event(Event::NodeShown { node: NodeId(node), at: list.at });
+        self.world.event(Event::BlockReportConfirmed { node: NodeId(node), at: list.at });
         self.world.confirm(NodeId(node));
     }
 

@@ -15,14 +15,14 @@ use super::balance::moves::BalanceStatus;
 use super::copy::budget::BudgetLimits;
 use super::explain::Explanation;
 use super::policy::pause::PauseLimits;
-use super::{Action, Event, ProposalEnd, RepairLimits, RepairPlanner, Surroundings};
+use super::{Action, Event, PlannerContext, ProposalEnd, RepairLimits, RepairPlanner};
 use crate::engine::cluster::capacity::Reserved;
 use crate::engine::cluster::{
     Cluster, LivenessLimits, Load, Mode, NodeIdentity, Session, Transition, Uptime,
 };
 use crate::engine::namespace::apply;
 use crate::engine::namespace::view::{self, Block};
-use crate::engine::placement::Chance;
+use crate::engine::placement::SeededRng;
 use crate::engine::tables::{MemoryTables, Table};
 
 pub(super) const LIVENESS: LivenessLimits =
@@ -52,7 +52,7 @@ pub(super) struct World {
     measures_disks: bool,
     /// Nodes that are waited for show at once that they have what they are listed with. Else a test asks them.
     pub(super) shows_at_once: bool,
-    chance: Chance,
+    rng: SeededRng,
     sequence: u64,
 }
 
@@ -73,7 +73,7 @@ impl World {
             measures_disks: false,
             shows_at_once: true,
             sessions: BTreeMap::new(),
-            chance: Chance::new(1),
+            rng: SeededRng::new(1),
             sequence: 0,
         };
         let cluster_id = vec![9; 16].into();
@@ -200,14 +200,14 @@ impl World {
     pub(super) fn explain(&self, block: BlockId) -> Option<Explanation> {
         let reserved = Reserved::default();
         let around =
-            Surroundings { cluster: &self.cluster, reserved: &reserved, tables: &self.tables };
+            PlannerContext { cluster: &self.cluster, reserved: &reserved, tables: &self.tables };
         self.planner.explain(self.now, block, &around).unwrap()
     }
 
     pub(super) fn explain_waiting(&self, count: usize) -> Vec<Explanation> {
         let reserved = Reserved::default();
         let around =
-            Surroundings { cluster: &self.cluster, reserved: &reserved, tables: &self.tables };
+            PlannerContext { cluster: &self.cluster, reserved: &reserved, tables: &self.tables };
         self.planner.explain_waiting(self.now, count, &around).unwrap()
     }
 
@@ -256,7 +256,7 @@ impl World {
     pub(super) fn event(&mut self, event: Event) {
         let reserved = Reserved::default();
         let around =
-            Surroundings { cluster: &self.cluster, reserved: &reserved, tables: &self.tables };
+            PlannerContext { cluster: &self.cluster, reserved: &reserved, tables: &self.tables };
         self.planner.handle_event(self.now, event, &around).unwrap();
     }
 
@@ -265,9 +265,12 @@ impl World {
         let reserved = Reserved::default();
         let mut actions = Vec::new();
         loop {
-            let around =
-                Surroundings { cluster: &self.cluster, reserved: &reserved, tables: &self.tables };
-            let slice = self.planner.poll_actions(self.now, &around, &mut self.chance).unwrap();
+            let around = PlannerContext {
+                cluster: &self.cluster,
+                reserved: &reserved,
+                tables: &self.tables,
+            };
+            let slice = self.planner.poll_actions(self.now, &around, &mut self.rng).unwrap();
             let is_done = slice.is_empty() && !self.planner.has_backlog();
             actions.extend(slice);
             if is_done && !(self.shows_at_once && self.show_awaited()) {
@@ -281,7 +284,7 @@ impl World {
         let mut awaited = self.live();
         awaited.retain(|node| self.planner.awaits(*node));
         for node in &awaited {
-            self.event(Event::NodeShown { node: *node, at: self.now });
+            self.event(Event::BlockReportConfirmed { node: *node, at: self.now });
         }
         !awaited.is_empty()
     }
@@ -307,14 +310,15 @@ impl World {
         };
         let applied = apply(&self.tables, &command).unwrap();
         let outcome = applied.outcome?;
-        let is_in_debt =
-            |block: &&u64| applied.changes.get(Table::Debts, &block.to_be_bytes()).is_some();
+        let is_in_debt = |block: &&u64| {
+            applied.changes.get(Table::Misreplicated, &block.to_be_bytes()).is_some()
+        };
         let touched = outcome.touched_blocks.iter().filter(is_in_debt);
         let touched = touched.chain(&outcome.late_commits);
         let touched: Vec<BlockId> = touched.copied().map(BlockId).collect();
         self.tables.apply_changes(applied.changes);
         if !touched.is_empty() {
-            self.event(Event::Touched(touched));
+            self.event(Event::BlocksChanged(touched));
         }
         let is_own =
             !matches!(command.change, Some(Change::AddReplica(_) | Change::RemoveReplica(_)));
@@ -323,7 +327,7 @@ impl World {
                 let generation = Generation(replica.generation);
                 (NodeId(replica.node_id), BlockId(replica.block_id), generation)
             });
-            self.event(Event::Unowned(dropped.collect()));
+            self.event(Event::OrphanReplicas(dropped.collect()));
         }
         Ok(outcome)
     }

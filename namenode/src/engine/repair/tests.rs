@@ -9,18 +9,18 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{AddReplicaCommand, MarkBadReplicaCommand, RemoveReplicaCommand, order};
 
 use super::assess::Health;
-use super::copy::budget::Hand;
-use super::explain::Why;
+use super::copy::budget::Resource;
+use super::explain::WaitReason;
 use super::plan::PARKED_FOR;
-use super::replica_set::deletions::DROPS_ORDERED_MAX;
+use super::replica_set::deletions::DELETIONS_PENDING_MAX;
 use super::replica_set::pending_removals::PARTINGS_MAX;
 use super::test_world::{
     LENGTH, LIMITS, LIVENESS, VALUE, World, copies, drops, proposals, replica,
 };
-use super::{Action, Event, OrderEnd, Surroundings};
+use super::{Action, Event, OrderEnd, PlannerContext};
 use crate::engine::cluster::block_report::{ANSWER_MAX, Finding};
 use crate::engine::cluster::capacity::Reserved;
-use crate::engine::placement::Chance;
+use crate::engine::placement::SeededRng;
 
 fn just_before(time: Duration) -> Duration {
     time.saturating_sub(Duration::from_nanos(1))
@@ -266,12 +266,12 @@ fn a_surplus_replica_stays_until_those_that_keep_the_others_have_shown_them() {
     world.shows_at_once = false;
     let block = world.file("/f", 2, &[1, 2, 3]);
     assert_eq!(world.poll(), []);
-    assert_eq!(world.explain(block).unwrap().why, Why::Unconfirmed);
+    assert_eq!(world.explain(block).unwrap().why, WaitReason::Unconfirmed);
     let awaited = [1, 2, 3].map(|node| world.planner.awaits(NodeId(node)));
     assert_eq!(awaited, [true, false, true]);
-    world.event(Event::NodeShown { node: NodeId(1), at: world.now });
+    world.event(Event::BlockReportConfirmed { node: NodeId(1), at: world.now });
     assert_eq!(world.poll(), []);
-    world.event(Event::NodeShown { node: NodeId(3), at: world.now });
+    world.event(Event::BlockReportConfirmed { node: NodeId(3), at: world.now });
     assert_eq!(proposals(&world.poll()), [remove(block, 2)]);
 }
 
@@ -279,9 +279,9 @@ fn a_surplus_replica_stays_until_those_that_keep_the_others_have_shown_them() {
 fn a_surplus_replica_stays_while_its_node_has_enough_to_drop() {
     let mut world = World::new(&["/a", "/a", "/b"]);
     let gone = |block| (NodeId(2), BlockId((1 << 40) + block), Generation(1));
-    world.event(Event::Unowned((0..DROPS_ORDERED_MAX as u64).map(gone).collect()));
+    world.event(Event::OrphanReplicas((0..DELETIONS_PENDING_MAX as u64).map(gone).collect()));
     let ordered = world.poll();
-    assert_eq!(ordered.len(), DROPS_ORDERED_MAX);
+    assert_eq!(ordered.len(), DELETIONS_PENDING_MAX);
     let block = world.file("/f", 2, &[1, 2, 3]);
     assert_eq!((world.poll(), world.planner.stats().waiting), (vec![], 1));
     let Action::Order(node, order) = &ordered[0] else { panic!("{:?}", ordered[0]) };
@@ -294,13 +294,13 @@ fn of_the_blocks_that_wait_to_lose_a_replica_no_more_are_ready_than_may_part() {
     let mut world = World::new(&["/a", "/a"]);
     let health = Health { live: 3, wanted: 2, bad: 0, todo_bytes: 0 };
     for block in 0..LIMITS.tracked_max as u64 {
-        let hand = Hand::Drops(NodeId(1 + block as u32 % 40));
+        let hand = Resource::Deletions(NodeId(1 + block as u32 % 40));
         world.planner.queue.block_on(BlockId((1 << 40) + block), health, hand);
     }
     let reserved = Reserved::default();
     let (cluster, tables) = (&world.cluster, &world.tables);
-    let around = Surroundings { cluster, reserved: &reserved, tables };
-    world.planner.poll_actions(world.now, &around, &mut Chance::new(1)).unwrap();
+    let around = PlannerContext { cluster, reserved: &reserved, tables };
+    world.planner.poll_actions(world.now, &around, &mut SeededRng::new(1)).unwrap();
     let ready = world.planner.queue.ready();
     assert!((1..=PARTINGS_MAX).contains(&ready), "{ready}");
 }

@@ -12,7 +12,7 @@ use std::ops::Bound;
 use doldam_proto::id::{BlockId, NodeId};
 
 use super::assess::Health;
-use super::copy::budget::Hand;
+use super::copy::budget::Resource;
 use crate::engine::cluster::Uptime;
 
 /// What is tracked.
@@ -21,7 +21,7 @@ pub struct RepairQueue {
     tracked_max: usize,
     blocks: BTreeMap<BlockId, Tracked>,
     ready: BTreeSet<(usize, BlockId)>,
-    blocked: BTreeSet<(Hand, usize, BlockId)>,
+    blocked: BTreeSet<(Resource, usize, BlockId)>,
     parked: BTreeSet<(Uptime, BlockId)>,
     counts: Counts,
     at_risk: BTreeMap<usize, u64>,
@@ -53,7 +53,7 @@ pub enum Place {
     /// To be looked at.
     Ready,
     /// Waits for budget.
-    Blocked(Hand),
+    Blocked(Resource),
     /// Waits for this time.
     Parked(Uptime),
     /// Something is under way, or only time will tell.
@@ -82,7 +82,7 @@ impl RepairQueue {
     }
 
     /// The block waits for budget of this node in this direction.
-    pub fn block_on(&mut self, block: BlockId, health: Health, hand: Hand) {
+    pub fn block_on(&mut self, block: BlockId, health: Health, hand: Resource) {
         self.set(block, health, Place::Blocked(hand));
     }
 
@@ -113,7 +113,7 @@ impl RepairQueue {
     }
 
     /// A node has budget again: the `count` most urgent of the blocks that wait for it are ready.
-    pub fn unblock(&mut self, hand: Hand, count: usize) {
+    pub fn unblock(&mut self, hand: Resource, count: usize) {
         let waiting = self.blocked.range((hand, 0, BlockId(0))..);
         let waiting = waiting.take_while(|(other, _, _)| *other == hand).take(count);
         let blocks: Vec<BlockId> = waiting.map(|(_, _, block)| *block).collect();
@@ -123,7 +123,7 @@ impl RepairQueue {
     }
 
     /// What blocks wait for.
-    pub fn hands(&self) -> Vec<Hand> {
+    pub fn hands(&self) -> Vec<Resource> {
         let mut hands = Vec::new();
         let mut next = self.blocked.first();
         while let Some((hand, _, _)) = next {
@@ -316,9 +316,9 @@ impl RepairQueue {
 }
 
 /// The first and the last place of blocks that wait to lose a replica, among those that are blocked.
-fn losing() -> ((Hand, usize, BlockId), (Hand, usize, BlockId)) {
-    let first = (Hand::Drops(NodeId(0)), 0, BlockId(0));
-    (first, (Hand::Drops(NodeId(u32::MAX)), usize::MAX, BlockId(u64::MAX)))
+fn losing() -> ((Resource, usize, BlockId), (Resource, usize, BlockId)) {
+    let first = (Resource::Deletions(NodeId(0)), 0, BlockId(0));
+    (first, (Resource::Deletions(NodeId(u32::MAX)), usize::MAX, BlockId(u64::MAX)))
 }
 
 impl Counts {
@@ -374,7 +374,7 @@ mod tests {
     #[test]
     fn budget_wakes_the_most_urgent_of_the_blocks_that_wait_for_it() {
         let mut queue = RepairQueue::new(10);
-        let (one, other) = (Hand::Sends(NodeId(1)), Hand::Receives(NodeId(1)));
+        let (one, other) = (Resource::Sends(NodeId(1)), Resource::Receives(NodeId(1)));
         for (block, replicas, hand) in [(1, 2, one), (2, 1, one), (3, 1, one), (4, 1, other)] {
             queue.block_on(BlockId(block), live(replicas), hand);
         }
@@ -431,8 +431,8 @@ mod tests {
     #[test]
     fn at_the_bound_what_waits_to_lose_a_replica_gives_way_though_it_is_not_ready() {
         let mut queue = RepairQueue::new(2);
-        queue.block_on(BlockId(1), live(4), Hand::Drops(NodeId(9)));
-        queue.block_on(BlockId(2), live(2), Hand::Sends(NodeId(9)));
+        queue.block_on(BlockId(1), live(4), Resource::Deletions(NodeId(9)));
+        queue.block_on(BlockId(2), live(2), Resource::Sends(NodeId(9)));
         queue.make_ready(BlockId(3), live(1));
         queue.make_ready(BlockId(4), live(1));
         assert_eq!(drain(&mut queue), [3]);

@@ -19,7 +19,7 @@ fn a_later_change_of_a_key_counts() {
     changes.insert(Table::Inodes, Bytes::from_static(b"b"), Change::Delete);
     let mut later = Changes::new();
     later.insert(Table::Inodes, Bytes::from_static(b"a"), Change::Put(Bytes::from_static(b"1")));
-    later.insert(Table::Debts, Bytes::from_static(b"a"), Change::Delete);
+    later.insert(Table::Misreplicated, Bytes::from_static(b"a"), Change::Delete);
     changes.merge(later);
     assert_eq!(changes.len(), 3);
     let expected = Change::Put(Bytes::from_static(b"1"));

@@ -8,7 +8,7 @@ use doldam_proto::wire;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{AppendCommand, AppendOutcome, OpenTail, outcome};
 
-use super::placement::{Wish, check_placement_fields};
+use super::placement::{BlockToPlace, check_placement_fields};
 use crate::engine::namespace::view::{self, Tail};
 use crate::rpc::locate::{best_first, located};
 use crate::rpc::{Context, check_text, request_of, wrong_outcome};
@@ -26,7 +26,7 @@ impl Context {
         let (asked, client) = request_of(caller, request.request.clone())?;
         check_text("holder", &request.holder)?;
         check_placement_fields(&request.client_host, &request.excluded_nodes)?;
-        self.hub.leases().renew(client, self.hub.now());
+        self.cluster_state.leases().renew(client, self.cluster_state.now());
         let mut attempts = 0;
         loop {
             attempts += 1;
@@ -75,7 +75,7 @@ impl Context {
             if holders.is_empty() {
                 return Err(self.no_holder(path.as_str(), &block.good, &request.excluded_nodes));
             }
-            let wish = Wish {
+            let wish = BlockToPlace {
                 replicas: tail.replication as usize,
                 block_bytes: tail.block_bytes,
                 client_host: &request.client_host,
@@ -107,9 +107,9 @@ impl Context {
         let block = (id, opened.generation);
         let block = self.allocated(inode, block, before.index, &opened.targets, block_bytes);
         let replicas = {
-            let (mut chance, cluster) = (self.chance(), self.hub.cluster());
+            let (mut rng, cluster) = (self.rng(), self.cluster_state.cluster());
             let rack = cluster.rack_of_host(&request.client_host);
-            best_first(&cluster, &before, (&request.client_host, rack), &mut chance)
+            best_first(&cluster, &before, (&request.client_host, rack), &mut rng)
         };
         let tail = OpenTail {
             block: Some(block),

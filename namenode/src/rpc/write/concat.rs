@@ -23,7 +23,7 @@ impl Context {
             return Err(wrong_outcome());
         };
         self.look_at_commits(&commits);
-        self.hub.release_write(InodeId(inode_id));
+        self.cluster_state.release_write(InodeId(inode_id));
         Ok(wire::ConcatResponse {
             status: joined.status,
             under_replicated_blocks: joined.under_replicated_blocks,

@@ -9,7 +9,7 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{BeginRecoveryCommand, Outcome, outcome};
 use tracing::info;
 
-use crate::driver::Asked;
+use crate::driver::RequestContext;
 use crate::engine::namespace::view::{self, WriteView};
 use crate::rpc::Context;
 
@@ -24,7 +24,7 @@ impl Context {
     /// caller is asked to come again.
     pub(super) async fn propose_or_take_over(
         &self,
-        asked: Asked,
+        asked: RequestContext,
         client: ClientId,
         path: &FsPath,
         change: impl Fn(bool) -> Change,
@@ -45,7 +45,7 @@ impl Context {
             let left = if writer.client == client {
                 Duration::ZERO
             } else {
-                self.hub.leases().soft_left(writer.client, self.hub.now())
+                self.cluster_state.leases().soft_left(writer.client, self.cluster_state.now())
             };
             if !left.is_zero() {
                 return refuse(left.as_secs() + u64::from(left.subsec_nanos() > 0));
@@ -67,8 +67,8 @@ impl Context {
         );
         let command = BeginRecoveryCommand { inode_id: writer.inode.0 };
         let outcome = self.driver.propose(None, Change::BeginRecovery(command)).await?;
-        self.hub.release_write(writer.inode);
-        self.hub.note_abandoned();
+        self.cluster_state.release_write(writer.inode);
+        self.cluster_state.note_abandoned();
         match outcome.kind {
             Some(outcome::Kind::Recovery(begun)) => Ok(begun.block_id != 0),
             _ => Err(super::wrong_outcome()),

@@ -7,7 +7,7 @@ use doldam_proto::wire;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome;
 
-use super::placement::{Wish, check_placement_fields};
+use super::placement::{BlockToPlace, check_placement_fields};
 use crate::engine::namespace::view::{self, WriteView, WritingBlock};
 use crate::rpc::{Context, request_of, wrong_outcome};
 
@@ -30,7 +30,7 @@ impl Context {
         });
         let (write, writing) = read.await?;
         let write = write.ok_or(FsError::LeaseLost { inode: inode.0 })?;
-        self.hub.leases().renew(client, self.hub.now());
+        self.cluster_state.leases().renew(client, self.cluster_state.now());
         let command = self.recovery_of(&request, &write, writing.as_ref())?;
         let outcome = self.driver.propose(Some(asked), Change::RecoverBlock(command)).await?;
         let Some(outcome::Kind::RecoverBlock(recovered)) = outcome.kind else {
@@ -70,7 +70,7 @@ impl Context {
             }
             (floor, usable)
         };
-        let wish = Wish {
+        let wish = BlockToPlace {
             replicas: write.replication as usize,
             block_bytes: write.block_bytes,
             client_host: &request.client_host,

@@ -14,7 +14,7 @@ use crate::rpc::{Context, check_text};
 const EXCLUDED_MAX: usize = 1000;
 
 /// What placement has to know of a block.
-pub(super) struct Wish<'a> {
+pub(super) struct BlockToPlace<'a> {
     /// How many nodes are wanted.
     pub(super) replicas: usize,
     pub(super) block_bytes: u64,
@@ -26,7 +26,7 @@ pub(super) struct Wish<'a> {
 
 impl Context {
     /// Chooses nodes.
-    pub(super) fn place(&self, path: &str, wish: &Wish<'_>) -> Result<Vec<u32>, FsError> {
+    pub(super) fn place(&self, path: &str, wish: &BlockToPlace<'_>) -> Result<Vec<u32>, FsError> {
         let excluded: Vec<NodeId> = wish.excluded.iter().copied().map(NodeId).collect();
         let request = PlacementRequest {
             replicas: wish.replicas,
@@ -35,11 +35,11 @@ impl Context {
             excluded: &excluded,
             holders: wish.holders,
         };
-        let mut chance = self.chance();
-        let cluster = self.hub.cluster();
+        let mut rng = self.rng();
+        let cluster = self.cluster_state.cluster();
         let placed = self
-            .hub
-            .with_reserved(|reserved| place(&RackAware, &cluster, reserved, &request, &mut chance));
+            .cluster_state
+            .with_reserved(|reserved| place(&RackAware, &cluster, reserved, &request, &mut rng));
         match placed {
             Ok(nodes) => Ok(nodes.into_iter().map(|node| node.0).collect()),
             Err(refusals) => Err(FsError::NoDatanodes { path: path.to_owned(), refusals }),
@@ -52,7 +52,7 @@ impl Context {
         &self,
         path: &str,
         near: BlockId,
-        wish: &Wish<'_>,
+        wish: &BlockToPlace<'_>,
     ) -> Result<Vec<u32>, FsError> {
         let block = self.driver.read(|tables| Ok(view::seen_block(tables, near)?)).await?;
         let holders = block.map(|block| block.good).unwrap_or_default();
@@ -60,8 +60,8 @@ impl Context {
         if usable.is_empty() {
             return Err(self.no_holder(path, &holders, wish.excluded));
         }
-        self.chance().shuffle(&mut usable);
-        let cluster = self.hub.cluster();
+        self.rng().shuffle(&mut usable);
+        let cluster = self.cluster_state.cluster();
         if usable.iter().any(|node| cluster.mode(*node).is_in_service()) {
             usable.retain(|node| cluster.mode(*node).is_in_service());
         }
@@ -72,11 +72,11 @@ impl Context {
     }
 
     /// The holders, and behind them as many others as are missing and can be found.
-    pub(super) fn place_behind(&self, replication: u32, wish: &Wish<'_>) -> Vec<u32> {
+    pub(super) fn place_behind(&self, replication: u32, wish: &BlockToPlace<'_>) -> Vec<u32> {
         let mut targets: Vec<u32> = wish.holders.iter().map(|node| node.0).collect();
         let missing = (replication as usize).saturating_sub(targets.len());
         if missing > 0
-            && let Ok(more) = self.place("", &Wish { replicas: missing, ..*wish })
+            && let Ok(more) = self.place("", &BlockToPlace { replicas: missing, ..*wish })
         {
             targets.extend(more);
         }
@@ -87,7 +87,7 @@ impl Context {
     pub(super) fn could_have_more(&self, file: &wire::FileStatus, holders: &[u32]) -> bool {
         let is_short = holders.len() < file.replication as usize;
         let holders: Vec<NodeId> = holders.iter().copied().map(NodeId).collect();
-        let wish = Wish {
+        let wish = BlockToPlace {
             replicas: 1,
             block_bytes: file.block_bytes,
             client_host: "",
@@ -99,7 +99,7 @@ impl Context {
 
     /// Those of `nodes` that a writer can reach, as far as is known, without those it does not want; in order.
     pub(super) fn usable(&self, nodes: &[NodeId], excluded: &[u32]) -> Vec<NodeId> {
-        let cluster = self.hub.cluster();
+        let cluster = self.cluster_state.cluster();
         let is_usable =
             |node: &NodeId| cluster.standing(*node).is_live() && !excluded.contains(&node.0);
         nodes.iter().copied().filter(is_usable).collect()
@@ -107,7 +107,7 @@ impl Context {
 
     /// Why none of the nodes that have the bytes can be gone on with.
     pub(super) fn no_holder(&self, path: &str, holders: &[NodeId], excluded: &[u32]) -> FsError {
-        let cluster = self.hub.cluster();
+        let cluster = self.cluster_state.cluster();
         let refusal = |node: &NodeId| {
             let known = cluster.address(*node);
             let node_text = known.map_or_else(|| format!("datanode {node}"), |known| known.address);
@@ -116,7 +116,7 @@ impl Context {
             } else {
                 "has the bytes, and is not live"
             };
-            doldam_proto::error::Refusal { node: node_text, reason: reason.to_owned() }
+            doldam_proto::error::PlacementRejection { node: node_text, reason: reason.to_owned() }
         };
         let refusals = holders.iter().map(refusal).collect();
         FsError::NoDatanodes { path: path.to_owned(), refusals }

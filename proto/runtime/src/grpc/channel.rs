@@ -23,7 +23,7 @@ use tonic::body::Body;
 use tracing::debug;
 
 use super::body::{Answer, Sending};
-use super::coalescing::Gathered;
+use super::coalescing::CoalescingStream;
 use super::{
     CONNECTION_WINDOW_BYTES, HEADERS_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
     STREAM_WINDOW_BYTES,
@@ -118,7 +118,7 @@ impl Shared {
     }
 
     async fn connect(&self) -> io::Result<SendRequest<Bytes>> {
-        let stream = Gathered::new(self.net.connect(self.server.as_str()).await?);
+        let stream = CoalescingStream::new(self.net.connect(self.server.as_str()).await?);
         let made = h2::client::Builder::new()
             .enable_push(false)
             .max_header_list_size(HEADERS_BYTES_MAX)
@@ -132,7 +132,7 @@ impl Shared {
 }
 
 /// Works until nobody uses the connection any more, or it is lost: then all calls on it are told.
-async fn keep(mut connection: Connection<Gathered, Bytes>) {
+async fn keep(mut connection: Connection<CoalescingStream, Bytes>) {
     let pings = connection.ping_pong();
     tokio::select! {
         biased;

@@ -19,7 +19,7 @@ use crate::net::BoxStream;
 const ENOUGH_BYTES: usize = 4 << 10;
 
 /// See the module.
-pub(super) struct Gathered {
+pub(super) struct CoalescingStream {
     stream: BoxStream,
     others: Arc<Others>,
     /// A write waits for the others, or they have had their turn and it has not been finished.
@@ -44,7 +44,7 @@ impl Wake for Others {
     }
 }
 
-impl Gathered {
+impl CoalescingStream {
     pub(super) fn new(stream: BoxStream) -> Self {
         Self { stream, others: Arc::default(), has_asked: false }
     }
@@ -71,7 +71,7 @@ impl Gathered {
     }
 }
 
-impl AsyncRead for Gathered {
+impl AsyncRead for CoalescingStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -81,7 +81,7 @@ impl AsyncRead for Gathered {
     }
 }
 
-impl AsyncWrite for Gathered {
+impl AsyncWrite for CoalescingStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

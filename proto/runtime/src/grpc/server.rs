@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tracing::{Instrument, Span, debug, error, warn};
 
-use super::coalescing::Gathered;
+use super::coalescing::CoalescingStream;
 use super::{
     CONNECTION_WINDOW_BYTES, HEADERS_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
     STREAM_WINDOW_BYTES,
@@ -98,7 +98,7 @@ async fn serve_connection(
     grace: Duration,
     stopping: CancellationToken,
 ) {
-    let mut builder = auto::Builder::new(AtOnce).http2_only();
+    let mut builder = auto::Builder::new(InlineExecutor).http2_only();
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -115,7 +115,8 @@ async fn serve_connection(
         let mut service = service.clone();
         async move { service.call(request).await.map(noted).map(stamp) }.instrument(span)
     });
-    let mut serving = pin!(builder.serve_connection(TokioIo::new(Gathered::new(stream)), service));
+    let mut serving =
+        pin!(builder.serve_connection(TokioIo::new(CoalescingStream::new(stream)), service));
     let ended = tokio::select! {
         biased;
         ended = serving.as_mut() => ended,
@@ -132,9 +133,9 @@ async fn serve_connection(
 /// Answers a request where it arrived, as far as that goes without waiting: most reads need no task of their own then,
 /// nor wake another thread. What has to wait becomes a task.
 #[derive(Debug, Clone, Copy)]
-struct AtOnce;
+struct InlineExecutor;
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for AtOnce {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for InlineExecutor {
     fn execute(&self, request: F) {
         let mut request = Box::pin(request);
         let mut context = Context::from_waker(Waker::noop());

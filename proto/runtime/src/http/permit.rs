@@ -11,15 +11,15 @@ use tokio::sync::OwnedSemaphorePermit;
 /// `response`, which gives `place` back when its last byte was taken or its connection ended. A handler is done before
 /// that.
 pub fn keep_place(response: Response, place: OwnedSemaphorePermit) -> Response {
-    response.map(|body| Body::new(Placed { body, _place: place }))
+    response.map(|body| Body::new(BodyWithPermit { body, _place: place }))
 }
 
-struct Placed {
+struct BodyWithPermit {
     body: Body,
     _place: OwnedSemaphorePermit,
 }
 
-impl HttpBody for Placed {
+impl HttpBody for BodyWithPermit {
     type Data = Bytes;
     type Error = axum::Error;
 

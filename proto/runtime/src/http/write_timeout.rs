@@ -1,7 +1,7 @@
 //! A connection that is given up when its peer takes too little of what it is sent.
 //!
 //! The length of an answer says nothing about how long it may take, its pace does: whatever waits to be sent, some of
-//! it must go within each [`PATIENCE`].
+//! it must go within each [`TIMEOUT`].
 
 use std::io;
 use std::pin::Pin;
@@ -12,11 +12,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
 /// Time in which a peer must take [`PIECE_BYTES`], or all that waits if that is less.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const PIECE_BYTES: usize = 64 << 10;
 
 /// A stream whose writes fail when the other side is too slow.
-pub(super) struct Paced<S> {
+pub(super) struct WriteTimeout<S> {
     stream: S,
     waiting: Option<Waiting>,
 }
@@ -27,7 +27,7 @@ struct Waiting {
     taken: usize,
 }
 
-impl<S> Paced<S> {
+impl<S> WriteTimeout<S> {
     pub(super) fn new(stream: S) -> Self {
         Self { stream, waiting: None }
     }
@@ -39,11 +39,11 @@ impl<S> Paced<S> {
     ) -> Poll<io::Result<usize>> {
         let Poll::Ready(written) = written else {
             let waiting = self.waiting.get_or_insert_with(|| Waiting {
-                until: Box::pin(tokio::time::sleep(PATIENCE)),
+                until: Box::pin(tokio::time::sleep(TIMEOUT)),
                 taken: 0,
             });
             ready!(waiting.until.as_mut().poll(context));
-            let why = format!("less than {PIECE_BYTES} bytes were taken within {PATIENCE:?}");
+            let why = format!("less than {PIECE_BYTES} bytes were taken within {TIMEOUT:?}");
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)));
         };
         if let (Some(waiting), Ok(bytes)) = (&mut self.waiting, &written) {
@@ -56,7 +56,7 @@ impl<S> Paced<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Paced<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -66,7 +66,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Paced<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Paced<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -111,11 +111,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_takes_nothing_is_given_up_and_who_is_only_slow_is_not() {
         let (ours, mut theirs) = tokio::io::duplex(1024);
-        let mut paced = Paced::new(ours);
+        let mut paced = WriteTimeout::new(ours);
         let read = async {
             // Half the patience for each piece: an hour in all.
             for _ in 0..240 {
-                tokio::time::sleep(PATIENCE / 2).await;
+                tokio::time::sleep(TIMEOUT / 2).await;
                 theirs.read_exact(&mut vec![0; PIECE_BYTES]).await.unwrap();
             }
             theirs
@@ -125,7 +125,7 @@ mod tests {
         let (written, theirs) = tokio::join!(paced.write_all(&bytes), read);
         assert_eq!(written.unwrap_err().kind(), io::ErrorKind::TimedOut);
         let took = began.elapsed();
-        assert!(took > 120 * PATIENCE && took <= 121 * PATIENCE + PATIENCE / 2, "{took:?}");
+        assert!(took > 120 * TIMEOUT && took <= 121 * TIMEOUT + TIMEOUT / 2, "{took:?}");
         drop(theirs);
     }
 }

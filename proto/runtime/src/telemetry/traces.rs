@@ -37,7 +37,7 @@ const BATCH_MAX: usize = 512;
 /// Time that spans may gather before they are sent.
 const GATHER: Duration = Duration::from_millis(500);
 /// Longest wait for the collector to take a batch.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Spans that ended and are yet to be sent.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ impl Traces {
     /// If the endpoint is no URL.
     pub fn send_to(self, endpoint: &str, service: String) -> Result<Collector, ExporterBuildError> {
         let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint);
-        let mut exporter = exporter.with_timeout(PATIENCE).build()?;
+        let mut exporter = exporter.with_timeout(TIMEOUT).build()?;
         exporter.set_resource(&sender(service));
         let stopping = CancellationToken::new();
         let sending = spawn_detached("traces", send(self.0, exporter, stopping.clone()));

@@ -75,6 +75,6 @@ fn what_is_open_of_a_folder_that_failed_is_not_what_is_held_elsewhere() {
     let held = fixture.store.find(key(1)).unwrap();
     let elsewhere = Replica { volume: VolumeIndex(held.volume.0 + 1), ..held };
     let state = &mut *fixture.store.state();
-    assert!(state.kept_open.get(key(1), elsewhere).is_none());
-    assert!(state.kept_open.get(key(1), held).is_some());
+    assert!(state.handle_cache.get(key(1), elsewhere).is_none());
+    assert!(state.handle_cache.get(key(1), held).is_some());
 }

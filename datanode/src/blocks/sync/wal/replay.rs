@@ -27,7 +27,7 @@ use crate::engine::wal_segments::SEGMENTS;
 
 /// What is to be done for a block in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum ReplayAction {
     /// Nothing: it was dropped or is known to be bad.
     Settled,
     /// Its files were synced; their names may not be.
@@ -69,11 +69,11 @@ pub(crate) fn replay(volume: &Volume) -> io::Result<()> {
         for record in read.records.iter().filter(counts) {
             let key = record.header.key;
             match standing(volume, record, &settled)? {
-                Standing::Settled => {}
-                Standing::Synced => {
+                ReplayAction::Settled => {}
+                ReplayAction::Synced => {
                     folders.insert(volume.layout().folder(Place::Blocks, key.block));
                 }
-                Standing::Owed => {
+                ReplayAction::Owed => {
                     let is_made = make(volume, record)?;
                     is_stuck |= !is_made;
                     keys.push(key);
@@ -111,9 +111,9 @@ fn standing(
     volume: &Volume,
     record: &Record,
     settled: &BTreeSet<ReplicaKey>,
-) -> io::Result<Standing> {
+) -> io::Result<ReplayAction> {
     if settled.contains(&record.header.key) {
-        return Ok(Standing::Settled);
+        return Ok(ReplayAction::Settled);
     }
     let name = name_of(record);
     let bytes = |kind| {
@@ -122,7 +122,7 @@ fn standing(
     };
     let is_synced = bytes(FileKind::Side)? == record.sidecar.len() as u64
         && bytes(FileKind::Data)? >= record.header.length;
-    Ok(if is_synced { Standing::Synced } else { Standing::Owed })
+    Ok(if is_synced { ReplayAction::Synced } else { ReplayAction::Owed })
 }
 
 fn name_of(record: &Record) -> ReplicaName {
@@ -132,7 +132,7 @@ fn name_of(record: &Record) -> ReplicaName {
 /// Makes a replica of a record, never synced by its name. Says whether its files are new: on a disk without room that
 /// may have to wait, and the record with it.
 fn make(volume: &Volume, record: &Record) -> io::Result<bool> {
-    match write_anew(volume, record) {
+    match rewrite_after_failed_sync(volume, record) {
         Err(cause) if is_full(&cause) => {}
         made => return made.map(|()| true),
     }
@@ -141,7 +141,7 @@ fn make(volume: &Volume, record: &Record) -> io::Result<bool> {
     }
     // What is there is neither right nor the last copy, and takes room.
     remove(volume, record)?;
-    match write_anew(volume, record) {
+    match rewrite_after_failed_sync(volume, record) {
         Err(cause) if is_full(&cause) => {
             let key = record.header.key;
             warn!(%key, "no room to make anew what the small-block log holds; the next start tries again");
@@ -152,7 +152,7 @@ fn make(volume: &Volume, record: &Record) -> io::Result<bool> {
     }
 }
 
-fn write_anew(volume: &Volume, record: &Record) -> io::Result<()> {
+fn rewrite_after_failed_sync(volume: &Volume, record: &Record) -> io::Result<()> {
     let (name, copy) = (name_of(record), ReplicaName::copy(record.header.key));
     let file = |place, name: &ReplicaName, kind| volume.layout().file(place, name, kind);
     let data = file(Place::Writing, &copy, FileKind::Copy);

@@ -17,8 +17,8 @@ fn copy() -> ReplicaKey {
     ReplicaKey::new(8, 1)
 }
 
-fn twin(content: &[u8], block_bytes: usize) -> Twin {
-    Twin {
+fn twin(content: &[u8], block_bytes: usize) -> CloneRequest {
+    CloneRequest {
         key: copy(),
         original: original(),
         file_offset: 0,
@@ -28,8 +28,8 @@ fn twin(content: &[u8], block_bytes: usize) -> Twin {
     }
 }
 
-fn make(store: &Arc<BlockStore>, twin: &Twin) -> Result<Assembled, StoreError> {
-    store.make_twin(twin, true, &AtomicU64::new(0))
+fn make(store: &Arc<BlockStore>, twin: &CloneRequest) -> Result<Assembled, StoreError> {
+    store.clone_replica(twin, true, &AtomicU64::new(0))
 }
 
 /// How many names the file of a replica has.
@@ -97,8 +97,8 @@ fn nothing_is_made_of_other_bytes_nor_of_damaged_ones() {
     let good = twin(&content, 2 * GROUP);
     assert!(matches!(make(store, &good), Err(StoreError::NotFound { .. })));
     store_block(store, original(), &content, true);
-    let elsewhere = Twin { file_offset: 2 * GROUP_BYTES, ..good };
-    let other = Twin { value: ChainingValue([1; 32]), ..good };
+    let elsewhere = CloneRequest { file_offset: 2 * GROUP_BYTES, ..good };
+    let other = CloneRequest { value: ChainingValue([1; 32]), ..good };
     for wrong in [elsewhere, other] {
         assert!(matches!(make(store, &wrong), Err(StoreError::OtherBytes { .. })));
     }

@@ -13,8 +13,8 @@ use tokio::io::DuplexStream;
 use super::*;
 use crate::testing::cluster::CLUSTER;
 
-const PATIENCE: Patience =
-    Patience { acknowledge: Duration::from_secs(10), finish: Duration::from_mins(1) };
+const TIMEOUT: Timeouts =
+    Timeouts { acknowledge: Duration::from_secs(10), finish: Duration::from_mins(1) };
 
 /// A network of one pipe.
 struct Pipe {
@@ -66,16 +66,16 @@ fn done() -> Kind {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_owes_nothing_may_be_silent_for_ever() {
     let (mut ours, mut theirs) = pair().await;
-    let exchange = Exchange::new(0, Some(0));
+    let tracker = AckTracker::new(0, Some(0));
     let next = next();
-    let watching = watch(ours.halves().0, &exchange, &next, PATIENCE);
+    let watching = watch(ours.halves().0, &tracker, &next, TIMEOUT);
     let talking = async {
         tokio::time::sleep(Duration::from_secs(1000)).await;
-        exchange.forwarding(50, false);
+        tracker.forwarding(50, false);
         tokio::time::sleep(Duration::from_millis(9_999)).await;
         answer(&mut theirs, progress(50)).await;
         tokio::time::sleep(Duration::from_secs(1000)).await;
-        exchange.forwarding(100, true);
+        tracker.forwarding(100, true);
         answer(&mut theirs, progress(100)).await;
         tokio::time::sleep(Duration::from_millis(59_999)).await;
         answer(&mut theirs, done()).await;
@@ -87,39 +87,39 @@ async fn a_node_that_owes_nothing_may_be_silent_for_ever() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_never_got_the_end_of_a_block_is_not_given_the_time_of_a_disk() {
     let (mut ours, mut theirs) = pair().await;
-    let exchange = Exchange::new(0, Some(0));
-    exchange.forwarding(100, true);
+    let tracker = AckTracker::new(0, Some(0));
+    tracker.forwarding(100, true);
     answer(&mut theirs, progress(50)).await;
     let started = Instant::now();
-    let failure = watch(ours.halves().0, &exchange, &next(), PATIENCE).await.unwrap_err();
-    assert_eq!(started.elapsed().as_secs(), PATIENCE.acknowledge.as_secs());
+    let failure = watch(ours.halves().0, &tracker, &next(), TIMEOUT).await.unwrap_err();
+    assert_eq!(started.elapsed().as_secs(), TIMEOUT.acknowledge.as_secs());
     assert_eq!(failure.code, Code::Downstream);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_owes_an_acknowledgement_is_given_up_after_its_deadline() {
     let (mut ours, _theirs) = pair().await;
-    let exchange = Exchange::new(0, Some(0));
-    exchange.forwarding(50, false);
+    let tracker = AckTracker::new(0, Some(0));
+    tracker.forwarding(50, false);
     let started = Instant::now();
-    let failure = watch(ours.halves().0, &exchange, &next(), PATIENCE).await.unwrap_err();
-    assert_eq!(started.elapsed().as_secs(), PATIENCE.acknowledge.as_secs());
+    let failure = watch(ours.halves().0, &tracker, &next(), TIMEOUT).await.unwrap_err();
+    assert_eq!(started.elapsed().as_secs(), TIMEOUT.acknowledge.as_secs());
     assert_eq!((failure.code, failure.elsewhere), (Code::Downstream, Some((4, "next:1".into()))));
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_answer_starts_the_patience_anew_but_more_frames_do_not() {
     let (mut ours, mut theirs) = pair().await;
-    let exchange = Exchange::new(0, Some(0));
-    exchange.forwarding(50, false);
+    let tracker = AckTracker::new(0, Some(0));
+    tracker.forwarding(50, false);
     let next = next();
     let started = Instant::now();
-    let watching = watch(ours.halves().0, &exchange, &next, PATIENCE);
+    let watching = watch(ours.halves().0, &tracker, &next, TIMEOUT);
     let talking = async {
         tokio::time::sleep(Duration::from_secs(6)).await;
         answer(&mut theirs, progress(20)).await;
         tokio::time::sleep(Duration::from_secs(6)).await;
-        exchange.forwarding(90, false);
+        tracker.forwarding(90, false);
     };
     let (watched, ()) = tokio::join!(watching, talking);
     assert_eq!(watched.unwrap_err().code, Code::Downstream);
@@ -131,10 +131,10 @@ async fn nonsense_is_a_failure_of_the_node_that_talks_it() {
     let read = wire::ReadStart { byte_count: 1, ..Default::default() };
     for nonsense in [progress(51), done(), Kind::Read(read)] {
         let (mut ours, mut theirs) = pair().await;
-        let exchange = Exchange::new(0, Some(0));
-        exchange.forwarding(50, false);
+        let tracker = AckTracker::new(0, Some(0));
+        tracker.forwarding(50, false);
         answer(&mut theirs, nonsense.clone()).await;
-        let failure = watch(ours.halves().0, &exchange, &next(), PATIENCE).await.unwrap_err();
+        let failure = watch(ours.halves().0, &tracker, &next(), TIMEOUT).await.unwrap_err();
         assert_eq!(failure.code, Code::Downstream, "{nonsense:?}");
     }
 }
@@ -142,12 +142,12 @@ async fn nonsense_is_a_failure_of_the_node_that_talks_it() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_syncs_may_take_as_long_as_one_that_publishes() {
     let (mut ours, mut theirs) = pair().await;
-    let exchange = Exchange::new(0, Some(0));
-    exchange.forwarding_sync(50);
-    exchange.forwarding(50, false);
+    let tracker = AckTracker::new(0, Some(0));
+    tracker.forwarding_sync(50);
+    tracker.forwarding(50, false);
     let next = next();
     let started = Instant::now();
-    let watching = watch(ours.halves().0, &exchange, &next, PATIENCE);
+    let watching = watch(ours.halves().0, &tracker, &next, TIMEOUT);
     let talking = async {
         answer(&mut theirs, progress(50)).await;
         tokio::time::sleep(Duration::from_millis(59_999)).await;
@@ -155,7 +155,7 @@ async fn a_node_that_syncs_may_take_as_long_as_one_that_publishes() {
         answer(&mut theirs, Kind::Progress(synced)).await;
         // It owes nothing now, until the next frame.
         tokio::time::sleep(Duration::from_secs(1000)).await;
-        exchange.forwarding(60, false);
+        tracker.forwarding(60, false);
     };
     let (watched, ()) = tokio::join!(watching, talking);
     assert_eq!(watched.unwrap_err().code, Code::Downstream);
@@ -173,13 +173,13 @@ async fn told(theirs: &mut BlockConnection) -> wire::WriteProgress {
 #[tokio::test(start_paused = true)]
 async fn the_sender_is_told_how_long_each_node_worked_as_long_as_something_moves() {
     let (mut ours, mut theirs) = pair().await;
-    let exchange = Exchange::new(100, Some(0));
+    let tracker = AckTracker::new(100, Some(0));
     let millis = Duration::from_millis;
-    let acknowledging = exchange.acknowledge(ours.halves().1, 1);
+    let acknowledging = tracker.acknowledge(ours.halves().1, 1);
     let talking = async {
         // Nothing can be acknowledged while the next node is fed, but something moves.
-        exchange.fed(60, millis(3));
-        exchange.forwarding(100, false);
+        tracker.fed(60, millis(3));
+        tracker.forwarding(100, false);
         let fed = told(&mut theirs).await;
         let own = |bytes, store_us, forward_us| wire::NodeTiming {
             node_id: 1,
@@ -194,15 +194,15 @@ async fn the_sender_is_told_how_long_each_node_worked_as_long_as_something_moves
         let behind = wire::NodeTiming { node_id: 4, bytes: 100, store_us: 7, forward_us: 0 };
         let timings = vec![behind];
         let heard = wire::WriteProgress { received: 100, synced: 0, timings };
-        exchange.heard(heard).unwrap();
-        exchange.worked(17 << 20, millis(5), millis(2));
-        exchange.forwarding(17 << 20, false);
-        exchange.heard(wire::WriteProgress { received: 17 << 20, ..Default::default() }).unwrap();
-        exchange.written(17 << 20);
+        tracker.heard(heard).unwrap();
+        tracker.worked(17 << 20, millis(5), millis(2));
+        tracker.forwarding(17 << 20, false);
+        tracker.heard(wire::WriteProgress { received: 17 << 20, ..Default::default() }).unwrap();
+        tracker.written(17 << 20);
         let acknowledged = told(&mut theirs).await;
         assert_eq!(acknowledged.received, 17 << 20);
         assert_eq!(acknowledged.timings, [own(17 << 20, 5000, 5000), behind]);
-        exchange.finish();
+        tracker.finish();
     };
     let (acknowledged, ()) = tokio::join!(acknowledging, talking);
     acknowledged.unwrap();
@@ -229,7 +229,7 @@ fn a_node_that_stored_something_else_is_not_believed() {
 #[test]
 fn patience_grows_with_the_number_of_nodes_behind() {
     let config = DatanodeConfig::default();
-    let [near, far] = [0, 1].map(|behind| Patience::of(&config, behind));
+    let [near, far] = [0, 1].map(|behind| Timeouts::of(&config, behind));
     assert!(near.acknowledge + near.acknowledge <= far.acknowledge);
     assert!(near.finish + near.finish <= far.finish);
 }

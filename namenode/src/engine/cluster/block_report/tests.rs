@@ -7,7 +7,9 @@ use doldam_proto::fingerprint::{Fingerprint, ReplicaId, bucket_of};
 use doldam_proto::id::{BlockId, Generation, InodeId, NodeId};
 use doldam_proto::wire::{SkippedBlocks, SkippedRange};
 
-use super::{ANSWER_MAX, Finding, Inventory, RECONCILE_EVERY, RECONCILE_PAUSE, STILL_AFTER, Step};
+use super::{
+    ANSWER_MAX, BlockReports, Finding, RECONCILE_EVERY, RECONCILE_PAUSE, STILL_AFTER, Step,
+};
 use crate::engine::records::fingerprints::{self, ReplicaSum, WHOLE_NODE};
 use crate::engine::records::{block_owners, meta, replicas};
 use crate::engine::tables::{MemoryTables, WriteSet};
@@ -52,14 +54,14 @@ fn state(blocks: &[u64]) -> MemoryTables {
     tables
 }
 
-fn beat(inventory: &mut Inventory, now: Duration, theirs: &[u64], ours: &[u64]) -> Option<Step> {
+fn beat(inventory: &mut BlockReports, now: Duration, theirs: &[u64], ours: &[u64]) -> Option<Step> {
     let root = (sum(theirs), theirs.len() as u64);
     inventory.heartbeat(now, NODE, root, false, &state(ours)).unwrap()
 }
 
 /// The same while somebody waits for the node.
 fn awaited_beat(
-    inventory: &mut Inventory,
+    inventory: &mut BlockReports,
     now: Duration,
     theirs: &[u64],
     ours: &[u64],
@@ -69,8 +71,8 @@ fn awaited_beat(
 }
 
 /// An inventory that waits for the lists of the buckets in which `theirs` and `ours` differ.
-fn asked_for_lists(theirs: &[u64], ours: &[u64]) -> (Inventory, Vec<u32>) {
-    let mut inventory = Inventory::default();
+fn asked_for_lists(theirs: &[u64], ours: &[u64]) -> (BlockReports, Vec<u32>) {
+    let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     assert_eq!(beat(&mut inventory, ZERO, theirs, ours), Some(Step::ReportBuckets));
     let step = inventory.buckets(ZERO, NODE, &buckets(theirs), &state(ours)).unwrap();
@@ -80,21 +82,21 @@ fn asked_for_lists(theirs: &[u64], ours: &[u64]) -> (Inventory, Vec<u32>) {
 
 #[test]
 fn equal_hashes_confirm_a_node_without_a_question() {
-    let mut inventory = Inventory::default();
+    let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     assert_eq!(beat(&mut inventory, ZERO, &[1, 2], &[1, 2]), Some(Step::Confirmed));
 }
 
 #[test]
 fn a_node_that_just_registered_is_asked_at_its_first_heartbeat() {
-    let mut inventory = Inventory::default();
+    let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     assert_eq!(beat(&mut inventory, ZERO, &[1], &[1, 2]), Some(Step::ReportBuckets));
 }
 
 #[test]
 fn while_its_hash_moves_a_node_is_asked_only_when_the_last_comparison_is_old() {
-    let mut inventory = Inventory::default();
+    let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     beat(&mut inventory, ZERO, &[1], &[1]);
     let just_before = RECONCILE_EVERY.saturating_sub(Duration::from_nanos(1));
@@ -104,7 +106,7 @@ fn while_its_hash_moves_a_node_is_asked_only_when_the_last_comparison_is_old() {
 
 #[test]
 fn a_hash_that_differs_and_stands_still_is_asked_about() {
-    let mut inventory = Inventory::default();
+    let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     beat(&mut inventory, ZERO, &[1], &[1]);
     assert_eq!(beat(&mut inventory, ZERO, &[1, 2], &[1]), None);
@@ -115,7 +117,7 @@ fn a_hash_that_differs_and_stands_still_is_asked_about() {
 
 #[test]
 fn a_hash_that_moves_with_every_few_messages_does_not_stand_still() {
-    let mut inventory = Inventory::default();
+    let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     beat(&mut inventory, ZERO, &[1], &[1]);
     for round in 1..20 {
@@ -129,7 +131,7 @@ fn a_hash_that_moves_with_every_few_messages_does_not_stand_still() {
 
 #[test]
 fn an_answer_that_does_not_come_is_asked_for_again_at_its_time_and_not_before() {
-    let mut inventory = Inventory::default();
+    let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     beat(&mut inventory, ZERO, &[1], &[]);
     let just_before = ANSWER_MAX.saturating_sub(Duration::from_nanos(1));
@@ -168,7 +170,7 @@ fn a_difference_that_nothing_mends_is_compared_ever_more_seldom() {
 #[test]
 fn an_awaited_node_shows_what_it_has_by_now_though_its_hash_is_right() {
     let there = &[1, 2];
-    let mut inventory = Inventory::default();
+    let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     assert_eq!(beat(&mut inventory, ZERO, there, there), Some(Step::Confirmed));
     let asked_at = Duration::from_millis(5);
@@ -187,7 +189,7 @@ fn an_awaited_node_shows_what_it_has_by_now_though_its_hash_is_right() {
 #[test]
 fn an_awaited_node_is_asked_while_its_hash_moves_and_left_alone_most_of_the_time() {
     let ours = &[1, 2];
-    let mut inventory = Inventory::default();
+    let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     beat(&mut inventory, ZERO, ours, ours);
     let took = Duration::from_secs(2);
@@ -243,7 +245,7 @@ fn what_left_the_set_after_the_question_is_not_missing_either() {
 
 #[test]
 fn answers_nobody_asked_for_say_nothing() {
-    let mut inventory = Inventory::default();
+    let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     let ours = &[1];
     assert_eq!(inventory.buckets(ZERO, NODE, &BTreeMap::new(), &state(ours)).unwrap(), None);
@@ -281,7 +283,7 @@ fn old_copy(blocks: &[u64], discarded: bool) -> MemoryTables {
 fn what_is_kept_of_unknown_blocks_is_listed_once_and_found_when_it_is_given_up() {
     let (theirs, ours) = (&[1, 7], &[1]);
     let (root, tables) = ((sum(theirs), 2), old_copy(ours, false));
-    let mut inventory = Inventory::default();
+    let mut inventory = BlockReports::default();
     let step = inventory.heartbeat(ZERO, NODE, root, false, &tables).unwrap();
     assert_eq!(step, Some(Step::ReportBuckets));
     let step = inventory.buckets(ZERO, NODE, &buckets(theirs), &tables).unwrap();
@@ -313,7 +315,7 @@ fn what_both_states_may_have_given_is_kept_unless_the_block_is_known() {
         }
         let changes = set.into_changes();
         tables.apply_changes(changes);
-        let mut inventory = Inventory::default();
+        let mut inventory = BlockReports::default();
         inventory.heartbeat(ZERO, NODE, (sum(theirs), 2), false, &tables).unwrap();
         inventory.buckets(ZERO, NODE, &buckets(theirs), &tables).unwrap();
         let (findings, _) = inventory.listing(ZERO, NODE, (7, &[newer]), &tables).unwrap();

@@ -6,7 +6,7 @@ use doldam_proto::id::{NodeId, NodeUuid};
 use doldam_proto::node::NodeState;
 
 use super::super::{
-    Cluster, LivenessLimits, Load, NodeIdentity, NotRegistered, Session, Standing, Transition,
+    Cluster, Liveness, LivenessLimits, Load, NodeIdentity, NotRegistered, Session, Transition,
     Uptime,
 };
 
@@ -37,7 +37,7 @@ fn live() -> (Cluster, Session) {
 fn a_registered_node_is_not_live_before_its_first_heartbeat() {
     let mut cluster = Cluster::new(LIMITS, [], Duration::ZERO);
     cluster.register(Duration::ZERO, identity(), "1".into());
-    assert_eq!(cluster.standing(NODE), Standing::Joining);
+    assert_eq!(cluster.standing(NODE), Liveness::Joining);
     assert_eq!(cluster.count(NodeState::Live), 0);
     assert_eq!(cluster.tick(LIMITS.suspect_after), [Transition::Suspect(NODE)]);
 }
@@ -99,7 +99,7 @@ fn the_newer_of_two_registrations_wins_and_the_older_stream_counts_for_nothing()
     assert_eq!(beat, Err(NotRegistered(NODE)));
     cluster.heartbeat(now, NODE, newer, Load::default()).unwrap();
     assert_eq!(cluster.stream_closed(now, NODE, older), None);
-    assert_eq!(cluster.standing(NODE), Standing::Live);
+    assert_eq!(cluster.standing(NODE), Liveness::Live);
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_known_node_is_awaited_for_dead_after_and_is_not_suspect_meanwhile() {
     let start = Duration::from_secs(100);
     let mut cluster = Cluster::new(LIMITS, [identity()], start);
     assert_eq!(cluster.tick(just_before(start + LIMITS.dead_after)), []);
-    assert_eq!(cluster.standing(NODE), Standing::Awaited);
+    assert_eq!(cluster.standing(NODE), Liveness::Awaited);
     assert!(!cluster.standing(NODE).is_lost() && cluster.standing(NODE).is_present());
     assert_eq!(cluster.tick(start + LIMITS.dead_after), [Transition::Dead(NODE)]);
 }

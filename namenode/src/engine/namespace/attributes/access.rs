@@ -11,7 +11,7 @@
 use doldam_proto::FsError;
 use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::path::FsPath;
-use doldam_proto::permissions::{Access, Permissions, Who};
+use doldam_proto::permissions::{Access, PermissionClass, Permissions};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Caller, ConcatCommand, InodeRecord, SetAttributesCommand};
 
@@ -39,7 +39,7 @@ pub fn check_read(
     if let Some(entered) = place::enter(tables, path)? {
         return check_past(tables, caller, path, (&entered, wanted));
     }
-    let way = Way::follow(tables, caller, path)?;
+    let way = ResolvedPath::follow(tables, caller, path)?;
     match (way.entry, wanted) {
         (Some(entry), Some(wanted)) => entry.check(caller, wanted, || path.as_str().to_owned()),
         (Some(_), None) | (None, _) => Ok(()),
@@ -57,7 +57,7 @@ fn check_past(
     let Entered { past, directory, depth } = entered;
     // The two last components are the snapshot's.
     let above = parse(&first_of(path, depth - 2))?;
-    if let Some(now) = Way::follow(tables, caller, &above)?.entry {
+    if let Some(now) = ResolvedPath::follow(tables, caller, &above)?.entry {
         now.check(caller, Access::Enter, || above.as_str().to_owned())?;
     }
     let mut at = Entry::read(past, *directory)?;
@@ -81,7 +81,7 @@ pub(crate) fn check_change(
     if caller.superuser {
         return Ok(());
     }
-    let asked = Asked { tables, caller };
+    let asked = AccessCheck { tables, caller };
     match change {
         Change::Mkdir(command) => asked.may_add(&command.path, command.parents),
         Change::Create(command) => {
@@ -145,7 +145,7 @@ struct Entry {
 }
 
 /// How far a path leads.
-struct Way {
+struct ResolvedPath {
     /// The last directory above the end that is there; `None` for the root itself.
     above: Option<Entry>,
     /// How many components of the path lead to it.
@@ -156,7 +156,7 @@ struct Way {
     is_whole: bool,
 }
 
-impl Way {
+impl ResolvedPath {
     fn follow(tables: &dyn Tables, caller: &Caller, path: &FsPath) -> Result<Self, NamespaceError> {
         let mut at = Entry::read(tables, ROOT_INODE)?;
         let (mut above, mut above_depth) = (None, 0);
@@ -202,11 +202,11 @@ impl Entry {
         path: impl FnOnce() -> String,
     ) -> Result<(), NamespaceError> {
         let who = if self.is_owned_by(caller) {
-            Who::Owner
+            PermissionClass::Owner
         } else if caller.groups.contains(&self.record.group) {
-            Who::Group
+            PermissionClass::Group
         } else {
-            Who::Others
+            PermissionClass::Others
         };
         let bit = match wanted {
             Access::Read => 4,
@@ -243,15 +243,15 @@ pub(crate) fn permissions_of(record: &InodeRecord) -> Permissions {
 }
 
 /// A change that somebody asks for who may not do everything.
-struct Asked<'a> {
+struct AccessCheck<'a> {
     tables: &'a dyn Tables,
     caller: &'a Caller,
 }
 
-impl Asked<'_> {
-    fn follow(&self, path: &str) -> Result<(FsPath, Way), NamespaceError> {
+impl AccessCheck<'_> {
+    fn follow(&self, path: &str) -> Result<(FsPath, ResolvedPath), NamespaceError> {
         let path = parse(path)?;
-        let way = Way::follow(self.tables, self.caller, &path)?;
+        let way = ResolvedPath::follow(self.tables, self.caller, &path)?;
         Ok((path, way))
     }
 
@@ -259,17 +259,21 @@ impl Asked<'_> {
     fn may_add(&self, path: &str, parents: bool) -> Result<(), NamespaceError> {
         let (path, way) = self.follow(path)?;
         match way {
-            Way { above: Some(above), depth, entry: None, is_whole } if is_whole || parents => {
+            ResolvedPath { above: Some(above), depth, entry: None, is_whole }
+                if is_whole || parents =>
+            {
                 above.check(self.caller, Access::Write, || first_of(&path, depth))
             }
-            Way { .. } => Ok(()),
+            ResolvedPath { .. } => Ok(()),
         }
     }
 
     /// What is at `path` loses its name, with `recursive` together with what is in it.
     fn may_remove(&self, path: &str, recursive: bool) -> Result<(), NamespaceError> {
         let (path, way) = self.follow(path)?;
-        let Way { above: Some(above), depth, entry: Some(entry), .. } = way else { return Ok(()) };
+        let ResolvedPath { above: Some(above), depth, entry: Some(entry), .. } = way else {
+            return Ok(());
+        };
         self.may_unlink(&above, || first_of(&path, depth), &entry, || path.as_str().to_owned())?;
         if recursive && entry.record.file.is_none() && !is_empty(self.tables, entry.id)? {
             entry.check(self.caller, Access::Write, || path.as_str().to_owned())?;
@@ -280,7 +284,9 @@ impl Asked<'_> {
     /// The file at `path`, if there is one, gives its name to another.
     fn may_replace(&self, path: &str) -> Result<(), NamespaceError> {
         let (path, way) = self.follow(path)?;
-        let Way { above: Some(above), depth, entry: Some(entry), .. } = way else { return Ok(()) };
+        let ResolvedPath { above: Some(above), depth, entry: Some(entry), .. } = way else {
+            return Ok(());
+        };
         entry.check(self.caller, Access::Write, || path.as_str().to_owned())?;
         self.may_unlink(&above, || first_of(&path, depth), &entry, || path.as_str().to_owned())
     }

@@ -6,14 +6,14 @@ use doldam_proto::wire::{DirectoryPolicy, Done, SetPolicyCommand, TotalsRecord};
 
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{lookup, parse};
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::write::create::{check_block_bytes, check_replication};
 use crate::engine::records::{inodes, totals};
 
 /// Sets what the command has, takes away what is 0 in it, and leaves the rest. A quota below what is used is no error:
 /// then nothing more comes until there is less.
 pub(crate) fn set_policy(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &SetPolicyCommand,
 ) -> Result<Kind, NamespaceError> {
     let path = parse(&command.path)?;
@@ -23,11 +23,11 @@ pub(crate) fn set_policy(
     if let Some(block_bytes) = command.block_bytes.filter(|asked| *asked != 0) {
         check_block_bytes(block_bytes)?;
     }
-    let inode = lookup(&draft.set, &path)?;
-    if inodes::require(&draft.set, inode)?.file.is_some() {
+    let inode = lookup(&txn.set, &path)?;
+    if inodes::require(&txn.set, inode)?.file.is_some() {
         return Err(FsError::NotADirectory { path: path.as_str().to_owned() }.into());
     }
-    let before = totals::require(&draft.set, inode)?;
+    let before = totals::require(&txn.set, inode)?;
     let was = before.policy.unwrap_or_default();
     let policy = DirectoryPolicy {
         names_quota: command.names_quota.unwrap_or(was.names_quota),
@@ -38,7 +38,7 @@ pub(crate) fn set_policy(
     let policy = (policy != DirectoryPolicy::default()).then_some(policy);
     let after = TotalsRecord { policy, ..before };
     if before != after {
-        totals::put(&mut draft.set, inode, &after);
+        totals::put(&mut txn.set, inode, &after);
     }
     Ok(Kind::Done(Done {}))
 }

@@ -8,9 +8,9 @@ use doldam_proto::id::InodeId;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{CountTotalsCommand, GarbageOutcome, InodeRecord, TotalsRecord};
 
-use super::usage::{WayUp, add, own};
+use super::usage::{CycleGuard, add, own};
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{BREAK, CONTINUE, inodes, totals};
 use crate::engine::tables::{StoreError, Tables};
 
@@ -19,37 +19,37 @@ pub(crate) const COUNTED_MAX: u32 = 10_000;
 
 /// Adds the next inodes to the directories above them; says whether there are more.
 pub(crate) fn count(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: CountTotalsCommand,
 ) -> Result<Kind, NamespaceError> {
-    if draft.counters.totals_kept {
+    if txn.counters.totals_kept {
         return Ok(Kind::Garbage(GarbageOutcome { more: false, items: 0 }));
     }
     let max = command.max_items.clamp(1, COUNTED_MAX) as usize;
     let mut slice: Vec<(InodeId, InodeRecord)> = Vec::new();
-    inodes::scan_after(&draft.set, InodeId(draft.counters.counted_to), &mut |id, record| {
+    inodes::scan_after(&txn.set, InodeId(txn.counters.counted_to), &mut |id, record| {
         slice.push((id, record));
         if slice.len() == max { BREAK } else { CONTINUE }
     })?;
     let mut sums = BTreeMap::new();
     for (id, record) in &slice {
         if record.file.is_none() {
-            entry(&mut sums, &draft.set, *id)?;
+            entry(&mut sums, &txn.set, *id)?;
         }
-        let (mut above, mut way) = (InodeId(record.parent_id), WayUp::default());
+        let (mut above, mut way) = (InodeId(record.parent_id), CycleGuard::default());
         while above.0 != 0 {
             way.pass(above)?;
-            let sum = entry(&mut sums, &draft.set, above)?;
+            let sum = entry(&mut sums, &txn.set, above)?;
             add(sum.below.get_or_insert_default(), &own(record));
             above = InodeId(sum.parent_id);
         }
     }
     for (id, sum) in &sums {
-        totals::put(&mut draft.set, *id, sum);
+        totals::put(&mut txn.set, *id, sum);
     }
     let more = slice.len() == max;
-    draft.counters.totals_kept = !more;
-    draft.counters.counted_to = slice.last().filter(|_| more).map_or(0, |(id, _)| id.0);
+    txn.counters.totals_kept = !more;
+    txn.counters.counted_to = slice.last().filter(|_| more).map_or(0, |(id, _)| id.0);
     Ok(Kind::Garbage(GarbageOutcome { more, items: slice.len() as u32 }))
 }
 

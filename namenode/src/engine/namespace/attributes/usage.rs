@@ -25,8 +25,8 @@ use doldam_proto::id::InodeId;
 use doldam_proto::wire::{DirectoryTotals, FileRecord, InodeRecord, TotalsRecord};
 
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::resolve::{Ascent, ascend};
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::resolve::{AncestorPath, ascend};
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{damaged, inodes, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
 
@@ -102,52 +102,52 @@ fn names(totals: &DirectoryTotals) -> u64 {
 }
 
 /// Brings the totals up to date with what the command changed; with `is_limited` it is refused if it passes a quota.
-pub(crate) fn settle(draft: &mut Draft<'_>, is_limited: bool) -> Result<(), NamespaceError> {
-    if !draft.counters.totals_kept {
+pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), NamespaceError> {
+    if !txn.counters.totals_kept {
         return Ok(()); // They are counted before anybody is served.
     }
-    let last = draft.counters.last_snapshot;
-    let mut ledger = Ledger {
+    let last = txn.counters.last_snapshot;
+    let mut ledger = UsageDeltas {
         next_snapshot: if last == 0 { 0 } else { last.saturating_add(1) },
-        ..Ledger::default()
+        ..UsageDeltas::default()
     };
-    if let Some((directory, snapshots)) = draft.snapshots_below.filter(|(id, _)| id.0 != 0) {
+    if let Some((directory, snapshots)) = txn.snapshots_below.filter(|(id, _)| id.0 != 0) {
         ledger
             .direct
             .insert(directory, DirectoryTotals { snapshots, ..DirectoryTotals::default() });
     }
-    for (id, after) in inodes::changed(&draft.set)? {
-        let before = if draft.is_new(id) { None } else { inodes::get(draft.set.base(), id)? };
-        ledger.note(&draft.set, id, before.as_ref(), after.as_ref())?;
+    for (id, after) in inodes::changed(&txn.set)? {
+        let before = if txn.is_new(id) { None } else { inodes::get(txn.set.base(), id)? };
+        ledger.note(&txn.set, id, before.as_ref(), after.as_ref())?;
     }
     for (directory, change) in std::mem::take(&mut ledger.direct) {
         if change != DirectoryTotals::default() {
-            ledger.climb(&draft.set, directory, |account| add(&mut account.change, &change))?;
+            ledger.climb(&txn.set, directory, |account| add(&mut account.change, &change))?;
         }
     }
     for directory in std::mem::take(&mut ledger.changed) {
-        ledger.note_change(&draft.set, directory)?;
+        ledger.note_change(&txn.set, directory)?;
     }
     if is_limited {
-        if let Some((directory, space)) = draft.room_wanted {
-            ledger.climb(&draft.set, directory, |account| account.room_wanted += space)?;
+        if let Some((directory, space)) = txn.room_wanted {
+            ledger.climb(&txn.set, directory, |account| account.room_wanted += space)?;
         }
-        ledger.check_quotas(draft)?;
+        ledger.check_quotas(txn)?;
     }
     for (id, account) in ledger.accounts {
-        account.close(draft, id);
+        account.close(txn, id);
     }
     Ok(())
 }
 
 /// Notices when a way up comes back to where it was, as only damage lets it.
 #[derive(Default)]
-pub(crate) struct WayUp {
+pub(crate) struct CycleGuard {
     steps: u64,
     marked: Option<InodeId>,
 }
 
-impl WayUp {
+impl CycleGuard {
     /// Called with each directory on the way.
     pub(crate) fn pass(&mut self, at: InodeId) -> Result<(), StoreError> {
         if self.marked == Some(at) {
@@ -163,7 +163,7 @@ impl WayUp {
 
 /// The directories whose totals a command changes.
 #[derive(Default)]
-struct Ledger {
+struct UsageDeltas {
     /// What comes and goes right below a directory.
     direct: BTreeMap<InodeId, DirectoryTotals>,
     /// Where a name came or went, or a file got other bytes; nothing while there never was a snapshot.
@@ -185,7 +185,7 @@ struct Account {
     is_gone: bool,
 }
 
-impl Ledger {
+impl UsageDeltas {
     /// An inode that was `before` and is `after`.
     fn note(
         &mut self,
@@ -246,7 +246,7 @@ impl Ledger {
         from: InodeId,
         mut visit: impl FnMut(&mut Account),
     ) -> Result<(), StoreError> {
-        let (mut at, mut way) = (from, WayUp::default());
+        let (mut at, mut way) = (from, CycleGuard::default());
         while at.0 != 0 {
             way.pass(at)?;
             let account = self.account(tables, at)?;
@@ -272,13 +272,15 @@ impl Ledger {
     }
 
     /// Refuses if a quota is passed, for the nearest directory of which one is.
-    fn check_quotas(&self, draft: &Draft<'_>) -> Result<(), NamespaceError> {
+    fn check_quotas(&self, txn: &Transaction<'_>) -> Result<(), NamespaceError> {
         let mut nearest: Option<(usize, FsError)> = None;
         for (id, account) in &self.accounts {
-            let Some(overrun) = account.overrun(draft) else { continue };
-            let path = match ascend(&draft.set, *id, &inodes::require(&draft.set, *id)?)? {
-                Ascent::Unlinked(_) => continue, // What is written there will never be seen.
-                found @ (Ascent::Path(_) | Ascent::BeyondLimits(_)) => found.for_people(),
+            let Some(overrun) = account.overrun(txn) else { continue };
+            let path = match ascend(&txn.set, *id, &inodes::require(&txn.set, *id)?)? {
+                AncestorPath::Unlinked(_) => continue, // What is written there will never be seen.
+                found @ (AncestorPath::Path(_) | AncestorPath::BeyondLimits(_)) => {
+                    found.for_people()
+                }
             };
             if nearest.as_ref().is_none_or(|(length, _)| *length < path.len()) {
                 nearest = Some((path.len(), overrun.refusal(path)));
@@ -289,14 +291,14 @@ impl Ledger {
 }
 
 /// A quota that has no room for what is asked for.
-struct Overrun {
+struct QuotaViolation {
     of_names: bool,
     quota: u64,
     used: u64,
     asked: u64,
 }
 
-impl Overrun {
+impl QuotaViolation {
     fn refusal(self, path: String) -> FsError {
         let Self { of_names, quota, used, asked } = self;
         if of_names {
@@ -310,27 +312,27 @@ impl Overrun {
 impl Account {
     /// The quota that is passed, if one is and the command takes more of it. Who replaces a file takes no other name,
     /// and one for itself if that file is gone in the end.
-    fn overrun(&self, draft: &Draft<'_>) -> Option<Overrun> {
+    fn overrun(&self, txn: &Transaction<'_>) -> Option<QuotaViolation> {
         let policy = self.before.policy?;
         let before = self.before.below.unwrap_or_default();
         let check = |of_names, quota: u64, used: u64, asked: u64| {
             let is_passed =
                 quota != 0 && asked.cast_signed() > 0 && used.wrapping_add(asked) > quota;
-            is_passed.then_some(Overrun { of_names, quota, used, asked })
+            is_passed.then_some(QuotaViolation { of_names, quota, used, asked })
         };
-        let late = u64::from(draft.replaces_none);
+        let late = u64::from(txn.replaces_none);
         let used = names(&before).wrapping_sub(late);
         let asked =
-            names(&self.change).wrapping_sub(u64::from(draft.replaces_file)).wrapping_add(late);
+            names(&self.change).wrapping_sub(u64::from(txn.replaces_file)).wrapping_add(late);
         check(true, policy.names_quota, used, asked).or_else(|| {
             let asked = self.change.space.wrapping_add(self.room_wanted);
             check(false, policy.space_quota, before.space, asked)
         })
     }
 
-    fn close(self, draft: &mut Draft<'_>, id: InodeId) {
+    fn close(self, txn: &mut Transaction<'_>, id: InodeId) {
         if self.is_gone {
-            totals::delete(&mut draft.set, id);
+            totals::delete(&mut txn.set, id);
             return;
         }
         let mut below = self.before.below.unwrap_or_default();
@@ -339,7 +341,7 @@ impl Account {
         let Self { parent, since, changed, before, .. } = self;
         let after = TotalsRecord { parent_id: parent.0, since, changed, below, ..before };
         if after != before {
-            totals::put(&mut draft.set, id, &after);
+            totals::put(&mut txn.set, id, &after);
         }
     }
 }

@@ -13,7 +13,7 @@ use doldam_proto::wire::{
 
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{lookup, parse};
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::view::place::{self, Place};
 use crate::engine::records::{CONTINUE, inodes, xattrs};
 use crate::engine::tables::{StoreError, Tables};
@@ -23,7 +23,7 @@ const PREFIX: &str = "user.";
 
 /// Sets one attribute.
 pub(crate) fn set(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &SetXattrCommand,
 ) -> Result<Kind, NamespaceError> {
     let path = parse(&command.path)?;
@@ -32,8 +32,8 @@ pub(crate) fn set(
         let why = format!("{} bytes are more than {XATTR_VALUE_BYTES_MAX}", command.value.len());
         return Err(FsError::InvalidArgument { field: "value".to_owned(), why }.into());
     }
-    let inode = lookup(&draft.set, &path)?;
-    let is_there = xattrs::get(&draft.set, inode, &command.name)?.is_some();
+    let inode = lookup(&txn.set, &path)?;
+    let is_there = xattrs::get(&txn.set, inode, &command.name)?.is_some();
     match (command.mode(), is_there) {
         (XattrMode::Create, true) => {
             return Err(refused(&path, &command.name, "is there already").into());
@@ -43,40 +43,40 @@ pub(crate) fn set(
         }
         (_, true) => {}
         (_, false) => {
-            let mut record = inodes::require(&draft.set, inode)?;
+            let mut record = inodes::require(&txn.set, inode)?;
             if record.xattr_count >= XATTRS_MAX {
                 let why = format!("is one too many: there are {XATTRS_MAX}");
                 return Err(refused(&path, &command.name, &why).into());
             }
             record.xattr_count += 1;
-            inodes::put(&mut draft.set, inode, &record);
+            inodes::put(&mut txn.set, inode, &record);
         }
     }
-    xattrs::put(&mut draft.set, inode, &command.name, command.value.clone());
+    xattrs::put(&mut txn.set, inode, &command.name, command.value.clone());
     Ok(Kind::Done(Done {}))
 }
 
 /// Removes one attribute.
 pub(crate) fn remove(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &RemoveXattrCommand,
 ) -> Result<Kind, NamespaceError> {
     let path = parse(&command.path)?;
     check_name(&command.name)?;
-    let inode = lookup(&draft.set, &path)?;
-    if xattrs::get(&draft.set, inode, &command.name)?.is_none() {
+    let inode = lookup(&txn.set, &path)?;
+    if xattrs::get(&txn.set, inode, &command.name)?.is_none() {
         return Err(refused(&path, &command.name, "is not there").into());
     }
-    xattrs::delete(&mut draft.set, inode, &command.name);
-    let mut record = inodes::require(&draft.set, inode)?;
+    xattrs::delete(&mut txn.set, inode, &command.name);
+    let mut record = inodes::require(&txn.set, inode)?;
     record.xattr_count = record.xattr_count.saturating_sub(1);
-    inodes::put(&mut draft.set, inode, &record);
+    inodes::put(&mut txn.set, inode, &record);
     Ok(Kind::Done(Done {}))
 }
 
 /// Removes all attributes of what is collected.
 pub(crate) fn collect(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     inode: InodeId,
     record: &InodeRecord,
 ) -> Result<(), StoreError> {
@@ -84,12 +84,12 @@ pub(crate) fn collect(
         return Ok(());
     }
     let mut names = Vec::new();
-    xattrs::scan(&draft.set, inode, &mut |name, _| {
+    xattrs::scan(&txn.set, inode, &mut |name, _| {
         names.push(name.to_owned());
         CONTINUE
     })?;
     for name in names {
-        xattrs::delete(&mut draft.set, inode, &name);
+        xattrs::delete(&mut txn.set, inode, &name);
     }
     Ok(())
 }

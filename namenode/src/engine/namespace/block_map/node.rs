@@ -10,13 +10,13 @@ use doldam_proto::wire::{
 };
 
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{damaged, node_uuids, nodes};
 use crate::engine::tables::Table;
 
 /// Registers a datanode, or notes the new address or rack of one that is known.
 pub(crate) fn register(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &RegisterNodeCommand,
 ) -> Result<Kind, NamespaceError> {
     let uuid = NodeUuid::from_slice(&command.node_uuid)
@@ -31,30 +31,30 @@ pub(crate) fn register(
         }
     }
     let (address, rack) = (command.address.clone(), command.rack.clone());
-    if let Some(node) = node_uuids::get(&draft.set, uuid)? {
+    if let Some(node) = node_uuids::get(&txn.set, uuid)? {
         let missing = || damaged(Table::Nodes, format!("node {node} is missing"));
-        let before = nodes::get(&draft.set, node)?.ok_or_else(missing)?;
+        let before = nodes::get(&txn.set, node)?.ok_or_else(missing)?;
         let record = NodeRecord { address, rack, ..before.clone() };
         if before != record {
-            nodes::put(&mut draft.set, node, &record);
+            nodes::put(&mut txn.set, node, &record);
         }
         return Ok(registered(node));
     }
     let record = NodeRecord { node_uuid: uuid.to_bytes(), address, rack, ..NodeRecord::default() };
-    let node = draft.next_node();
-    node_uuids::put(&mut draft.set, uuid, node);
-    nodes::put(&mut draft.set, node, &record);
+    let node = txn.next_node();
+    node_uuids::put(&mut txn.set, uuid, node);
+    nodes::put(&mut txn.set, node, &record);
     Ok(registered(node))
 }
 
 /// Notes what an administrator decided about a node, or that a maintenance is over.
 pub(crate) fn set_mode(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: SetNodeModeCommand,
 ) -> Result<Kind, NamespaceError> {
     let node = NodeId(command.node_id);
     let unknown = || FsError::NotRegistered { node: node.0 };
-    let before = nodes::get(&draft.set, node)?.ok_or_else(unknown)?;
+    let before = nodes::get(&txn.set, node)?.ok_or_else(unknown)?;
     let is_maintenance = command.mode() == NodeMode::Maintenance;
     if is_maintenance && command.duration_ms == 0 {
         return Err(refuse("duration_ms", "a maintenance of 0 ms is none".to_owned()).into());
@@ -73,7 +73,7 @@ pub(crate) fn set_mode(
         ..before.clone()
     };
     if before != after {
-        nodes::put(&mut draft.set, node, &after);
+        nodes::put(&mut txn.set, node, &after);
     }
     Ok(Kind::Done(Done {}))
 }

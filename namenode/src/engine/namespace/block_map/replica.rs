@@ -16,7 +16,7 @@ use doldam_proto::wire::{
 use super::replica_index;
 use super::restore_guard::may_be_newer;
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::write::block::mismatch;
 use crate::engine::namespace::write::open_block::{is_in_use, newest};
 use crate::engine::records::{block_owners, blocks, damaged};
@@ -39,28 +39,28 @@ struct Found {
 /// is in `dropped`. One of a block that was never allocated is refused, because then this state is
 /// older than the datanode's.
 pub(crate) fn add(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &AddReplicaCommand,
 ) -> Result<Kind, NamespaceError> {
     let (block, generation) = (BlockId(command.block_id), Generation(command.generation));
     let node = command.node_id;
-    if !draft.knows_node(node) {
+    if !txn.knows_node(node) {
         return Err(FsError::NotRegistered { node }.into());
     }
-    let Some(Found { inode, index, record: before }) = find(&draft.set, block)? else {
-        if may_be_newer(&draft.set, block)? {
+    let Some(Found { inode, index, record: before }) = find(&txn.set, block)? else {
+        if may_be_newer(&txn.set, block)? {
             let why = "is not known here".to_owned();
             let (block, generation) = (block.0, generation.0);
             return Err(FsError::BlockMismatch { block, generation, why }.into());
         }
-        draft.drop_replica(node, block, generation);
+        txn.drop_replica(node, block, generation);
         return Ok(UNCHANGED);
     };
     let is_newest = generation.0 > newest(&before);
     if !is_newest && (generation.0 != before.generation || !before.committed) {
         // What somebody is writing, or what nobody needs.
         if !is_in_use(&before, node, generation.0) {
-            draft.drop_replica(node, block, generation);
+            txn.drop_replica(node, block, generation);
         }
         return Ok(UNCHANGED);
     }
@@ -82,20 +82,20 @@ pub(crate) fn add(
     if replaced != 0 && replaced != node && holds(&after, replaced) {
         after.replicas.retain(|holder| *holder != replaced);
         after.bad_replicas.retain(|holder| *holder != replaced);
-        draft.drop_replica(replaced, block, generation);
+        txn.drop_replica(replaced, block, generation);
     }
-    put_if_changed(draft, inode, index, &before, &after)
+    put_if_changed(txn, inode, index, &before, &after)
 }
 
 /// Takes a replica out of the set: a surplus one, a bad one that was replaced, or one its node no
 /// longer has.
 pub(crate) fn remove(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: RemoveReplicaCommand,
 ) -> Result<Kind, NamespaceError> {
     let (block, generation) = (BlockId(command.block_id), Generation(command.generation));
     let node = command.node_id;
-    let Some(Found { inode, index, record: before }) = find_committed(draft, block, generation)?
+    let Some(Found { inode, index, record: before }) = find_committed(txn, block, generation)?
     else {
         return Ok(UNCHANGED);
     };
@@ -109,17 +109,17 @@ pub(crate) fn remove(
     let mut after = before.clone();
     after.replicas.retain(|holder| *holder != node);
     after.bad_replicas.retain(|holder| *holder != node);
-    draft.drop_replica(node, block, generation);
-    put_if_changed(draft, inode, index, &before, &after)
+    txn.drop_replica(node, block, generation);
+    put_if_changed(txn, inode, index, &before, &after)
 }
 
 /// Notes that a replica is damaged or gone: nobody reads it any more, and it counts for nothing.
 pub(crate) fn mark_bad(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: MarkBadReplicaCommand,
 ) -> Result<Kind, NamespaceError> {
     let (block, generation) = (BlockId(command.block_id), Generation(command.generation));
-    let Some(Found { inode, index, record: before }) = find_committed(draft, block, generation)?
+    let Some(Found { inode, index, record: before }) = find_committed(txn, block, generation)?
     else {
         return Ok(UNCHANGED);
     };
@@ -128,7 +128,7 @@ pub(crate) fn mark_bad(
     if after.replicas.len() < before.replicas.len() {
         after.bad_replicas.push(command.node_id);
     }
-    put_if_changed(draft, inode, index, &before, &after)
+    put_if_changed(txn, inode, index, &before, &after)
 }
 
 fn holds(block: &BlockRecord, node: u32) -> bool {
@@ -136,7 +136,7 @@ fn holds(block: &BlockRecord, node: u32) -> bool {
 }
 
 fn put_if_changed(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     inode: InodeId,
     index: u32,
     before: &BlockRecord,
@@ -145,8 +145,8 @@ fn put_if_changed(
     if before == after {
         return Ok(UNCHANGED);
     }
-    blocks::put(&mut draft.set, inode, index, after);
-    replica_index::update(draft, Some(before), Some(after))?;
+    blocks::put(&mut txn.set, inode, index, after);
+    replica_index::update(txn, Some(before), Some(after))?;
     Ok(CHANGED)
 }
 
@@ -158,11 +158,11 @@ fn find(tables: &dyn Tables, block: BlockId) -> Result<Option<Found>, StoreError
 }
 
 fn find_committed(
-    draft: &Draft<'_>,
+    txn: &Transaction<'_>,
     block: BlockId,
     generation: Generation,
 ) -> Result<Option<Found>, StoreError> {
-    let found = find(&draft.set, block)?;
+    let found = find(&txn.set, block)?;
     Ok(found.filter(|found| found.record.committed && found.record.generation == generation.0))
 }
 

@@ -1,4 +1,4 @@
-//! What follows from a block's record: `Replicas`, `Fingerprints`, `Debts` and the totals.
+//! What follows from a block's record: `Replicas`, `Fingerprints`, `Misreplicated` and the totals.
 //!
 //! All of them change here and only here, from the difference between what a record said and what
 //! it says now.
@@ -8,7 +8,7 @@ use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::wire::BlockRecord;
 
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::fingerprints::{self, WHOLE_NODE};
 use crate::engine::records::{damaged, misreplicated, replicas};
 use crate::engine::tables::Table;
@@ -28,7 +28,7 @@ pub(crate) fn is_under_replicated(block: &BlockRecord) -> bool {
 ///
 /// Absent and uncommitted are the same to the indexes. Replicas of another generation are other replicas.
 pub(crate) fn update(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     before: Option<&BlockRecord>,
     after: Option<&BlockRecord>,
 ) -> Result<(), NamespaceError> {
@@ -36,28 +36,28 @@ pub(crate) fn update(
     let after = after.filter(|block| block.committed);
     let Some(block) = after.or(before) else { return Ok(()) };
     let id = BlockId(block.block_id);
-    update_sets(draft, before, after)?;
+    update_sets(txn, before, after)?;
     let was_in_debt = before.is_some_and(is_in_debt);
     let in_debt = after.is_some_and(is_in_debt);
     if in_debt && !was_in_debt {
-        misreplicated::put(&mut draft.set, id);
+        misreplicated::put(&mut txn.set, id);
     } else if was_in_debt && !in_debt {
-        misreplicated::delete(&mut draft.set, id);
+        misreplicated::delete(&mut txn.set, id);
     }
     let (is, was) = (after.is_some(), before.is_some());
-    count(&mut draft.counters.blocks, was, is)?;
+    count(&mut txn.counters.blocks, was, is)?;
     let few = |block: Option<&BlockRecord>| block.is_some_and(is_under_replicated);
-    count(&mut draft.counters.under_replicated, few(before), few(after))?;
+    count(&mut txn.counters.under_replicated, few(before), few(after))?;
     let bad =
         |block: Option<&BlockRecord>| block.is_some_and(|block| !block.bad_replicas.is_empty());
-    count(&mut draft.counters.corrupt, bad(before), bad(after))?;
-    draft.touch_block(id);
+    count(&mut txn.counters.corrupt, bad(before), bad(after))?;
+    txn.touch_block(id);
     Ok(())
 }
 
 /// Moves a block from the nodes that had it to those that have it.
 fn update_sets(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     before: Option<&BlockRecord>,
     after: Option<&BlockRecord>,
 ) -> Result<(), NamespaceError> {
@@ -72,7 +72,7 @@ fn update_sets(
     if let Some(block) = before {
         let replica = replica_of(block);
         for node in block.replicas.iter().filter(|node| !stays(node, after, &replica)) {
-            leave(draft, NodeId(*node), &replica)?;
+            leave(txn, NodeId(*node), &replica)?;
         }
     }
     if let Some(block) = after {
@@ -84,37 +84,41 @@ fn update_sets(
                 one.add(&replica);
                 one
             });
-            enter(draft, NodeId(*node), &replica, one)?;
+            enter(txn, NodeId(*node), &replica, one)?;
         }
     }
     Ok(())
 }
 
 fn enter(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     node: NodeId,
     replica: &ReplicaId,
     one: &Fingerprint,
 ) -> Result<(), NamespaceError> {
-    replicas::put(&mut draft.set, node, replica);
+    replicas::put(&mut txn.set, node, replica);
     for bucket in [bucket_of(replica.block), WHOLE_NODE] {
-        let mut sum = fingerprints::get(&draft.set, node, bucket)?;
+        let mut sum = fingerprints::get(&txn.set, node, bucket)?;
         sum.fingerprint.merge(one);
         sum.count += 1;
-        fingerprints::put(&mut draft.set, node, bucket, &sum);
+        fingerprints::put(&mut txn.set, node, bucket, &sum);
     }
     Ok(())
 }
 
-fn leave(draft: &mut Draft<'_>, node: NodeId, replica: &ReplicaId) -> Result<(), NamespaceError> {
-    replicas::delete(&mut draft.set, node, replica.block);
+fn leave(
+    txn: &mut Transaction<'_>,
+    node: NodeId,
+    replica: &ReplicaId,
+) -> Result<(), NamespaceError> {
+    replicas::delete(&mut txn.set, node, replica.block);
     for bucket in [bucket_of(replica.block), WHOLE_NODE] {
-        let mut sum = fingerprints::get(&draft.set, node, bucket)?;
+        let mut sum = fingerprints::get(&txn.set, node, bucket)?;
         sum.count = sum.count.checked_sub(1).ok_or_else(|| {
             damaged(Table::Fingerprints, format!("node {node} has fewer than no replicas"))
         })?;
         sum.fingerprint.remove(replica);
-        fingerprints::put(&mut draft.set, node, bucket, &sum);
+        fingerprints::put(&mut txn.set, node, bucket, &sum);
     }
     Ok(())
 }

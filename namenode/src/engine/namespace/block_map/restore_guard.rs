@@ -17,7 +17,7 @@ use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{Done, SkipBlocksCommand, SkippedBlocks, SkippedRange};
 
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{block_owners, meta};
 use crate::engine::tables::{StoreError, Tables};
 
@@ -26,9 +26,9 @@ const APART: u64 = 1 << 32;
 
 /// What is known of ids that a newer state gave.
 #[derive(Debug, Clone, Default)]
-pub struct SkippedIds(SkippedBlocks);
+pub struct ReservedIdRanges(SkippedBlocks);
 
-impl SkippedIds {
+impl ReservedIdRanges {
     /// As the state has them.
     ///
     /// # Errors
@@ -69,17 +69,17 @@ impl SkippedIds {
 /// Whether a block that has no record here may have one in a newer state. Else its replicas are nobody's.
 pub(crate) fn may_be_newer(tables: &dyn Tables, block: BlockId) -> Result<bool, StoreError> {
     let was_given = (1..meta::counters(tables)?.next_block).contains(&block.0);
-    Ok(!was_given || SkippedIds::of(tables)?.keeps(tables, block)?)
+    Ok(!was_given || ReservedIdRanges::of(tables)?.keeps(tables, block)?)
 }
 
 /// Passes over all ids that a newer state may have given. Does nothing if that was done.
 pub(crate) fn skip(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: SkipBlocksCommand,
 ) -> Result<Kind, NamespaceError> {
     let SkipBlocksCommand { first_block, last_block } = command;
-    let next = draft.counters.next_block;
-    let known = SkippedIds::of(&draft.set)?;
+    let next = txn.counters.next_block;
+    let known = ReservedIdRanges::of(&txn.set)?;
     let first = first_block.max(known.known_to().0).min(next);
     if last_block < first {
         return Ok(Kind::Done(Done {}));
@@ -88,22 +88,22 @@ pub(crate) fn skip(
         let why = format!("there is no block {last_block}: no id would be left for new ones");
         FsError::InvalidArgument { field: "last_block".to_owned(), why }
     })?;
-    let SkippedIds(mut known) = known;
+    let ReservedIdRanges(mut known) = known;
     known.ranges.push(SkippedRange { skipped: next, end, discarded: false, shared: first });
-    meta::put_skipped_blocks(&mut draft.set, &known);
-    draft.counters.next_block = end;
+    meta::put_skipped_blocks(&mut txn.set, &known);
+    txn.counters.next_block = end;
     // Clients that have a file open since before know it by its inode.
-    draft.counters.next_inode += APART;
+    txn.counters.next_inode += APART;
     Ok(Kind::Done(Done {}))
 }
 
 /// Keeps replicas of blocks that this state does not know no longer.
-pub(crate) fn discard(draft: &mut Draft<'_>) -> Result<Kind, NamespaceError> {
-    let known = SkippedIds::of(&draft.set)?;
+pub(crate) fn discard(txn: &mut Transaction<'_>) -> Result<Kind, NamespaceError> {
+    let known = ReservedIdRanges::of(&txn.set)?;
     if known.keeps_any() {
-        let SkippedIds(mut known) = known;
+        let ReservedIdRanges(mut known) = known;
         known.ranges.iter_mut().for_each(|range| range.discarded = true);
-        meta::put_skipped_blocks(&mut draft.set, &known);
+        meta::put_skipped_blocks(&mut txn.set, &known);
     }
     Ok(Kind::Done(Done {}))
 }

@@ -11,7 +11,7 @@ use super::{PRUNE_MAX, PRUNE_STEP};
 use crate::engine::namespace::testing::world::{
     World, client_id, commit, complete, create, created, delete, mkdir, without_why,
 };
-use crate::engine::namespace::{Refusals, apply, apply_again};
+use crate::engine::namespace::{Watermarks, apply, apply_again};
 use crate::engine::tables::Table;
 
 fn command(sequence: u64, answered_below: u64, time_ms: u64, change: Change) -> Command {
@@ -137,7 +137,7 @@ fn a_late_duplicate_of_a_refused_request_does_nothing_once_a_later_one_was_appli
 #[test]
 fn a_request_that_was_given_up_on_does_nothing_once_a_later_one_was_refused() {
     let mut world = World::new();
-    let mut refusals = Refusals::default();
+    let mut refusals = Watermarks::default();
     let mut judge = |world: &World, command: &Command| {
         let applied = refusals.judge(command, apply(&world.tables, command).unwrap());
         assert!(applied.outcome.is_ok() || applied.changes.is_empty());

@@ -18,12 +18,12 @@ const CLIENTS_MAX: usize = 65_536;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct Refusals {
+pub struct Watermarks {
     answered_below: BTreeMap<ClientId, u64>,
     clients: VecDeque<ClientId>,
 }
 
-impl Refusals {
+impl Watermarks {
     /// What `command`, decided as `applied`, comes to: a refusal if it is one that its client no longer waits for.
     pub fn judge(&mut self, command: &Command, applied: Applied) -> Applied {
         let Some(id) = &command.request else { return applied };

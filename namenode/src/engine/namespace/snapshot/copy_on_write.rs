@@ -19,9 +19,9 @@ use doldam_proto::wire::{BlockRecord, FileRecord, GarbageRecord, HistoryRecord, 
 use prost::Message;
 
 use super::versions::shows;
-use super::visibility::{Sight, Sights};
+use super::visibility::{SnapshotRange, VisibilityResolver};
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::write::block::remove;
 use crate::engine::namespace::write::lease::Write;
 use crate::engine::namespace::write::open_block::seen;
@@ -32,55 +32,55 @@ use crate::engine::records::{
 use crate::engine::tables::{StoreError, Table, Tables};
 
 /// Keeps what the command has changed and snapshots still see.
-pub(crate) fn keep(draft: &mut Draft<'_>) -> Result<(), NamespaceError> {
-    if draft.counters.snapshots == 0 {
+pub(crate) fn keep(txn: &mut Transaction<'_>) -> Result<(), NamespaceError> {
+    if txn.counters.snapshots == 0 {
         return Ok(()); // Nobody sees the past.
     }
-    let base = draft.set.base();
-    let mut sights = Sights::new(base);
+    let base = txn.set.base();
+    let mut resolver = VisibilityResolver::new(base);
     for table in [Table::Inodes, Table::Children, Table::Blocks, Table::Totals, Table::Xattrs] {
-        for (key, after) in changed(draft, table) {
+        for (key, after) in changed(txn, table) {
             let before = base.get(table, &key)?;
             if before == after {
                 continue;
             }
             if table == Table::Inodes {
-                keep_inode(draft, &mut sights, &key, before, after)?;
+                keep_inode(txn, &mut resolver, &key, before, after)?;
             } else if table == Table::Children {
-                keep_name(draft, &mut sights, &key, before)?;
+                keep_name(txn, &mut resolver, &key, before)?;
             } else if table == Table::Blocks {
-                keep_block(draft, &mut sights, &key, before, after)?;
+                keep_block(txn, &mut resolver, &key, before, after)?;
             } else if table == Table::Xattrs {
-                keep_xattr(draft, &mut sights, &key, before.as_ref())?;
+                keep_xattr(txn, &mut resolver, &key, before.as_ref())?;
             } else if before.is_some() {
-                let found = sights.of_directory(inodes::id_of(&key)?)?;
-                store(draft, table, &key, &found, before.as_ref())?;
+                let found = resolver.of_directory(inodes::id_of(&key)?)?;
+                store(txn, table, &key, &found, before.as_ref())?;
             }
         }
     }
-    count_moved_blocks(draft)
+    count_moved_blocks(txn)
 }
 
-fn changed(draft: &Draft<'_>, table: Table) -> Vec<(Bytes, Option<Bytes>)> {
-    let changes = draft.set.changes().range(table, std::ops::Bound::Unbounded);
+fn changed(txn: &Transaction<'_>, table: Table) -> Vec<(Bytes, Option<Bytes>)> {
+    let changes = txn.set.changes().range(table, std::ops::Bound::Unbounded);
     changes.map(|(key, change)| (key.clone(), change.value().cloned())).collect()
 }
 
 /// Keeps `value` for each directory whose snapshots see it, unless it was kept since the newest; says for how many it
 /// was.
 fn store(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     table: Table,
     key: &[u8],
-    sights: &[Sight],
+    resolver: &[SnapshotRange],
     value: Option<&Bytes>,
 ) -> Result<u64, StoreError> {
     let mut stored = 0;
-    for sight in sights {
-        let root = InodeId(sight.root_id);
-        if history::find(&draft.set, table, key, root, sight.to)?.is_none() {
-            let record = HistoryRecord { value: value.cloned(), since: sight.from };
-            history::put(&mut draft.set, table, key, (root, sight.to), &record);
+    for seen_by in resolver {
+        let root = InodeId(seen_by.root_id);
+        if history::find(&txn.set, table, key, root, seen_by.to)?.is_none() {
+            let record = HistoryRecord { value: value.cloned(), since: seen_by.from };
+            history::put(&mut txn.set, table, key, (root, seen_by.to), &record);
             stored += 1;
         }
     }
@@ -89,68 +89,68 @@ fn store(
 
 /// An inode that leaves its place takes along who saw it there.
 fn keep_inode(
-    draft: &mut Draft<'_>,
-    sights: &mut Sights<'_>,
+    txn: &mut Transaction<'_>,
+    resolver: &mut VisibilityResolver<'_>,
     key: &[u8],
     before: Option<Bytes>,
     after: Option<Bytes>,
 ) -> Result<(), NamespaceError> {
     let (Some(old), id) = (before, inodes::id_of(key)?) else { return Ok(()) };
     let record = inodes::decode_value(old.clone())?;
-    let found = sights.of_inode(id, &record)?;
+    let found = resolver.of_inode(id, &record)?;
     if found.is_empty() {
         return Ok(());
     }
-    store(draft, Table::Inodes, key, &found, Some(&old))?;
+    store(txn, Table::Inodes, key, &found, Some(&old))?;
     let Some(after) = after.map(inodes::decode_value).transpose()? else { return Ok(()) };
     if after.parent_id != record.parent_id || after.name != record.name {
-        let mut kept = snapshot_refs::get(&draft.set, id)?;
+        let mut kept = snapshot_refs::get(&txn.set, id)?;
         kept.seen_by = found;
-        snapshot_refs::put(&mut draft.set, id, &kept);
+        snapshot_refs::put(&mut txn.set, id, &kept);
     }
     Ok(())
 }
 
 /// A name that goes is a reference to what it was for; one that comes was not there.
 fn keep_name(
-    draft: &mut Draft<'_>,
-    sights: &mut Sights<'_>,
+    txn: &mut Transaction<'_>,
+    resolver: &mut VisibilityResolver<'_>,
     key: &[u8],
     before: Option<Bytes>,
 ) -> Result<(), NamespaceError> {
-    let found = sights.of_directory(children::parent_of(key)?)?;
-    let stored = store(draft, Table::Children, key, &found, before.as_ref())?;
+    let found = resolver.of_directory(children::parent_of(key)?)?;
+    let stored = store(txn, Table::Children, key, &found, before.as_ref())?;
     if let Some(inode) = before.filter(|_| stored > 0) {
-        refer(draft, inodes::id_of(&inode)?, stored)?;
+        refer(txn, inodes::id_of(&inode)?, stored)?;
     }
     Ok(())
 }
 
 /// One that comes was not there, as with names.
 fn keep_xattr(
-    draft: &mut Draft<'_>,
-    sights: &mut Sights<'_>,
+    txn: &mut Transaction<'_>,
+    resolver: &mut VisibilityResolver<'_>,
     key: &[u8],
     before: Option<&Bytes>,
 ) -> Result<(), NamespaceError> {
     let id = children::parent_of(key)?; // The inode comes first here too.
-    let Some(owner) = inodes::get(draft.set.base(), id)? else { return Ok(()) };
-    let found = sights.of_inode(id, &owner)?;
-    store(draft, Table::Xattrs, key, &found, before)?;
+    let Some(owner) = inodes::get(txn.set.base(), id)? else { return Ok(()) };
+    let found = resolver.of_inode(id, &owner)?;
+    store(txn, Table::Xattrs, key, &found, before)?;
     Ok(())
 }
 
-fn refer(draft: &mut Draft<'_>, id: InodeId, more: u64) -> Result<(), StoreError> {
-    let mut kept = snapshot_refs::get(&draft.set, id)?;
+fn refer(txn: &mut Transaction<'_>, id: InodeId, more: u64) -> Result<(), StoreError> {
+    let mut kept = snapshot_refs::get(&txn.set, id)?;
     kept.references = kept.references.saturating_add(more);
-    snapshot_refs::put(&mut draft.set, id, &kept);
+    snapshot_refs::put(&mut txn.set, id, &kept);
     Ok(())
 }
 
 /// Keeps what readers saw of a block, if they see something else now.
 fn keep_block(
-    draft: &mut Draft<'_>,
-    sights: &mut Sights<'_>,
+    txn: &mut Transaction<'_>,
+    resolver: &mut VisibilityResolver<'_>,
     key: &[u8],
     before: Option<Bytes>,
     after: Option<Bytes>,
@@ -162,12 +162,12 @@ fn keep_block(
         return Ok(());
     }
     let (id, index) = blocks::parse_key(key)?;
-    let owner = inodes::require(draft.set.base(), id)?;
+    let owner = inodes::require(txn.set.base(), id)?;
     let mut found = Vec::new();
-    for sight in sights.of_inode(id, &owner)? {
+    for seen_by in resolver.of_inode(id, &owner)? {
         // The file may have grown since.
-        if shows(&draft.set, (InodeId(sight.root_id), sight.to), (id, index))? {
-            found.push(sight);
+        if shows(&txn.set, (InodeId(seen_by.root_id), seen_by.to), (id, index))? {
+            found.push(seen_by);
         }
     }
     if found.is_empty() {
@@ -180,7 +180,7 @@ fn keep_block(
         let (block, generation) = (before.block_id, before.generation);
         return Err(FsError::BlockMismatch { block, generation, why }.into());
     }
-    store(draft, Table::Blocks, key, &found, Some(&content.encode_to_vec().into()))?;
+    store(txn, Table::Blocks, key, &found, Some(&content.encode_to_vec().into()))?;
     Ok(())
 }
 
@@ -199,39 +199,39 @@ fn content(block: &BlockRecord) -> Option<BlockRecord> {
 
 /// Puts a block that was cut off a file aside for good: into an inode of its own, which is garbage unless a snapshot
 /// sees one of its blocks.
-pub(crate) fn put_away(draft: &mut Draft<'_>, write: &Write, index: u32, block: &BlockRecord) {
-    let away = draft.put_away_to.unwrap_or_else(|| {
-        let id = draft.next_inode();
+pub(crate) fn put_away(txn: &mut Transaction<'_>, write: &Write, index: u32, block: &BlockRecord) {
+    let away = txn.put_away_to.unwrap_or_else(|| {
+        let id = txn.next_inode();
         let file = FileRecord { pending: None, ..write.file.clone() };
         let record = InodeRecord { file: Some(file), ..InodeRecord::default() };
-        inodes::put(&mut draft.set, id, &record);
+        inodes::put(&mut txn.set, id, &record);
         let entry = GarbageRecord { inode_id: id.0, ..GarbageRecord::default() };
-        garbage::put(&mut draft.set, draft.counters.garbage_tail, &entry);
-        draft.counters.garbage_tail += 1;
+        garbage::put(&mut txn.set, txn.counters.garbage_tail, &entry);
+        txn.counters.garbage_tail += 1;
         id
     });
-    draft.put_away_to = Some(away);
-    blocks::delete(&mut draft.set, write.id, index);
-    blocks::put(&mut draft.set, away, position(index), block);
-    block_owners::put(&mut draft.set, BlockId(block.block_id), away, position(index));
+    txn.put_away_to = Some(away);
+    blocks::delete(&mut txn.set, write.id, index);
+    blocks::put(&mut txn.set, away, position(index), block);
+    block_owners::put(&mut txn.set, BlockId(block.block_id), away, position(index));
 }
 
 /// Counts what is kept of blocks that are another inode's now: it must stay as long as that is. What was put away and
 /// no snapshot sees goes.
-fn count_moved_blocks(draft: &mut Draft<'_>) -> Result<(), NamespaceError> {
-    for (key, after) in changed(draft, Table::BlockOwners) {
-        let Some(before) = draft.set.base().get(Table::BlockOwners, &key)? else { continue };
+fn count_moved_blocks(txn: &mut Transaction<'_>) -> Result<(), NamespaceError> {
+    for (key, after) in changed(txn, Table::BlockOwners) {
+        let Some(before) = txn.set.base().get(Table::BlockOwners, &key)? else { continue };
         let Some(after) = after else { continue };
         let (was, is) = (block_owners::parse(&before)?, block_owners::parse(&after)?);
         if was.0 == is.0 {
             continue;
         }
         let block = block_owners::id_of(&key)?;
-        let references = references(&draft.set, was, block)?;
+        let references = references(&txn.set, was, block)?;
         if references > 0 {
-            refer(draft, is.0, references)?;
-        } else if draft.put_away_to == Some(is.0) {
-            remove_moved(draft, is)?;
+            refer(txn, is.0, references)?;
+        } else if txn.put_away_to == Some(is.0) {
+            remove_moved(txn, is)?;
         }
     }
     Ok(())
@@ -257,12 +257,12 @@ pub(crate) fn references(
 
 /// Removes a block that was put away, from where it is now.
 pub(crate) fn remove_moved(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     (owner, index): (InodeId, u32),
 ) -> Result<(), NamespaceError> {
     let missing = || damaged(Table::Blocks, format!("{owner} has no block {index}"));
-    let block = blocks::get(&draft.set, owner, index)?.ok_or_else(missing)?;
-    remove(draft, owner, index, &block)
+    let block = blocks::get(&txn.set, owner, index)?.ok_or_else(missing)?;
+    remove(txn, owner, index, &block)
 }
 
 /// The block that a kept record of `Blocks` is about.

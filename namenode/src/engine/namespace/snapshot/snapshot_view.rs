@@ -17,7 +17,7 @@ use crate::engine::tables::{StoreError, Table, Tables, Visit};
 const KEPT_AT_ONCE: usize = 128;
 
 /// What the snapshot of a directory sees; of what was not below it, anything.
-pub(crate) struct Past<'t> {
+pub(crate) struct SnapshotView<'t> {
     tables: &'t dyn Tables,
     root: InodeId,
     snapshot: u64,
@@ -29,7 +29,7 @@ fn is_kept(table: Table) -> bool {
     matches!(table, Table::Inodes | Table::Children | Table::Blocks | Table::Totals | Table::Xattrs)
 }
 
-impl<'t> Past<'t> {
+impl<'t> SnapshotView<'t> {
     /// The state as the snapshot `snapshot` of `root` sees it.
     pub(crate) fn new(tables: &'t dyn Tables, root: InodeId, snapshot: u64) -> Self {
         Self { tables, root, snapshot, changes_noted: false }
@@ -90,7 +90,7 @@ struct Stretch {
 /// Keys in order, each with its value if it has one.
 type Entries = VecDeque<(Bytes, Option<Bytes>)>;
 
-impl Tables for Past<'_> {
+impl Tables for SnapshotView<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         if is_kept(table)
             && let Some((_, record)) =

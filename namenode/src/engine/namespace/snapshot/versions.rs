@@ -4,7 +4,7 @@ use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::wire::FileRecord;
 
 use super::copy_on_write::block_of;
-use super::snapshot_view::Past;
+use super::snapshot_view::SnapshotView;
 use crate::engine::namespace::write::truncated_blocks::{index_for_readers, position};
 use crate::engine::records::{CONTINUE, blocks, history, inodes};
 use crate::engine::tables::{StoreError, Table, Tables};
@@ -15,7 +15,7 @@ pub(crate) fn shows(
     (root, snapshot): (InodeId, u64),
     (id, index): (InodeId, u32),
 ) -> Result<bool, StoreError> {
-    let then = inodes::get(&Past::new(tables, root, snapshot), id)?;
+    let then = inodes::get(&SnapshotView::new(tables, root, snapshot), id)?;
     let Some(file) = then.and_then(|inode| inode.file) else { return Ok(false) };
     let position = position(index);
     Ok(position < file.block_count && index_for_readers(&file, position) == index)

@@ -10,43 +10,43 @@ use std::collections::btree_map::Entry;
 use doldam_proto::id::InodeId;
 use doldam_proto::wire::{InodeRecord, SeenBy, TotalsRecord};
 
-use crate::engine::namespace::attributes::usage::WayUp;
+use crate::engine::namespace::attributes::usage::CycleGuard;
 use crate::engine::records::{children, history, inodes, names, snapshot_refs, snapshots, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
 
 /// The snapshots of one directory that see something: those with an id from `from` to `to`, which is the newest of
 /// them.
-pub(crate) type Sight = SeenBy;
+pub(crate) type SnapshotRange = SeenBy;
 
 /// Finds out in one state, and remembers what it found.
-pub(crate) struct Sights<'t> {
+pub(crate) struct VisibilityResolver<'t> {
     tables: &'t dyn Tables,
-    directories: BTreeMap<InodeId, Vec<Sight>>,
+    directories: BTreeMap<InodeId, Vec<SnapshotRange>>,
     /// Directories on the ways up, and who saw them where they were before. A change is noted in all above it, and
     /// their ways are parts of one.
     passed: BTreeMap<InodeId, (TotalsRecord, Vec<SeenBy>)>,
 }
 
-impl<'t> Sights<'t> {
+impl<'t> VisibilityResolver<'t> {
     /// In the state `tables`.
     pub(crate) fn new(tables: &'t dyn Tables) -> Self {
         Self { tables, directories: BTreeMap::new(), passed: BTreeMap::new() }
     }
 
     /// The snapshots that see what is in a directory; none if it does not exist.
-    pub(crate) fn of_directory(&mut self, id: InodeId) -> Result<Vec<Sight>, StoreError> {
+    pub(crate) fn of_directory(&mut self, id: InodeId) -> Result<Vec<SnapshotRange>, StoreError> {
         if let Some(found) = self.directories.get(&id) {
             return Ok(found.clone());
         }
         let (tables, mut found) = (self.tables, Vec::new());
-        let (mut at, mut since, mut way) = (id, 0, WayUp::default());
+        let (mut at, mut since, mut way) = (id, 0, CycleGuard::default());
         while at.0 != 0 {
             way.pass(at)?;
             let Some((directory, seen_by)) = self.read(at)? else { break };
             add_moved(tables, seen_by, since, &mut found)?;
             let to = directory.newest_snapshot;
             if to != 0 && to >= since {
-                add(&mut found, Sight { root_id: at.0, from: since, to });
+                add(&mut found, SnapshotRange { root_id: at.0, from: since, to });
             }
             since = since.max(directory.since);
             at = InodeId(directory.parent_id);
@@ -69,7 +69,7 @@ impl<'t> Sights<'t> {
         &mut self,
         id: InodeId,
         record: &InodeRecord,
-    ) -> Result<Vec<Sight>, StoreError> {
+    ) -> Result<Vec<SnapshotRange>, StoreError> {
         if record.file.is_none() {
             return self.of_directory(id);
         }
@@ -79,14 +79,14 @@ impl<'t> Sights<'t> {
         if children::get(self.tables, parent, &record.name)? != Some(id) {
             return Ok(found); // It has no name yet.
         }
-        for mut sight in self.of_directory(parent)? {
+        for mut seen_by in self.of_directory(parent)? {
             // Up to the last change of its name another file had it, or none.
             let key = names::NameKey::new(parent, &record.name);
-            let root = InodeId(sight.root_id);
+            let root = InodeId(seen_by.root_id);
             let last = history::newest(self.tables, Table::Children, key.as_slice(), root)?;
-            sight.from = sight.from.max(last.map_or(0, |last| last.saturating_add(1)));
-            if sight.from <= sight.to {
-                add(&mut found, sight);
+            seen_by.from = seen_by.from.max(last.map_or(0, |last| last.saturating_add(1)));
+            if seen_by.from <= seen_by.to {
+                add(&mut found, seen_by);
             }
         }
         Ok(found)
@@ -99,31 +99,31 @@ fn add_moved(
     tables: &dyn Tables,
     seen_by: &[SeenBy],
     since: u64,
-    found: &mut Vec<Sight>,
+    found: &mut Vec<SnapshotRange>,
 ) -> Result<(), StoreError> {
     for seen in seen_by {
         let (root, from) = (InodeId(seen.root_id), seen.from.max(since));
         let to = snapshots::newest(tables, root, &(from..=seen.to))?;
         if to != 0 {
-            add(found, Sight { root_id: root.0, from, to });
+            add(found, SnapshotRange { root_id: root.0, from, to });
         }
     }
     Ok(())
 }
 
 /// Adds a sight; there is one for each directory with snapshots.
-fn add(found: &mut Vec<Sight>, sight: Sight) {
-    match found.iter_mut().find(|known| known.root_id == sight.root_id) {
+fn add(found: &mut Vec<SnapshotRange>, seen_by: SnapshotRange) {
+    match found.iter_mut().find(|known| known.root_id == seen_by.root_id) {
         Some(known) => {
-            known.from = known.from.min(sight.from);
-            known.to = known.to.max(sight.to);
+            known.from = known.from.min(seen_by.from);
+            known.to = known.to.max(seen_by.to);
         }
-        None => found.push(sight),
+        None => found.push(seen_by),
     }
 }
 
 /// Whether any snapshot sees the file `id`, which is there.
 pub(crate) fn is_seen(tables: &dyn Tables, id: InodeId) -> Result<bool, StoreError> {
     let record = inodes::require(tables, id)?;
-    Ok(!Sights::new(tables).of_inode(id, &record)?.is_empty())
+    Ok(!VisibilityResolver::new(tables).of_inode(id, &record)?.is_empty())
 }

@@ -19,7 +19,7 @@ use doldam_proto::wire::{
 };
 
 use crate::engine::invariant;
-use crate::engine::namespace::view::{self, Standing};
+use crate::engine::namespace::view::{self, ReplicaVerdict};
 use crate::engine::namespace::write::open_block;
 use crate::engine::namespace::{Applied, apply};
 use crate::engine::records::{CONTINUE, blocks};
@@ -156,7 +156,7 @@ impl World {
             let replica = ReplicaId { block, generation, length };
             let standing = view::standing(&self.tables, NodeId(dropped.node_id), &replica).unwrap();
             assert!(
-                matches!(standing, Standing::Unowned | Standing::Unlisted),
+                matches!(standing, ReplicaVerdict::Unowned | ReplicaVerdict::Unlisted),
                 "{dropped:?} is dropped and {standing:?}"
             );
             self.on_disk.remove(&(dropped.node_id, dropped.block_id));
@@ -179,7 +179,13 @@ impl World {
     }
 
     /// What a replica of a block that a node reports is to the state.
-    pub(crate) fn standing(&self, node: u32, block: u64, generation: u64, length: u64) -> Standing {
+    pub(crate) fn standing(
+        &self,
+        node: u32,
+        block: u64,
+        generation: u64,
+        length: u64,
+    ) -> ReplicaVerdict {
         let (block, generation) = (BlockId(block), Generation(generation));
         let replica = ReplicaId { block, generation, length };
         view::standing(&self.tables, NodeId(node), &replica).unwrap()
@@ -256,11 +262,11 @@ impl World {
             Table::Replicas,
             Table::Fingerprints,
             Table::Garbage,
-            Table::Debts,
+            Table::Misreplicated,
             Table::Snapshots,
             Table::History,
             Table::HistoryOf,
-            Table::Kept,
+            Table::SnapshotRefs,
             Table::Xattrs,
         ] {
             assert!(self.tables.entries(table).is_empty(), "{table:?} is not empty");

@@ -8,30 +8,30 @@ use doldam_proto::wire::{DeleteCommand, Done, InodeRecord};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{Place, not_found, parse, place};
 use crate::engine::namespace::snapshot::refuse_with_snapshots;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{BREAK, children, inodes, pending};
 use crate::engine::tables::{StoreError, Tables};
 
 /// Deletes a file, or a directory: an empty one, or with `recursive` all that is below it, in one
 /// step.
 pub(crate) fn delete(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &DeleteCommand,
 ) -> Result<Kind, NamespaceError> {
     let path = parse(&command.path)?;
-    let Some(place) = place(&draft.set, &path)? else {
+    let Some(place) = place(&txn.set, &path)? else {
         let why = "the root directory cannot be deleted".to_owned();
         return Err(FsError::NotAllowed { path: "/".to_owned(), why }.into());
     };
     let inode =
-        children::get(&draft.set, place.parent, place.name)?.ok_or_else(|| not_found(&path))?;
-    let record = inodes::require(&draft.set, inode)?;
-    if record.file.is_none() && !command.recursive && !is_empty(&draft.set, inode)? {
+        children::get(&txn.set, place.parent, place.name)?.ok_or_else(|| not_found(&path))?;
+    let record = inodes::require(&txn.set, inode)?;
+    if record.file.is_none() && !command.recursive && !is_empty(&txn.set, inode)? {
         return Err(FsError::DirectoryNotEmpty { path: path.as_str().to_owned() }.into());
     }
-    refuse_with_snapshots(draft, inode, &path)?;
-    draft.touch_directory(place.parent)?;
-    unlink(draft, &place, inode, record)?;
+    refuse_with_snapshots(txn, inode, &path)?;
+    txn.touch_directory(place.parent)?;
+    unlink(txn, &place, inode, record)?;
     Ok(Kind::Done(Done {}))
 }
 
@@ -53,14 +53,14 @@ pub(crate) fn is_empty(tables: &dyn Tables, directory: InodeId) -> Result<bool, 
 
 /// Takes the name of a file or directory away and leaves the rest to the collector.
 pub(crate) fn unlink(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     place: &Place<'_>,
     id: InodeId,
     record: InodeRecord,
 ) -> Result<(), StoreError> {
-    children::delete(&mut draft.set, place.parent, place.name);
-    draft.count_unlinked(&record)?;
-    draft.discard(id, record)
+    children::delete(&mut txn.set, place.parent, place.name);
+    txn.count_unlinked(&record)?;
+    txn.discard(id, record)
 }
 
 #[cfg(test)]

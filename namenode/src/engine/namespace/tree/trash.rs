@@ -24,7 +24,7 @@ use super::rename::relink;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{Place, not_found, parse, place};
 use crate::engine::namespace::snapshot::{has_snapshots, refuse_with_snapshots};
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{BREAK, CONTINUE, children, inodes, meta};
 use crate::engine::tables::{StoreError, Tables};
 
@@ -32,60 +32,66 @@ use crate::engine::tables::{StoreError, Tables};
 const FOLDERS_MAX: u32 = 1000;
 
 /// Moves what is at a path to the trash, if it might be deleted; answers where it is then.
-pub(crate) fn trash(draft: &mut Draft<'_>, command: &TrashCommand) -> Result<Kind, NamespaceError> {
+pub(crate) fn trash(
+    txn: &mut Transaction<'_>,
+    command: &TrashCommand,
+) -> Result<Kind, NamespaceError> {
     let path = parse(&command.path)?;
     let refuse = |why: &str| {
         let (path, why) = (path.as_str().to_owned(), why.to_owned());
         NamespaceError::from(FsError::NotAllowed { path, why })
     };
-    let Some(from) = place(&draft.set, &path)? else {
+    let Some(from) = place(&txn.set, &path)? else {
         return Err(refuse("the root directory cannot be deleted"));
     };
     if is_in_trash(&path) {
         return Err(refuse("what is in the trash can only be deleted for good"));
     }
-    let inode =
-        children::get(&draft.set, from.parent, from.name)?.ok_or_else(|| not_found(&path))?;
-    let record = inodes::require(&draft.set, inode)?;
-    if record.file.is_none() && !command.recursive && !is_empty(&draft.set, inode)? {
+    let inode = children::get(&txn.set, from.parent, from.name)?.ok_or_else(|| not_found(&path))?;
+    let record = inodes::require(&txn.set, inode)?;
+    if record.file.is_none() && !command.recursive && !is_empty(&txn.set, inode)? {
         return Err(FsError::DirectoryNotEmpty { path: path.as_str().to_owned() }.into());
     }
-    refuse_with_snapshots(draft, inode, &path)?;
-    let folder = folder_for(draft, &command.user, &path)?;
+    refuse_with_snapshots(txn, inode, &path)?;
+    let folder = folder_for(txn, &command.user, &path)?;
     let target = parse(&format!("{folder}{path}"))?;
     let mut names = target.components();
     let Some(name) = names.next_back() else { return Err(not_found(&target).into()) };
-    let (parent, _) = make_missing(draft, &target, names, Permissions::DIRECTORY)?;
+    let (parent, _) = make_missing(txn, &target, names, Permissions::DIRECTORY)?;
     // 0 would mean that it was never deleted.
-    let record = InodeRecord { deleted_ms: draft.time_ms.max(1), ..record };
-    relink(draft, &from, &Place { parent, name }, inode, record)?;
+    let record = InodeRecord { deleted_ms: txn.time_ms.max(1), ..record };
+    relink(txn, &from, &Place { parent, name }, inode, record)?;
     Ok(Kind::Trash(TrashOutcome { path: target.as_str().to_owned() }))
 }
 
 /// The path of a folder in the trash of `user` in which `path` is free.
-fn folder_for(draft: &mut Draft<'_>, user: &str, path: &FsPath) -> Result<String, NamespaceError> {
+fn folder_for(
+    txn: &mut Transaction<'_>,
+    user: &str,
+    path: &FsPath,
+) -> Result<String, NamespaceError> {
     let home = parse(&trash_of(user))?;
     // Everybody's trash is beside the others', and nobody else's.
-    make_missing(draft, &home, home.components().take(1), Permissions::ROOT)?;
-    let (home_id, created) = make_missing(draft, &home, home.components(), Permissions::PRIVATE)?;
-    if !created && inodes::require(&draft.set, home_id)?.file.is_some() {
+    make_missing(txn, &home, home.components().take(1), Permissions::ROOT)?;
+    let (home_id, created) = make_missing(txn, &home, home.components(), Permissions::PRIVATE)?;
+    if !created && inodes::require(&txn.set, home_id)?.file.is_some() {
         return Err(FsError::NotADirectory { path: home.as_str().to_owned() }.into());
     }
-    let age = meta::trash_ms(&draft.set)?;
-    let Moment { year, month, day, hour, minute, second } = Moment::of(draft.time_ms);
+    let age = meta::trash_ms(&txn.set)?;
+    let Moment { year, month, day, hour, minute, second } = Moment::of(txn.time_ms);
     let mut name = format!("{year:04}-{month:02}-{day:02}T{hour:02}{minute:02}{second:02}Z");
-    if let Some(folder) = children::get(&draft.set, home_id, &name)? {
-        let made_at = inodes::require(&draft.set, folder)?.trash_ms;
-        if made_at == Some(age) && is_free(&draft.set, folder, path)? {
+    if let Some(folder) = children::get(&txn.set, home_id, &name)? {
+        let made_at = inodes::require(&txn.set, folder)?.trash_ms;
+        if made_at == Some(age) && is_free(&txn.set, folder, path)? {
             return Ok(format!("{home}/{name}"));
         }
         // The id of the folder to be: no other has it, ever, and later ones sort behind.
-        name = format!("{name}-{:010}", draft.counters.next_inode);
+        name = format!("{name}-{:010}", txn.counters.next_inode);
     }
     let folder = parse(&format!("{home}/{name}"))?;
-    let (id, _) = make_missing(draft, &folder, folder.components(), Permissions::PRIVATE)?;
-    let record = inodes::require(&draft.set, id)?;
-    inodes::put(&mut draft.set, id, &InodeRecord { trash_ms: Some(age), ..record });
+    let (id, _) = make_missing(txn, &folder, folder.components(), Permissions::PRIVATE)?;
+    let record = inodes::require(&txn.set, id)?;
+    inodes::put(&mut txn.set, id, &InodeRecord { trash_ms: Some(age), ..record });
     Ok(folder.as_str().to_owned())
 }
 
@@ -105,28 +111,28 @@ fn is_free(tables: &dyn Tables, folder: InodeId, path: &FsPath) -> Result<bool, 
 
 /// Lets the trash grow older, and deletes the folders that were there for long enough, a slice at a time.
 pub(crate) fn expire(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &ExpireTrashCommand,
 ) -> Result<Kind, NamespaceError> {
     let mut outcome = ExpireTrashOutcome::default();
-    let Some(trash) = children::get(&draft.set, ROOT_INODE, TRASH_NAME)? else {
+    let Some(trash) = children::get(&txn.set, ROOT_INODE, TRASH_NAME)? else {
         return Ok(Kind::ExpireTrash(outcome));
     };
-    let age = meta::trash_ms(&draft.set)?.saturating_add(command.passed_ms);
+    let age = meta::trash_ms(&txn.set)?.saturating_add(command.passed_ms);
     if command.passed_ms > 0 {
-        meta::put_trash_ms(&mut draft.set, age);
+        meta::put_trash_ms(&mut txn.set, age);
     }
     let mut left = command.max_items.clamp(1, FOLDERS_MAX) as usize;
     let (mut user, mut after) = (command.after_user.clone(), command.after_name.clone());
     while left > 0 {
-        if let Some(home) = children::get(&draft.set, trash, &user)? {
-            for (name, folder) in names_behind(&draft.set, home, &after, left)? {
-                let record = inodes::require(&draft.set, folder)?;
+        if let Some(home) = children::get(&txn.set, trash, &user)? {
+            for (name, folder) in names_behind(&txn.set, home, &after, left)? {
+                let record = inodes::require(&txn.set, folder)?;
                 let is_due = |at: u64| age.saturating_sub(at) >= command.keep_ms;
                 // With snapshots it was moved here by hand, and stays as long as they do.
-                if record.trash_ms.is_some_and(is_due) && !has_snapshots(draft, folder)? {
-                    draft.touch_directory(home)?;
-                    unlink(draft, &Place { parent: home, name: &name }, folder, record)?;
+                if record.trash_ms.is_some_and(is_due) && !has_snapshots(txn, folder)? {
+                    txn.touch_directory(home)?;
+                    unlink(txn, &Place { parent: home, name: &name }, folder, record)?;
                     outcome.expired += 1;
                 }
                 after = name;
@@ -134,7 +140,7 @@ pub(crate) fn expire(
             }
         }
         if left > 0 {
-            let next = names_behind(&draft.set, trash, &user, 1)?.into_iter().next();
+            let next = names_behind(&txn.set, trash, &user, 1)?.into_iter().next();
             let Some((next, _)) = next else { return Ok(Kind::ExpireTrash(outcome)) };
             (user, after) = (next, String::new());
             left -= 1;

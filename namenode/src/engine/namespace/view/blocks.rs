@@ -198,7 +198,7 @@ pub fn next_block(tables: &dyn Tables) -> Result<BlockId, StoreError> {
 
 /// What a replica on a datanode is to this state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum ReplicaVerdict {
     /// In the set of its block.
     Good,
     /// In the set of its block, as bad.
@@ -222,28 +222,28 @@ pub fn standing(
     tables: &dyn Tables,
     node: NodeId,
     replica: &ReplicaId,
-) -> Result<Standing, StoreError> {
+) -> Result<ReplicaVerdict, StoreError> {
     let Some((_, _, record)) = find(tables, replica.block)? else {
         let is_kept = may_be_newer(tables, replica.block)?;
-        return Ok(if is_kept { Standing::Contradiction } else { Standing::Unowned });
+        return Ok(if is_kept { ReplicaVerdict::Contradiction } else { ReplicaVerdict::Unowned });
     };
     let generation = replica.generation.0;
     Ok(if generation > newest(&record) {
-        Standing::Contradiction
+        ReplicaVerdict::Contradiction
     } else if generation != record.generation || !record.committed {
         if is_in_use(&record, node.0, generation) {
-            Standing::BeingWritten
+            ReplicaVerdict::BeingWritten
         } else {
-            Standing::Unowned
+            ReplicaVerdict::Unowned
         }
     } else if replica.length != record.length {
-        Standing::Contradiction
+        ReplicaVerdict::Contradiction
     } else if record.replicas.contains(&node.0) {
-        Standing::Good
+        ReplicaVerdict::Good
     } else if record.bad_replicas.contains(&node.0) {
-        Standing::Bad
+        ReplicaVerdict::Bad
     } else {
-        Standing::Unlisted
+        ReplicaVerdict::Unlisted
     })
 }
 

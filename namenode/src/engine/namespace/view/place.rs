@@ -6,7 +6,7 @@ use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
 
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{lookup, not_a_directory, not_found};
-use crate::engine::namespace::snapshot::snapshot_view::Past;
+use crate::engine::namespace::snapshot::snapshot_view::SnapshotView;
 use crate::engine::records::{children, inodes, snapshots};
 use crate::engine::tables::{StoreError, Tables};
 
@@ -15,7 +15,7 @@ pub(in crate::engine::namespace) enum Place<'t> {
     /// An inode, as it is now.
     Now(InodeId),
     /// An inode, as a snapshot sees it.
-    Then(Past<'t>, InodeId),
+    Then(SnapshotView<'t>, InodeId),
     /// The snapshots of a directory.
     Snapshots(InodeId),
 }
@@ -53,7 +53,7 @@ pub(in crate::engine::namespace) fn find<'t>(
 
 /// A snapshot that a path leads into.
 pub(in crate::engine::namespace) struct Entered<'t> {
-    pub(in crate::engine::namespace) past: Past<'t>,
+    pub(in crate::engine::namespace) past: SnapshotView<'t>,
     /// Whose snapshot it is.
     pub(in crate::engine::namespace) directory: InodeId,
     /// How many components of the path lead to it, its name included.
@@ -74,7 +74,7 @@ pub(in crate::engine::namespace) fn enter<'t>(
         }
         let Some((last, snapshot)) = names.next().filter(|_| name == SNAPSHOT_DIR) else { break };
         let Some(record) = snapshots::get(tables, directory, snapshot)? else { break };
-        let past = Past::of(tables, directory, &record);
+        let past = SnapshotView::of(tables, directory, &record);
         return Ok(Some(Entered { past, directory, depth: last + 1 }));
     }
     Ok(None)

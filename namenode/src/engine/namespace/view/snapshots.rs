@@ -4,7 +4,7 @@ use doldam_proto::file::FileStatus;
 use doldam_proto::id::InodeId;
 
 use super::{ListPage, past_status};
-use crate::engine::namespace::snapshot::snapshot_view::Past;
+use crate::engine::namespace::snapshot::snapshot_view::SnapshotView;
 use crate::engine::records::{BREAK, CONTINUE, snapshots};
 use crate::engine::tables::{StoreError, Tables};
 
@@ -26,7 +26,7 @@ pub(super) fn list(
         CONTINUE
     })?;
     let status = |(name, record): (String, doldam_proto::wire::SnapshotRecord)| {
-        let past = Past::of(tables, directory, &record);
+        let past = SnapshotView::of(tables, directory, &record);
         let status = past_status(&past, name, directory)?;
         Ok(FileStatus { created_ms: record.created_ms, ..status })
     };

@@ -16,7 +16,7 @@ use super::truncated_blocks::put_aside;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{not_found, parse, place};
 use crate::engine::namespace::snapshot::visibility;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::view::status_of;
 use crate::engine::records::{blocks, children, damaged, inodes, leases, pending};
 use crate::engine::tables::{StoreError, Table, Tables};
@@ -26,30 +26,30 @@ use crate::engine::tables::{StoreError, Table, Tables};
 ///
 /// A block that the new bytes fall into gets a generation beside the one it has.
 pub(crate) fn append(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &AppendCommand,
 ) -> Result<Kind, NamespaceError> {
-    let client = draft.client()?;
+    let client = txn.client()?;
     let path = parse(&command.path)?;
     if command.holder.len() > TEXT_BYTES_MAX {
         let why = format!("{} bytes are more than {TEXT_BYTES_MAX}", command.holder.len());
         return Err(FsError::InvalidArgument { field: "holder".to_owned(), why }.into());
     }
-    let (id, inode) = closed_file(draft, &path, command)?;
+    let (id, inode) = closed_file(txn, &path, command)?;
     let file = inode.file.clone().unwrap_or_default();
     let length = end_of(&file, command)?;
     // A block that a snapshot sees is not cut: its start is written again into another.
     let inside = length % file.block_bytes.max(1);
     let is_cut = command.truncate && inside != 0 && length < file.length;
-    let again = if is_cut && is_seen(draft, id)? { inside } else { 0 };
+    let again = if is_cut && is_seen(txn, id)? { inside } else { 0 };
     let goes_on = length - again;
-    let tail = tail_of(&draft.set, id, &file, goes_on)?;
+    let tail = tail_of(&txn.set, id, &file, goes_on)?;
     if !command.truncate {
-        draft.room_wanted = Some((InodeId(inode.parent_id), u64::from(file.replication)));
+        txn.room_wanted = Some((InodeId(inode.parent_id), u64::from(file.replication)));
     }
     let mut outcome = AppendOutcome { length: goes_on, again, ..AppendOutcome::default() };
     if let Some((index, before)) = &tail {
-        let generation = open_tail(draft, &path, command, before)?;
+        let generation = open_tail(txn, &path, command, before)?;
         let open = OpenBlock {
             generation,
             targets: command.tail_targets.clone(),
@@ -57,7 +57,7 @@ pub(crate) fn append(
             commit: None,
         };
         let after = BlockRecord { open: Some(open), last_generation: generation, ..before.clone() };
-        blocks::put(&mut draft.set, id, *index, &after);
+        blocks::put(&mut txn.set, id, *index, &after);
         outcome.block_id = before.block_id;
         outcome.generation = generation;
         outcome.targets.clone_from(&command.tail_targets);
@@ -73,42 +73,42 @@ pub(crate) fn append(
         visible: true,
         untouched: true,
         least_length: length,
-        aside_count: put_aside(draft, id, first_cut)?,
+        aside_count: put_aside(txn, id, first_cut)?,
         ..PendingWrite::default()
     };
     let record = InodeRecord { file: Some(FileRecord { pending: Some(write), ..file }), ..inode };
-    inodes::put(&mut draft.set, id, &record);
-    leases::put(&mut draft.set, client, id);
+    inodes::put(&mut txn.set, id, &record);
+    leases::put(&mut txn.set, client, id);
     outcome.status = Some(status_of(path.as_str().to_owned(), id, &record)?.into());
     Ok(Kind::Append(outcome))
 }
 
 /// Whether a snapshot sees the file as it is.
-fn is_seen(draft: &Draft<'_>, id: InodeId) -> Result<bool, StoreError> {
-    Ok(draft.counters.snapshots > 0 && visibility::is_seen(draft.set.base(), id)?)
+fn is_seen(txn: &Transaction<'_>, id: InodeId) -> Result<bool, StoreError> {
+    Ok(txn.counters.snapshots > 0 && visibility::is_seen(txn.set.base(), id)?)
 }
 
 /// The file at `path`, if nobody writes it.
 fn closed_file(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     path: &FsPath,
     command: &AppendCommand,
 ) -> Result<(InodeId, InodeRecord), NamespaceError> {
     let is_directory = || FsError::IsADirectory { path: path.as_str().to_owned() };
-    let place = place(&draft.set, path)?.ok_or_else(is_directory)?;
-    let found = children::get(&draft.set, place.parent, place.name)?;
+    let place = place(&txn.set, path)?.ok_or_else(is_directory)?;
+    let found = children::get(&txn.set, place.parent, place.name)?;
     let id = found.ok_or_else(|| not_found(path))?;
     let expected = command.expected_inode_id;
     if expected != 0 && expected != id.0 {
         return Err(FsError::FileChanged { path: path.as_str().to_owned() }.into());
     }
-    let record = inodes::require(&draft.set, id)?;
+    let record = inodes::require(&txn.set, id)?;
     let file = record.file.as_ref().ok_or_else(is_directory)?;
     if let Some(write) = &file.pending {
         return Err(lease_held(path, write).into());
     }
-    if let Some(other) = pending::get(&draft.set, place.parent, place.name)? {
-        free_the_path(draft, path, other, command.take_over)?;
+    if let Some(other) = pending::get(&txn.set, place.parent, place.name)? {
+        free_the_path(txn, path, other, command.take_over)?;
     }
     Ok((id, record))
 }
@@ -145,7 +145,7 @@ pub(crate) fn tail_of(
 
 /// Checks that the nodes were chosen for this very block; answers its new generation.
 fn open_tail(
-    draft: &Draft<'_>,
+    txn: &Transaction<'_>,
     path: &FsPath,
     command: &AppendCommand,
     before: &BlockRecord,
@@ -158,7 +158,7 @@ fn open_tail(
         let path = path.as_str().to_owned();
         return Err(FsError::NoDatanodes { path, refusals: Vec::new() }.into());
     }
-    check_targets(draft, "tail_targets", targets)?;
+    check_targets(txn, "tail_targets", targets)?;
     let are_first = targets.starts_with(holders);
     if !are_first || !holders.iter().all(|node| before.replicas.contains(node)) {
         let why = "are not the first targets, or not all of them have the block".to_owned();

@@ -18,7 +18,7 @@ use super::truncated_blocks::is_aside;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::block_map::replica_index;
 use crate::engine::namespace::resolve::ascend;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{block_owners, blocks, damaged, inodes};
 use crate::engine::tables::Table;
 
@@ -28,18 +28,18 @@ pub(crate) const FIRST_GENERATION: Generation = Generation(1);
 /// Commits what is finished, then gives the write a block at `index`: any free index, or that of
 /// the uncommitted block it names as replaced, whose targets are told to drop what they have of it.
 pub(crate) fn allocate(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &AllocateBlockCommand,
 ) -> Result<Kind, NamespaceError> {
-    let mut write = require_write(draft, command.inode_id)?;
-    commit_and_note(draft, &mut write, &command.commits)?;
+    let mut write = require_write(txn, command.inode_id)?;
+    commit_and_note(txn, &mut write, &command.commits)?;
     let index = command.index;
     if index >= FILE_BLOCKS_MAX {
         let why = format!("{index} is not below {FILE_BLOCKS_MAX}; use larger blocks");
         return Err(FsError::InvalidArgument { field: "index".to_owned(), why }.into());
     }
     let replaced = command.replaces_block_id;
-    match blocks::get(&draft.set, write.id, index)? {
+    match blocks::get(&txn.set, write.id, index)? {
         None if replaced == 0 => {}
         None => {
             let why = format!("is to be replaced, but there is no block at index {index}");
@@ -50,7 +50,7 @@ pub(crate) fn allocate(
                 && !existing.committed
                 && existing.flushed.is_none() =>
         {
-            remove(draft, write.id, index, &existing)?;
+            remove(txn, write.id, index, &existing)?;
         }
         Some(existing) => {
             let state = match (existing.committed, &existing.flushed) {
@@ -63,14 +63,13 @@ pub(crate) fn allocate(
         }
     }
     if command.targets.is_empty() {
-        let path = ascend(&draft.set, write.id, &write.inode)?.for_people();
+        let path = ascend(&txn.set, write.id, &write.inode)?.for_people();
         return Err(FsError::NoDatanodes { path, refusals: Vec::new() }.into());
     }
-    check_targets(draft, "targets", &command.targets)?;
+    check_targets(txn, "targets", &command.targets)?;
     let wanted = write.file.replication;
-    draft.room_wanted = Some((InodeId(write.inode.parent_id), u64::from(wanted)));
-    let (block, generation) =
-        put_new_block(draft, write.id, index, wanted, command.targets.clone());
+    txn.room_wanted = Some((InodeId(write.inode.parent_id), u64::from(wanted)));
+    let (block, generation) = put_new_block(txn, write.id, index, wanted, command.targets.clone());
     let outcome = AllocateOutcome {
         block_id: block.0,
         generation: generation.0,
@@ -81,24 +80,24 @@ pub(crate) fn allocate(
 
 /// Commits finished blocks.
 pub(crate) fn commit_blocks(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &CommitBlocksCommand,
 ) -> Result<Kind, NamespaceError> {
-    let mut write = require_write(draft, command.inode_id)?;
-    commit_and_note(draft, &mut write, &command.commits)?;
+    let mut write = require_write(txn, command.inode_id)?;
+    commit_and_note(txn, &mut write, &command.commits)?;
     Ok(Kind::Done(Done {}))
 }
 
 /// Commits `commits` of a write that goes on, and notes how far it has come.
 fn commit_and_note(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     write: &mut Write,
     commits: &[wire::BlockCommit],
 ) -> Result<(), NamespaceError> {
     let before = write.inode.reach;
-    commit_all(draft, write, commits)?;
+    commit_all(txn, write, commits)?;
     if write.inode.reach != before {
-        inodes::put(&mut draft.set, write.id, &write.inode);
+        inodes::put(&mut txn.set, write.id, &write.inode);
     }
     Ok(())
 }
@@ -106,7 +105,7 @@ fn commit_and_note(
 /// Commits each of `commits`. What was committed before with the same content is left as it is. How far the write has
 /// come is for the caller to store with the inode.
 pub(crate) fn commit_all(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     write: &mut Write,
     commits: &[wire::BlockCommit],
 ) -> Result<(), NamespaceError> {
@@ -116,7 +115,7 @@ pub(crate) fn commit_all(
     }
     for commit in commits {
         let commit = BlockCommit::try_from(commit.clone()).map_err(FsError::from)?;
-        let index = commit_one(draft, write, &commit)?;
+        let index = commit_one(txn, write, &commit)?;
         let end = u64::from(index) * write.file.block_bytes + commit.length;
         write.inode.reach = write.inode.reach.max(end);
     }
@@ -125,11 +124,11 @@ pub(crate) fn commit_all(
 
 /// Commits a block; answers where it is.
 fn commit_one(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     write: &Write,
     commit: &BlockCommit,
 ) -> Result<u32, NamespaceError> {
-    let (index, before) = own_block(draft, write, commit.id, commit.generation)?;
+    let (index, before) = own_block(txn, write, commit.id, commit.generation)?;
     let wire = wire::BlockCommit::from(commit.clone());
     let writing = in_progress(&before);
     if writing.is_none_or(|writing| writing.generation != commit.generation.0) {
@@ -139,7 +138,7 @@ fn commit_one(
         };
         return refuse_unless_same(&wire, earlier, &before).map(|()| index);
     }
-    check_content(draft, write, index, commit)?;
+    check_content(txn, write, index, commit)?;
     if commit.length < floor(&before) {
         let why = format!("has fewer than the {} bytes it starts with", floor(&before));
         return Err(mismatch_of(commit, why).into());
@@ -150,14 +149,14 @@ fn commit_one(
             open.commit = Some(wire);
         }
         Some(_) | None => {
-            after = promoted(draft, &before, &wire);
+            after = promoted(txn, &before, &wire);
             // Until the next flush readers see what they saw.
             let shown = before.flushed.clone().or_else(|| as_flushed(&before));
             after.flushed = shown.map(|shown| wire::FlushedBlock { nodes: Vec::new(), ..shown });
         }
     }
-    blocks::put(&mut draft.set, write.id, index, &after);
-    replica_index::update(draft, Some(&before), Some(&after))?;
+    blocks::put(&mut txn.set, write.id, index, &after);
+    replica_index::update(txn, Some(&before), Some(&after))?;
     Ok(index)
 }
 
@@ -195,12 +194,12 @@ fn as_flushed(block: &BlockRecord) -> Option<wire::FlushedBlock> {
 
 /// The block `id` of a write, and where it is.
 pub(crate) fn own_block(
-    draft: &Draft<'_>,
+    txn: &Transaction<'_>,
     write: &Write,
     id: BlockId,
     generation: Generation,
 ) -> Result<(u32, BlockRecord), NamespaceError> {
-    let index = match block_owners::get(&draft.set, id)? {
+    let index = match block_owners::get(&txn.set, id)? {
         Some((owner, index)) if owner == write.id && !is_aside(index) => index,
         Some(_) | None => {
             let (block, generation) = (id.0, generation.0);
@@ -209,7 +208,7 @@ pub(crate) fn own_block(
         }
     };
     let missing = || damaged(Table::Blocks, format!("block {id} is not where it should be"));
-    let record = blocks::get(&draft.set, write.id, index)?
+    let record = blocks::get(&txn.set, write.id, index)?
         .filter(|block| block.block_id == id.0)
         .ok_or_else(missing)?;
     Ok((index, record))
@@ -217,7 +216,7 @@ pub(crate) fn own_block(
 
 /// Checks what a writer says of the bytes of a block, as far as it can be checked.
 pub(crate) fn check_content(
-    draft: &Draft<'_>,
+    txn: &Transaction<'_>,
     write: &Write,
     index: u32,
     commit: &BlockCommit,
@@ -232,7 +231,7 @@ pub(crate) fn check_content(
         return Err(mismatch_of(commit, why));
     }
     let nodes: Vec<u32> = commit.nodes.iter().map(|node| node.0).collect();
-    check_targets(draft, "node_ids", &nodes)
+    check_targets(txn, "node_ids", &nodes)
 }
 
 /// Refuses a commit.
@@ -242,13 +241,13 @@ pub(crate) fn mismatch_of(commit: &BlockCommit, why: String) -> FsError {
 
 /// Puts a new block where there is none.
 pub(crate) fn put_new_block(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     inode: InodeId,
     index: u32,
     wanted: u32,
     targets: Vec<u32>,
 ) -> (BlockId, Generation) {
-    let block = draft.next_block();
+    let block = txn.next_block();
     let record = BlockRecord {
         block_id: block.0,
         generation: FIRST_GENERATION.0,
@@ -256,26 +255,30 @@ pub(crate) fn put_new_block(
         replicas: targets,
         ..BlockRecord::default()
     };
-    blocks::put(&mut draft.set, inode, index, &record);
-    block_owners::put(&mut draft.set, block, inode, index);
+    blocks::put(&mut txn.set, inode, index, &record);
+    block_owners::put(&mut txn.set, block, inode, index);
     (block, FIRST_GENERATION)
 }
 
 /// Removes a block; all that is there of it is dropped.
 pub(crate) fn remove(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     inode: InodeId,
     index: u32,
     block: &BlockRecord,
 ) -> Result<(), NamespaceError> {
-    blocks::delete(&mut draft.set, inode, index);
-    block_owners::delete(&mut draft.set, BlockId(block.block_id));
-    drop_all(draft, block);
-    replica_index::update(draft, Some(block), None)
+    blocks::delete(&mut txn.set, inode, index);
+    block_owners::delete(&mut txn.set, BlockId(block.block_id));
+    drop_all(txn, block);
+    replica_index::update(txn, Some(block), None)
 }
 
 /// Checks a list of nodes: each known, none twice, not too many.
-pub(crate) fn check_targets(draft: &Draft<'_>, field: &str, nodes: &[u32]) -> Result<(), FsError> {
+pub(crate) fn check_targets(
+    txn: &Transaction<'_>,
+    field: &str,
+    nodes: &[u32],
+) -> Result<(), FsError> {
     let refuse = |why| Err(FsError::InvalidArgument { field: field.to_owned(), why });
     if nodes.len() > REPLICATION_MAX as usize {
         return refuse(format!("{} nodes are more than {REPLICATION_MAX}", nodes.len()));
@@ -284,7 +287,7 @@ pub(crate) fn check_targets(draft: &Draft<'_>, field: &str, nodes: &[u32]) -> Re
         if nodes[..position].contains(node) {
             return refuse(format!("datanode {node} is named twice"));
         }
-        if !draft.knows_node(*node) {
+        if !txn.knows_node(*node) {
             return refuse(format!("datanode {node} never registered"));
         }
     }

@@ -9,8 +9,8 @@ use super::block::commit_all;
 use super::content::{Content, Purpose, settle};
 use super::lease::{Write, release, require_write};
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::resolve::{Ascent, ascend};
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::resolve::{AncestorPath, ascend};
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::view::status_of;
 use crate::engine::records::{children, inodes, pending};
 
@@ -19,33 +19,33 @@ use crate::engine::records::{children, inodes, pending};
 /// Blocks allocated beyond the end and never committed are removed; their targets drop what they
 /// have.
 pub(crate) fn complete(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &CompleteCommand,
 ) -> Result<Kind, NamespaceError> {
-    let mut write = require_write(draft, command.inode_id)?;
-    commit_all(draft, &mut write, &command.commits)?;
+    let mut write = require_write(txn, command.inode_id)?;
+    commit_all(txn, &mut write, &command.commits)?;
     check_length(&write, command.length)?;
-    let content = settle(draft, &write, command.length, Purpose::Close)?;
-    let path = path_of_write(draft, &write)?;
+    let content = settle(txn, &write, command.length, Purpose::Close)?;
+    let path = path_of_write(txn, &write)?;
     if !write.pending.visible {
-        link(draft, &write, &path)?;
+        link(txn, &write, &path)?;
     }
     let under_replicated_blocks = content.under_replicated;
-    let record = close(draft, write, command.length, &content)?;
+    let record = close(txn, write, command.length, &content)?;
     let status = status_of(path, InodeId(command.inode_id), &record)?;
     Ok(Kind::Complete(CompleteOutcome { status: Some(status.into()), under_replicated_blocks }))
 }
 
 /// Ends a write with the file as its blocks are. Answers its record.
 pub(crate) fn close(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     write: Write,
     length: u64,
     content: &Content,
 ) -> Result<InodeRecord, NamespaceError> {
-    release(draft, write.id, &write.inode)?;
+    release(txn, write.id, &write.inode)?;
     let record = InodeRecord {
-        modified_ms: draft.time_ms,
+        modified_ms: txn.time_ms,
         reach: 0,
         file: Some(FileRecord {
             length,
@@ -57,7 +57,7 @@ pub(crate) fn close(
         }),
         ..write.inode
     };
-    inodes::put(&mut draft.set, write.id, &record);
+    inodes::put(&mut txn.set, write.id, &record);
     Ok(record)
 }
 
@@ -80,13 +80,16 @@ pub(crate) fn cuts_with(write: &Write, length: u64) -> u32 {
 }
 
 /// Where the file of a write is, or will be.
-pub(crate) fn path_of_write(draft: &Draft<'_>, write: &Write) -> Result<String, NamespaceError> {
-    match ascend(&draft.set, write.id, &write.inode)? {
-        Ascent::Path(path) => Ok(path),
-        unlinked @ Ascent::Unlinked(_) => {
+pub(crate) fn path_of_write(
+    txn: &Transaction<'_>,
+    write: &Write,
+) -> Result<String, NamespaceError> {
+    match ascend(&txn.set, write.id, &write.inode)? {
+        AncestorPath::Path(path) => Ok(path),
+        unlinked @ AncestorPath::Unlinked(_) => {
             Err(FsError::NotFound { path: unlinked.for_people() }.into())
         }
-        too_deep @ Ascent::BeyondLimits(_) => {
+        too_deep @ AncestorPath::BeyondLimits(_) => {
             let why = "a directory above was moved, and no path is as long any more".to_owned();
             Err(FsError::InvalidPath { path: too_deep.for_people(), why }.into())
         }
@@ -94,20 +97,24 @@ pub(crate) fn path_of_write(draft: &Draft<'_>, write: &Write) -> Result<String, 
 }
 
 /// Gives a file its name, in the place of another if its writer asked for that.
-pub(crate) fn link(draft: &mut Draft<'_>, write: &Write, path: &str) -> Result<(), NamespaceError> {
+pub(crate) fn link(
+    txn: &mut Transaction<'_>,
+    write: &Write,
+    path: &str,
+) -> Result<(), NamespaceError> {
     let parent = InodeId(write.inode.parent_id);
-    match children::get(&draft.set, parent, &write.inode.name)? {
-        Some(existing) => replace_file(draft, existing, path, &write.pending)?,
+    match children::get(&txn.set, parent, &write.inode.name)? {
+        Some(existing) => replace_file(txn, existing, path, &write.pending)?,
         None if !write.pending.expected_digest.is_empty() => {
             return Err(FsError::NotFound { path: path.to_owned() }.into());
         }
-        None => draft.replaces_none = write.pending.replaces,
+        None => txn.replaces_none = write.pending.replaces,
     }
     let key = pending::key(&write.inode.name, &write.pending, write.id);
-    pending::delete(&mut draft.set, parent, &key);
-    children::put(&mut draft.set, parent, &write.inode.name, write.id);
-    draft.counters.files += 1;
-    draft.touch_directory(parent)
+    pending::delete(&mut txn.set, parent, &key);
+    children::put(&mut txn.set, parent, &write.inode.name, write.id);
+    txn.counters.files += 1;
+    txn.touch_directory(parent)
 }
 
 /// Refuses to replace a file that is not the one its writer knows, if one is `expected`.
@@ -124,12 +131,12 @@ pub(crate) fn check_expected(
 
 /// Unlinks the file that the new one replaces.
 fn replace_file(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     existing: InodeId,
     path: &str,
     write: &PendingWrite,
 ) -> Result<(), NamespaceError> {
-    let record = inodes::require(&draft.set, existing)?;
+    let record = inodes::require(&txn.set, existing)?;
     let Some(file) = &record.file else {
         return Err(FsError::IsADirectory { path: path.to_owned() }.into());
     };
@@ -137,8 +144,8 @@ fn replace_file(
         return Err(FsError::AlreadyExists { path: path.to_owned() }.into());
     }
     check_expected(path, file, &write.expected_digest)?;
-    draft.count_unlinked(&record)?;
-    Ok(draft.discard(existing, record)?)
+    txn.count_unlinked(&record)?;
+    Ok(txn.discard(existing, record)?)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::block_map::replica_index;
 use crate::engine::namespace::resolve::{not_found, parse, place};
 use crate::engine::namespace::snapshot::copy_on_write;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::tree::delete::unlink;
 use crate::engine::namespace::view::status_of;
 use crate::engine::records::{CONTINUE, block_owners, blocks, children, inodes};
@@ -30,14 +30,14 @@ use crate::engine::records::{CONTINUE, block_owners, blocks, children, inodes};
 /// Appends the blocks of a write to a file, in the place of the part of a block that it ends in, and deletes the files
 /// whose bytes they have.
 pub(crate) fn concat(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &ConcatCommand,
 ) -> Result<Kind, NamespaceError> {
-    let mut write = require_write(draft, command.inode_id)?;
-    commit_all(draft, &mut write, &command.commits)?;
+    let mut write = require_write(txn, command.inode_id)?;
+    commit_all(txn, &mut write, &command.commits)?;
     let none = || FsError::InvalidArgument { field: "target".to_owned(), why: "none".to_owned() };
-    let (path, target) = unchanged(draft, command.target.as_ref().ok_or_else(none)?)?;
-    check_sources(draft, target.id, &command.sources)?;
+    let (path, target) = unchanged(txn, command.target.as_ref().ok_or_else(none)?)?;
+    check_sources(txn, target.id, &command.sources)?;
     if write.file.block_bytes != target.file.block_bytes || write.pending.visible {
         let why = format!(
             "the write {} is no end of a file with blocks of {}",
@@ -45,12 +45,12 @@ pub(crate) fn concat(
         );
         return Err(FsError::InvalidArgument { field: "inode_id".to_owned(), why }.into());
     }
-    hand_over(draft, &write, &target)?;
-    give_up(draft, write.id, write.inode)?;
+    hand_over(txn, &write, &target)?;
+    give_up(txn, write.id, write.inode)?;
     let Content { digest, block_count, under_replicated } =
-        settle(draft, &target, command.length, Purpose::Close)?;
+        settle(txn, &target, command.length, Purpose::Close)?;
     let record = InodeRecord {
-        modified_ms: draft.time_ms,
+        modified_ms: txn.time_ms,
         file: Some(FileRecord {
             length: command.length,
             digest: digest.to_bytes(),
@@ -59,9 +59,9 @@ pub(crate) fn concat(
         }),
         ..target.inode
     };
-    inodes::put(&mut draft.set, target.id, &record);
+    inodes::put(&mut txn.set, target.id, &record);
     for source in &command.sources {
-        delete(draft, &parse(&source.path)?)?;
+        delete(txn, &parse(&source.path)?)?;
     }
     let status = status_of(path.as_str().to_owned(), target.id, &record)?;
     let under_replicated_blocks = under_replicated;
@@ -69,15 +69,18 @@ pub(crate) fn concat(
 }
 
 /// The closed file that `expected` describes, as if it was being written.
-fn unchanged(draft: &Draft<'_>, expected: &ConcatFile) -> Result<(FsPath, Write), NamespaceError> {
+fn unchanged(
+    txn: &Transaction<'_>,
+    expected: &ConcatFile,
+) -> Result<(FsPath, Write), NamespaceError> {
     let path = parse(&expected.path)?;
     let text = || path.as_str().to_owned();
-    let Some(place) = place(&draft.set, &path)? else {
+    let Some(place) = place(&txn.set, &path)? else {
         return Err(FsError::IsADirectory { path: text() }.into());
     };
-    let found = children::get(&draft.set, place.parent, place.name)?;
+    let found = children::get(&txn.set, place.parent, place.name)?;
     let id = found.ok_or_else(|| not_found(&path))?;
-    let inode = inodes::require(&draft.set, id)?;
+    let inode = inodes::require(&txn.set, id)?;
     let Some(file) = inode.file.clone() else {
         return Err(FsError::IsADirectory { path: text() }.into());
     };
@@ -95,7 +98,7 @@ fn unchanged(draft: &Draft<'_>, expected: &ConcatFile) -> Result<(FsPath, Write)
 
 /// Checks that each source is what it was, and none is named twice.
 fn check_sources(
-    draft: &Draft<'_>,
+    txn: &Transaction<'_>,
     target: InodeId,
     sources: &[ConcatFile],
 ) -> Result<(), NamespaceError> {
@@ -106,7 +109,7 @@ fn check_sources(
     }
     let mut seen = BTreeSet::from([target]);
     for source in sources {
-        let (path, file) = unchanged(draft, source)?;
+        let (path, file) = unchanged(txn, source)?;
         if !seen.insert(file.id) {
             return Err(refuse(format!("{path} is named twice")).into());
         }
@@ -115,37 +118,41 @@ fn check_sources(
 }
 
 /// Gives the blocks of `write` to `target`. What that has at their places goes.
-fn hand_over(draft: &mut Draft<'_>, write: &Write, target: &Write) -> Result<(), NamespaceError> {
+fn hand_over(
+    txn: &mut Transaction<'_>,
+    write: &Write,
+    target: &Write,
+) -> Result<(), NamespaceError> {
     let mut moved = Vec::new();
-    blocks::scan(&draft.set, write.id, 0, &mut |index, block| {
+    blocks::scan(&txn.set, write.id, 0, &mut |index, block| {
         moved.push((index, block));
         CONTINUE
     })?;
     for (index, before) in moved {
-        if let Some(replaced) = blocks::get(&draft.set, target.id, index)? {
-            if draft.counters.snapshots > 0 {
-                copy_on_write::put_away(draft, target, index, &replaced);
+        if let Some(replaced) = blocks::get(&txn.set, target.id, index)? {
+            if txn.counters.snapshots > 0 {
+                copy_on_write::put_away(txn, target, index, &replaced);
             } else {
-                remove(draft, target.id, index, &replaced)?;
+                remove(txn, target.id, index, &replaced)?;
             }
         }
         let after = BlockRecord { wanted: target.file.replication, ..before.clone() };
-        blocks::delete(&mut draft.set, write.id, index);
-        blocks::put(&mut draft.set, target.id, index, &after);
-        block_owners::put(&mut draft.set, BlockId(after.block_id), target.id, index);
-        replica_index::update(draft, Some(&before), Some(&after))?;
+        blocks::delete(&mut txn.set, write.id, index);
+        blocks::put(&mut txn.set, target.id, index, &after);
+        block_owners::put(&mut txn.set, BlockId(after.block_id), target.id, index);
+        replica_index::update(txn, Some(&before), Some(&after))?;
     }
     Ok(())
 }
 
 /// Deletes a file whose bytes are elsewhere.
-fn delete(draft: &mut Draft<'_>, path: &FsPath) -> Result<(), NamespaceError> {
-    let place = place(&draft.set, path)?.ok_or_else(|| not_found(path))?;
-    let found = children::get(&draft.set, place.parent, place.name)?;
+fn delete(txn: &mut Transaction<'_>, path: &FsPath) -> Result<(), NamespaceError> {
+    let place = place(&txn.set, path)?.ok_or_else(|| not_found(path))?;
+    let found = children::get(&txn.set, place.parent, place.name)?;
     let inode = found.ok_or_else(|| not_found(path))?;
-    let record = inodes::require(&draft.set, inode)?;
-    draft.touch_directory(place.parent)?;
-    Ok(unlink(draft, &place, inode, record)?)
+    let record = inodes::require(&txn.set, inode)?;
+    txn.touch_directory(place.parent)?;
+    Ok(unlink(txn, &place, inode, record)?)
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::block_map::replica_index;
 use crate::engine::namespace::block_map::replica_index::is_under_replicated;
 use crate::engine::namespace::snapshot::copy_on_write;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{BREAK, CONTINUE, blocks, damaged};
 use crate::engine::tables::{StoreError, Table};
 
@@ -42,36 +42,36 @@ pub(crate) struct Content {
 ///
 /// To close, blocks allocated beyond the end and never committed are removed too.
 pub(crate) fn settle(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     write: &Write,
     length: u64,
     purpose: Purpose,
 ) -> Result<Content, NamespaceError> {
-    let (reader, digest) = read(draft, write, length, purpose)?;
+    let (reader, digest) = read(txn, write, length, purpose)?;
     for (index, before, step) in reader.steps {
         let after = match step {
             // Snapshots may see what is cut off.
-            Step::Remove if is_aside(index) && draft.counters.snapshots > 0 => {
-                copy_on_write::put_away(draft, write, index, &before);
+            Step::Remove if is_aside(index) && txn.counters.snapshots > 0 => {
+                copy_on_write::put_away(txn, write, index, &before);
                 continue;
             }
             Step::Remove => {
-                block::remove(draft, write.id, index, &before)?;
+                block::remove(txn, write.id, index, &before)?;
                 continue;
             }
-            Step::CloseOpen => close_open(draft, &before),
+            Step::CloseOpen => close_open(txn, &before),
             Step::Unflush => BlockRecord { flushed: None, ..before.clone() },
             Step::Promote => {
                 let open = before.open.as_ref();
                 let commit = open.and_then(|open| open.commit.clone());
                 let gone = || damaged(Table::Blocks, "a commit that waited is gone");
                 let commit = commit.ok_or_else(gone)?;
-                draft.committed_late(BlockId(before.block_id));
-                BlockRecord { flushed: None, ..promoted(draft, &before, &commit) }
+                txn.committed_late(BlockId(before.block_id));
+                BlockRecord { flushed: None, ..promoted(txn, &before, &commit) }
             }
         };
-        blocks::put(&mut draft.set, write.id, index, &after);
-        replica_index::update(draft, Some(&before), Some(&after))?;
+        blocks::put(&mut txn.set, write.id, index, &after);
+        replica_index::update(txn, Some(&before), Some(&after))?;
     }
     let (block_count, under_replicated) = (reader.block_count, reader.under_replicated);
     Ok(Content { digest, block_count, under_replicated })
@@ -103,7 +103,7 @@ struct Reader {
 }
 
 fn read(
-    draft: &Draft<'_>,
+    txn: &Transaction<'_>,
     write: &Write,
     length: u64,
     purpose: Purpose,
@@ -128,7 +128,7 @@ fn read(
         steps: Vec::new(),
     };
     let mut refusal = None;
-    blocks::scan(&draft.set, write.id, 0, &mut |index, block| match reader.take(index, block)? {
+    blocks::scan(&txn.set, write.id, 0, &mut |index, block| match reader.take(index, block)? {
         Ok(()) => CONTINUE,
         Err(why) => {
             refusal = Some(why);

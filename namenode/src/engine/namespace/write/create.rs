@@ -21,7 +21,7 @@ use crate::engine::namespace::resolve::{
     Place, already_exists, not_a_directory, not_found, parse, place,
 };
 use crate::engine::namespace::snapshot::refuse_reserved;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::tree::mkdir::make_missing;
 use crate::engine::records::{children, damaged, inodes, leases, pending};
 use crate::engine::tables::Table;
@@ -35,17 +35,17 @@ use crate::engine::tables::Table;
 /// A `shared` write reserves nothing and disturbs nobody: who completes last has the path. Whether the file there may
 /// be replaced, by `overwrite` and `expected_digest`, is decided again at the end.
 pub(crate) fn create(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &CreateCommand,
 ) -> Result<Kind, NamespaceError> {
-    let client = draft.client()?;
+    let client = txn.client()?;
     let path = parse(&command.path)?;
     refuse_reserved(&path)?;
     let durability = check(command)?;
     let permissions = check_permissions(command.permissions)?.unwrap_or(Permissions::FILE);
-    let place = place_of_new_file(draft, &path, command.parents)?;
-    if let Some(existing) = children::get(&draft.set, place.parent, place.name)? {
-        let Some(file) = inodes::require(&draft.set, existing)?.file else {
+    let place = place_of_new_file(txn, &path, command.parents)?;
+    if let Some(existing) = children::get(&txn.set, place.parent, place.name)? {
+        let Some(file) = inodes::require(&txn.set, existing)?.file else {
             return Err(FsError::IsADirectory { path: path.as_str().to_owned() }.into());
         };
         if !command.overwrite {
@@ -57,28 +57,28 @@ pub(crate) fn create(
         {
             return Err(lease_held(&path, write).into());
         }
-        draft.replaces_file = true;
+        txn.replaces_file = true;
     } else if !command.expected_digest.is_empty() {
         return Err(not_found(&path).into());
     }
     if !command.shared
-        && let Some(other) = pending::get(&draft.set, place.parent, place.name)?
+        && let Some(other) = pending::get(&txn.set, place.parent, place.name)?
     {
-        free_the_path(draft, &path, other, command.take_over)?;
+        free_the_path(txn, &path, other, command.take_over)?;
     }
 
-    let inode = draft.next_inode();
+    let inode = txn.next_inode();
     let write = PendingWrite {
         client_id: client.to_bytes(),
         holder: command.holder.clone(),
         overwrite: command.overwrite,
         shared: command.shared,
         expected_digest: command.expected_digest.clone(),
-        replaces: draft.replaces_file,
+        replaces: txn.replaces_file,
         ..PendingWrite::default()
     };
     let key = pending::key(place.name, &write, inode);
-    pending::put(&mut draft.set, place.parent, &key, inode);
+    pending::put(&mut txn.set, place.parent, &key, inode);
     let record = InodeRecord {
         file: Some(FileRecord {
             replication: command.replication,
@@ -87,19 +87,19 @@ pub(crate) fn create(
             pending: Some(write),
             ..FileRecord::default()
         }),
-        ..draft.new_record(place.parent, place.name, permissions)?
+        ..txn.new_record(place.parent, place.name, permissions)?
     };
-    inodes::put(&mut draft.set, inode, &record);
-    leases::put(&mut draft.set, client, inode);
+    inodes::put(&mut txn.set, inode, &record);
+    leases::put(&mut txn.set, client, inode);
     let mut outcome = CreateOutcome { inode_id: inode.0, ..CreateOutcome::default() };
     if command.allocate_first {
         if command.first_targets.is_empty() {
             return Err(no_datanodes(&path).into());
         }
-        check_targets(draft, "first_targets", &command.first_targets)?;
-        draft.room_wanted = Some((place.parent, u64::from(command.replication)));
+        check_targets(txn, "first_targets", &command.first_targets)?;
+        txn.room_wanted = Some((place.parent, u64::from(command.replication)));
         let targets = command.first_targets.clone();
-        let (block, generation) = put_new_block(draft, inode, 0, command.replication, targets);
+        let (block, generation) = put_new_block(txn, inode, 0, command.replication, targets);
         outcome.block_id = block.0;
         outcome.generation = generation.0;
         outcome.targets.clone_from(&command.first_targets);
@@ -158,18 +158,18 @@ pub(crate) fn check_block_bytes(block_bytes: u64) -> Result<(), FsError> {
 }
 
 fn place_of_new_file<'p>(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     path: &'p FsPath,
     parents: bool,
 ) -> Result<Place<'p>, NamespaceError> {
     let is_root = || FsError::IsADirectory { path: path.as_str().to_owned() };
     if !parents {
-        return place(&draft.set, path)?.ok_or_else(|| is_root().into());
+        return place(&txn.set, path)?.ok_or_else(|| is_root().into());
     }
     let mut names = path.components();
     let name = names.next_back().ok_or_else(is_root)?;
-    let (parent, created) = make_missing(draft, path, names, Permissions::DIRECTORY)?;
-    if !created && inodes::require(&draft.set, parent)?.file.is_some() {
+    let (parent, created) = make_missing(txn, path, names, Permissions::DIRECTORY)?;
+    if !created && inodes::require(&txn.set, parent)?.file.is_some() {
         return Err(not_a_directory(path, path.components().count() - 1).into());
     }
     Ok(Place { parent, name })
@@ -177,21 +177,21 @@ fn place_of_new_file<'p>(
 
 /// Gives up the write `other` of this path if it may be, and refuses otherwise.
 pub(crate) fn free_the_path(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     path: &FsPath,
     other: InodeId,
     take_over: bool,
 ) -> Result<(), NamespaceError> {
-    let record = inodes::require(&draft.set, other)?;
+    let record = inodes::require(&txn.set, other)?;
     let write = record.file.as_ref().and_then(|file| file.pending.as_ref());
     let Some(write) = write else {
         let what = format!("inode {other} is reserved a path but not being written");
         return Err(damaged(Table::Pending, what).into());
     };
-    if !take_over && write.client_id != draft.client()?.0.as_slice() {
+    if !take_over && write.client_id != txn.client()?.0.as_slice() {
         return Err(lease_held(path, write).into());
     }
-    give_up(draft, other, record)
+    give_up(txn, other, record)
 }
 
 /// Somebody writes the file at `path`.

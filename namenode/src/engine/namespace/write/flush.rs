@@ -14,7 +14,7 @@ use super::content::{Purpose, settle};
 use super::lease::{Write, require_write};
 use super::open_block::{drop_written, in_progress, newest};
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::view::status_of;
 use crate::engine::records::{blocks, inodes};
 
@@ -22,18 +22,21 @@ use crate::engine::records::{blocks, inodes};
 /// now on if it had none, in the place of another if its writer asked for that.
 ///
 /// The write goes on. What an append cut off is gone.
-pub(crate) fn flush(draft: &mut Draft<'_>, command: &FlushCommand) -> Result<Kind, NamespaceError> {
-    let mut write = require_write(draft, command.inode_id)?;
-    commit_all(draft, &mut write, &command.commits)?;
+pub(crate) fn flush(
+    txn: &mut Transaction<'_>,
+    command: &FlushCommand,
+) -> Result<Kind, NamespaceError> {
+    let mut write = require_write(txn, command.inode_id)?;
+    commit_all(txn, &mut write, &command.commits)?;
     if let Some(open) = &command.open {
         let open = BlockCommit::try_from(open.clone()).map_err(FsError::from)?;
-        note_open(draft, &write, &open, command.synced)?;
+        note_open(txn, &write, &open, command.synced)?;
     }
     check_length(&write, command.length)?;
-    let content = settle(draft, &write, command.length, Purpose::Flush)?;
-    let path = path_of_write(draft, &write)?;
+    let content = settle(txn, &write, command.length, Purpose::Flush)?;
+    let path = path_of_write(txn, &write)?;
     if !write.pending.visible {
-        link(draft, &write, &path)?;
+        link(txn, &write, &path)?;
     }
     let cuts = cuts_with(&write, command.length);
     let pending = PendingWrite {
@@ -44,7 +47,7 @@ pub(crate) fn flush(draft: &mut Draft<'_>, command: &FlushCommand) -> Result<Kin
         ..write.pending
     };
     let record = InodeRecord {
-        modified_ms: draft.time_ms,
+        modified_ms: txn.time_ms,
         file: Some(FileRecord {
             length: command.length,
             digest: content.digest.to_bytes(),
@@ -55,7 +58,7 @@ pub(crate) fn flush(draft: &mut Draft<'_>, command: &FlushCommand) -> Result<Kin
         }),
         ..write.inode
     };
-    inodes::put(&mut draft.set, write.id, &record);
+    inodes::put(&mut txn.set, write.id, &record);
     let status = status_of(path, write.id, &record)?;
     Ok(Kind::Flush(FlushOutcome { status: Some(status.into()) }))
 }
@@ -63,12 +66,12 @@ pub(crate) fn flush(draft: &mut Draft<'_>, command: &FlushCommand) -> Result<Kin
 /// Notes how far the block is that is being written, and whether that is on stable storage. Who has an older part of
 /// it, and is no longer written to, drops that; not what is on stable storage until more is.
 fn note_open(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     write: &Write,
     open: &BlockCommit,
     is_synced: bool,
 ) -> Result<(), NamespaceError> {
-    let (index, before) = own_block(draft, write, open.id, open.generation)?;
+    let (index, before) = own_block(txn, write, open.id, open.generation)?;
     let Some(writing) = in_progress(&before) else {
         return Err(mismatch_of(open, "is finished".to_owned()).into());
     };
@@ -76,7 +79,7 @@ fn note_open(
         let why = format!("is of generation {} by now", writing.generation);
         return Err(mismatch_of(open, why).into());
     }
-    check_content(draft, write, index, open)?;
+    check_content(txn, write, index, open)?;
     let wire = wire::BlockCommit::from(open.clone());
     if let Some(node) = wire.node_ids.iter().find(|node| !writing.targets.contains(node)) {
         let why = format!("datanode {node} is not written to");
@@ -93,7 +96,7 @@ fn note_open(
     others.sort_unstable();
     others.dedup();
     others.retain(|node| !stays(node));
-    drop_written(draft, &before, newest(&before) - 1, &others);
+    drop_written(txn, &before, newest(&before) - 1, &others);
     let flushed = FlushedBlock {
         generation: wire.generation,
         length: wire.length,
@@ -103,7 +106,7 @@ fn note_open(
     };
     let synced = if is_synced { Some(flushed.clone()) } else { before.synced.clone() };
     let after = BlockRecord { flushed: Some(flushed), synced, ..before };
-    blocks::put(&mut draft.set, write.id, index, &after);
+    blocks::put(&mut txn.set, write.id, index, &after);
     Ok(())
 }
 

@@ -11,7 +11,7 @@ use doldam_proto::wire::{
 
 use super::lease_recovery;
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{BREAK, CONTINUE, damaged, inodes, leases, pending};
 use crate::engine::tables::{Table, Tables};
 
@@ -28,9 +28,9 @@ pub(crate) struct Write {
 }
 
 /// The write `inode`, if the client of this command holds it.
-pub(crate) fn require_write(draft: &Draft<'_>, inode: u64) -> Result<Write, NamespaceError> {
-    let client = draft.client()?;
-    match find_write(&draft.set, InodeId(inode))? {
+pub(crate) fn require_write(txn: &Transaction<'_>, inode: u64) -> Result<Write, NamespaceError> {
+    let client = txn.client()?;
+    match find_write(&txn.set, InodeId(inode))? {
         Some(write) if write.pending.client_id == client.0.as_slice() => Ok(write),
         Some(_) | None => Err(FsError::LeaseLost { inode }.into()),
     }
@@ -49,17 +49,17 @@ pub(crate) fn find_write(
 
 /// Gives up a write at its client's wish.
 pub(crate) fn abandon(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: AbandonCommand,
 ) -> Result<Kind, NamespaceError> {
-    let write = require_write(draft, command.inode_id)?;
-    end(draft, write)?;
+    let write = require_write(txn, command.inode_id)?;
+    end(txn, write)?;
     Ok(Kind::Done(Done {}))
 }
 
 /// Gives up what a silent client was writing: all of it, or a slice if it is much.
 pub(crate) fn expire(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &ExpireLeaseCommand,
 ) -> Result<Kind, NamespaceError> {
     let client = ClientId::from_slice(&command.client_id).ok_or_else(|| {
@@ -72,7 +72,7 @@ pub(crate) fn expire(
     }
     let mut writes = Vec::new();
     let mut more = false;
-    leases::scan(&draft.set, client, &mut |inode| {
+    leases::scan(&txn.set, client, &mut |inode| {
         if writes.len() == EXPIRED_WRITES_MAX {
             more = true;
             return BREAK;
@@ -82,46 +82,46 @@ pub(crate) fn expire(
     })?;
     for inode in &writes {
         let none = || damaged(Table::Leases, format!("inode {inode} has a lease and no writer"));
-        let write = find_write(&draft.set, *inode)?.ok_or_else(none)?;
-        end(draft, write)?;
+        let write = find_write(&txn.set, *inode)?.ok_or_else(none)?;
+        end(txn, write)?;
     }
     Ok(Kind::Garbage(GarbageOutcome { more, items: writes.len() as u32 }))
 }
 
 /// Ends a write whose writer does not go on with it.
-fn end(draft: &mut Draft<'_>, write: Write) -> Result<(), NamespaceError> {
+fn end(txn: &mut Transaction<'_>, write: Write) -> Result<(), NamespaceError> {
     if write.pending.visible {
-        let RecoveryOutcome { .. } = lease_recovery::take(draft, write)?;
+        let RecoveryOutcome { .. } = lease_recovery::take(txn, write)?;
         return Ok(());
     }
-    give_up(draft, write.id, write.inode)
+    give_up(txn, write.id, write.inode)
 }
 
 /// Ends a write without a file: frees its path and its lease, and leaves its blocks to the
 /// collector.
 pub(crate) fn give_up(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     inode: InodeId,
     record: InodeRecord,
 ) -> Result<(), NamespaceError> {
-    release(draft, inode, &record)?;
-    Ok(draft.discard(inode, record)?)
+    release(txn, inode, &record)?;
+    Ok(txn.discard(inode, record)?)
 }
 
 /// Frees the lease of a write that ends, one way or the other, and the path it had reserved.
 pub(crate) fn release(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     inode: InodeId,
     record: &InodeRecord,
 ) -> Result<(), NamespaceError> {
     let write = record.file.as_ref().and_then(|file| file.pending.as_ref());
     let what = || damaged(Table::Leases, format!("inode {inode} has a lease but no writer"));
     let write = write.ok_or_else(what)?;
-    leases::delete(&mut draft.set, ClientId::from_slice(&write.client_id).ok_or_else(what)?, inode);
+    leases::delete(&mut txn.set, ClientId::from_slice(&write.client_id).ok_or_else(what)?, inode);
     // A visible file has its name, and the reservation of that is another's.
     if !write.visible {
         let key = pending::key(&record.name, write, inode);
-        pending::delete(&mut draft.set, InodeId(record.parent_id), &key);
+        pending::delete(&mut txn.set, InodeId(record.parent_id), &key);
     }
     Ok(())
 }

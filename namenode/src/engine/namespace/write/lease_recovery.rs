@@ -24,7 +24,7 @@ use super::lease::{Write, find_write, release};
 use super::open_block::{close_open, in_progress, may_have_flushed, renew, writing_nodes};
 use super::truncated_blocks::{is_aside, put_back};
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{CONTINUE, blocks, damaged, inodes, leases};
 use crate::engine::tables::{StoreError, Table};
 
@@ -37,11 +37,11 @@ const HOLDER: &str = "the namenode, which closes it after its writer left";
 /// Takes a visible file from its writer: closes it, or hands out a generation of its last block that no writer has.
 /// A file that is being recovered already gets another generation.
 pub(crate) fn begin(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: BeginRecoveryCommand,
 ) -> Result<Kind, NamespaceError> {
-    match find_write(&draft.set, InodeId(command.inode_id))? {
-        Some(write) if write.pending.visible => Ok(Kind::Recovery(take(draft, write)?)),
+    match find_write(&txn.set, InodeId(command.inode_id))? {
+        Some(write) if write.pending.visible => Ok(Kind::Recovery(take(txn, write)?)),
         Some(_) => Err(FsError::InvalidArgument {
             field: "inode_id".to_owned(),
             why: "an invisible file is given up, not recovered".to_owned(),
@@ -53,33 +53,33 @@ pub(crate) fn begin(
 
 /// Closes a file that is being recovered with what its last block turned out to be.
 pub(crate) fn finish(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &FinishRecoveryCommand,
 ) -> Result<Kind, NamespaceError> {
     let lost = || FsError::LeaseLost { inode: command.inode_id };
-    let mut write = find_write(&draft.set, InodeId(command.inode_id))?
+    let mut write = find_write(&txn.set, InodeId(command.inode_id))?
         .filter(|write| write.pending.client_id == NAMENODE.0.as_slice())
         .ok_or_else(lost)?;
-    let Some(wire) = &command.block else { return finish_without(draft, write, command) };
+    let Some(wire) = &command.block else { return finish_without(txn, write, command) };
     let commit = BlockCommit::try_from(wire.clone()).map_err(FsError::from)?;
-    let (index, before) = own_block(draft, &write, commit.id, commit.generation)?;
+    let (index, before) = own_block(txn, &write, commit.id, commit.generation)?;
     if in_progress(&before).is_none_or(|writing| writing.generation != wire.generation) {
         return Err(mismatch_of(&commit, "was recovered otherwise".to_owned()).into());
     }
     if command.lost {
-        give_up_flush(draft, &write, index, before, &commit)?;
+        give_up_flush(txn, &write, index, before, &commit)?;
     }
-    commit_all(draft, &mut write, std::slice::from_ref(wire))?;
-    draft.committed_late(commit.id);
+    commit_all(txn, &mut write, std::slice::from_ref(wire))?;
+    txn.committed_late(commit.id);
     let length = u64::from(index) * write.file.block_bytes + commit.length;
-    let content = settle(draft, &write, length, Purpose::Close)?;
-    close(draft, write, length, &content)?;
+    let content = settle(txn, &write, length, Purpose::Close)?;
+    close(txn, write, length, &content)?;
     Ok(Kind::Recovery(RecoveryOutcome::default()))
 }
 
 /// What readers saw of a block is lost. From here on no more of it is kept than what is on stable storage.
 fn give_up_flush(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     write: &Write,
     index: u32,
     before: BlockRecord,
@@ -93,17 +93,17 @@ fn give_up_flush(
         return Err(mismatch_of(commit, why).into());
     }
     let after = BlockRecord { flushed: before.synced.clone(), synced: None, ..before };
-    blocks::put(&mut draft.set, write.id, index, &after);
+    blocks::put(&mut txn.set, write.id, index, &after);
     Ok(())
 }
 
 /// Closes a file of which all is lost that was written of its last block, or appended to it.
 fn finish_without(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     write: Write,
     command: &FinishRecoveryCommand,
 ) -> Result<Kind, NamespaceError> {
-    let Some((index, before)) = look(draft, &write)?.open.filter(|_| command.lost) else {
+    let Some((index, before)) = look(txn, &write)?.open.filter(|_| command.lost) else {
         let why = "the last block of the file is missing".to_owned();
         return Err(FsError::InvalidArgument { field: "block".to_owned(), why }.into());
     };
@@ -119,30 +119,33 @@ fn finish_without(
     let kept = if before.committed { before.length } else { 0 };
     let length = u64::from(index) * write.file.block_bytes + kept;
     let after = BlockRecord { flushed: None, ..before };
-    blocks::put(&mut draft.set, write.id, index, &after);
-    let content = settle(draft, &write, length, Purpose::Close)?;
-    close(draft, write, length, &content)?;
+    blocks::put(&mut txn.set, write.id, index, &after);
+    let content = settle(txn, &write, length, Purpose::Close)?;
+    close(txn, write, length, &content)?;
     Ok(Kind::Recovery(RecoveryOutcome::default()))
 }
 
 /// See [`begin`].
-pub(crate) fn take(draft: &mut Draft<'_>, write: Write) -> Result<RecoveryOutcome, NamespaceError> {
+pub(crate) fn take(
+    txn: &mut Transaction<'_>,
+    write: Write,
+) -> Result<RecoveryOutcome, NamespaceError> {
     if write.pending.untouched {
-        restore(draft, write)?;
+        restore(txn, write)?;
         return Ok(RecoveryOutcome::default());
     }
-    let found = look(draft, &write)?;
+    let found = look(txn, &write)?;
     let shown = found.open.as_ref().and_then(|(_, block)| block.flushed.as_ref());
     if found.length + shown.map_or(0, |flushed| flushed.length) < write.file.length {
         let what = format!("inode {} has fewer bytes than readers see", write.id);
         return Err(damaged(Table::Blocks, what).into());
     }
     for (index, block) in &found.left_over {
-        remove(draft, write.id, *index, block)?;
+        remove(txn, write.id, *index, block)?;
     }
     let Some((index, mut block)) = found.open else {
-        let content = settle(draft, &write, found.length, Purpose::Close)?;
-        close(draft, write, found.length, &content)?;
+        let content = settle(txn, &write, found.length, Purpose::Close)?;
+        close(txn, write, found.length, &content)?;
         return Ok(RecoveryOutcome::default());
     };
     // Who may have what readers see is asked each time anew; from now on that does not become more.
@@ -157,8 +160,8 @@ pub(crate) fn take(draft: &mut Draft<'_>, write: Write) -> Result<RecoveryOutcom
         nodes.extend(more);
     }
     let generation = renew(&mut block, nodes);
-    blocks::put(&mut draft.set, write.id, index, &block);
-    hand_over(draft, write)?;
+    blocks::put(&mut txn.set, write.id, index, &block);
+    hand_over(txn, write)?;
     Ok(RecoveryOutcome { block_id: block.block_id, generation })
 }
 
@@ -172,10 +175,10 @@ struct Found {
     left_over: Vec<(u32, BlockRecord)>,
 }
 
-fn look(draft: &Draft<'_>, write: &Write) -> Result<Found, StoreError> {
+fn look(txn: &Transaction<'_>, write: &Write) -> Result<Found, StoreError> {
     let mut found = Found { length: 0, open: None, left_over: Vec::new() };
     let (mut next, mut has_ended) = (0, false);
-    blocks::scan(&draft.set, write.id, 0, &mut |index, block| {
+    blocks::scan(&txn.set, write.id, 0, &mut |index, block| {
         if has_ended || index != next {
             found.left_over.push((index, block));
             return CONTINUE;
@@ -199,10 +202,10 @@ fn look(draft: &Draft<'_>, write: &Write) -> Result<Found, StoreError> {
 }
 
 /// The file is as it was before it was opened for append.
-fn restore(draft: &mut Draft<'_>, write: Write) -> Result<(), NamespaceError> {
+fn restore(txn: &mut Transaction<'_>, write: Write) -> Result<(), NamespaceError> {
     let kept = write.file.block_count - write.pending.aside_count;
     let mut changes = Vec::new();
-    blocks::scan(&draft.set, write.id, 0, &mut |index, block| {
+    blocks::scan(&txn.set, write.id, 0, &mut |index, block| {
         if !is_aside(index) && (index >= kept || block.open.is_some()) {
             changes.push((index, block));
         }
@@ -210,29 +213,29 @@ fn restore(draft: &mut Draft<'_>, write: Write) -> Result<(), NamespaceError> {
     })?;
     for (index, block) in &changes {
         if *index >= kept {
-            remove(draft, write.id, *index, block)?;
+            remove(txn, write.id, *index, block)?;
         } else {
-            let after = close_open(draft, block);
-            blocks::put(&mut draft.set, write.id, *index, &after);
+            let after = close_open(txn, block);
+            blocks::put(&mut txn.set, write.id, *index, &after);
         }
     }
-    put_back(draft, write.id)?;
-    release(draft, write.id, &write.inode)?;
+    put_back(txn, write.id)?;
+    release(txn, write.id, &write.inode)?;
     let file = FileRecord { pending: None, ..write.file };
     let record = InodeRecord { file: Some(file), reach: 0, ..write.inode };
-    inodes::put(&mut draft.set, write.id, &record);
+    inodes::put(&mut txn.set, write.id, &record);
     Ok(())
 }
 
 /// The lease is the namenode's.
-fn hand_over(draft: &mut Draft<'_>, write: Write) -> Result<(), NamespaceError> {
-    release(draft, write.id, &write.inode)?;
-    leases::put(&mut draft.set, NAMENODE, write.id);
+fn hand_over(txn: &mut Transaction<'_>, write: Write) -> Result<(), NamespaceError> {
+    release(txn, write.id, &write.inode)?;
+    leases::put(&mut txn.set, NAMENODE, write.id);
     let (client_id, holder) = (NAMENODE.to_bytes(), HOLDER.to_owned());
     let pending = PendingWrite { client_id, holder, ..write.pending };
     let file = FileRecord { pending: Some(pending), ..write.file };
     let record = InodeRecord { file: Some(file), ..write.inode };
-    inodes::put(&mut draft.set, write.id, &record);
+    inodes::put(&mut txn.set, write.id, &record);
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use doldam_proto::digest::{BlockDigest, ChainingValue, FileDigest};
 use doldam_proto::id::{BlockId, Generation};
 use doldam_proto::wire::{BlockCommit, BlockRecord, FlushedBlock};
 
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::damaged;
 use crate::engine::tables::{StoreError, Table};
 
@@ -168,12 +168,17 @@ pub(crate) fn has_flushed(block: &BlockRecord, node: u32) -> bool {
 }
 
 /// Drops what `nodes` have of a block under generations that were being written, up to `newest`.
-pub(crate) fn drop_written(draft: &mut Draft<'_>, block: &BlockRecord, newest: u64, nodes: &[u32]) {
+pub(crate) fn drop_written(
+    txn: &mut Transaction<'_>,
+    block: &BlockRecord,
+    newest: u64,
+    nodes: &[u32],
+) {
     let first = if block.committed { block.generation + 1 } else { 1 };
     let first = first.max(newest.saturating_sub(DROPPED_GENERATIONS_MAX - 1));
     for node in nodes {
         for generation in (first..=newest).rev() {
-            draft.drop_replica(*node, BlockId(block.block_id), Generation(generation));
+            txn.drop_replica(*node, BlockId(block.block_id), Generation(generation));
         }
     }
 }
@@ -213,39 +218,39 @@ pub(crate) fn may_have_flushed(block: &BlockRecord) -> Vec<u32> {
 }
 
 /// Drops all there may be of a block that leaves: replicas, and what was being written.
-pub(crate) fn drop_all(draft: &mut Draft<'_>, block: &BlockRecord) {
+pub(crate) fn drop_all(txn: &mut Transaction<'_>, block: &BlockRecord) {
     if block.committed {
         for node in block.replicas.iter().chain(&block.bad_replicas) {
-            draft.drop_replica(*node, BlockId(block.block_id), Generation(block.generation));
+            txn.drop_replica(*node, BlockId(block.block_id), Generation(block.generation));
         }
     }
     if block.open.is_some() || !block.committed {
-        drop_written(draft, block, newest(block), &writing_nodes(block));
+        drop_written(txn, block, newest(block), &writing_nodes(block));
     }
 }
 
 /// Forgets what was being written beside the committed generation; it is dropped.
-pub(crate) fn close_open(draft: &mut Draft<'_>, block: &BlockRecord) -> BlockRecord {
+pub(crate) fn close_open(txn: &mut Transaction<'_>, block: &BlockRecord) -> BlockRecord {
     if block.open.is_some() {
-        drop_written(draft, block, newest(block), &writing_nodes(block));
+        drop_written(txn, block, newest(block), &writing_nodes(block));
     }
     BlockRecord { open: None, flushed: None, synced: None, ..block.clone() }
 }
 
 /// The record once `commit` is in force: it is what is committed, and what was before is dropped.
 pub(crate) fn promoted(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     before: &BlockRecord,
     commit: &BlockCommit,
 ) -> BlockRecord {
     let id = BlockId(before.block_id);
     let others: Vec<u32> =
         writing_nodes(before).into_iter().filter(|node| !commit.node_ids.contains(node)).collect();
-    drop_written(draft, before, commit.generation, &others);
-    drop_written(draft, before, commit.generation - 1, &commit.node_ids);
+    drop_written(txn, before, commit.generation, &others);
+    drop_written(txn, before, commit.generation - 1, &commit.node_ids);
     if before.committed {
         for node in before.replicas.iter().chain(&before.bad_replicas) {
-            draft.drop_replica(*node, id, Generation(before.generation));
+            txn.drop_replica(*node, id, Generation(before.generation));
         }
     }
     BlockRecord {

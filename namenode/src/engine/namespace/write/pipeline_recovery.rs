@@ -12,20 +12,20 @@ use super::open_block::{
 };
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::ascend;
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::blocks;
 
 /// Hands out the next generation of a block that is being written, to go on behind `length` bytes that `holders` have.
 ///
 /// Who is no longer written to drops its part, unless readers see it or it is on stable storage.
 pub(crate) fn recover_block(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     command: &RecoverBlockCommand,
 ) -> Result<Kind, NamespaceError> {
-    let write = require_write(draft, command.inode_id)?;
+    let write = require_write(txn, command.inode_id)?;
     let id = BlockId(command.block_id);
-    let (index, before) = own_block(draft, &write, id, Generation(command.generation))?;
-    check(draft, &write, &before, command)?;
+    let (index, before) = own_block(txn, &write, id, Generation(command.generation))?;
+    check(txn, &write, &before, command)?;
     let mut after = before.clone();
     let generation = renew(&mut after, command.targets.clone());
     if let Some(flushed) = &mut after.flushed {
@@ -36,8 +36,8 @@ pub(crate) fn recover_block(
     let stays = |node: &u32| command.targets.contains(node) || has_flushed(&after, *node);
     let before_targets = in_progress(&before).map_or(&[][..], |writing| writing.targets);
     let left: Vec<u32> = before_targets.iter().filter(|node| !stays(node)).copied().collect();
-    drop_written(draft, &before, newest(&before), &left);
-    blocks::put(&mut draft.set, write.id, index, &after);
+    drop_written(txn, &before, newest(&before), &left);
+    blocks::put(&mut txn.set, write.id, index, &after);
     Ok(Kind::RecoverBlock(RecoverBlockOutcome {
         generation,
         index,
@@ -48,7 +48,7 @@ pub(crate) fn recover_block(
 }
 
 fn check(
-    draft: &Draft<'_>,
+    txn: &Transaction<'_>,
     write: &Write,
     before: &BlockRecord,
     command: &RecoverBlockCommand,
@@ -64,10 +64,10 @@ fn check(
         return refuse(format!("generation {} was never handed out", command.generation));
     }
     if command.targets.is_empty() {
-        let path = ascend(&draft.set, write.id, &write.inode)?.for_people();
+        let path = ascend(&txn.set, write.id, &write.inode)?.for_people();
         return Err(FsError::NoDatanodes { path, refusals: Vec::new() }.into());
     }
-    check_targets(draft, "targets", &command.targets)?;
+    check_targets(txn, "targets", &command.targets)?;
     if !command.targets.starts_with(&command.holders) {
         return wrong("holders", "are not the first of the targets".to_owned());
     }

@@ -5,7 +5,7 @@ use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::limits::FILE_BLOCKS_MAX;
 use doldam_proto::wire::{BlockRecord, FileRecord};
 
-use crate::engine::namespace::transaction::Draft;
+use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{CONTINUE, block_owners, blocks};
 use crate::engine::tables::StoreError;
 
@@ -27,40 +27,40 @@ pub(in crate::engine) fn index_for_readers(file: &FileRecord, position: u32) -> 
 
 /// Puts the blocks from `first` on aside; returns how many there are.
 pub(crate) fn put_aside(
-    draft: &mut Draft<'_>,
+    txn: &mut Transaction<'_>,
     inode: InodeId,
     first: u32,
 ) -> Result<u32, StoreError> {
-    let cut = blocks_from(draft, inode, first)?;
+    let cut = blocks_from(txn, inode, first)?;
     for (index, block) in &cut {
-        shift(draft, inode, *index, index + FILE_BLOCKS_MAX, block);
+        shift(txn, inode, *index, index + FILE_BLOCKS_MAX, block);
     }
     Ok(cut.len() as u32)
 }
 
 /// Puts all blocks that were cut off back to their places, which are free.
-pub(crate) fn put_back(draft: &mut Draft<'_>, inode: InodeId) -> Result<(), StoreError> {
-    for (index, block) in blocks_from(draft, inode, FILE_BLOCKS_MAX)? {
-        shift(draft, inode, index, position(index), &block);
+pub(crate) fn put_back(txn: &mut Transaction<'_>, inode: InodeId) -> Result<(), StoreError> {
+    for (index, block) in blocks_from(txn, inode, FILE_BLOCKS_MAX)? {
+        shift(txn, inode, index, position(index), &block);
     }
     Ok(())
 }
 
 fn blocks_from(
-    draft: &Draft<'_>,
+    txn: &Transaction<'_>,
     inode: InodeId,
     first: u32,
 ) -> Result<Vec<(u32, BlockRecord)>, StoreError> {
     let mut found = Vec::new();
-    blocks::scan(&draft.set, inode, first, &mut |index, block| {
+    blocks::scan(&txn.set, inode, first, &mut |index, block| {
         found.push((index, block));
         CONTINUE
     })?;
     Ok(found)
 }
 
-fn shift(draft: &mut Draft<'_>, inode: InodeId, from: u32, to: u32, block: &BlockRecord) {
-    blocks::delete(&mut draft.set, inode, from);
-    blocks::put(&mut draft.set, inode, to, block);
-    block_owners::put(&mut draft.set, BlockId(block.block_id), inode, to);
+fn shift(txn: &mut Transaction<'_>, inode: InodeId, from: u32, to: u32, block: &BlockRecord) {
+    blocks::delete(&mut txn.set, inode, from);
+    blocks::put(&mut txn.set, inode, to, block);
+    block_owners::put(&mut txn.set, BlockId(block.block_id), inode, to);
 }

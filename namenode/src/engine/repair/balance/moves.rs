@@ -21,9 +21,9 @@ use crate::engine::repair::assess::Assessment;
 use crate::engine::repair::balance;
 use crate::engine::repair::copy::progress::Copied;
 use crate::engine::repair::copy::task::CopyReason;
-use crate::engine::repair::copy::throttle::Pace;
+use crate::engine::repair::copy::throttle::RateLimiter;
 use crate::engine::repair::policy::rack_repair;
-use crate::engine::repair::{RepairPlanner, Surroundings};
+use crate::engine::repair::{PlannerContext, RepairPlanner};
 use crate::engine::tables::StoreError;
 
 /// Blocks of one node looked at in one call.
@@ -73,7 +73,7 @@ pub struct BalanceStatus {
 #[derive(Debug)]
 pub(crate) struct Balancing {
     threshold_ppm: u64,
-    pace: Pace,
+    pace: RateLimiter,
     started: Uptime,
     look_at: Uptime,
     ended: Option<(Uptime, BalanceEnd)>,
@@ -132,7 +132,7 @@ impl RepairPlanner {
     pub(crate) fn start_balance(&mut self, now: Uptime, threshold_ppm: u64, bytes_per_sec: u64) {
         self.balancing = Some(Balancing {
             threshold_ppm,
-            pace: Pace::new(bytes_per_sec),
+            pace: RateLimiter::new(bytes_per_sec),
             started: now,
             look_at: now,
             ended: None,
@@ -200,7 +200,7 @@ impl RepairPlanner {
     pub(crate) fn balance(
         &mut self,
         now: Uptime,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         self.moves.retain(|_, moved| moved.until > now);
         let is_due = |each: &&Balancing| each.ended.is_none() && each.look_at <= now;
@@ -237,7 +237,7 @@ impl RepairPlanner {
         now: Uptime,
         giver: usize,
         balance: &mut Balance,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let from = balance.givers[giver].node;
         let Some(balancing) = self.balancing.as_ref() else { return Ok(()) };
@@ -290,7 +290,7 @@ impl RepairPlanner {
         block: &Block,
         giver: usize,
         balance: &mut Balance,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) -> Try {
         let (from, bytes) = (balance.givers[giver].node, block.length);
         if bytes > balance.givers[giver].bytes {
@@ -348,7 +348,7 @@ impl RepairPlanner {
 }
 
 /// The block, if it is as it should be.
-fn movable(id: BlockId, around: &Surroundings<'_>) -> Result<Option<Block>, StoreError> {
+fn movable(id: BlockId, around: &PlannerContext<'_>) -> Result<Option<Block>, StoreError> {
     let block = view::block(around.tables, id)?.filter(|block| !block.unlinked);
     let is_settled = |block: &Block| Assessment::of(block, around.cluster).is_settled();
     Ok(block.filter(|block| block.length > 0 && is_settled(block)))

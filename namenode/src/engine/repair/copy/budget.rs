@@ -15,15 +15,15 @@ pub struct BudgetLimits {
 
 /// One direction of one node: what a block may have to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Hand {
+pub enum Resource {
     /// The node as a source.
     Sends(NodeId),
     /// The node as a target.
     Receives(NodeId),
     /// The node as one that is to drop what leaves its set.
-    Drops(NodeId),
+    Deletions(NodeId),
     /// No node: the limit of all copies together.
-    Pace,
+    RateLimiter,
 }
 
 /// What is under way on each node.
@@ -62,11 +62,11 @@ impl Budget {
     }
 
     /// How many more copies the hand could take, if they are small. Where other limits hold it is as many as ever.
-    pub fn room(&self, hand: Hand) -> usize {
+    pub fn room(&self, hand: Resource) -> usize {
         let used = match hand {
-            Hand::Sends(node) => self.outgoing.get(&node),
-            Hand::Receives(node) => self.incoming.get(&node),
-            Hand::Drops(_) | Hand::Pace => return self.limits.copies_max,
+            Resource::Sends(node) => self.outgoing.get(&node),
+            Resource::Receives(node) => self.incoming.get(&node),
+            Resource::Deletions(_) | Resource::RateLimiter => return self.limits.copies_max,
         };
         match used {
             None => self.limits.copies_max,
@@ -122,7 +122,7 @@ mod tests {
         budget.take(A, B, 1);
         assert!(!budget.may_send(A, 1) && !budget.may_receive(B, 1));
         assert_eq!(budget.sending(A), 2);
-        assert_eq!((budget.room(Hand::Sends(A)), budget.room(Hand::Receives(A))), (0, 2));
+        assert_eq!((budget.room(Resource::Sends(A)), budget.room(Resource::Receives(A))), (0, 2));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::task::CopyReason;
 use crate::engine::namespace::view::Block;
 use crate::engine::repair::assess::Assessment;
 use crate::engine::repair::replica_set::over_replicated;
-use crate::engine::repair::{Action, RepairPlanner, SHORT_ORDER_TIMEOUT, Surroundings};
+use crate::engine::repair::{Action, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT};
 
 impl RepairPlanner {
     /// Ends the copies of a block beyond those it needs, the youngest first. Moves are not for the block's sake and go
@@ -19,7 +19,7 @@ impl RepairPlanner {
         &mut self,
         block: &Block,
         assessment: &Assessment,
-        around: &Surroundings<'_>,
+        around: &PlannerContext<'_>,
     ) {
         let is_coming = |order: &u64| {
             let task = self.tasks.get(*order);

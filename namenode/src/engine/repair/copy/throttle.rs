@@ -9,12 +9,12 @@ const BURST: Duration = Duration::from_secs(1);
 
 /// Says when the next copy may start.
 #[derive(Debug, Clone, Copy)]
-pub struct Pace {
+pub struct RateLimiter {
     bytes_per_sec: u64,
     next_at: Uptime,
 }
 
-impl Pace {
+impl RateLimiter {
     /// At most `bytes_per_sec`; 0 is no limit.
     pub fn new(bytes_per_sec: u64) -> Self {
         Self { bytes_per_sec, next_at: Duration::ZERO }
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn the_next_copy_waits_until_those_before_are_paid_for() {
-        let mut pace = Pace::new(1000);
+        let mut pace = RateLimiter::new(1000);
         pace.take(START, 3000);
         let paid = START + Duration::from_secs(2); // one second had been saved
         assert!(!pace.may_start(paid.saturating_sub(Duration::from_nanos(1))));
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn small_copies_start_together_as_far_as_a_second_goes() {
-        let mut pace = Pace::new(1000);
+        let mut pace = RateLimiter::new(1000);
         let mut started = 0;
         while pace.may_start(START) {
             pace.take(START, 100);
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn without_a_limit_nothing_waits() {
-        let mut pace = Pace::new(0);
+        let mut pace = RateLimiter::new(0);
         pace.take(START, u64::MAX);
         assert!(pace.may_start(Duration::ZERO));
     }

@@ -1,7 +1,7 @@
 //! Replicas that datanodes are told to drop or to verify.
 //!
 //! Drops are queued per node and handed out a bounded number at a time. While a drop may still be carried out its node
-//! gets no new replica of that block, and the one it has joins no set ([`joins`](super::pending_additions)).
+//! gets no new replica of that block, and the one it has joins no set ([`pending_additions`](super::pending_additions)).
 //!
 //! It may be until the node has answered, or the deadline of the order is surely over. That begins when the node gets
 //! the order, and what was sent to a node that stood still or was cut off may wait for it in a buffer. But it reads
@@ -21,7 +21,7 @@ use doldam_proto::id::{BlockId, Generation, NodeId};
 use crate::engine::cluster::Uptime;
 
 /// Most drops one node is working on.
-pub const DROPS_ORDERED_MAX: usize = 4096;
+pub const DELETIONS_PENDING_MAX: usize = 4096;
 /// Most drops that wait for one node.
 pub const DROPS_WAITING_MAX: usize = 100_000;
 /// After this time an order that could not be sent is given again.
@@ -29,7 +29,7 @@ const UNSENT_FOR: Duration = Duration::from_secs(1);
 
 /// Why a replica is to be dropped; each reason has its own condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DropReason {
+pub enum DeletionReason {
     /// Its block is gone, or it never became part of its block.
     Unowned,
     /// There are more than wanted.
@@ -40,7 +40,7 @@ pub enum DropReason {
     Bad,
 }
 
-impl DropReason {
+impl DeletionReason {
     /// Whether it holds whatever becomes of the other replicas for a moment.
     fn is_lasting(self) -> bool {
         match self {
@@ -52,13 +52,13 @@ impl DropReason {
 
 /// A replica to be dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Drop {
+pub struct Deletion {
     /// Of which block.
     pub block: BlockId,
     /// Of which generation.
     pub generation: Generation,
     /// Why.
-    pub why: DropReason,
+    pub why: DeletionReason,
 }
 
 /// What a node has of a block under one generation; it may have parts under several.
@@ -66,7 +66,7 @@ pub type Key = (NodeId, BlockId, Generation);
 
 /// All drops. What one of them costs does not depend on how many there are.
 #[derive(Debug, Default)]
-pub struct Drops {
+pub struct Deletions {
     waiting: BTreeMap<NodeId, Waiting>,
     ordered: BTreeMap<Key, Ordered>,
     by_order: BTreeMap<u64, Key>,
@@ -81,13 +81,13 @@ pub struct Drops {
 #[derive(Debug, Default)]
 struct Waiting {
     order: VecDeque<(BlockId, Generation)>,
-    why: BTreeMap<(BlockId, Generation), DropReason>,
+    why: BTreeMap<(BlockId, Generation), DeletionReason>,
 }
 
 #[derive(Debug)]
 struct Ordered {
     order: u64,
-    why: DropReason,
+    why: DeletionReason,
     until: Uptime,
     /// How many orders of this number may have reached the node.
     times: u32,
@@ -95,9 +95,9 @@ struct Ordered {
     again_at: Option<Uptime>,
 }
 
-impl Drops {
+impl Deletions {
     /// Queues a drop. Beyond the bound it is left to the node's inventory.
-    pub fn push(&mut self, node: NodeId, drop: Drop) {
+    pub fn push(&mut self, node: NodeId, drop: Deletion) {
         if self.ordered.contains_key(&key(node, &drop)) {
             return;
         }
@@ -112,15 +112,15 @@ impl Drops {
     }
 
     /// The next drop for `node`, unless it has enough to do.
-    pub fn next_for(&mut self, node: NodeId) -> Option<Drop> {
-        if self.working.get(&node).is_some_and(|working| *working >= DROPS_ORDERED_MAX) {
+    pub fn next_for(&mut self, node: NodeId) -> Option<Deletion> {
+        if self.working.get(&node).is_some_and(|working| *working >= DELETIONS_PENDING_MAX) {
             return None;
         }
         let waiting = self.waiting.get_mut(&node)?;
         let next = waiting.order.pop_front();
         let next = next.and_then(|(block, generation)| {
             let why = waiting.why.remove(&(block, generation))?;
-            Some(Drop { block, generation, why })
+            Some(Deletion { block, generation, why })
         });
         if waiting.order.is_empty() {
             self.waiting.remove(&node);
@@ -129,18 +129,18 @@ impl Drops {
     }
 
     /// The next drop of `node` that is to be ordered again at `now`, with the number of its order.
-    pub fn next_lost(&mut self, now: Uptime, node: NodeId) -> Option<(u64, Drop)> {
+    pub fn next_lost(&mut self, now: Uptime, node: NodeId) -> Option<(u64, Deletion)> {
         let first = self.lost.get(&node)?.first().copied();
         let (at, block, generation) = first.filter(|(at, ..)| *at <= now)?;
         self.forget_lost(node, (at, block, generation));
         let ordered = self.ordered.get_mut(&(node, block, generation))?;
         ordered.again_at = None;
-        Some((ordered.order, Drop { block, generation, why: ordered.why }))
+        Some((ordered.order, Deletion { block, generation, why: ordered.why }))
     }
 
     /// The drop, which [`next_for`](Self::next_for) or [`next_lost`](Self::next_lost) gave, was ordered; until `until`
     /// it may be carried out.
-    pub fn ordered(&mut self, order: u64, node: NodeId, drop: &Drop, until: Uptime) {
+    pub fn ordered(&mut self, order: u64, node: NodeId, drop: &Deletion, until: Uptime) {
         let key = key(node, drop);
         let before = self.end(key);
         let is_same = before.as_ref().is_none_or(|before| before.order == order);
@@ -171,7 +171,7 @@ impl Drops {
     }
 
     /// The drop that may be lost is not right any more. It is over if no order of it can have reached its node.
-    pub fn give_up(&mut self, node: NodeId, drop: &Drop) {
+    pub fn give_up(&mut self, node: NodeId, drop: &Deletion) {
         let key = key(node, drop);
         if self.ordered.get(&key).is_some_and(|ordered| ordered.times == 0) {
             self.end(key);
@@ -299,7 +299,7 @@ fn order_again(
     of_node.insert((at, block, generation));
 }
 
-fn key(node: NodeId, drop: &Drop) -> Key {
+fn key(node: NodeId, drop: &Deletion) -> Key {
     (node, drop.block, drop.generation)
 }
 
@@ -345,30 +345,30 @@ mod tests {
     const BLOCK: BlockId = BlockId(7);
     const UNTIL: Duration = Duration::from_mins(1);
 
-    fn drop_of(block: BlockId, generation: u64) -> Drop {
-        Drop { block, generation: Generation(generation), why: DropReason::Unowned }
+    fn drop_of(block: BlockId, generation: u64) -> Deletion {
+        Deletion { block, generation: Generation(generation), why: DeletionReason::Unowned }
     }
 
     #[test]
     fn a_node_works_on_a_bounded_number_of_drops() {
-        let mut drops = Drops::default();
-        for block in 0..=DROPS_ORDERED_MAX as u64 {
+        let mut drops = Deletions::default();
+        for block in 0..=DELETIONS_PENDING_MAX as u64 {
             drops.push(NODE, drop_of(BlockId(block), 1));
         }
-        for order in 0..DROPS_ORDERED_MAX as u64 {
+        for order in 0..DELETIONS_PENDING_MAX as u64 {
             let next = drops.next_for(NODE).unwrap();
             drops.ordered(order, NODE, &next, UNTIL);
         }
         assert_eq!(drops.next_for(NODE), None);
         let answered = (drops.answered(NODE, 0), drops.answered(NODE, 0));
         assert_eq!(answered, (Some(BlockId(0)), None));
-        assert_eq!(drops.next_for(NODE).unwrap().block, BlockId(DROPS_ORDERED_MAX as u64));
+        assert_eq!(drops.next_for(NODE).unwrap().block, BlockId(DELETIONS_PENDING_MAX as u64));
         assert_eq!(drops.waiting(), 0);
     }
 
     #[test]
     fn a_drop_may_be_carried_out_until_it_is_reported_or_its_time_is_up() {
-        let mut drops = Drops::default();
+        let mut drops = Deletions::default();
         drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
         drops.expire(UNTIL.saturating_sub(Duration::from_nanos(1)), |_| true);
         assert!(drops.is_ordered(NODE, BLOCK));
@@ -381,7 +381,7 @@ mod tests {
 
     #[test]
     fn a_node_that_was_away_may_carry_out_what_it_was_ordered_before_when_it_is_back() {
-        let mut drops = Drops::default();
+        let mut drops = Deletions::default();
         drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
         drops.expire(UNTIL * 9, |_| false);
         assert!(drops.is_ordered(NODE, BLOCK), "it may wait in a buffer");
@@ -395,7 +395,7 @@ mod tests {
 
     #[test]
     fn an_answer_ends_no_drop_of_another_node() {
-        let mut drops = Drops::default();
+        let mut drops = Deletions::default();
         drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
         assert_eq!(drops.answered(NodeId(2), 1), None);
         assert!(drops.is_ordered(NODE, BLOCK));
@@ -403,7 +403,7 @@ mod tests {
 
     #[test]
     fn each_generation_is_dropped_by_itself() {
-        let mut drops = Drops::default();
+        let mut drops = Deletions::default();
         drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
         drops.push(NODE, drop_of(BLOCK, 1));
         assert_eq!(drops.next_for(NODE), None, "it is under way");
@@ -416,7 +416,7 @@ mod tests {
 
     #[test]
     fn a_drop_that_was_queued_twice_is_ordered_once_at_a_time() {
-        let mut drops = Drops::default();
+        let mut drops = Deletions::default();
         drops.push(NODE, drop_of(BLOCK, 1));
         drops.push(NODE, drop_of(BLOCK, 1));
         assert_eq!((drops.waiting(), drops.is_waiting(&(NODE, BLOCK, Generation(1)))), (1, true));
@@ -427,7 +427,7 @@ mod tests {
 
     #[test]
     fn what_ended_in_any_way_makes_room_for_others_and_leaves_nothing_behind() {
-        let mut drops = Drops::default();
+        let mut drops = Deletions::default();
         for order in 0..3 {
             drops.ordered(order, NODE, &drop_of(BlockId(order), 1), UNTIL * (1 + order as u32));
         }
@@ -440,14 +440,14 @@ mod tests {
         drops.ordered(3, NODE, &drop_of(BLOCK, 1), UNTIL);
         assert!(drops.unsent(UNTIL, NODE, 3));
         drops.answered(NODE, 3);
-        let Drops { waiting, ordered, by_order, working, until, lost } = drops;
+        let Deletions { waiting, ordered, by_order, working, until, lost } = drops;
         assert!(waiting.is_empty() && ordered.is_empty() && by_order.is_empty());
         assert!(working.is_empty() && until.is_empty() && lost.is_empty());
     }
 
     #[test]
     fn what_may_be_lost_is_ordered_again_by_its_number_when_its_node_registers() {
-        let mut drops = Drops::default();
+        let mut drops = Deletions::default();
         drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
         assert_eq!(drops.next_lost(UNTIL, NODE), None);
         drops.registered(UNTIL, NODE, UNTIL * 2);
@@ -463,7 +463,7 @@ mod tests {
 
     #[test]
     fn an_order_that_could_not_be_sent_is_given_again_after_a_moment_or_is_over() {
-        let mut drops = Drops::default();
+        let mut drops = Deletions::default();
         drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
         assert!(!drops.unsent(UNTIL, NodeId(2), 1) && drops.unsent(UNTIL, NODE, 1));
         let again_at = UNTIL + UNSENT_FOR;
@@ -476,9 +476,9 @@ mod tests {
 
     #[test]
     fn a_good_replica_that_was_one_too_many_is_not_ordered_dropped_again() {
-        for why in [DropReason::Surplus, DropReason::Drained] {
-            let mut drops = Drops::default();
-            drops.ordered(1, NODE, &Drop { why, ..drop_of(BLOCK, 1) }, UNTIL);
+        for why in [DeletionReason::Surplus, DeletionReason::Drained] {
+            let mut drops = Deletions::default();
+            drops.ordered(1, NODE, &Deletion { why, ..drop_of(BLOCK, 1) }, UNTIL);
             drops.registered(UNTIL, NODE, UNTIL * 2);
             assert!(!drops.unsent(UNTIL, NODE, 1));
             assert_eq!(drops.next_lost(UNTIL * 9, NODE), None);

@@ -2,7 +2,7 @@
 //!
 //! Nothing is removed on account of replicas that are only remembered: those that stay must be on live nodes whose
 //! inventory was confirmed in this run, and they must be as many as wanted. Before a good one goes they must show once
-//! more that they are there ([`partings`](super::pending_removals)). A bad replica goes after enough good ones are there, never
+//! more that they are there ([`pending_removals`](super::pending_removals)). A bad replica goes after enough good ones are there, never
 //! before; the last replica never goes.
 
 use std::collections::BTreeMap;

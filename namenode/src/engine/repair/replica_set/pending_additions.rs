@@ -7,7 +7,7 @@
 //! 1. No drop is ordered of a replica that is in its set, or for which a change that adds it is under way
 //!    (`RepairPlanner::may_drop`).
 //! 2. No change that adds a replica is proposed while a drop of it may still be carried out
-//!    (`RepairPlanner::propose_add`, [`Drops::is_under_way`](super::deletions::Drops::is_under_way)).
+//!    (`RepairPlanner::propose_add`, [`Deletions::is_under_way`](super::deletions::Deletions::is_under_way)).
 //! 3. A list of what a node holds may be older than news that were heard before it. It adds no replica that its node
 //!    *denied* lately, which is to say that it dropped it or found it bad.
 //! 4. A replica that is denied while the change that adds it is under way leaves the set as soon as it is there, and
@@ -31,7 +31,7 @@ const LISTED_WITHIN: Duration = ANSWER_MAX;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct Joins {
+pub struct PendingAdditions {
     /// Replicas for which a change that adds them is under way, and whether they were denied since.
     proposed: BTreeMap<Key, bool>,
     /// Replicas that were denied, and until when a list may not know it.
@@ -40,7 +40,7 @@ pub struct Joins {
     denials: VecDeque<(Uptime, Key)>,
 }
 
-impl Joins {
+impl PendingAdditions {
     /// Whether a change that adds the replica may be proposed; if so it is under way until it has [ended](Self::ended).
     pub fn start(&mut self, key: Key) -> bool {
         match self.proposed.entry(key) {
@@ -105,34 +105,40 @@ mod tests {
 
     #[test]
     fn a_replica_joins_once_at_a_time_and_again_when_that_has_ended() {
-        let mut joins = Joins::default();
-        assert!(joins.start(KEY) && !joins.start(KEY) && joins.is_under_way(&KEY));
-        assert!(!joins.ended(&KEY) && !joins.is_under_way(&KEY));
-        assert!(joins.start(KEY));
+        let mut pending_additions = PendingAdditions::default();
+        assert!(
+            pending_additions.start(KEY)
+                && !pending_additions.start(KEY)
+                && pending_additions.is_under_way(&KEY)
+        );
+        assert!(!pending_additions.ended(&KEY) && !pending_additions.is_under_way(&KEY));
+        assert!(pending_additions.start(KEY));
     }
 
     #[test]
     fn the_last_word_of_its_node_counts() {
-        let mut joins = Joins::default();
-        joins.start(KEY);
-        joins.denied(Duration::ZERO, KEY);
-        joins.told(&KEY);
-        assert!(!joins.is_denied(Duration::ZERO, &KEY) && !joins.ended(&KEY));
-        joins.start(KEY);
-        joins.denied(Duration::ZERO, KEY);
-        assert!(joins.is_denied(Duration::ZERO, &KEY) && joins.ended(&KEY));
+        let mut pending_additions = PendingAdditions::default();
+        pending_additions.start(KEY);
+        pending_additions.denied(Duration::ZERO, KEY);
+        pending_additions.told(&KEY);
+        assert!(
+            !pending_additions.is_denied(Duration::ZERO, &KEY) && !pending_additions.ended(&KEY)
+        );
+        pending_additions.start(KEY);
+        pending_additions.denied(Duration::ZERO, KEY);
+        assert!(pending_additions.is_denied(Duration::ZERO, &KEY) && pending_additions.ended(&KEY));
     }
 
     #[test]
     fn a_denial_counts_until_every_list_knows_it_and_leaves_nothing_behind() {
-        let mut joins = Joins::default();
-        joins.denied(Duration::ZERO, KEY);
-        joins.denied(Duration::from_secs(1), KEY);
-        joins.expire(LISTED_WITHIN);
-        assert!(joins.is_denied(LISTED_WITHIN, &KEY), "it was denied again");
+        let mut pending_additions = PendingAdditions::default();
+        pending_additions.denied(Duration::ZERO, KEY);
+        pending_additions.denied(Duration::from_secs(1), KEY);
+        pending_additions.expire(LISTED_WITHIN);
+        assert!(pending_additions.is_denied(LISTED_WITHIN, &KEY), "it was denied again");
         let end = LISTED_WITHIN + Duration::from_secs(1);
-        assert!(!joins.is_denied(end, &KEY));
-        joins.expire(end);
-        assert!(joins.denied.is_empty() && joins.denials.is_empty());
+        assert!(!pending_additions.is_denied(end, &KEY));
+        pending_additions.expire(end);
+        assert!(pending_additions.denied.is_empty() && pending_additions.denials.is_empty());
     }
 }

@@ -29,7 +29,7 @@ const LOOK_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
 /// Who leaves, and who stays.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Parting {
+pub struct PendingRemoval {
     /// The replica that is to leave.
     pub leaves: Key,
     /// The nodes that have the others, as many as there are to be.
@@ -38,7 +38,7 @@ pub struct Parting {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct Partings {
+pub struct PendingRemovals {
     under_way: BTreeMap<BlockId, UnderWay>,
     /// Each under the first of its keepers that is still to be shown.
     awaited: BTreeSet<(NodeId, Uptime, BlockId)>,
@@ -48,22 +48,22 @@ pub struct Partings {
     /// The keepers that are to be asked, and when the latest parting of each began.
     wanted: BTreeMap<NodeId, Uptime>,
     /// Nodes that were shown since the partings that wait for them were gone through.
-    news: BTreeSet<NodeId>,
+    block_changes: BTreeSet<NodeId>,
 }
 
 #[derive(Debug)]
 struct UnderWay {
-    parting: Parting,
+    parting: PendingRemoval,
     since: Uptime,
     /// The keeper under which it is in `awaited`; `None` once all were shown.
     awaits: Option<NodeId>,
     look_at: Uptime,
 }
 
-impl Partings {
+impl PendingRemovals {
     /// Whether the replica may leave now; then its parting is over. If not it is under way from now on, unless it was
     /// already, and its block is [due](Self::due) when that may have changed.
-    pub fn may_leave(&mut self, now: Uptime, parting: Parting) -> bool {
+    pub fn may_leave(&mut self, now: Uptime, parting: PendingRemoval) -> bool {
         let (_, block, _) = parting.leaves;
         let before = self.end(block).filter(|before| before.parting == parting);
         let since = before.map_or(now, |before| before.since);
@@ -86,7 +86,7 @@ impl Partings {
         if self.wanted.get(&node).is_some_and(|since| *since <= asked_at) {
             self.wanted.remove(&node);
         }
-        self.news.insert(node);
+        self.block_changes.insert(node);
     }
 
     /// Whether a parting waits for this node to be asked.
@@ -96,11 +96,11 @@ impl Partings {
 
     /// The next block whose replica may be able to leave now, or has been parting for long.
     pub fn due(&mut self, now: Uptime) -> Option<BlockId> {
-        while let Some(node) = self.news.first().copied() {
+        while let Some(node) = self.block_changes.first().copied() {
             let asked_at = self.asked_at.get(&node).copied().unwrap_or_default();
             let shown = (node, Uptime::ZERO, BlockId(0))..=(node, asked_at, BlockId(u64::MAX));
             let Some(next) = self.awaited.range(shown).next().copied() else {
-                self.news.remove(&node);
+                self.block_changes.remove(&node);
                 continue;
             };
             self.awaited.remove(&next);
@@ -123,7 +123,7 @@ impl Partings {
 
     /// Whether blocks may be due because of what was shown.
     pub fn has_news(&self) -> bool {
-        !self.news.is_empty()
+        !self.block_changes.is_empty()
     }
 
     /// The node whose replica of `block` is parting.
@@ -178,97 +178,99 @@ mod tests {
     const BLOCK: BlockId = BlockId(7);
     const SINCE: Uptime = Duration::from_secs(10);
 
-    fn parting(block: BlockId, keepers: &[u32]) -> Parting {
+    fn parting(block: BlockId, keepers: &[u32]) -> PendingRemoval {
         let leaves = (NodeId(1), block, Generation(1));
-        Parting { leaves, keepers: keepers.iter().copied().map(NodeId).collect() }
+        PendingRemoval { leaves, keepers: keepers.iter().copied().map(NodeId).collect() }
     }
 
-    fn all_due(partings: &mut Partings, now: Uptime) -> Vec<BlockId> {
-        std::iter::from_fn(|| partings.due(now)).collect()
+    fn all_due(pending_removals: &mut PendingRemovals, now: Uptime) -> Vec<BlockId> {
+        std::iter::from_fn(|| pending_removals.due(now)).collect()
     }
 
     #[test]
     fn a_replica_leaves_once_every_keeper_was_asked_after_that_was_to_be_and_not_before() {
         let just_before = SINCE.saturating_sub(Duration::from_nanos(1));
-        let mut partings = Partings::default();
-        partings.shown(NodeId(2), just_before);
-        partings.shown(NodeId(3), just_before);
-        assert!(!partings.may_leave(SINCE, parting(BLOCK, &[2, 3])));
-        assert!(partings.awaits(NodeId(2)) && partings.awaits(NodeId(3)));
-        assert!(!partings.awaits(NodeId(1)), "it matters only who stays");
-        partings.shown(NodeId(2), SINCE);
-        assert_eq!(all_due(&mut partings, SINCE), []);
-        assert!(!partings.awaits(NodeId(2)) && partings.awaits(NodeId(3)));
-        partings.shown(NodeId(3), just_before);
-        assert_eq!(all_due(&mut partings, SINCE), []);
-        partings.shown(NodeId(3), SINCE);
-        assert_eq!(all_due(&mut partings, SINCE), [BLOCK]);
-        assert!(partings.may_leave(SINCE * 2, parting(BLOCK, &[2, 3])));
+        let mut pending_removals = PendingRemovals::default();
+        pending_removals.shown(NodeId(2), just_before);
+        pending_removals.shown(NodeId(3), just_before);
+        assert!(!pending_removals.may_leave(SINCE, parting(BLOCK, &[2, 3])));
+        assert!(pending_removals.awaits(NodeId(2)) && pending_removals.awaits(NodeId(3)));
+        assert!(!pending_removals.awaits(NodeId(1)), "it matters only who stays");
+        pending_removals.shown(NodeId(2), SINCE);
+        assert_eq!(all_due(&mut pending_removals, SINCE), []);
+        assert!(!pending_removals.awaits(NodeId(2)) && pending_removals.awaits(NodeId(3)));
+        pending_removals.shown(NodeId(3), just_before);
+        assert_eq!(all_due(&mut pending_removals, SINCE), []);
+        pending_removals.shown(NodeId(3), SINCE);
+        assert_eq!(all_due(&mut pending_removals, SINCE), [BLOCK]);
+        assert!(pending_removals.may_leave(SINCE * 2, parting(BLOCK, &[2, 3])));
     }
 
     #[test]
     fn where_others_stay_or_another_leaves_the_parting_begins_anew() {
         let other_leaves =
-            Parting { leaves: (NodeId(4), BLOCK, Generation(1)), ..parting(BLOCK, &[2]) };
-        let newer = Parting { leaves: (NodeId(1), BLOCK, Generation(2)), ..parting(BLOCK, &[2]) };
+            PendingRemoval { leaves: (NodeId(4), BLOCK, Generation(1)), ..parting(BLOCK, &[2]) };
+        let newer =
+            PendingRemoval { leaves: (NodeId(1), BLOCK, Generation(2)), ..parting(BLOCK, &[2]) };
         for other in [parting(BLOCK, &[2, 3]), parting(BLOCK, &[3]), other_leaves, newer] {
-            let mut partings = Partings::default();
-            assert!(!partings.may_leave(SINCE, parting(BLOCK, &[2])));
-            partings.shown(NodeId(2), SINCE);
-            partings.shown(NodeId(3), SINCE);
-            assert!(!partings.may_leave(SINCE * 2, other.clone()), "{other:?}");
-            assert_eq!(partings.leaves(BLOCK), Some(other.leaves.0));
+            let mut pending_removals = PendingRemovals::default();
+            assert!(!pending_removals.may_leave(SINCE, parting(BLOCK, &[2])));
+            pending_removals.shown(NodeId(2), SINCE);
+            pending_removals.shown(NodeId(3), SINCE);
+            assert!(!pending_removals.may_leave(SINCE * 2, other.clone()), "{other:?}");
+            assert_eq!(pending_removals.leaves(BLOCK), Some(other.leaves.0));
         }
     }
 
     #[test]
     fn all_that_wait_for_a_node_share_its_answer() {
         let blocks: Vec<BlockId> = (0..1000).map(BlockId).collect();
-        let mut partings = Partings::default();
+        let mut pending_removals = PendingRemovals::default();
         for block in &blocks {
-            assert!(!partings.may_leave(SINCE, parting(*block, &[2, 3])));
+            assert!(!pending_removals.may_leave(SINCE, parting(*block, &[2, 3])));
         }
-        assert_eq!(partings.room(), PARTINGS_MAX - 1000);
-        partings.shown(NodeId(3), SINCE);
-        partings.shown(NodeId(2), SINCE);
-        assert_eq!(all_due(&mut partings, SINCE), blocks);
+        assert_eq!(pending_removals.room(), PARTINGS_MAX - 1000);
+        pending_removals.shown(NodeId(3), SINCE);
+        pending_removals.shown(NodeId(2), SINCE);
+        assert_eq!(all_due(&mut pending_removals, SINCE), blocks);
     }
 
     #[test]
     fn what_parts_for_long_is_looked_at_again_and_does_not_begin_anew_for_that() {
-        let mut partings = Partings::default();
-        assert!(!partings.may_leave(SINCE, parting(BLOCK, &[2])));
+        let mut pending_removals = PendingRemovals::default();
+        assert!(!pending_removals.may_leave(SINCE, parting(BLOCK, &[2])));
         let again = SINCE + LOOK_AGAIN_AFTER;
-        assert_eq!(partings.due(again.saturating_sub(Duration::from_nanos(1))), None);
-        assert_eq!(all_due(&mut partings, again), [BLOCK]);
-        assert!(!partings.may_leave(again, parting(BLOCK, &[2])));
-        partings.shown(NodeId(2), SINCE);
-        assert!(partings.may_leave(again, parting(BLOCK, &[2])));
+        assert_eq!(pending_removals.due(again.saturating_sub(Duration::from_nanos(1))), None);
+        assert_eq!(all_due(&mut pending_removals, again), [BLOCK]);
+        assert!(!pending_removals.may_leave(again, parting(BLOCK, &[2])));
+        pending_removals.shown(NodeId(2), SINCE);
+        assert!(pending_removals.may_leave(again, parting(BLOCK, &[2])));
     }
 
     #[test]
     fn however_a_parting_ends_it_leaves_nothing_behind() {
         let (left, gone) = (BlockId(1), BlockId(2));
-        let mut partings = Partings::default();
+        let mut pending_removals = PendingRemovals::default();
         for block in [left, gone] {
-            assert!(!partings.may_leave(SINCE, parting(block, &[2])));
+            assert!(!pending_removals.may_leave(SINCE, parting(block, &[2])));
         }
-        partings.forget(gone);
-        partings.shown(NodeId(2), SINCE);
-        assert_eq!(all_due(&mut partings, SINCE), [left]);
-        assert!(partings.may_leave(SINCE, parting(left, &[2])));
-        let Partings { under_way, awaited, look_at, wanted, news, .. } = partings;
+        pending_removals.forget(gone);
+        pending_removals.shown(NodeId(2), SINCE);
+        assert_eq!(all_due(&mut pending_removals, SINCE), [left]);
+        assert!(pending_removals.may_leave(SINCE, parting(left, &[2])));
+        let PendingRemovals { under_way, awaited, look_at, wanted, block_changes, .. } =
+            pending_removals;
         assert!(under_way.is_empty() && awaited.is_empty() && look_at.is_empty());
-        assert!(wanted.is_empty() && news.is_empty());
+        assert!(wanted.is_empty() && block_changes.is_empty());
     }
 
     #[test]
     fn what_was_given_up_begins_anew() {
-        let mut partings = Partings::default();
-        assert!(!partings.may_leave(SINCE, parting(BLOCK, &[2])));
-        partings.shown(NodeId(2), SINCE);
-        assert!(partings.clear());
-        assert_eq!(all_due(&mut partings, SINCE * 2), []);
-        assert!(!partings.may_leave(SINCE * 2, parting(BLOCK, &[2])));
+        let mut pending_removals = PendingRemovals::default();
+        assert!(!pending_removals.may_leave(SINCE, parting(BLOCK, &[2])));
+        pending_removals.shown(NodeId(2), SINCE);
+        assert!(pending_removals.clear());
+        assert_eq!(all_due(&mut pending_removals, SINCE * 2), []);
+        assert!(!pending_removals.may_leave(SINCE * 2, parting(BLOCK, &[2])));
     }
 }

@@ -12,7 +12,7 @@ use doldam_proto::wire::{
 use crate::engine::namespace::testing::world::{
     World, commit, create, delete, dropped, without_why,
 };
-use crate::engine::namespace::view::{self, Block, Standing};
+use crate::engine::namespace::view::{self, Block, ReplicaVerdict};
 
 fn added(node_id: u32, replaces_node_id: u32) -> AddReplicaCommand {
     let content = commit(1, 0, 5, &[]);
@@ -152,7 +152,7 @@ fn a_block_being_written_is_left_alone() {
     }
     let replica = ReplicaId { block: BlockId(1), generation: Generation(1), length: 5 };
     let standing = view::standing(&world.tables, NodeId(1), &replica).unwrap();
-    assert_eq!(standing, Standing::BeingWritten);
+    assert_eq!(standing, ReplicaVerdict::BeingWritten);
     world.on_disk.clear();
 }
 
@@ -166,24 +166,24 @@ fn every_replica_a_node_reports_has_its_standing() {
         length,
     };
     for (node, replica, expected) in [
-        (1, replica(1, 1, 5), Standing::Good),
-        (2, replica(1, 1, 5), Standing::Bad),
-        (3, replica(1, 1, 5), Standing::Unlisted),
-        (1, replica(1, 0, 5), Standing::Unowned),
-        (1, replica(1, 2, 5), Standing::Contradiction),
-        (1, replica(1, 1, 6), Standing::Contradiction),
-        (1, replica(2, 1, 5), Standing::Contradiction),
-        (1, replica(0, 1, 5), Standing::Contradiction),
+        (1, replica(1, 1, 5), ReplicaVerdict::Good),
+        (2, replica(1, 1, 5), ReplicaVerdict::Bad),
+        (3, replica(1, 1, 5), ReplicaVerdict::Unlisted),
+        (1, replica(1, 0, 5), ReplicaVerdict::Unowned),
+        (1, replica(1, 2, 5), ReplicaVerdict::Contradiction),
+        (1, replica(1, 1, 6), ReplicaVerdict::Contradiction),
+        (1, replica(2, 1, 5), ReplicaVerdict::Contradiction),
+        (1, replica(0, 1, 5), ReplicaVerdict::Contradiction),
     ] {
         let found = view::standing(&world.tables, NodeId(node), &replica).unwrap();
         assert_eq!(found, expected, "{node} {replica:?}");
     }
     world.request(1, delete("/f", false)).unwrap();
     let unlinked = view::standing(&world.tables, NodeId(1), &replica(1, 1, 5)).unwrap();
-    assert_eq!(unlinked, Standing::Good, "until it is collected");
+    assert_eq!(unlinked, ReplicaVerdict::Good, "until it is collected");
     world.collect_all(9);
     let collected = view::standing(&world.tables, NodeId(1), &replica(1, 1, 5)).unwrap();
-    assert_eq!(collected, Standing::Unowned);
+    assert_eq!(collected, ReplicaVerdict::Unowned);
 }
 
 #[test]

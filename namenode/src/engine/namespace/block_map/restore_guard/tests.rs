@@ -9,7 +9,7 @@ use doldam_proto::wire::{
 };
 
 use crate::engine::namespace::testing::world::{World, commit, without_why};
-use crate::engine::namespace::view::{self, SkippedIds, Standing};
+use crate::engine::namespace::view::{self, ReplicaVerdict, ReservedIdRanges};
 
 const FAR: u64 = 1 << 32;
 
@@ -62,14 +62,18 @@ fn replicas_of_skipped_blocks_are_kept_until_they_are_given_up() {
         node_id: 1,
         replaces_node_id: 0,
     });
-    assert_eq!(world.standing(1, 7, 1, 5), Standing::Contradiction);
+    assert_eq!(world.standing(1, 7, 1, 5), ReplicaVerdict::Contradiction);
     let refused = FsError::BlockMismatch { block: 7, generation: 1, why: String::new() };
     assert_eq!(world.own(add.clone()).map_err(without_why), Err(refused));
 
     world.own(discard()).unwrap();
-    assert_eq!(world.standing(1, 7, 1, 5), Standing::Unowned);
+    assert_eq!(world.standing(1, 7, 1, 5), ReplicaVerdict::Unowned);
     assert_eq!(world.own(add).unwrap().dropped.len(), 1);
-    assert_eq!(world.standing(1, FAR, 1, 5), Standing::Contradiction, "of a still newer state");
+    assert_eq!(
+        world.standing(1, FAR, 1, 5),
+        ReplicaVerdict::Contradiction,
+        "of a still newer state"
+    );
     let changes = world.tables.clone();
     world.own(discard()).unwrap();
     world.own(skip(2, 9)).unwrap();
@@ -84,7 +88,7 @@ fn what_both_states_may_have_given_is_all_that_is_older_than_the_skipped_ids() {
     // The run began with block 2, and a datanode comes that has one of that id already.
     world.own(skip(2, 2)).unwrap();
     world.own(discard()).unwrap();
-    let ids = SkippedIds::of(&world.tables).unwrap();
+    let ids = ReservedIdRanges::of(&world.tables).unwrap();
     for (block, expected) in [(1, true), (2, true), (3, false), (FAR, false)] {
         let replica = ReplicaId { block: BlockId(block), generation: Generation(1), length: 5 };
         assert_eq!(ids.is_ambiguous(&replica), expected, "{replica:?}");
@@ -100,13 +104,13 @@ fn what_is_left_of_an_id_that_both_states_gave_is_kept_though_the_block_is_gone_
         world.request(1, Change::Abandon(AbandonCommand { inode_id })).unwrap();
     }
     world.collect_all(9);
-    assert_eq!(world.standing(3, write.block_id, 1, 5), Standing::Unowned);
+    assert_eq!(world.standing(3, write.block_id, 1, 5), ReplicaVerdict::Unowned);
     // The run began with the second block, and a datanode comes that has one of that id already.
     world.own(skip(write.block_id, write.block_id)).unwrap();
-    assert_eq!(world.standing(3, write.block_id, 1, 5), Standing::Contradiction);
-    assert_eq!(world.standing(3, older.block_id, 1, 5), Standing::Unowned);
+    assert_eq!(world.standing(3, write.block_id, 1, 5), ReplicaVerdict::Contradiction);
+    assert_eq!(world.standing(3, older.block_id, 1, 5), ReplicaVerdict::Unowned);
     world.own(discard()).unwrap();
-    assert_eq!(world.standing(3, write.block_id, 1, 5), Standing::Unowned);
+    assert_eq!(world.standing(3, write.block_id, 1, 5), ReplicaVerdict::Unowned);
 }
 
 #[test]

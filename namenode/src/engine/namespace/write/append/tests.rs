@@ -12,7 +12,7 @@ use crate::engine::namespace::testing::world::{
     BLOCK, World, append_command, appended, commit, commit_blocks, commit_of, complete,
     create_command, delete, dropped, flush, path, recover, without_why,
 };
-use crate::engine::namespace::view::{self, Standing};
+use crate::engine::namespace::view::{self, ReplicaVerdict};
 
 /// A closed file.
 fn written(world: &mut World, path: &str, lengths: &[u64]) -> FileStatus {
@@ -48,8 +48,8 @@ fn an_append_goes_on_beside_the_replicas_that_readers_see() {
     assert_eq!(status, FileStatus { being_written: true, ..file });
     assert_eq!(opened.status, Some(status.into()));
     assert_eq!(world.shown("/f"), [(1, 500, vec![1, 2])]);
-    assert_eq!(world.standing(2, 1, 1, 500), Standing::Good);
-    assert_eq!(world.standing(3, 1, 2, 600), Standing::BeingWritten);
+    assert_eq!(world.standing(2, 1, 1, 500), ReplicaVerdict::Good);
+    assert_eq!(world.standing(3, 1, 2, 600), ReplicaVerdict::BeingWritten);
 
     world
         .request(
@@ -58,13 +58,17 @@ fn an_append_goes_on_beside_the_replicas_that_readers_see() {
         )
         .unwrap();
     assert_eq!(world.shown("/f"), [(2, 600, vec![1, 3])]);
-    assert_eq!(world.standing(2, 1, 1, 500), Standing::Good, "durable, as the new one is not yet");
+    assert_eq!(
+        world.standing(2, 1, 1, 500),
+        ReplicaVerdict::Good,
+        "durable, as the new one is not yet"
+    );
     let done = vec![commit_of(2, 1, 0, 700, &[1, 3])];
     let outcome = world.request(2, complete(world.stat("/f").inode.0, 700, done)).unwrap();
     assert_eq!(outcome.dropped, [of(1, 1), of(1, 2)]);
     assert_eq!(world.shown("/f"), [(2, 700, vec![1, 3])]);
     assert!(!world.stat("/f").being_written);
-    assert_eq!(world.standing(2, 1, 1, 500), Standing::Unowned);
+    assert_eq!(world.standing(2, 1, 1, 500), ReplicaVerdict::Unowned);
 }
 
 #[test]
@@ -79,12 +83,12 @@ fn an_append_that_is_given_up_leaves_the_file_and_no_generation_comes_twice() {
     world.request(2, commit_blocks(inode, finished.clone())).unwrap();
     world.request(2, commit_blocks(inode, finished)).unwrap();
     assert_eq!(world.shown("/f"), [(1, BLOCK, vec![1, 2]), (1, 500, vec![1, 2])]);
-    assert_eq!(world.standing(3, 2, 2, BLOCK), Standing::BeingWritten);
+    assert_eq!(world.standing(3, 2, 2, BLOCK), ReplicaVerdict::BeingWritten);
     let outcome = world.request(2, abandon(inode)).unwrap();
     let tail = |node_id| DroppedReplica { node_id, block_id: 2, generation: 2 };
     assert_eq!(outcome.dropped, [tail(1), tail(3), dropped(1, 3), dropped(2, 3)]);
     assert_eq!(world.stat("/f"), file);
-    assert_eq!(world.standing(3, 2, 2, BLOCK), Standing::Unowned);
+    assert_eq!(world.standing(3, 2, 2, BLOCK), ReplicaVerdict::Unowned);
     let opened = appended(world.request(2, append("/f", 2)).unwrap());
     assert_eq!(opened.generation, 3);
     let expired = doldam_proto::wire::ExpireLeaseCommand { client_id: vec![2; 16].into() };

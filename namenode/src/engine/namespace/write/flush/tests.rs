@@ -9,7 +9,7 @@ use crate::engine::namespace::testing::world::{
     BLOCK, World, commit, commit_blocks, commit_of, complete, create_command, created, delete,
     flush, recover, rename, sync, without_why,
 };
-use crate::engine::namespace::view::Standing;
+use crate::engine::namespace::view::ReplicaVerdict;
 
 fn wrong(field: &str) -> FsError {
     FsError::InvalidArgument { field: field.to_owned(), why: String::new() }
@@ -30,7 +30,7 @@ fn a_flush_shows_the_file_and_the_write_goes_on() {
     assert_eq!(flushed.status, Some(status.clone().into()));
     assert_eq!((status.length, status.being_written), (9, true));
     assert_eq!(world.shown("/f"), [(1, 9, vec![1, 2])]);
-    assert_eq!(world.standing(1, 1, 1, 9), Standing::BeingWritten, "no replica yet");
+    assert_eq!(world.standing(1, 1, 1, 9), ReplicaVerdict::BeingWritten, "no replica yet");
 
     let more = Change::Flush(FlushCommand {
         inode_id: write.inode_id,
@@ -43,7 +43,7 @@ fn a_flush_shows_the_file_and_the_write_goes_on() {
     world.allocate(1, write.inode_id, 1);
     world.request(1, more).unwrap();
     assert_eq!(world.shown("/f"), [(1, BLOCK, vec![1, 2]), (1, 7, vec![2])]);
-    assert_eq!(world.standing(1, 1, 1, BLOCK), Standing::Good);
+    assert_eq!(world.standing(1, 1, 1, BLOCK), ReplicaVerdict::Good);
 
     let last = vec![commit(2, 1, 8, &[1, 2])];
     world.request(1, complete(write.inode_id, BLOCK + 8, last)).unwrap();
@@ -177,13 +177,13 @@ fn what_a_sync_told_is_kept_by_who_has_it_until_the_next_one() {
     let flushed = flush(inode, 13, Some(commit_of(3, 1, 0, 13, &[3, 4])));
     assert_eq!(world.request(1, flushed).unwrap().dropped, [], "power may be lost now");
     for (node, generation) in [(1, 1), (2, 1), (2, 2)] {
-        assert_eq!(world.standing(node, 1, generation, 0), Standing::BeingWritten);
+        assert_eq!(world.standing(node, 1, generation, 0), ReplicaVerdict::BeingWritten);
     }
     let outcome = world.request(1, sync(inode, 13, commit_of(3, 1, 0, 13, &[3, 4]))).unwrap();
     let dropped: Vec<(u32, u64)> =
         outcome.dropped.iter().map(|each| (each.node_id, each.generation)).collect();
     assert_eq!(dropped, [(1, 2), (1, 1), (2, 2), (2, 1)]);
-    assert_eq!(world.standing(1, 1, 1, 0), Standing::Unowned);
+    assert_eq!(world.standing(1, 1, 1, 0), ReplicaVerdict::Unowned);
     let last = vec![commit_of(3, 1, 0, 14, &[4])];
     let outcome = world.request(1, complete(inode, 14, last)).unwrap();
     assert!(outcome.dropped.iter().any(|each| (each.node_id, each.generation) == (3, 3)));

@@ -13,7 +13,7 @@ use crate::engine::namespace::testing::world::{
     BLOCK, World, append_command, client_id, commit, commit_of, complete, create_command, delete,
     flush, sync, without_why,
 };
-use crate::engine::namespace::view::{self, Floor, Standing};
+use crate::engine::namespace::view::{self, Floor, ReplicaVerdict};
 
 fn begin(inode_id: u64) -> Change {
     Change::BeginRecovery(BeginRecoveryCommand { inode_id })
@@ -64,8 +64,12 @@ fn a_silent_writers_file_is_the_namenodes_until_it_is_known_what_it_ends_with() 
     let what = view::recovering(&world.tables, InodeId(inode)).unwrap().unwrap();
     assert_eq!((what.block.0, what.generation.0, what.length), (2, 2, 9));
     assert_eq!((what.file_offset, what.nodes), (BLOCK, vec![NodeId(1), NodeId(2)]));
-    assert_eq!(world.standing(1, 3, 1, 0), Standing::Unowned, "nobody saw anything of block 3");
-    assert_eq!(world.standing(1, 2, 1, 0), Standing::BeingWritten, "what is to be found out");
+    assert_eq!(
+        world.standing(1, 3, 1, 0),
+        ReplicaVerdict::Unowned,
+        "nobody saw anything of block 3"
+    );
+    assert_eq!(world.standing(1, 2, 1, 0), ReplicaVerdict::BeingWritten, "what is to be found out");
     let status = world.stat("/f");
     assert_eq!((status.length, status.being_written), (BLOCK + 9, true));
     let command = CreateCommand { overwrite: true, take_over: true, ..create_command("/f") };
@@ -110,7 +114,11 @@ fn a_file_whose_visible_blocks_are_finished_is_closed_at_once() {
     let status = world.stat("/f");
     assert_eq!((status.length, status.being_written), (2 * BLOCK, false));
     assert_eq!(view::in_recovery(&world.tables, InodeId(0), 9).unwrap(), []);
-    assert_eq!(world.standing(1, 4, 1, BLOCK), Standing::Unowned, "there is a hole before it");
+    assert_eq!(
+        world.standing(1, 4, 1, BLOCK),
+        ReplicaVerdict::Unowned,
+        "there is a hole before it"
+    );
 }
 
 #[test]
@@ -122,7 +130,11 @@ fn an_append_that_was_flushed_may_end_with_what_the_older_replicas_have_too() {
     assert_eq!(begun(world.own(begin(inode)).unwrap()).generation, 3);
     let what = view::recovering(&world.tables, InodeId(inode)).unwrap().unwrap();
     assert_eq!((what.length, what.nodes), (600, vec![NodeId(1), NodeId(3), NodeId(2)]));
-    assert_eq!(world.standing(2, 1, 1, 500), Standing::Good, "until there is something newer");
+    assert_eq!(
+        world.standing(2, 1, 1, 500),
+        ReplicaVerdict::Good,
+        "until there is something newer"
+    );
     let outcome = world.own(finish(inode, commit_of(3, 1, 0, 600, &[3]))).unwrap();
     let generations: Vec<(u32, u64)> =
         outcome.dropped.iter().map(|each| (each.node_id, each.generation)).collect();
@@ -233,7 +245,7 @@ fn what_is_on_stable_storage_is_never_given_up() {
     let outcome = world.own(lose(inode, 2, part(9))).unwrap();
     assert_eq!(outcome.late_commits, [1], "nobody who told of it looks at its holders");
     assert_eq!(world.shown("/f"), [(2, 9, vec![2])]);
-    assert_eq!(world.standing(1, 1, 1, 0), Standing::Unowned);
+    assert_eq!(world.standing(1, 1, 1, 0), ReplicaVerdict::Unowned);
 }
 
 #[test]
@@ -254,8 +266,8 @@ fn an_append_that_is_lost_leaves_what_was_committed_and_a_cut_what_it_left() {
     world.own(lose(inode, 3, None)).unwrap();
     assert_eq!(world.shown("/f"), [(1, 500, vec![1, 2])]);
     assert_eq!(world.cuts("/f"), 1);
-    assert_eq!(world.standing(3, 1, 2, 0), Standing::Unowned);
-    assert_eq!(world.standing(1, 1, 1, 500), Standing::Good);
+    assert_eq!(world.standing(3, 1, 2, 0), ReplicaVerdict::Unowned);
+    assert_eq!(world.standing(1, 1, 1, 500), ReplicaVerdict::Good);
 
     let cut = AppendCommand { truncate: true, truncate_to: 400, ..append_command("/f", 1, 1) };
     world.request(2, Change::Append(cut)).unwrap();

@@ -8,7 +8,7 @@ use doldam_proto::wire::{AllocateBlockCommand, DroppedReplica, RecoverBlockOutco
 use crate::engine::namespace::testing::world::{
     World, commit, commit_blocks, commit_of, complete, dropped, flush, recover, without_why,
 };
-use crate::engine::namespace::view::Standing;
+use crate::engine::namespace::view::ReplicaVerdict;
 
 fn of(generation: u64, node_id: u32) -> DroppedReplica {
     DroppedReplica { generation, ..dropped(node_id, 1) }
@@ -28,10 +28,10 @@ fn a_broken_pipeline_goes_on_under_the_next_generation_and_who_left_it_drops_its
         targets: vec![2, 3],
     };
     assert_eq!(outcome.kind, Some(Kind::RecoverBlock(expected)));
-    assert_eq!(world.standing(1, 1, 1, 0), Standing::Unowned);
-    assert_eq!(world.standing(2, 1, 1, 0), Standing::BeingWritten, "to be taken over");
-    assert_eq!(world.standing(3, 1, 2, 0), Standing::BeingWritten);
-    assert_eq!(world.standing(3, 1, 3, 0), Standing::Contradiction);
+    assert_eq!(world.standing(1, 1, 1, 0), ReplicaVerdict::Unowned);
+    assert_eq!(world.standing(2, 1, 1, 0), ReplicaVerdict::BeingWritten, "to be taken over");
+    assert_eq!(world.standing(3, 1, 2, 0), ReplicaVerdict::BeingWritten);
+    assert_eq!(world.standing(3, 1, 3, 0), ReplicaVerdict::Contradiction);
 
     let late = commit_blocks(write.inode_id, vec![commit(1, 0, 600, &[1, 2])]);
     let stale = FsError::BlockMismatch { block: 1, generation: 1, why: String::new() };
@@ -52,7 +52,7 @@ fn what_readers_see_stays_where_it_is_until_others_have_more() {
     world.request(1, flush(write.inode_id, 400, Some(commit(1, 0, 400, &[1, 2])))).unwrap();
     let outcome = world.request(1, recover(write.inode_id, 1, 1, 500, (1, &[2, 3]))).unwrap();
     assert_eq!(outcome.dropped, [], "node 1 has what readers see");
-    assert_eq!(world.standing(1, 1, 1, 0), Standing::BeingWritten);
+    assert_eq!(world.standing(1, 1, 1, 0), ReplicaVerdict::BeingWritten);
     assert_eq!(world.shown("/f"), [(1, 400, vec![1, 2])]);
     let open = commit_of(2, 1, 0, 700, &[2, 3]);
     let outcome = world.request(1, flush(write.inode_id, 700, Some(open))).unwrap();

@@ -81,7 +81,7 @@ fn it_ends_without_a_node_that_is_dead() {
 fn blocks_that_are_only_busy_are_waited_for() {
     let (mut world, blocks) = with_an_empty_node(8);
     let strays = blocks.iter().map(|block| (NodeId(4), *block, Generation(1)));
-    world.event(Event::Unowned(strays.collect()));
+    world.event(Event::OrphanReplicas(strays.collect()));
     assert_eq!(drops(&world.poll()).len(), blocks.len());
     start(&mut world, TWO_PERCENT, 0);
     let status = run_for(&mut world, &blocks, 2);
