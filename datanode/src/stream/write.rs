@@ -34,7 +34,7 @@ use tracing::{debug, info};
 
 use self::ack::AckTracker;
 use self::catch_up::{Source, feed};
-use self::forward::{self, Timeouts};
+use self::forward::Timeouts;
 use self::pipeline_recovery::{Begun, begin, open_next};
 use super::failure::{Code, Failure, chain};
 use super::serve::{After, refuse};

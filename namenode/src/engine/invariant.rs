@@ -158,7 +158,7 @@ impl Snapshot {
             state.garbage.insert(position, record);
             CONTINUE
         })?;
-        records::kept::scan_all(tables, &mut |id, record| {
+        records::snapshot_refs::scan_all(tables, &mut |id, record| {
             state.kept.insert(id, record);
             CONTINUE
         })?;

@@ -168,6 +168,6 @@ fn owner(txn: &Transaction<'_>, id: InodeId, path: &FsPath) -> Result<String, St
 }
 
 #[cfg(test)]
-mod diff_test;
+pub(crate) mod diff_test;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

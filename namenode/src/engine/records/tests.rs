@@ -215,28 +215,28 @@ proptest! {
             nodes::put(set, NodeId(small), &node);
             node_uuids::put(set, NodeUuid(bytes), NodeId(small));
             garbage::put(set, number, &garbage_entry);
-            requests::put(set, ClientId(bytes), number, &request);
-            debts::put(set, BlockId(number));
+            retry_cache::put(set, ClientId(bytes), number, &request);
+            misreplicated::put(set, BlockId(number));
             fingerprints::put(set, NodeId(small), small, &sum);
             meta::put_counters(set, &counters);
-            meta::put_forgotten_to(set, Some(&requests::key(ClientId(bytes), number)));
+            meta::put_forgotten_to(set, Some(&retry_cache::key(ClientId(bytes), number)));
         });
         prop_assert_eq!(inodes::get(&tables, InodeId(number)).unwrap(), Some(inode));
         prop_assert_eq!(nodes::get(&tables, NodeId(small)).unwrap(), Some(node));
         let known = node_uuids::get(&tables, NodeUuid(bytes)).unwrap();
         prop_assert_eq!(known, Some(NodeId(small)));
         prop_assert_eq!(garbage::get(&tables, number).unwrap(), Some(garbage_entry));
-        prop_assert_eq!(requests::get(&tables, ClientId(bytes), number).unwrap(), Some(request));
+        prop_assert_eq!(retry_cache::get(&tables, ClientId(bytes), number).unwrap(), Some(request));
         let sequences =
-            all(|visit| requests::scan_sequences(&tables, ClientId(bytes), 0, visit)).unwrap();
+            all(|visit| retry_cache::scan_sequences(&tables, ClientId(bytes), 0, visit)).unwrap();
         prop_assert_eq!(sequences, [number]);
         let before = BlockId(number.saturating_sub(1));
-        let owed = all(|visit| debts::scan(&tables, before, visit)).unwrap();
+        let owed = all(|visit| misreplicated::scan(&tables, before, visit)).unwrap();
         prop_assert_eq!(owed.is_empty(), number == 0, "0 is no block");
         prop_assert_eq!(fingerprints::get(&tables, NodeId(small), small).unwrap(), sum);
         prop_assert_eq!(meta::counters(&tables).unwrap(), counters);
         let forgotten_to = meta::forgotten_to(&tables).unwrap();
-        prop_assert_eq!(forgotten_to, requests::key(ClientId(bytes), number).to_vec());
+        prop_assert_eq!(forgotten_to, retry_cache::key(ClientId(bytes), number).to_vec());
     }
 }
 
@@ -305,11 +305,11 @@ fn what_does_not_decode_is_damage_and_names_its_table() {
     let at = Table::Garbage;
     is_damage(at, garbage::get(&garbled(at, &key, bad), 1).map(drop));
     let at = Table::Requests;
-    is_damage(at, requests::get(&garbled(at, &client, bad), ClientId([9; 16]), 1).map(drop));
+    is_damage(at, retry_cache::get(&garbled(at, &client, bad), ClientId([9; 16]), 1).map(drop));
     let tables = garbled(at, bad, b"");
-    is_damage(at, requests::scan_after(&tables, &[], &mut |_, _, _| CONTINUE));
+    is_damage(at, retry_cache::scan_after(&tables, &[], &mut |_, _, _| CONTINUE));
     let at = Table::Misreplicated;
-    is_damage(at, debts::scan(&garbled(at, bad, b""), BlockId(0), &mut |_| CONTINUE));
+    is_damage(at, misreplicated::scan(&garbled(at, bad, b""), BlockId(0), &mut |_| CONTINUE));
     let at = Table::Meta;
     is_damage(at, meta::counters(&MemoryTables::new()).map(drop));
     is_damage(at, meta::cluster_id(&garbled(at, b"cluster_id", bad)).map(drop));

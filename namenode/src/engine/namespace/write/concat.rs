@@ -156,4 +156,4 @@ fn delete(txn: &mut Transaction<'_>, path: &FsPath) -> Result<(), NamespaceError
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

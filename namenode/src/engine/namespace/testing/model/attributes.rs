@@ -18,7 +18,7 @@ type Times = (u64, u64);
 
 /// A file or directory, beside its names and bytes.
 #[derive(Debug, Clone, Default)]
-pub(in crate::engine::namespace) struct Inode {
+pub(crate) struct Inode {
     owner: String,
     group: String,
     /// `None` if whoever made it is not known: then it is everybody's.
@@ -32,7 +32,7 @@ pub(in crate::engine::namespace) struct Inode {
 
 impl Inode {
     /// Compares with what readers are told.
-    pub(in crate::engine::namespace) fn compare(&self, found: &FileStatus, xattrs: Vec<Xattr>) {
+    pub(crate) fn compare(&self, found: &FileStatus, xattrs: Vec<Xattr>) {
         let everybodys = if found.is_dir() { 0o777 } else { 0o666 };
         let permissions = self.permissions.unwrap_or(everybodys);
         let read = (&found.owner, &found.group, found.permissions.bits(), found.policy);
@@ -81,15 +81,15 @@ fn refused(path: &str, name: &str, why: &str) -> FsError {
 
 /// Of all there is, and of all there was when each snapshot was made.
 #[derive(Debug, Default)]
-pub(in crate::engine::namespace) struct Attributes {
-    pub(in crate::engine::namespace) now: BTreeMap<u64, Inode>,
-    pub(in crate::engine::namespace) then: BTreeMap<(u64, String), BTreeMap<u64, Inode>>,
+pub(crate) struct Attributes {
+    pub(crate) now: BTreeMap<u64, Inode>,
+    pub(crate) then: BTreeMap<(u64, String), BTreeMap<u64, Inode>>,
 }
 
 impl Attributes {
     /// Notes what a step did by itself, from its `first` command to its `last`: what is new belongs to whoever made it,
     /// and what has other names or bytes than `before` has changed.
-    pub(in crate::engine::namespace) fn follow(
+    pub(crate) fn follow(
         &mut self,
         (before, after): (&Model, &Model),
         (first, last): (&Command, &Command),
@@ -129,7 +129,7 @@ impl Attributes {
     }
 
     /// Does what a client asks for, of all that is set for a path.
-    pub(in crate::engine::namespace) fn set(
+    pub(crate) fn set(
         &mut self,
         model: &mut Model,
         change: &Change,
@@ -177,14 +177,14 @@ impl Attributes {
     }
 
     /// A file, if it is one, was read.
-    pub(in crate::engine::namespace) fn note_read(&mut self, file: u64, time_ms: u64) {
+    pub(crate) fn note_read(&mut self, file: u64, time_ms: u64) {
         if let Some(file) = self.now.get_mut(&file) {
             file.accessed = (time_ms, time_ms);
         }
     }
 
     /// Replicas and block size of a new file at `path` whose creator does not choose: looked for from there upwards.
-    pub(in crate::engine::namespace) fn defaults(
+    pub(crate) fn defaults(
         &self,
         model: &Model,
         path: &str,

@@ -8,7 +8,7 @@ use crate::engine::namespace::testing::world::BLOCK;
 impl Model {
     /// The one block of a write, of which `length` bytes are there, takes the place of what `target` has from there on,
     /// and `source` is gone.
-    pub(in crate::engine::namespace) fn concat(
+    pub(crate) fn concat(
         &mut self,
         write: u64,
         (target, source): (&str, &str),

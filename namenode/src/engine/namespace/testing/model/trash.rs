@@ -4,7 +4,7 @@ use super::{Answer, Model, Refusable, names};
 
 impl Model {
     /// What may be deleted is renamed to `folder`, which somebody else chose, and never finds anything there.
-    pub(in crate::engine::namespace) fn trash(
+    pub(crate) fn trash(
         &mut self,
         path: &str,
         recursive: bool,
@@ -20,7 +20,7 @@ impl Model {
     }
 
     /// Time passes, and what was in the trash for long enough is deleted.
-    pub(in crate::engine::namespace) fn expire_trash(&mut self, passed_ms: u64, keep_ms: u64) {
+    pub(crate) fn expire_trash(&mut self, passed_ms: u64, keep_ms: u64) {
         if self.find("/.trash", &[".trash"]).is_ok() {
             self.trash_ms += passed_ms;
         }
