@@ -12,7 +12,6 @@ use crate::args::GlobalArgs;
 use crate::command::Command;
 use crate::error::ErrorRecord;
 use crate::exit_code::EXIT_CODES_HELP;
-use crate::parser::help;
 
 /// Doldam, a distributed file system: store, fetch and manage files, and run the servers.
 ///

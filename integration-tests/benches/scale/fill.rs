@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use doldam_namenode::driver::{Asked, Driver, DriverOptions};
+use doldam_namenode::driver::{Driver, DriverOptions, RequestContext};
 use doldam_namenode::metrics::Metrics;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome::Kind;
@@ -186,12 +186,12 @@ pub(crate) fn registration(number: u32) -> RegisterNodeCommand {
 }
 
 /// Change `sequence` of one client, as a client's own: what it was answered is forgotten after a while.
-fn asked(sequence: u64) -> Asked {
+fn asked(sequence: u64) -> RequestContext {
     let sequence = sequence + 1;
     let answered_below = sequence.saturating_sub(2 * IN_FLIGHT as u64 + 2).max(1);
     let client_id = Bytes::from_static(&[7; 16]);
     let caller = Caller { user: "scale".to_owned(), superuser: true, ..Caller::default() };
-    Asked { request: RequestId { client_id, sequence, answered_below }, caller }
+    RequestContext { request: RequestId { client_id, sequence, answered_below }, caller }
 }
 
 fn commit(block: u64, nodes: Vec<u32>) -> BlockCommit {

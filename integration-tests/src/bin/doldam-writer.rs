@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use doldam_integration_tests::workload::hand::obey;
+use doldam_integration_tests::workload::scripted_client::obey;
 
 // Threads of its own keep leases renewed while this one waits for the next line.
 #[tokio::main(worker_threads = 1)]

@@ -90,7 +90,7 @@ async fn resume_here(
 ///
 /// # Errors
 /// If it cannot be reached; the failure names it.
-pub(crate) async fn open_next(
+pub(super) async fn open_next(
     node: &Node,
     request: WriteBlock,
     trace: &TraceId,

@@ -14,7 +14,7 @@ use crate::engine::records::{damaged, garbage, inodes, leases, meta};
 use crate::engine::tables::{Changes, StoreError, Table, Tables, WriteSet};
 
 /// Read through it, write to it; dropped with all it holds if the command is refused.
-pub(super) struct Transaction<'a> {
+pub(crate) struct Transaction<'a> {
     /// The state with the changes so far.
     pub(super) set: WriteSet<'a>,
     /// Ids to give next and totals; written once, at the end.

@@ -76,7 +76,7 @@ pub(crate) fn floor_holders(block: &BlockRecord) -> &[u32] {
 
 /// What readers see of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::engine) struct Seen<'a> {
+pub(crate) struct Seen<'a> {
     pub(in crate::engine) generation: u64,
     pub(in crate::engine) length: u64,
     pub(in crate::engine) chaining_value: &'a [u8],

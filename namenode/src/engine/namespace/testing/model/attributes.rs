@@ -129,11 +129,7 @@ impl Attributes {
     }
 
     /// Does what a client asks for, of all that is set for a path.
-    pub(crate) fn set(
-        &mut self,
-        model: &mut Model,
-        change: &Change,
-    ) -> Refusable {
+    pub(crate) fn set(&mut self, model: &mut Model, change: &Change) -> Refusable {
         match change {
             Change::SetReplication(command) => {
                 let (path, replication) = (&command.path, command.replication);
@@ -184,11 +180,7 @@ impl Attributes {
     }
 
     /// Replicas and block size of a new file at `path` whose creator does not choose: looked for from there upwards.
-    pub(crate) fn defaults(
-        &self,
-        model: &Model,
-        path: &str,
-    ) -> DirectoryPolicy {
+    pub(crate) fn defaults(&self, model: &Model, path: &str) -> DirectoryPolicy {
         let names = names(path);
         let depths = (0..=names.len()).rev();
         let above = depths.filter_map(|depth| model.find(path, &names[..depth]).ok());

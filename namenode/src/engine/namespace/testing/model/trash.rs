@@ -4,12 +4,7 @@ use super::{Answer, Model, Refusable, names};
 
 impl Model {
     /// What may be deleted is renamed to `folder`, which somebody else chose, and never finds anything there.
-    pub(crate) fn trash(
-        &mut self,
-        path: &str,
-        recursive: bool,
-        folder: &str,
-    ) -> Refusable {
+    pub(crate) fn trash(&mut self, path: &str, recursive: bool, folder: &str) -> Refusable {
         self.clone().delete(path, recursive)?;
         let target = format!("{folder}{path}");
         let above = names(&target);
