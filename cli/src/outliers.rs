@@ -1,4 +1,4 @@
-//! What is much slower than its like. Pure.
+//! Finds the nodes that are much slower than their peers. No I/O.
 
 /// A data folder where a block is put on stable storage within this time is never slow, in microseconds.
 pub(crate) const SYNC_US_FLOOR: u64 = 200_000;

@@ -1,4 +1,4 @@
-//! What the namenode has to be told, on its way from those who cause it to the link that sends it.
+//! Queues replica events and command results until the namenode link sends them with a heartbeat.
 
 use std::collections::VecDeque;
 

@@ -1,8 +1,6 @@
-//! Carries out, every few seconds, the syncs that writers did not wait for. What waits and how it
-//! is done is in [`late_sync`](crate::blocks::sync::deferred).
+//! Runs the [deferred syncs](crate::blocks::sync::deferred) every few seconds.
 //!
-//! Each data folder is synced in a thread of its own, one batch at a time: what waits for a disk that does not answer
-//! holds up no other folder.
+//! Each data directory is synced on its own thread, one batch at a time, so an unresponsive disk delays no other.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;

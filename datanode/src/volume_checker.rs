@@ -1,12 +1,12 @@
-//! Looks after the data folders, whether they have traffic or not.
+//! Checks the health of the data directories, with or without traffic.
 //!
-//! Every second each folder is asked for its space, and every few seconds whether it is still this node's and can be
-//! written, synced and read. So a disk that died, a folder that was removed or unmounted, and a disk that does not
-//! answer are noticed in bounded time. A folder is asked one thing at a time, in a thread that may wait: a question
-//! that is never answered costs that thread, and the folder is given up once a deadline has passed.
+//! Free space is read every second. Every few seconds, each directory is checked to be still this node's, and is
+//! written, synced and read. So a dead, unresponsive, removed or unmounted disk is detected in bounded time. Each
+//! directory has one check at a time on a blocking thread. A check that never returns costs that thread, and the
+//! directory is marked as failed after a timeout.
 //!
-//! The replicas of a folder that failed are withdrawn, and after a while those that nobody else seems to hold are
-//! verified and vouched for again ([`taken_out`](crate::blocks::volume::failure)).
+//! The replicas of a failed directory are [withdrawn](crate::blocks::volume::failure). Those that no other node seems
+//! to hold are later verified and reported again.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Watches the disk of the namenode's own folder: when it is full, nothing can be changed any more.
+//! Monitors the free space of the namenode's directory. No change can be journaled when it is full.
 
 use std::io;
 use std::path::PathBuf;

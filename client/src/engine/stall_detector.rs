@@ -1,9 +1,8 @@
-//! When a silent pipeline is looked into, and when a datanode that was asked whether it is alive counts as stuck.
+//! Decides when to probe an unresponsive pipeline, and when a probed datanode counts as stuck.
 //!
-//! To look costs each node of the pipeline one small request, so it is done soon; while all answer, less and less
-//! often. The verdict is what costs, if a node is given up wrongly: so it is not a matter of one deadline, but of how
-//! the node does beside the others that were asked at the same moment. A machine or a network that is slow makes all of
-//! them slow.
+//! A probe costs each node one small request, so the first is sent early, and the interval grows while all nodes
+//! respond. Excluding a healthy node is expensive, so the verdict compares a node with the others that were probed at
+//! the same moment instead of using one timeout. A slow client or network delays all of them equally.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Memory for the pieces of a file that are read one after another.
+//! Reusable buffers for sequential reads.
 
 use std::collections::VecDeque;
 

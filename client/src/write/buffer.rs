@@ -1,5 +1,4 @@
-//! What an application has written and the driver of the write takes up: the two sides of a
-//! [`FileWriter`](crate::FileWriter).
+//! The buffer between a [`FileWriter`](crate::FileWriter) and its write driver.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Drives one write: asks the engine what to do, does it, and tells it what came of it.
+//! Runs one write: takes actions from the engine, performs them, and reports the results to it.
 //!
-//! A task per block sends; this driver, which alone talks to the namenode, only waits and passes on.
+//! One task per block sends the data. Only the driver talks to the namenode.
 
 mod ending;
 mod tracked;

@@ -1,7 +1,7 @@
-//! Orders on blocks that writers left: to find out what there is, to make replicas of it, to drop it.
+//! Runs the namenode's lease recovery commands: inspect, finalize or delete an unfinished replica.
 //!
-//! Each first sees to it that no writer is left under an older generation, which may take a moment, and does the rest
-//! in a thread that may wait for the disk.
+//! Each command first fences writers with an older generation stamp, which may take a moment. The rest runs on a
+//! blocking thread.
 
 use std::io;
 use std::sync::Arc;

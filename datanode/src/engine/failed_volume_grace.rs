@@ -1,8 +1,8 @@
-//! How long the namenode has to let go the replicas of a folder that failed.
+//! The grace period in which the namenode may delete the replicas of a failed data directory.
 //!
-//! It compares inventories with every heartbeat, and orders dropped what left one if a live good replica is elsewhere:
-//! some at a time, so a large folder takes a while. When for a minute of unbroken hearing it has let nothing more go,
-//! what is left may be the last copies there are.
+//! The namenode compares block reports on every heartbeat, and deletes a withdrawn replica if a live good one exists
+//! elsewhere. It works in batches, so a large directory takes a while. If it deletes nothing during a minute of
+//! uninterrupted contact, the remaining replicas may be the last ones.
 
 use std::time::Duration;
 

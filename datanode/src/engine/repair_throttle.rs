@@ -1,10 +1,9 @@
-//! How much of a node repair may take while others are served.
+//! Throttles re-replication while clients use this datanode.
 //!
-//! A copy is sent, and received, frame after frame. While clients are at work on a node, it pauses there after each
-//! frame, so that all copies that the node sends, and all that it receives, are busy for a share of the time only. That
-//! yields whatever is scarce, network, disk or processor, without having to know which or how much there is of it.
-//! Alone, copies go at full speed. And however busy the node is, a copy keeps a least rate, so that it ends before the
-//! namenode gives up on it: repair that never ends is worse than a slow read.
+//! While clients are active, each copy pauses after every frame, so that outgoing and incoming copies are each busy for
+//! only a share of the time. This yields the scarce resource, whether network, disk or CPU, without measuring it. On an
+//! idle node copies run at full speed. A copy always keeps a minimum rate, so that it ends before the namenode's
+//! timeout: repair that never finishes is worse than a slow read.
 
 use std::time::Duration;
 

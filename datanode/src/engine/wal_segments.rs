@@ -1,7 +1,7 @@
-//! Which segment of a small-block log takes the next record, and which may be used again.
+//! Chooses the write-ahead log segment for the next record, and decides when a segment may be reused.
 //!
-//! A segment is filled from its start to its end. It may be used again, under a new epoch, once no replica recorded in
-//! it needs it any more: each is on stable storage by its own files, or is no longer held.
+//! A segment is filled from start to end. It is reused under a new epoch once every replica recorded in it is synced or
+//! deleted.
 
 use std::collections::BTreeSet;
 

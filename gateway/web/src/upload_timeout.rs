@@ -1,4 +1,4 @@
-//! How slowly somebody may send: not how long it takes counts, but that it goes on.
+//! Times out an upload that stops making progress, however long it is.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! A client in a process of its own that does what it is told, one order after another, so that a storm can kill it in
-//! the middle of any.
+//! A client in its own process that runs one instruction at a time, so that a chaos test can kill it during any.
 
 use std::fmt;
 use std::io::{BufRead, BufReader, Write};

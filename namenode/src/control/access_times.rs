@@ -1,4 +1,4 @@
-//! Files that were read: their access times are noted later, many at a time, so that no read waits for it.
+//! Batches access time updates, so that no read waits for the journal.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a datanode's message means: events for the planner, and the next step of comparing inventories.
+//! Handles heartbeats and block reports: produces planner events and the next step of the comparison.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,4 @@
-//! What is done now and then: ending leases, collecting garbage, letting the trash expire, forgetting old requests,
-//! measuring.
+//! Periodic tasks: lease expiry, garbage collection, trash expiry, retry cache expiry and metrics.
 
 use std::sync::Arc;
 use std::time::Duration;

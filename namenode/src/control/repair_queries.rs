@@ -1,4 +1,4 @@
-//! What administrators want to know of repair: only the control loop can tell, for it owns the planner.
+//! Administrators' queries about repair. The control loop responds, because it owns the planner.
 
 use std::time::Duration;
 

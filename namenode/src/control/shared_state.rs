@@ -1,6 +1,6 @@
-//! What the services and the control loop share: the cluster view, reservations, leases and links.
+//! State shared by the services and the control loop: the cluster view, reservations, leases and links.
 //!
-//! Every lock here is held for a moment only. Order of locks where several are taken: store, cluster, the rest.
+//! Every lock is held only briefly. The lock order is store, cluster, then the rest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
-//! How far the journal is durable, and who waits for that.
+//! Tracks the last durable journal index, and releases the replies that wait for it.
+//!
+//! This is where a metadata change is acknowledged.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

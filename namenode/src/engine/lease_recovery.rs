@@ -1,18 +1,15 @@
-//! Closing files whose writer is gone.
+//! Lease recovery: closes files whose writer is gone.
 //!
-//! Which files wait for it is in the durable state: those whose lease the namenode holds
-//! ([`view::in_recovery`]). For each of them an *attempt* takes a generation that nobody has had, asks the datanodes
-//! what they have of the last block, which fences off whoever still writes it, finds what they agree on (`agree.rs`),
-//! has them make replicas of it, and closes the file with those that did. An attempt that comes to nothing, or that a
-//! restart of the namenode cut short, is followed by another under a newer generation, so nothing of it has to be
-//! remembered.
+//! The durable state lists the waiting files: those whose lease the namenode holds ([`view::in_recovery`]). An
+//! *attempt* takes a new generation stamp and asks the datanodes what they have of the last block, which fences any
+//! remaining writer. It finds their common prefix (`common_prefix.rs`), has them finalize it, and closes the file with
+//! the replicas that succeeded. A failed or interrupted attempt is followed by another with a newer generation stamp,
+//! so attempts need no durable state.
 //!
-//! A file is never closed shorter than readers saw it, unless that is lost: every node that may have it was asked
-//! under the generation of the attempt, every one has answered, and none has it (`lost.rs`). While any of them does not
-//! answer, the file waits for it.
+//! A file is never closed shorter than readers saw it, unless that data is lost: every node that may have it has
+//! responded in this attempt, and none has it (`salvage.rs`). While any of them does not respond, the file waits.
 //!
-//! [`LeaseRecoveryPlanner`] is used as [`RepairPlanner`](super::repair::RepairPlanner) is: told what happened, and asked
-//! what to do.
+//! Like [`RepairPlanner`](super::repair::RepairPlanner), [`LeaseRecoveryPlanner`] takes events and returns actions.
 
 mod common_prefix;
 mod phase;

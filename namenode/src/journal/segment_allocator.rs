@@ -1,4 +1,4 @@
-//! Segments before and after their time: the next one, prepared ahead, and those no longer needed.
+//! Preallocates the next journal segment, and removes segments that are no longer needed.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! From a datanode's message to what the engine understands: the only checks of it.
+//! Validates a datanode's heartbeat and converts it to the engine's types. No other code validates it.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Notices that the namenode was started from an old copy of its folder, by the newer blocks that datanodes have.
+//! Detects that the namenode was restored from an older copy, because datanodes report newer block ids.
 //!
-//! What the state does about it is in `engine/namespace/skipped.rs`.
+//! The state's response is in `engine/namespace/block_map/restore_guard.rs`.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, NodeId};

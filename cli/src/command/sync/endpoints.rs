@@ -1,4 +1,4 @@
-//! The two directories of a sync, and everything that is done to them.
+//! The source and target directories of a sync, and the operations on them.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,11 +1,11 @@
-//! When a block that stays open gets back the replicas that it lost.
+//! Decides when to add replacement datanodes to the pipeline of a block that stays open.
 //!
-//! A pipeline that lost a node goes on without it, also if the node is back a moment later, and a file that is flushed
-//! may stay in one block for days. So now and then a flush asks the namenode whether there is a node for a replica that
-//! is missing. If there is, the pipeline is left when it owes nothing, like one whose application pauses, and what is
-//! written next goes on with more nodes. If there is none nothing happens, however small the cluster is.
+//! A pipeline continues without a failed node, even if that node returns, and a flushed file can stay in one block for
+//! days. So a flush periodically asks the namenode for a node to hold the missing replica. If there is one, the
+//! pipeline is closed once nothing is unacknowledged, as for an idle writer, and the next write resumes with more
+//! nodes. Otherwise nothing changes, however small the cluster is.
 //!
-//! A block that is not flushed promises nothing yet, and one that is written fast is finished before anybody asks.
+//! An unflushed block guarantees nothing yet, and a block that is written quickly ends before the first request.
 
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
-//! Replicas that were read lately, kept open for the next read.
+//! Caches the open files of recently read replicas.
 //!
-//! Who reads a file at random places asks for a group here and one there of the same blocks, and to open both files of
-//! a replica and gather the proof costs half as much as to read a group. What is kept are the open files, and the tree
-//! of a replica that is asked again; no byte of the block itself.
+//! Random reads request single groups of the same blocks, and opening both files and gathering the proof costs half as
+//! much as reading a group. The cache holds the open files, and the hash tree of a replica that is read again. It holds
+//! no block data.
 //!
-//! A replica is closed when it is dropped or found bad, so that its room is free then, and when it is verified, since
-//! somebody may doubt just what is open here.
+//! An entry is evicted when its replica is deleted or found corrupt, so that the space is freed, and when the replica
+//! is verified, because the cached files may be the ones under suspicion.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,13 +1,12 @@
-//! The syncs that writers did not wait for.
+//! Syncs replicas whose writers did not wait for a sync.
 //!
-//! A replica that was published without a sync waits here for a few seconds, so that several share
-//! the work, then both its files and their folder are synced and its sidecar loses the name
-//! `.unsynced`. A replica that still has that name at a start is verified and written [anew](super::rewrite)
-//! first: after a loss of power its files may hold anything, and after a failed sync less than is read.
+//! A replica published without a sync waits here for a few seconds, so that several share the work. Then both of its
+//! files and their directory are synced, and its sidecar loses the suffix `.unsynced`. A replica that still has that
+//! suffix at start-up is verified and [rewritten](super::rewrite) first: after a power failure its files may hold
+//! anything, and after a failed sync the disk may hold less than a read returns.
 //!
-//! What was published by the small-block log waits here as well, in any number: the log bounds it. It is durable while
-//! it waits, by its record, so it waits longer: until its room in the log is needed, or for half a minute. By then much
-//! of it is dropped, or written by the system.
+//! Replicas in the write-ahead log wait here too, bounded only by the size of the log. Their log records keep them
+//! durable, so they wait until the log needs the space, or for half a minute. By then many are deleted or written back.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};

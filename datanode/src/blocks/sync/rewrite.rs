@@ -1,14 +1,13 @@
-//! Replicas whose sync failed, or may have before this process was there, written anew.
+//! Rewrites replicas whose sync failed, or may have failed before this process started.
 //!
-//! After a sync that failed the system takes what is in memory for stored: it reads as it should, the next sync
-//! succeeds, and the power takes it all the same. A start cannot tell such a replica from one that nobody tried to
-//! sync. So of all that it finds unsynced, what is read and found right goes to new files, whose first sync can be
-//! believed. After a kill some seconds' worth is written twice for that.
+//! After a failed sync the kernel treats the cached pages as clean: reads and the next sync succeed, but a power
+//! failure loses the data. Start-up cannot distinguish such a replica from one that was never synced. So every unsynced
+//! replica that verifies is copied to new files, whose first sync can be trusted. After a kill, this writes a few
+//! seconds' worth of data twice.
 //!
-//! The other way would be to have the system forget the bytes (`posix_fadvise`) and to verify what the disk has. That
-//! costs as much, since it is read. But the system may keep what somebody reads just then, and does not say so; and
-//! what it forgets may be the last good copy. Nor are the old files written over: an append may share them, and file
-//! systems differ in what they make of bytes that they once failed to write.
+//! The alternative is to evict the pages (`posix_fadvise`) and verify the disk. That costs as much, the kernel may
+//! silently keep pages that are being read, and the evicted pages may be the last good copy. The old files are not
+//! overwritten either: an append may share them, and file systems differ in how they treat ranges that failed to write.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,14 +1,13 @@
-//! The small-block log of a data folder: a write-ahead log in front of the late sync.
+//! The write-ahead log for the small blocks of one data directory.
 //!
-//! A small block that is to be durable when it is acknowledged would cost two file syncs and a folder sync by itself.
-//! Instead it is published like one that need not be, and all of it is also appended here; of the writers that wait at
-//! the same time one writes and syncs for all. The late sync makes the files durable some seconds later, and when no
-//! replica recorded in a segment waits for that any more, the segment is used again. A start makes anew from here what
-//! a loss of power took ([`log_replay`](self::replay)).
+//! Making a small block durable by itself costs two file syncs and a directory sync. Instead it is published unsynced
+//! and also appended to this log, where concurrent writers share one write and one sync. The deferred sync makes the
+//! files durable later. A segment is reused once none of its replicas waits for that. After a power failure, start-up
+//! recreates the replicas from the log ([`replay`]).
 //!
-//! Nobody ever waits for room or for repair: without room, without log or after a failure of it the block's own files
-//! are synced, as if there were no log. A sync of the log that failed is final: what it was to keep may be lost though
-//! a later one succeeds, so nothing is appended any more before the next start.
+//! No writer waits for log space or repair: if the log is full, missing or failed, the block's own files are synced. A
+//! failed sync of the log is final, because its data may be lost even if a later sync succeeds. Nothing more is
+//! appended until the next start.
 
 pub(crate) mod format;
 pub(crate) mod replay;

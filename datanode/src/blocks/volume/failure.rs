@@ -1,11 +1,9 @@
-//! What becomes of the replicas of a data folder that failed.
+//! Withdraws the replicas of a failed data directory.
 //!
-//! They are withdrawn: the node no longer vouches for them, so the namenode, which sees them leave the inventory, has
-//! them copied from other nodes. Nothing of them is touched, and whoever asks for one still gets it if the disk
-//! gives it. If a folder cannot be written but can be read, it may hold the last copy of a block, which nobody else can
-//! know of. So what the namenode does not let go (by the order to drop what was withdrawn, which it
-//! gives only if there is a live good replica elsewhere) is verified, and vouched for again if it is whole: then it
-//! can be copied from here.
+//! They leave the block report, so the namenode re-replicates them from other nodes. Their files are not changed, and
+//! reads still succeed if the disk allows. A directory that is readable but not writable may hold the last replica of a
+//! block. The namenode deletes a withdrawn replica only if a live good one exists elsewhere. So a replica that it does
+//! not delete is verified and, if intact, reported again as a source for re-replication.
 
 use std::sync::Arc;
 

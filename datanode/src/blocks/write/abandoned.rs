@@ -1,4 +1,4 @@
-//! What writers left of blocks: taken in at a start, told to the namenode, counted, and listed with the replicas.
+//! Unfinished replicas without a writer: found at start-up, counted, and reported to the namenode.
 
 use std::sync::Arc;
 

@@ -1,12 +1,11 @@
-//! A replica of the same bytes as one that is here, at the same place of their files: what a copied file consists of.
+//! Clones a local replica for a copied file: the same bytes at the same file offset, under a new block id.
 //!
-//! The two of a full block share one file under two names, so that nothing is read and nothing written but a sidecar.
-//! Nobody ever writes behind the end of a full block, and who goes on with less than all of one copies that first
-//! ([`takeover`](super::takeover)): no byte of the file changes as long as either is there. Only a replica that is on
-//! stable storage by itself is shared, lest one sync that fails costs both.
+//! The clone of a full block is a hard link, so only a sidecar is written. The shared file never changes: nothing is
+//! appended to a full block, and a writer that resumes from a shorter length copies the prefix first
+//! ([`takeover`](super::takeover)). Only a replica whose own files are synced is shared, so that one failed sync cannot
+//! lose both.
 //!
-//! Every other block is copied and verified on the way. Either way both are replicas like any, verified, replaced and
-//! dropped each by itself.
+//! Other blocks are copied and verified. In both cases each replica is verified, replaced and deleted independently.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

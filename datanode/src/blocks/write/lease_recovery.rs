@@ -1,4 +1,4 @@
-//! What there is of a block whose writer is gone for good, and the replica that is made of it by order.
+//! Lease recovery on disk: reports what exists of a dead writer's block, and finalizes it on command.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,9 +1,8 @@
-//! What is kept of repair copies that broke, so that the next copy to this node goes on behind it.
+//! Keeps the prefix of an interrupted re-replication, so that the next attempt resumes after it.
 //!
-//! Kept in memory only: the files are verified and in the page cache, but not synced, so a start removes them. A part
-//! is kept for a short time, since the namenode tries again within seconds; only a few are kept, so that repair that
-//! fails again and again fills no disk. It is not believed more than the copy was: once the rest has come, the whole
-//! must be what was ordered, or all of it goes.
+//! The list is in memory only. The files are verified but not synced, so start-up removes them. A prefix is kept
+//! briefly, because the namenode retries within seconds, and only a few are kept, so that repeated failures cannot fill
+//! a disk. The finished replica must still match the hash in the command, or all of it is deleted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

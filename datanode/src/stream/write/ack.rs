@@ -1,4 +1,4 @@
-//! What the parts of one write share: how far it is, and how long this node has worked on it.
+//! Decides when the frames of a write are acknowledged, and measures this node's share of the time.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;

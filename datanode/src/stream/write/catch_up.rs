@@ -1,6 +1,6 @@
-//! Sends the start of a block to the next node of its pipeline, which has nothing of it, from this node's own file.
+//! Sends the prefix of a block to a replacement datanode in the pipeline, from this node's own file.
 //!
-//! Every group is verified as it is read: a source that fails its own check feeds nobody.
+//! Every group is verified as it is read, so a corrupt source sends nothing corrupt.
 
 use std::sync::Arc;
 

@@ -1,5 +1,6 @@
-//! How a write begins: from the block's first byte, or behind what is here already; and with what the nodes behind
-//! this one have to be told for it. A repair copy begins with an answer: how much of it is here, of one that broke.
+//! Starts a write at the first byte, or resumes after the bytes already stored, and opens the downstream pipeline.
+//!
+//! For re-replication, the first response states how much of an interrupted copy is already here.
 
 use std::sync::Arc;
 

@@ -1,22 +1,21 @@
-//! Does a datanode hold what the durable state says it holds? Found out by set hashes, bucket by bucket.
+//! Block reports: compares a datanode's replicas with the durable state, by set hashes and bucket by bucket.
 //!
-//! Each heartbeat carries the set hash over all final replicas of the node. If it differs from ours, the node is
-//! asked for the hashes of its buckets, then for the contents of those that differ; each entry that is not as it
-//! should be is a [`Finding`]. While blocks come and go the hashes differ all the time without anything being
-//! wrong, so a node is asked when it just registered, when its hash has stood still for [`STILL_AFTER`], or when the
-//! last comparison is [`RECONCILE_EVERY`] ago.
+//! Each heartbeat carries the set hash of the node's finalized replicas. If it differs from ours, the node is asked for
+//! its bucket hashes, then for the contents of the buckets that differ. Each wrong entry is a [`Finding`]. The hashes
+//! also differ harmlessly while blocks are added and deleted, so a comparison starts only when the node has just
+//! registered, when its hash has not changed for [`STILL_AFTER`], or when the reconcile interval has passed.
 //!
-//! It is also asked when somebody waits to know what it has *by now*, even if its hash is right: that may have been on
-//! its way for a while, but an answer is younger than its question ([`Step::Shown`]).
+//! A comparison also starts when the planner needs fresh evidence, even if the hash matches: a heartbeat may have been
+//! delayed, but a response is newer than its request ([`Step::Shown`]).
 //!
-//! What must be on the node is noted when its list is *asked for*: whatever was in its set then was stored before
-//! the node reads the question, so a list without it proves that it is gone. What was added later proves nothing.
+//! The expected replicas are recorded when the list is *requested*. Each of them was stored before the node reads the
+//! request, so a list without it proves that it is gone. Replicas added later prove nothing.
 //!
-//! A comparison that shows that something is gone confirms nothing yet. It leaves the sets of its blocks first, and
-//! then the node is compared again: whoever relies on a confirmed node relies on what the state lists for it.
+//! A comparison that finds a missing replica does not confirm the node. The replica is first removed from its block's
+//! locations, and then the node is compared again, because a confirmed node must hold everything listed for it.
 //!
-//! Replicas that are kept although the state does not know their blocks ([`view::ReservedIdRanges`]) are no findings. They
-//! are added to what the node should hold, or it would be compared again and again on their account.
+//! Replicas of unknown blocks that are kept after a restore ([`view::ReservedIdRanges`]) are not findings. They are
+//! added to the expected set, or the node would be compared endlessly.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What the replicas of an abandoned block have in common that have what readers saw.
+//! Finds the common prefix of the replicas that have all flushed bytes of an abandoned block.
 
 use std::collections::BTreeMap;
 

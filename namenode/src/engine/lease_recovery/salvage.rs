@@ -1,8 +1,8 @@
-//! What a block is to end as of which nobody has what readers saw.
+//! Chooses a recovered block's length when no replica still has all flushed bytes.
 //!
-//! So its nodes lost power before it reached their disks. What they have now may be torn: of a group that was being
-//! written any part may be there, and the rest zeros. So what is believed is only what is known to have been on stable
-//! storage, and behind that whole groups on which two nodes agree, up to the first of zeros only.
+//! This happens when the nodes lost power before the bytes reached their disks. Their data may be torn: any part of the
+//! last group may be present, with zeros in the rest. So the block keeps the bytes known to be synced, followed by the
+//! whole groups on which two nodes agree, up to the first group of zeros.
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,11 @@
-//! Never twice, and never late: the outcome of a client's request is kept under its id until the client
-//! has the answer.
+//! The retry cache: stores the outcome of each change under its request id, so that a retry is applied only once.
 //!
-//! A retry gets the outcome kept. A client says with each request below which sequence it has all
-//! answers, or gave them up. The highest of these is the client's floor: what comes from below, delayed
-//! on its way, is refused, whether it was applied before, refused or never seen. The outcomes below the
-//! floor are forgotten a batch at a time. Refusals are not kept: they changed nothing.
+//! Each request states the sequence number below which the client waits for no response. The highest of these is the
+//! client's *floor*. A delayed request from below the floor is rejected, whether or not it was seen before. Outcomes
+//! below the floor are removed in batches. Rejections are not stored, because they change nothing.
 //!
-//! What clients leave behind that go away is forgotten by the age of the state, which grows while a
-//! namenode runs, by its monotonic clock. No wall clock has a part in it.
+//! Entries of departed clients expire by the age of the state, which grows with the namenode's monotonic clock. No wall
+//! clock is involved.
 
 pub(crate) mod watermarks;
 

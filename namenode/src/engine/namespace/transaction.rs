@@ -1,4 +1,4 @@
-//! One command being decided: what it reads, and what it will change if it is not refused.
+//! The reads and buffered writes of one command. The writes are discarded if the command is rejected.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Numbers that look random and follow from a seed the caller hands in: the engine draws no lots of its own.
+//! A pseudorandom generator with a seed from the caller, which keeps the engine deterministic.
 
 /// A `SplitMix64` sequence (Steele, Lea and Flood, "Fast splittable pseudorandom number generators", 2014).
 #[derive(Debug, Clone)]

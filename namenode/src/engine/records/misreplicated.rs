@@ -1,8 +1,6 @@
-//! `Misreplicated`: committed blocks whose replicas are not what is wanted: too few good ones, too many, or
-//! a bad one.
+//! `Misreplicated`: committed blocks that are under-replicated, over-replicated or have a corrupt replica.
 //!
-//! Key: block id (8 bytes). No value. It holds all that the repair planner has to look at after a
-//! restart.
+//! Key: block id (8 bytes). No value. After a restart, the repair planner examines only these blocks.
 
 use std::ops::Bound;
 

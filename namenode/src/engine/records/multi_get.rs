@@ -1,5 +1,4 @@
-//! Records of many inodes, read together: what was created one after the other, like much of what is in one directory,
-//! stands side by side.
+//! Reads the records of many inodes in one scan. Inodes created together, as in one directory, are adjacent.
 
 use std::ops::Bound;
 

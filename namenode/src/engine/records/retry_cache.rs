@@ -1,7 +1,7 @@
-//! `Requests`: the outcomes of requests whose answer a client may still ask for again.
+//! `Requests`: the retry cache, with the outcomes of requests that a client may still retry.
 //!
-//! Key: client id (16 bytes), sequence (8 bytes). Value: `RequestRecord`. Sequence [`FLOOR`], which
-//! no request has, holds the sequence below which everything was answered and forgotten.
+//! Key: client id (16 bytes), sequence (8 bytes). Value: `RequestRecord`. No request has the sequence [`FLOOR`]. That
+//! entry holds the sequence below which all outcomes were received and removed.
 
 use std::ops::Bound;
 

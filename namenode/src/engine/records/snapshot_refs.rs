@@ -1,4 +1,4 @@
-//! `SnapshotRefs`: what snapshots have to do with an inode that was moved, unlinked, or is seen under a name it has no more.
+//! `SnapshotRefs`: the references of snapshots to an inode that was moved, unlinked or renamed.
 //!
 //! Key: inode id (8 bytes). Value: `KeptRecord`. Most inodes have none.
 

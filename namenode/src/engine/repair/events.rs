@@ -1,4 +1,4 @@
-//! What an event means for the planner.
+//! The repair planner's event handlers.
 
 use doldam_proto::digest::ChainingValue;
 use doldam_proto::fingerprint::ReplicaId;

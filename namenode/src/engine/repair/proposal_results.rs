@@ -1,4 +1,4 @@
-//! What follows when a change that was proposed has been applied or refused.
+//! Handles the result of a change that the planner proposed: applied or rejected.
 
 use std::collections::btree_map::Entry;
 

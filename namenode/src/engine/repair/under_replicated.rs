@@ -1,10 +1,9 @@
-//! The blocks that are not as they should be, the nearest to loss first.
+//! The repair queue: under-replicated and otherwise mis-replicated blocks, the closest to loss first.
 //!
-//! Each is in one place: *ready* to be looked at, *blocked* until a certain node has budget again, *parked* until a
-//! time because nothing could be done, or *watched* because something is under way or only time will tell. A block
-//! that cannot be helped thus never stands before one that can. The number of tracked blocks is bounded: when it is
-//! reached, the least urgent give way and [`overflowed`](RepairQueue::take_overflowed) says that the durable state
-//! must be scanned again later.
+//! Each block is in one state: *ready* to be assessed, *blocked* until a certain node has budget, *parked* until a time
+//! because nothing could be done, or *watched* while work is in progress or a timer runs. So a block that cannot be
+//! repaired never delays one that can. The queue is bounded. When it is full the least urgent blocks are evicted, and
+//! [`overflowed`](RepairQueue::take_overflowed) requests a later scan of the durable state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -1,4 +1,4 @@
-//! Writing what another client writes, once that has been silent for long enough.
+//! Takes over the lease of a writer that has been unresponsive for long enough.
 
 use std::time::Duration;
 

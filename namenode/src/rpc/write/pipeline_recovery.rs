@@ -1,4 +1,4 @@
-//! Going on with a block whose pipeline broke.
+//! Pipeline recovery: chooses replacement datanodes and a new generation stamp for a block.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, InodeId, NodeId};

@@ -1,8 +1,8 @@
-//! A connection whose small writes go out together.
+//! A connection that coalesces small writes.
 //!
-//! HTTP/2 writes as soon as one request or response is there, though the next ones are often ready to run: a call to
-//! the system and a packet for each. So a write first lets everything else that can run now do so. What that adds to
-//! the connection waits in the buffers of HTTP/2, and goes out with the same write.
+//! HTTP/2 writes each request or response immediately, at the cost of a system call and a packet, although more are
+//! often ready. So a write first yields to the other runnable tasks. Their output collects in the HTTP/2 buffers and is
+//! sent with the same write.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};

@@ -1,4 +1,4 @@
-//! An answer that keeps its place among those that are limited in number until all of it is sent.
+//! A response body that holds its concurrency permit until it is fully sent.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

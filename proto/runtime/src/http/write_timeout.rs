@@ -1,7 +1,6 @@
-//! A connection that is given up when its peer takes too little of what it is sent.
+//! Closes a connection whose peer reads too slowly.
 //!
-//! The length of an answer says nothing about how long it may take, its pace does: whatever waits to be sent, some of
-//! it must go within each [`TIMEOUT`].
+//! A response may take any time, but some pending data must be sent within each [`TIMEOUT`].
 
 use std::io;
 use std::pin::Pin;

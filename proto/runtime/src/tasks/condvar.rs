@@ -1,4 +1,4 @@
-//! Waiting for a change of shared state, in a thread of one's own or, under a simulator, in a task.
+//! A condition variable that works on a thread and, under the simulator, in a task.
 
 use std::time::Duration;
 

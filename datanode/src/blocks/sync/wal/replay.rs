@@ -1,13 +1,13 @@
-//! What a start makes of the small-block log, before it looks at anything else.
+//! Replays the write-ahead log, as the first step of start-up.
 //!
-//! Of each block in the log it was promised that it is durable, and its own files may have lost any of their bytes and
-//! names. So unless they carry the name that says they were synced, they are written anew from the log: even if they
-//! look right, since after a sync that failed a file reads as it should and is not on the disk. They are new files, for
-//! the old ones may have a second name, under which an append goes on. They are published as never synced, and the
-//! log keeps their records until the late sync has been there.
+//! Every block in the log was acknowledged as durable, but its files may have lost any of their bytes and names. Unless
+//! their name says that they were synced, they are recreated from the log, even if they look correct: after a failed
+//! sync a file reads correctly without being on disk. New files are used, because the old ones may have a hard link
+//! through which an append continues. They are published as unsynced, and the log keeps their records until the
+//! deferred sync has run.
 //!
-//! What is in `trash/` was dropped, what is in `quarantine/` is known to be bad: both stay so. What was dropped and is
-//! gone comes back; the namenode has it dropped once more, as after any loss of power.
+//! Replicas in `trash/` stay deleted, and those in `quarantine/` stay corrupt. A replica whose deletion had finished
+//! reappears, and the namenode deletes it again, as after any power failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

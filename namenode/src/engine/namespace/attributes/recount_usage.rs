@@ -1,5 +1,5 @@
-//! Counting the totals of a state that was written before there were any: a slice of inodes at a time, before anybody
-//! is served. From then on [`totals`](super::usage) keeps them.
+//! Computes directory usage for a state that has none, in batches and before any request is served. After that,
+//! [`usage`](super::usage) maintains it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -1,20 +1,18 @@
-//! What is below each directory, kept up to date by every command, and the quotas on it.
+//! Maintains each directory's content summary on every command, and enforces quotas.
 //!
-//! Commands change inodes and do not think of totals. Once one is decided, [`settle`] looks at the inodes that it
-//! changed: what each of them was to its parent goes, what it is comes, and the directories above are told the
-//! difference, each once. A directory that moves takes along the sum of what is below it. So nothing is ever walked,
-//! and a new command cannot forget it.
+//! Commands change inodes without handling usage. After a command is decided, [`settle`] subtracts each changed inode's
+//! old contribution, adds the new one, and updates each ancestor once. A moved directory carries its own sum. So no
+//! tree is walked, and a new command cannot forget the update.
 //!
-//! Names count from the moment they are reserved, space as soon as it is committed. A commit that would pass a quota is
-//! refused, so many writers cannot pass it together, and a writer of little is not refused for a block that it will not
-//! fill. What the namenode does by itself, and what only gives back, is never refused.
+//! A name counts when it is reserved, and space when it is committed. A commit that would exceed a quota fails, so
+//! concurrent writers cannot exceed it together, and a small write is not charged for a full block. The namenode's own
+//! changes, and changes that only free space, always succeed.
 //!
-//! A directory also notes which snapshot is the first that sees the last change of a name or a byte below it. Where two
-//! states of it tell the same one, nothing below differs, and whoever compares them need not look. The first change
-//! after a snapshot is noted all the way up to the root, later ones as far as that was not done.
+//! A directory also records the first snapshot that sees the last change of a name or byte below it. If two of its
+//! states record the same snapshot, nothing below differs and a diff can skip it. The first change after a snapshot is
+//! recorded up to the root, and later ones only where that is still missing.
 //!
-//! Sums are taken modulo 2⁶⁴: what goes is then added like what comes, as its complement, and no length that a client
-//! makes up can bring the namenode to a stop.
+//! Sums are modulo 2⁶⁴: a decrease is added as its complement, and no length from a client can overflow them.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,14 +1,13 @@
-//! Ids that a newer state gave, of which this one is an old copy that was started again.
+//! Prevents the reuse of block ids after the namenode is restored from an older copy.
 //!
-//! If they were given anew, what a datanode has of the old block would pass for a replica of the new one. So ids go on
-//! far beyond those that datanodes have shown, and replicas of the blocks in between are kept: a newer copy that knows
-//! them may turn up. Once an administrator has decided to stay with this one, they are nobody's.
+//! If an id were reused, a replica of the newer state's block would pass for a replica of the new block. So allocation
+//! continues far beyond the highest id that datanodes have reported. Replicas with ids in between are kept, because a
+//! newer copy of the metadata may be found. They become orphans once an administrator discards them.
 //!
-//! Some is given twice all the same: ids of blocks that were written before the first datanode came that has newer
-//! ones, and generations of blocks that were appended to in both states. So what a datanode has of a block from before
-//! that is *ambiguous* unless it is in the block's set: it may have other bytes. And if a block with such an id is gone
-//! here, what is left under the id may be the other state's, and is kept, too. Why so:
-//! `docs/decisions/0025-an-old-copy-gives-no-id-again.md`.
+//! Some values are still issued twice: ids allocated before the first datanode with newer blocks registered, and
+//! generation stamps of blocks appended to in both states. So a replica of such a block is *ambiguous* unless it is
+//! among the block's locations: it may hold other bytes. If such a block is deleted here, the remaining replicas with
+//! its id may belong to the other state and are kept too. See `docs/decisions/0025-an-old-copy-gives-no-id-again.md`.
 
 use doldam_proto::FsError;
 use doldam_proto::fingerprint::ReplicaId;

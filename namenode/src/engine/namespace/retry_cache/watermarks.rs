@@ -1,8 +1,8 @@
-//! What refused requests say of those before them.
+//! Remembers each client's sequence floor from its rejected requests.
 //!
-//! A refusal changes nothing and is not journaled, so the state does not learn from it below which sequence its client
-//! waits for nothing. This remembers it, so that a request that was given up on does not take effect behind a later one
-//! that was refused either. It need not outlive the process: what was on its way to that is gone with it.
+//! A rejection is not journaled, so the state does not learn the floor that the request carried. Keeping it here stops
+//! an abandoned request from taking effect after a later one was rejected. It need not be durable: requests in flight
+//! to this process end with it.
 
 use std::collections::{BTreeMap, VecDeque};
 

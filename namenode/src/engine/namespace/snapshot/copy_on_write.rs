@@ -1,16 +1,15 @@
-//! Keeps for snapshots what a command changes.
+//! Saves the old values that snapshots need before a command changes them.
 //!
-//! Nothing is copied when a snapshot is made. Once a command is decided, [`keep`] looks at the records it changed: for
-//! those that a snapshot sees, and that have not changed since the newest that does, the old value goes to `History`.
-//! A snapshot reads the oldest value that was kept since it was made, else the present one ([`past`](super::snapshot_view)).
+//! Creating a snapshot copies nothing. After a command is decided, [`keep`] examines the changed records. If a snapshot
+//! sees a record that has not changed since the newest such snapshot, the old value goes to `History`. A snapshot reads
+//! the oldest value saved since its creation, or else the current one ([`snapshot_view`](super::snapshot_view)).
 //!
-//! Of a block only the content is kept: which bytes, by length and value. Where they are is told by the block as it is
-//! now: it only grows, so what a snapshot saw of it is its beginning. What would cut into a block that a snapshot sees
-//! writes its start into another (`append`), and blocks that are cut off move to an inode of their own.
+//! For a block, only its length and hash are saved. Its locations come from the current record: a block only grows, so
+//! a snapshot sees a prefix of it. A truncate inside such a block writes the prefix to a new block (`append`), and
+//! truncated blocks move to an inode of their own.
 //!
-//! What is unlinked stays in the tables, under repair and scrubbing like everything, while `History` has a name for it.
-//! These are counted in `Kept`. Of a file that stays only the blocks stay that a snapshot shows
-//! ([`versions`](super::versions)).
+//! An unlinked inode stays in the tables, and is repaired and scrubbed, while `History` names it. `SnapshotRefs` counts
+//! these references. Only the blocks that a snapshot shows are kept ([`versions`](super::versions)).
 
 use bytes::Bytes;
 use doldam_proto::FsError;

@@ -1,7 +1,7 @@
-//! Giving up what was kept for a snapshot that is deleted, a slice at a time, in the queue of garbage.
+//! Frees what a deleted snapshot held, in batches from the garbage queue.
 //!
-//! What an older snapshot of the same directory sees too is kept for that from then on. The rest goes: a name that
-//! goes was a reference to an inode, and an unlinked one without any is garbage.
+//! Values that an older snapshot of the same directory also sees are reassigned to it. The rest are removed. Each
+//! removed name releases a reference to an inode, and an unlinked inode without references becomes garbage.
 
 use doldam_proto::id::InodeId;
 use doldam_proto::wire::{GarbageRecord, HistoryRecord, KeptRecord};

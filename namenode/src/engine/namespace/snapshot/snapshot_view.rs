@@ -1,4 +1,4 @@
-//! The state as a snapshot sees it: read like any other, so that whoever lists, looks up or locates need not know.
+//! Presents the tables as of a snapshot, so that listings and lookups need no special case.
 
 use std::collections::VecDeque;
 use std::ops::{Bound, ControlFlow};

@@ -1,8 +1,7 @@
-//! Which snapshots see an inode.
+//! Determines which snapshots contain an inode.
 //!
-//! A snapshot of a directory sees what was below it then. That is told by the way up from the inode: each directory on
-//! it knows its newest snapshot, since when it is where it is, and, if it was moved, which snapshots saw it where it
-//! was before. So nothing is written below a directory when a snapshot is made or something is moved.
+//! The inode's ancestors decide: each records its newest snapshot, when it moved to its current place, and which
+//! snapshots saw it in earlier places. So creating a snapshot or moving a directory writes nothing below it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

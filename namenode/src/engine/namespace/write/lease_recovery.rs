@@ -1,12 +1,11 @@
-//! The end of a write of a visible file whose writer is gone.
+//! The commands of lease recovery, which end the write of a visible file whose writer is gone.
 //!
-//! A write that was only opened for append leaves the file as it was. One that was flushed is closed with all that is
-//! committed in order, and with what the datanodes turn out to have of the block that was being written: until that is
-//! known the namenode itself holds the lease, as the client [`NAMENODE`], so that the durable state says which
-//! files wait for it.
+//! An append that was never flushed leaves the file unchanged. A flushed file is closed with its committed blocks and
+//! with what the datanodes have of the last block. Until that is known, the namenode holds the lease as the client
+//! [`NAMENODE`], so the durable state lists the files that wait.
 //!
-//! It never ends before what readers saw, unless that is *lost*: everybody who may have it was asked, and has it not.
-//! Then it ends where it is known to be on stable storage, or behind that.
+//! The file never ends before what readers saw, unless that data is *lost*: every node that may have it has responded
+//! without it. Then the file ends at or after its synced length.
 
 use doldam_proto::FsError;
 use doldam_proto::block::BlockCommit;

@@ -1,4 +1,4 @@
-//! Going on with a block whose pipeline broke: a new generation, written to other nodes.
+//! Pipeline recovery: gives a block a new generation stamp and new targets after a datanode failed.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, Generation};

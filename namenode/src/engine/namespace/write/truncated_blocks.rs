@@ -1,5 +1,7 @@
-//! Blocks that an append with truncate has cut off: readers see them until the write is flushed or complete, and get
-//! them back if it is given up. They are kept behind all indexes of a file, to leave those to new blocks.
+//! Blocks removed by a truncate that is not committed yet.
+//!
+//! Readers see them until the write is flushed or completed, and an abort restores them. They are stored after all
+//! valid block indexes, which leaves those free for new blocks.
 
 use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::limits::FILE_BLOCKS_MAX;

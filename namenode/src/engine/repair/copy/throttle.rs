@@ -1,4 +1,4 @@
-//! A limit in bytes per second for all copies of the cluster together.
+//! Limits the bytes per second of all re-replication in the cluster.
 
 use std::time::Duration;
 

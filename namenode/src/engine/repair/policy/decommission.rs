@@ -1,5 +1,6 @@
-//! Emptying a node: its replicas are read and copied from, but do not count; once enough others are there they leave
-//! their sets, one block after the other. So what is left to do is what the node's own list of replicas still has.
+//! Decommissioning: a draining node's replicas serve as sources, but do not count towards the replication factor.
+//!
+//! Each is removed once enough others exist, so the node's remaining replicas measure the remaining work.
 
 use doldam_proto::id::NodeId;
 

@@ -1,17 +1,18 @@
-//! Replicas that datanodes are told to drop or to verify.
+//! Queues of the commands that make datanodes delete or verify replicas.
 //!
-//! Drops are queued per node and handed out a bounded number at a time. While a drop may still be carried out its node
-//! gets no new replica of that block, and the one it has joins no set ([`pending_additions`](super::pending_additions)).
+//! Deletions are queued per node and sent in bounded batches. While a deletion may still run, its node gets no new
+//! replica of that block, and its old one is not added to the block's locations
+//! ([`pending_additions`](super::pending_additions)).
 //!
-//! It may be until the node has answered, or the deadline of the order is surely over. That begins when the node gets
-//! the order, and what was sent to a node that stood still or was cut off may wait for it in a buffer. But it reads
-//! what came by an old stream before it registers anew. So the drops of a node without a stream are not forgotten, and
-//! when it registers their time begins again.
+//! A deletion may run until the node responds, or its timeout has certainly passed. The timeout starts when the node
+//! receives the command, which can wait in a buffer while the node is paused or partitioned. A node reads everything
+//! from an old stream before it registers again. So the deletions of a disconnected node are kept, and their timeout
+//! restarts when it registers.
 //!
-//! An order may be lost: its stream was closed, or full. Then it is given again, when the node registers anew or a
-//! moment later, if it is still right. It keeps its number, by which a node that has it after all does nothing twice.
-//! Only a good replica that was one too many is not ordered dropped again: one of those that stay may be lost by now.
-//! It is left to the inventory of its node, by which it joins its set, and [parts](super::pending_removals) anew.
+//! A command is lost if its stream was closed or full. It is then sent again, after registration or a short delay, if
+//! it is still correct. It keeps its number, so a node never runs it twice. The deletion of a good excess replica is
+//! not repeated, because one of the others may have been lost meanwhile. The next block report adds that replica again,
+//! and its [removal](super::pending_removals) starts over.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use std::time::Duration;

@@ -1,9 +1,9 @@
-//! Which replica is one too many.
+//! Chooses the excess replica of an over-replicated block.
 //!
-//! Nothing is removed on account of replicas that are only remembered: those that stay must be on live nodes whose
-//! inventory was confirmed in this run, and they must be as many as wanted. Before a good one goes they must show once
-//! more that they are there ([`pending_removals`](super::pending_removals)). A bad replica goes after enough good ones are there, never
-//! before; the last replica never goes.
+//! Recorded locations alone never justify a removal. Enough replicas must remain on live nodes whose block reports were
+//! confirmed since this namenode started, and those nodes confirm again before a good replica is removed
+//! ([`pending_removals`](super::pending_removals)). A corrupt replica is removed only after enough good ones exist. The
+//! last replica is never removed.
 
 use std::collections::BTreeMap;
 

@@ -1,23 +1,23 @@
-//! Replicas on their way into the sets of their blocks, and what their nodes said of them lately.
+//! Replicas that are being added to their blocks' locations, and what their nodes recently reported about them.
 //!
-//! A node carries out an order some time after it was given, and what it says is heard some time later. If a replica
-//! joined its set while the order to drop it is out, the set would list what is gone, and a good one elsewhere might be
-//! trimmed for it. So at any moment a replica may be about to join its set or about to be dropped, never both:
+//! A node runs a command some time after it was issued, and its reports arrive later still. If a replica were added
+//! while its deletion is in flight, the locations would list a missing replica, and a good one might be removed as
+//! excess. So a replica may be pending addition or pending deletion, but never both:
 //!
-//! 1. No drop is ordered of a replica that is in its set, or for which a change that adds it is under way
+//! 1. No deletion is issued for a replica that is listed, or whose addition is in progress
 //!    (`RepairPlanner::may_drop`).
-//! 2. No change that adds a replica is proposed while a drop of it may still be carried out
+//! 2. No addition is proposed while a deletion of that replica may still run
 //!    (`RepairPlanner::propose_add`, [`Deletions::is_under_way`](super::deletions::Deletions::is_under_way)).
-//! 3. A list of what a node holds may be older than news that were heard before it. It adds no replica that its node
-//!    *denied* lately, which is to say that it dropped it or found it bad.
-//! 4. A replica that is denied while the change that adds it is under way leaves the set as soon as it is there, and
-//!    nothing rests on it until it has.
+//! 3. A block report may be older than an incremental report that arrived before it. So it adds no replica that its
+//!    node recently *denied*, by deleting it or finding it corrupt.
+//! 4. A replica that is denied during its addition is removed as soon as the addition is applied, and no decision
+//!    relies on it meanwhile.
 //!
-//! Whatever is passed over for one of these reasons is found again by the next comparison with its node.
+//! The next comparison with the node finds anything that these rules skipped.
 //!
-//! Nothing of this has to outlive the namenode. In a new run no order and no change is under way: a datanode forgets
-//! the drops that it has not begun when it registers with that run, before it is asked what it holds. And a drop that
-//! has begun took its replica out of the node's list first.
+//! None of this needs to be durable. After a namenode restart no command or change is in flight: a datanode discards
+//! the deletions that it has not started when it registers, before its block report is requested. A deletion that has
+//! started has already removed its replica from the node's list.
 
 use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::time::Duration;

@@ -1,18 +1,17 @@
-//! Good replicas that are to leave their sets: there are more than wanted, or their nodes are to be emptied.
+//! Good replicas that wait to be removed, because their block is over-replicated or their node is draining.
 //!
-//! A set lists what its nodes had when they were last compared. One of them may have lost its replica a moment ago,
-//! with the data folder that it was in, and nobody has heard of it yet: if the one too many went now, it might be the
-//! last. So a replica *parts*. The nodes that keep the others, as many as are wanted, are asked what they have, and it
-//! leaves once each of them was shown to have all that it is listed with, by answers to questions that were asked after
-//! the parting began. A node that lacks its replica shows that instead: it leaves the set itself, and the block is
-//! looked at anew.
+//! A block's locations reflect each node's last comparison. One of them may just have lost its replica with a disk, so
+//! the excess replica could be the last. A removal therefore waits. The nodes with the remaining replicas, as many as
+//! the replication factor, are compared again. The replica is removed once each of them has confirmed everything listed
+//! for it, in response to a request made after the wait began. A node that lacks its replica is removed instead, and
+//! the block is assessed again.
 //!
-//! What is compared is a whole node ([`inventory`](crate::engine::cluster::block_report)), and all partings that wait for
-//! it share that. So a million replicas that are to leave cost a few questions to each node, and not some for each
-//! replica. A bounded number of them part at once; the others wait for their turn in the queue.
+//! A comparison covers a whole node ([`block_report`](crate::engine::cluster::block_report)) and serves all removals
+//! that wait for it, so a million removals cost a few requests per node. The number of pending removals is bounded, and
+//! the others wait in the repair queue.
 //!
-//! What its own node has not noticed no answer can show: a folder that failed while nobody used it, until the datanode
-//! looks at it again (`disk_check_interval`).
+//! A comparison cannot reveal what the node has not noticed: an idle disk that failed since its last check
+//! (`disk_check_interval`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

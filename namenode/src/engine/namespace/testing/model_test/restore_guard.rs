@@ -1,4 +1,4 @@
-//! The state turns out to be an old copy: ids go on beyond those that datanodes have shown.
+//! Models a restore from an older copy: ids continue beyond those that datanodes have reported.
 
 use doldam_proto::wire::SkipBlocksCommand;
 use doldam_proto::wire::command::Change;
