@@ -9,7 +9,7 @@ pub(crate) fn table<const N: usize>(
     numbers: &[usize],
 ) -> String {
     let mut table = Table::new();
-    table.load_style(presets::NOTHING).force_no_tty().set_header(header);
+    table.load_style(presets::NOTHING).set_header(header);
     table.add_rows(rows);
     for (index, column) in table.column_iter_mut().enumerate() {
         let last = index + 1 == N;
