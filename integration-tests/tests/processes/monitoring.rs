@@ -27,7 +27,7 @@ const WRITE_REFERENCE: &str =
     "DOLDAM_WRITE_DOCS=1 cargo test -p doldam-integration-tests --test processes monitoring";
 const INTRODUCTION: &str = "\
 What servers with an `--http` address tell monitors at `/metrics`. Of a histogram there are `NAME_bucket`, `NAME_sum`
-and `NAME_count`. How to collect them, a dashboard and alert rules: [operations](operations.md#watching-it).
+and `NAME_count`. How to collect them, a dashboard and alert rules: [operations](operations.md#monitoring).
 ";
 
 fn root() -> &'static Path {
