@@ -176,7 +176,7 @@ fn nothing_under_an_engine_is_impure() {
     for (path, text) in files(&["rs"]) {
         let pure = path.contains("/engine/") || path.ends_with("/engine.rs");
         let pure = pure || (path.starts_with("proto/src/") && path != "proto/src/error/status.rs");
-        if !pure || path.ends_with("_test.rs") {
+        if !pure || path.ends_with("_test.rs") || path.ends_with("/tests.rs") {
             continue;
         }
         seen += 1;
@@ -222,7 +222,7 @@ fn what_a_simulator_steers_goes_through_its_doors() {
 fn tests_wait_for_what_is_to_happen_and_not_for_a_time() {
     let mut findings = Vec::new();
     for (path, text) in files(&["rs"]) {
-        let is_test = ["/tests/", "/testing/", "_test.rs"].iter().any(|part| path.contains(part));
+        let is_test = ["/tests/", "/testing/", "_test.rs", "/tests.rs"].iter().any(|part| path.contains(part));
         // What a fake server does late it is told to.
         if !is_test || path.contains("/fakes/") {
             continue;
