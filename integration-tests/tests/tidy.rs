@@ -222,7 +222,9 @@ fn what_a_simulator_steers_goes_through_its_doors() {
 fn tests_wait_for_what_is_to_happen_and_not_for_a_time() {
     let mut findings = Vec::new();
     for (path, text) in files(&["rs"]) {
-        let is_test = ["/tests/", "/testing/", "_test.rs", "/tests.rs"].iter().any(|part| path.contains(part));
+        let is_test = ["/tests/", "/testing/", "_test.rs", "/tests.rs"]
+            .iter()
+            .any(|part| path.contains(part));
         // What a fake server does late it is told to.
         if !is_test || path.contains("/fakes/") {
             continue;

@@ -15,6 +15,7 @@ use doldam_runtime::config::{ByteSize, HumanDuration};
 use serde::{Deserialize, Serialize};
 
 use crate::engine::cluster::LivenessLimits;
+use crate::engine::cluster::block_report::{RECONCILE_EVERY, RECONCILE_PAUSE};
 use crate::engine::repair::RepairLimits;
 use crate::engine::repair::copy::budget::BudgetLimits;
 use crate::engine::repair::policy::pause::PauseLimits;
@@ -43,6 +44,8 @@ pub struct NamenodeConfig {
     pub suspect_after: HumanDuration,
     /// Silence after which what a datanode held is copied elsewhere.
     pub dead_after: HumanDuration,
+    /// Longest time between two block reports of a datanode whose replicas differ from the metadata; at least 1s.
+    pub block_report_interval: HumanDuration,
     /// Silence of a writing client after which another may take over its path.
     pub lease_soft: HumanDuration,
     /// Silence of a writing client after which its unfinished files are collected.
@@ -110,6 +113,7 @@ impl Default for NamenodeConfig {
             heartbeat: HumanDuration(Duration::from_secs(1)),
             suspect_after: HumanDuration(Duration::from_secs(3)),
             dead_after: HumanDuration(Duration::from_secs(30)),
+            block_report_interval: HumanDuration(RECONCILE_EVERY),
             lease_soft: HumanDuration(LEASE_SOFT),
             lease_hard: HumanDuration(LEASE_HARD),
             default_replication: REPLICATION_DEFAULT,
@@ -174,6 +178,10 @@ impl NamenodeConfig {
             if longer.0 <= shorter.0 {
                 return refuse(setting, format!("{longer} is not more than {other}, {shorter}"));
             }
+        }
+        if self.block_report_interval.0 < RECONCILE_PAUSE {
+            let (interval, min) = (self.block_report_interval, HumanDuration(RECONCILE_PAUSE));
+            return refuse("block_report_interval", format!("{interval} is less than {min}"));
         }
         if self.lease_soft.0.is_zero() {
             return refuse("lease_soft", "must not be 0".to_owned());
@@ -275,6 +283,8 @@ mod tests {
         let secs = |secs| HumanDuration(Duration::from_secs(secs));
         assert_eq!(refused(|config| config.heartbeat = secs(0)), "heartbeat");
         assert_eq!(refused(|config| config.suspect_after = secs(1)), "suspect_after");
+        let named = refused(|config| config.block_report_interval = secs(0));
+        assert_eq!(named, "block_report_interval");
         assert_eq!(refused(|config| config.dead_after = secs(3)), "dead_after");
         assert_eq!(refused(|config| config.lease_hard = config.lease_soft), "lease_hard");
         assert_eq!(refused(|config| config.default_replication = 0), "default_replication");

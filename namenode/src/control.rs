@@ -107,6 +107,11 @@ impl Control {
         }
     }
 
+    /// Sets the longest time between two block reports of a node whose replicas differ from the metadata.
+    pub(crate) fn with_block_report_interval(self, interval: Duration) -> Self {
+        Self { inventory: BlockReports::new(interval), ..self }
+    }
+
     /// Runs until the server stops.
     pub(crate) async fn run(mut self, tasks: BackgroundTasks) -> Result<(), Infallible> {
         let stopping = tasks.stopping();

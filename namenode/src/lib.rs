@@ -243,7 +243,8 @@ async fn start_control(
     let (control_state, seed) = (Arc::clone(&cluster_state), seams.random.next_u64());
     let inbox = (messages, questions);
     let control =
-        Control::new(driver.clone(), control_state, inbox, config.repair(), periodic, seed);
+        Control::new(driver.clone(), control_state, inbox, config.repair(), periodic, seed)
+            .with_block_report_interval(config.block_report_interval.0);
     tasks.spawn_critical("control", control.run(tasks.clone()));
     Ok(cluster_state)
 }

@@ -14,6 +14,7 @@ journal_segment_bytes = \"5MiB\"
 heartbeat = \"250ms\"
 suspect_after = \"2s\"
 dead_after = \"4s\"
+block_report_interval = \"2s\"
 ";
 
 /// For tests that wait until nothing unneeded is left: a write that was given up while the namenode was down ends with

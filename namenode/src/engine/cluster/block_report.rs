@@ -27,7 +27,7 @@ use super::Uptime;
 use crate::engine::namespace::view::{self, ReplicaSum};
 use crate::engine::tables::{StoreError, Tables};
 
-/// A node whose hash never stands still is compared this often.
+/// The default of the longest time between two comparisons with a node whose hash differs.
 pub const RECONCILE_EVERY: Duration = Duration::from_mins(1);
 /// A hash that is the same for so long stands still. Not "since the last message": while a node drops many replicas its
 /// messages follow each other faster than the drops do.
@@ -45,9 +45,16 @@ const AWAITED_PAUSE_FACTOR: u32 = 10;
 const LISTED_REPLICAS_MAX: u64 = 50_000;
 
 /// The comparisons with all nodes.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct BlockReports {
     nodes: BTreeMap<NodeId, Progress>,
+    reconcile_every: Duration,
+}
+
+impl Default for BlockReports {
+    fn default() -> Self {
+        Self::new(RECONCILE_EVERY)
+    }
 }
 
 /// What to do next with a node.
@@ -125,6 +132,11 @@ impl Progress {
 }
 
 impl BlockReports {
+    /// Compares a node whose hash differs at least once per `reconcile_every`.
+    pub fn new(reconcile_every: Duration) -> Self {
+        Self { nodes: BTreeMap::new(), reconcile_every }
+    }
+
     /// The node registered: all that was known of it is to be found out anew.
     pub fn registered(&mut self, node: NodeId) {
         self.nodes.insert(node, Progress::new());
@@ -180,14 +192,14 @@ impl BlockReports {
         // What nothing can be done about, such as a replica that is newer than the state, is compared ever more seldom.
         let is_repeated = progress.asked_about == Some((root, ours));
         let pause = if is_repeated { progress.pause } else { RECONCILE_PAUSE };
-        let is_old = progress.compared_at.is_none_or(|at| now >= at + RECONCILE_EVERY);
+        let is_old = progress.compared_at.is_none_or(|at| now >= at + self.reconcile_every);
         let is_soon = progress.asked_at.is_some_and(|at| now < at + pause);
         let is_due = !is_same && !is_soon && (stood_still || is_old);
         if !is_wanted && !is_due {
             return Ok(is_same.then_some(Step::Confirmed));
         }
         progress.pause =
-            if is_repeated { (pause * 2).min(RECONCILE_EVERY) } else { RECONCILE_PAUSE };
+            if is_repeated { (pause * 2).min(self.reconcile_every) } else { RECONCILE_PAUSE };
         (progress.asked_at, progress.asked_about) = (Some(now), Some((root, ours)));
         progress.phase = Phase::AwaitBuckets { until: now + ANSWER_MAX };
         Ok(Some(Step::ReportBuckets))
