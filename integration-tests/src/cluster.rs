@@ -4,6 +4,7 @@
 //! the servers wrote is printed when it does not. All processes end when the [`Cluster`] is dropped.
 //!
 //! * [`layout`]: what a cluster is like before it starts.
+//! * [`fixture`]: data directories written by released versions.
 //! * [`process`]: one server: start, stop, `kill -9`, its log.
 //! * [`port`]: ports that no other test takes.
 //! * [`disk_fault`]: what is stored where, and flipping bits of it.
@@ -16,6 +17,7 @@
 
 pub mod content;
 pub mod disk_fault;
+pub mod fixture;
 pub mod layout;
 pub mod midway;
 pub mod mount;

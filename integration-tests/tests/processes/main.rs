@@ -7,6 +7,7 @@
 mod bit_rot;
 mod clock_jumps;
 mod cluster;
+mod compatibility;
 mod crash;
 mod drain;
 mod examples;

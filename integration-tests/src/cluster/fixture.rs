@@ -1,0 +1,58 @@
+//! Data directories written by released versions. See `docs/compatibility.md`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::layout::Layout;
+
+/// The racks of a fixture's datanodes, in order.
+const RACKS: [&str; 3] = ["/r1", "/r1", "/r2"];
+
+/// An archive of the data directories of a namenode and three datanodes.
+#[derive(Debug, Clone)]
+pub struct Fixture {
+    /// Such as `fixtures/c489dad/clean.tar.gz`.
+    pub archive: PathBuf,
+    /// A JSON file of commands, with the records that the release printed for them.
+    pub expectations: PathBuf,
+}
+
+impl Fixture {
+    /// The fixture of `release` in `state`, which is `clean` or `killed`.
+    pub fn new(release: &str, state: &str) -> Self {
+        let stem = directory().join(release).join(state);
+        Self { archive: stem.with_extension("tar.gz"), expectations: stem.with_extension("json") }
+    }
+
+    /// The fixture of every release in `state`, sorted by name.
+    pub fn all(state: &str) -> Vec<Self> {
+        let entries = fs::read_dir(directory()).unwrap().map(|entry| entry.unwrap());
+        let mut releases: Vec<String> = entries
+            .filter(|entry| entry.path().is_dir())
+            .map(|entry| entry.file_name().into_string().unwrap())
+            .filter(|name| !name.starts_with(['.', '_']))
+            .collect();
+        assert!(!releases.is_empty(), "{} contains no release", directory().display());
+        releases.sort();
+        releases.iter().map(|release| Self::new(release, state)).collect()
+    }
+
+    /// Extracts `namenode` and `datanode-0` to `datanode-2` into the existing directory `target`, and returns the
+    /// layout of a cluster that uses them.
+    pub fn unpack(&self, target: &Path) -> Layout {
+        let mut tar = Command::new("tar");
+        tar.args(["--no-same-owner", "-xzf"]).arg(&self.archive).arg("-C").arg(target);
+        assert!(tar.status().unwrap().success(), "cannot extract {}", self.archive.display());
+        let datanodes =
+            (0..RACKS.len()).map(|index| vec![target.join(format!("datanode-{index}"))]);
+        Layout::in_racks(&RACKS)
+            .namenode_dir(target.join("namenode"))
+            .datanode_dirs(datanodes.collect())
+    }
+}
+
+/// The directory that has a subdirectory for each release.
+pub fn directory() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures")
+}

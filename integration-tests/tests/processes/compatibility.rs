@@ -1,0 +1,8 @@
+//! Released data still opens, and released interfaces still exist. See `docs/compatibility.md`.
+
+mod command_line;
+mod data;
+mod frozen_list;
+mod library;
+mod references;
+mod servers;

@@ -1,0 +1,169 @@
+//! Opens the data fixture of every release with the current binary.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use doldam_client::{BlockHealth, Client};
+use doldam_integration_tests::cluster::content::bytes;
+use doldam_integration_tests::cluster::fixture::Fixture;
+use doldam_integration_tests::cluster::{Cluster, is_whole};
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::io::AsyncWriteExt;
+
+/// Its writer had flushed two blocks and a part of a third when it was killed.
+const FLUSHED: &str = "/work/flushed";
+/// Its writer never flushed, so it is invisible and only holds a lease.
+const UNFLUSHED: &str = "/work/unflushed";
+/// Its replicas are hard links to those of a file in `/data`.
+const COPY: &str = "/work/copy";
+/// Has four as its replication factor.
+const UNDER_REPLICATED: &str = "/work/under-replicated";
+
+/// What a release printed for its fixture.
+#[derive(Deserialize)]
+pub(crate) struct Expectations {
+    /// Checks that hold until `/` or `/work` is changed.
+    pub(crate) before_writes: Vec<Check>,
+    /// Checks of all other directories.
+    pub(crate) always: Vec<Check>,
+}
+
+/// A command and its `--json` output.
+#[derive(Deserialize)]
+pub(crate) struct Check {
+    command: String,
+    records: Vec<Value>,
+}
+
+impl Expectations {
+    pub(crate) fn of(fixture: &Fixture) -> Self {
+        serde_json::from_slice(&fs::read(&fixture.expectations).unwrap()).unwrap()
+    }
+}
+
+/// Whether `actual` equals `expected`, apart from keys that were added to objects.
+fn matches(expected: &Value, actual: &Value) -> bool {
+    match (expected, actual) {
+        (Value::Object(expected), Value::Object(actual)) => {
+            expected.iter().all(|(key, value)| match actual.get(key) {
+                // The keys of this object are data: the names of extended attributes.
+                Some(found) if key == "attributes" => value == found,
+                Some(found) => matches(value, found),
+                None => false,
+            })
+        }
+        (Value::Array(expected), Value::Array(actual)) => {
+            expected.len() == actual.len()
+                && expected.iter().zip(actual).all(|(expected, actual)| matches(expected, actual))
+        }
+        _ => expected == actual,
+    }
+}
+
+/// Runs the commands of `checks` and compares their records. Reads every listed file and compares its digest.
+pub(crate) async fn verify(cluster: &Cluster, checks: &[Check]) {
+    let client = cluster.client().await;
+    let mut files_read = 0;
+    for Check { command, records } in checks {
+        let arguments: Vec<&str> = command.split(' ').chain(["--json"]).collect();
+        let output = cluster.doldam(&arguments);
+        let errors = String::from_utf8_lossy(&output.stderr);
+        // The health of blocks, for which fsck exits with 1, is checked separately.
+        let has_findings = command.starts_with("fsck") && output.status.code() == Some(1);
+        assert!(output.status.success() || has_findings, "{command}: {errors}");
+        let printed = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(printed.lines().count(), records.len(), "{command} printed:\n{printed}");
+        for (expected, line) in records.iter().zip(printed.lines()) {
+            let actual: Value = serde_json::from_str(line).unwrap();
+            assert!(
+                matches(expected, &actual),
+                "{command}\nexpected {expected}\nactual   {actual}"
+            );
+            assert_eq!(expected["being_written"], actual["being_written"], "{command}: {actual}");
+            if command.starts_with("ls ") && expected["kind"] == "file" {
+                let path = expected["path"].as_str().unwrap();
+                let digest = blake3::hash(&client.read(path).await.unwrap());
+                assert_eq!(expected["digest"], digest.to_string(), "the contents of {path}");
+                files_read += 1;
+            }
+        }
+    }
+    assert!(files_read > 0, "the checks list no file");
+}
+
+/// Changes `/work` and creates a file. Returns the contents that the changed files must have.
+async fn write(cluster: &Cluster, client: &Client) -> BTreeMap<&'static str, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for (seed, path) in [(1, FLUSHED), (2, COPY)] {
+        let mut contents = client.read(path).await.unwrap().to_vec();
+        let open = || async { client.append(path).open().await.ok() };
+        let mut writer = cluster.until("the lease is recovered", open).await;
+        assert_eq!(writer.length(), contents.len() as u64, "the length of {path}");
+        let tail = bytes(seed, 70_000);
+        writer.write_all(&tail).await.unwrap();
+        writer.close().await.unwrap();
+        contents.extend(tail);
+        files.insert(path, contents);
+    }
+    for (seed, path, length) in [(3, UNFLUSHED, 500), (4, "/new", 200_000)] {
+        let contents = bytes(seed, length);
+        let create = || async { client.write(path, &contents).await.ok() };
+        cluster.until("the file can be created", create).await;
+        files.insert(path, contents);
+    }
+    files
+}
+
+async fn open_and_use(fixture: &Fixture) {
+    println!("opening {}", fixture.archive.display());
+    let expectations = Expectations::of(fixture);
+    let directory = tempfile::tempdir().unwrap();
+    let layout = fixture.unpack(directory.path()).settings("lease_soft = \"1s\"");
+    let mut cluster = Cluster::start_as(layout).await;
+    verify(&cluster, &expectations.before_writes).await;
+    verify(&cluster, &expectations.always).await;
+
+    let problems = cluster.until("only the expected file is under-replicated", || async {
+        let mut files = cluster.fsck("/").await?;
+        files.retain(|file| !is_whole(file) && file.path != FLUSHED);
+        (files.len() == 1).then_some(files)
+    });
+    let problem = &problems.await[0];
+    assert_eq!((&*problem.path, problem.health), (UNDER_REPLICATED, BlockHealth::UnderReplicated));
+
+    let files = write(&cluster, &cluster.client().await).await;
+    cluster.add_datanode("/r2");
+    cluster.wait_until_healed("/").await;
+
+    assert!(cluster.namenode.stop());
+    for datanode in &mut cluster.datanodes {
+        assert!(datanode.server.stop());
+    }
+    cluster.namenode.restart();
+    for datanode in &mut cluster.datanodes {
+        datanode.server.restart();
+    }
+    cluster.wait_until_live(4).await;
+    verify(&cluster, &expectations.always).await;
+    let client = cluster.client().await;
+    for (path, contents) in files {
+        assert!(client.read(path).await.unwrap() == contents, "the contents of {path}");
+        assert!(!client.stat(path).await.unwrap().being_written, "{path} is still open");
+    }
+    cluster.wait_until_fsck("/", 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cleanly_stopped_clusters_of_all_releases_open() {
+    for fixture in Fixture::all("clean") {
+        open_and_use(&fixture).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn killed_clusters_of_all_releases_open() {
+    for fixture in Fixture::all("killed") {
+        open_and_use(&fixture).await;
+    }
+}

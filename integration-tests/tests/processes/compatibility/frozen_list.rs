@@ -1,0 +1,55 @@
+//! Compares the product with the frozen lists of names in `fixtures/c489dad/interface`.
+//!
+//! Each line of a list is `SCOPE: NAME NAME ...`. Lines that start with `#` are comments.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use doldam_integration_tests::cluster::fixture;
+
+/// Names that the product has in one scope.
+pub(super) type Names = BTreeSet<String>;
+
+/// Asserts that the product has every name of the list `file`. `find` gets the scope and the names of a line, and
+/// returns the names that exist in that scope.
+///
+/// `absent` has lines whose names never existed. All must be reported as missing, which shows that the check can fail.
+pub(super) fn assert_kept(
+    file: &str,
+    absent: &[&str],
+    mut find: impl FnMut(&str, &[&str]) -> Names,
+) {
+    let path = fixture::directory().join("c489dad/interface").join(file);
+    let list = fs::read_to_string(&path).unwrap();
+    let mut missing = Vec::new();
+    let lines: Vec<&str> = list.lines().filter(|line| !line.starts_with('#')).collect();
+    assert!(!lines.is_empty(), "{file} is empty");
+    for line in lines {
+        let (scope, mut names) = parse(line);
+        let found = find(scope, &names);
+        names.retain(|name| !found.contains(*name));
+        if !names.is_empty() {
+            missing.push(format!("{scope}: {}", names.join(" ")));
+        }
+    }
+    assert!(
+        missing.is_empty(),
+        "released names in {file} no longer work; restore them or add aliases:\n  {}",
+        missing.join("\n  ")
+    );
+    for line in absent {
+        let (scope, names) = parse(line);
+        let found = find(scope, &names);
+        assert!(!names.iter().any(|name| found.contains(*name)), "the check accepts `{line}`");
+    }
+}
+
+fn parse(line: &str) -> (&str, Vec<&str>) {
+    let (scope, names) = line.split_once(": ").unwrap_or_else(|| panic!("invalid line: {line}"));
+    (scope, names.split(' ').collect())
+}
+
+/// Returns those of `names` for which `exists` is true.
+pub(super) fn filter(names: &[&str], mut exists: impl FnMut(&str) -> bool) -> Names {
+    names.iter().filter(|name| exists(name)).map(|name| (*name).to_owned()).collect()
+}

@@ -1,0 +1,19 @@
+//! Compiles the library examples and the public names of c489dad. The included files must never change.
+
+#![allow(dead_code, deprecated, unused_imports, reason = "frozen code that only has to compile")]
+
+#[path = "../../../fixtures/c489dad/examples/append_log.rs"]
+mod append_log;
+#[path = "../../../fixtures/c489dad/examples/list_tree.rs"]
+mod list_tree;
+#[path = "../../../fixtures/c489dad/examples/put_and_get.rs"]
+mod put_and_get;
+#[path = "../../../fixtures/c489dad/examples/range_read.rs"]
+mod range_read;
+#[path = "../../../fixtures/c489dad/examples/readme.rs"]
+mod readme;
+#[path = "../../../fixtures/c489dad/examples/stream_lines.rs"]
+mod stream_lines;
+
+#[path = "../../../fixtures/c489dad/interface/public_names.rs"]
+mod public_names;
