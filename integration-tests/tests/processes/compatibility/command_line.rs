@@ -66,7 +66,8 @@ fn released_commands_flags_and_their_variables_exist() {
         let is_parsed = |flag: &str| {
             let output = run(&format!("{command} {flag} --help"));
             let error = String::from_utf8_lossy(&output.stderr);
-            output.status.success() || error.contains("a value is required for")
+            let wants_value = ["a value is required for", "invalid value '--help' for '--"];
+            output.status.success() || wants_value.iter().any(|text| error.contains(text))
         };
         filter(names, |name| match name.strip_prefix('~') {
             Some(variable) => help.contains(variable),
