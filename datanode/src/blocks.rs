@@ -1,29 +1,19 @@
-//! The replicas of this node on its disks.
+//! The replicas on this node's disks.
 //!
-//! A replica is two files that never change once they are published: the bytes of the block, and a
-//! sidecar with the tree over them. Every name on disk is in [`layout`], every byte of our formats
-//! in `docs/formats.md`.
+//! A replica is two files that never change after they are published: the block's bytes, and a sidecar with their hash
+//! tree. `docs/formats.md` specifies both.
 //!
-//! * [`layout`]: folders and file names.
-//! * [`version_file`], [`sidecar`], [`scrub_file`]: the formats, each with its reader and writer.
-//! * [`volume`]: one data folder: its identity, its space, its health.
-//! * [`startup`]: from the files that are found to the inventory.
-//! * [`store`]: the replicas of all folders; what may be read, written, dropped.
-//! * [`open`], [`partial`], [`publish`]: a block on its way in, and the moment it becomes a replica.
-//! * [`twin`], [`assembly`]: a block made of bytes that the cluster has.
-//! * [`kept`]: what is kept of repair copies that broke.
-//! * [`left`], [`takeover`]: what writers left, and who goes on with it, or with a replica.
-//! * [`recovery`]: what is made of it when nobody does.
-//! * [`readable`]: what a reader is given, of replicas and of open blocks.
-//! * [`handle_cache`]: replicas that stay open between two reads.
-//! * [`removal`]: quarantine and drop.
-//! * [`taken_out`]: the replicas of a folder that failed.
-//! * [`late_sync`], [`anew`]: the syncs that were not waited for, and what is done if they may have failed.
-//! * [`small_log`], [`log_format`], [`log_replay`]: the log that makes small blocks durable before their files are.
-//! * [`verify`]: whether a replica is what it should be.
+//! * [`store`]: the replicas of all data directories, and what may be read, written and deleted.
+//! * [`volume`]: one data directory: its identity, free space and health.
+//! * [`startup`]: builds the inventory from the files on disk.
+//! * [`format`](mod@format): file names and formats.
+//! * [`write`](mod@write): replicas being written, their publication, and recovery.
+//! * [`read`]: reading and verifying.
+//! * [`sync`]: deferred syncs and the write-ahead log.
+//! * [`removal`]: quarantine and deletion.
 //!
-//! Everything in here blocks. What touches no more than the page cache is called inline by the
-//! block streams; whatever waits for a disk (syncs, verification) runs in blocking threads.
+//! Everything here blocks. Block streams call operations that touch only the page cache inline. Syncs and verification
+//! run on blocking threads.
 
 pub(crate) mod format;
 pub(crate) mod read;

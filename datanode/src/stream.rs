@@ -1,21 +1,16 @@
-//! The block stream server, and the block streams this node opens to others. The conversation is in
-//! `docs/protocol.md`.
+//! The block stream server, and the block streams that this node opens to others. See `docs/protocol.md`.
 //!
 //! * [`listener`]: accepts connections and spreads them over the data runtimes.
-//! * [`serve`]: one connection: request after request.
-//! * [`write`]: receives a block, verifies and stores it; [`forward`]: the next datanode of its
-//!   pipeline.
-//! * [`resume`]: who goes on with a block, and what the nodes behind it lack; [`feed`]: sends them that.
-//! * [`exchange`]: how far a write is, here and behind, and how long it took.
+//! * [`serve`]: handles the requests of one connection.
+//! * [`write`](mod@write): receives, forwards, verifies, stores and acknowledges a block.
 //! * [`read`]: sends a range of a replica with its proof.
-//! * [`compose`]: makes a block of bytes that the cluster has; [`piece`]: reads them, here or elsewhere.
-//! * [`copy`]: sends a replica to other datanodes by order of the namenode.
-//! * [`failure`]: what the other side is told when something goes wrong.
-//! * [`buffers`]: the memory that all of this takes, used over and over.
+//! * [`compose`]: builds a block from bytes that are already in the cluster.
+//! * [`copy`]: sends a replica to other datanodes for re-replication.
+//! * [`failure`]: converts errors to what the peer is told.
+//! * [`buffers`]: reusable memory for all of these.
 //!
-//! One thread carries a frame from socket to next hop to hash to page cache, inline; only a sync at
-//! the end of a block goes to another thread. Nothing here queues a frame: memory is bounded by the
-//! number of streams.
+//! One thread takes a frame from the socket to the next node, the hash and the page cache. Only the sync at the end of
+//! a block runs on another thread. No frame is queued, so memory is bounded by the number of streams.
 
 pub(crate) mod buffers;
 pub(crate) mod compose;

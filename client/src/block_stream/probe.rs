@@ -2,7 +2,7 @@
 //!
 //! A pipeline may be silent for a good reason (a slow disk syncs a block) or because a node in it is frozen or cut
 //! off, and its first node may know no better. So each is connected to once more: who does not greet though others do
-//! is to blame ([`silence`](crate::engine::stall_detector)), and if all do, waiting goes on.
+//! is to blame ([`stall_detector`](crate::engine::stall_detector)), and if all do, waiting goes on.
 
 use doldam_proto::block::AllocatedBlock;
 use doldam_proto::node::NodeAddress;

@@ -100,7 +100,8 @@ impl Web {
         Router { paths, registry: Arc::new(registry) }
     }
 
-    /// Tells the cluster of what was given up half-way; see [`Client::wait_for_cleanup`]. For a server that is about to end.
+    /// Tells the cluster of what was given up half-way; see [`Client::wait_for_cleanup`]. For a server that is about to
+    /// end.
     pub async fn settle(&self, within: Duration) {
         if let Some(client) = self.shared.client.get() {
             client.wait_for_cleanup(within).await;

@@ -1,9 +1,9 @@
 //! Files that are flushed, synced, written on and cut by clients that are killed, and read by others meanwhile.
 //!
-//! Each file has one client at a time that writes it, a process of its own ([`hand`](super::scripted_client)); after its death the
-//! next one goes on with the file, whatever state that is in. What may be seen of it is known to
-//! [`stream`](crate::oracle::stream), by the same rules as in the simulator. Here only processes die, so nothing that
-//! was flushed is ever lost.
+//! Each file has one client at a time that writes it, a process of its own
+//! ([`scripted_client`](super::scripted_client)); after its death the next one goes on with the file, whatever state
+//! that is in. What may be seen of it is known to [`stream`](crate::oracle::stream), by the same rules as in the
+//! simulator. Here only processes die, so nothing that was flushed is ever lost.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};

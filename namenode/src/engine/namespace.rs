@@ -22,10 +22,10 @@
 //!   never replaced.
 //! * Deleting unlinks at once. Blocks and children are collected later, in slices, in the order of
 //!   deletion. Files below a deleted directory count as files until their slice.
-//! * What snapshots see is kept in one place as well ([`history`]). A directory is not deleted while it, or one below
-//!   it, has snapshots.
-//! * Totals and quotas are kept for all commands in one place ([`totals`]); a quota refuses what takes more, never what
-//!   gives back.
+//! * What snapshots see is kept in one place as well ([`snapshot::copy_on_write`]). A directory is not deleted while
+//!   it, or one below it, has snapshots.
+//! * Totals and quotas are kept for all commands in one place ([`attributes::usage`]); a quota refuses what takes more,
+//!   never what gives back.
 //! * Renaming a directory may push what is below it past the limits of a path; it can then be
 //!   reached again by renaming the directory back up. Deleting and collecting go by id and are not
 //!   affected.

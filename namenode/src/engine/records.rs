@@ -14,13 +14,13 @@
 //! | `Nodes` | [`nodes`] | node u32 | `NodeRecord` |
 //! | `NodeUuids` | [`node_uuids`] | uuid 16 bytes | node u32 |
 //! | `Garbage` | [`garbage`] | position u64 | `GarbageRecord` |
-//! | `Requests` | [`requests`] | client 16 bytes, sequence u64 | `RequestRecord` |
-//! | `Misreplicated` | [`debts`] | block u64 | nothing |
+//! | `Requests` | [`retry_cache`] | client 16 bytes, sequence u64 | `RequestRecord` |
+//! | `Misreplicated` | [`misreplicated`] | block u64 | nothing |
 //! | `Xattrs` | [`xattrs`] | inode u64, name (UTF-8) | the value as it is |
 //! | `Totals` | [`totals`] | inode u64 of a directory | `TotalsRecord` |
 //! | `Snapshots` | [`snapshots`] | inode u64 of a directory, name (UTF-8) | `SnapshotRecord` |
 //! | `History`, `HistoryOf` | [`history`] | see there | `HistoryRecord`, nothing |
-//! | `SnapshotRefs` | [`kept`] | inode u64 | `KeptRecord` |
+//! | `SnapshotRefs` | [`snapshot_refs`] | inode u64 | `KeptRecord` |
 //!
 //! A visitor of a scan must not read from the tables it scans: a store may hold a lock meanwhile.
 //!

@@ -1,18 +1,19 @@
-//! What is copied, dropped, verified and trimmed.
+//! The repair planner: decides which replicas are copied, verified and deleted.
 //!
-//! [`RepairPlanner`] is told what happened ([`handle_event`](RepairPlanner::handle_event)) and asked what to do
-//! ([`poll_actions`](RepairPlanner::poll_actions)), in any order, with a time that never goes back. It reads the
-//! state and never changes it: what is to change it proposes, and is told what came of it
-//! ([`Event::Proposed`]). Whatever it forgets (a restart, a full queue) the durable state and the inventories of the
-//! datanodes bring up again, so nothing of it is stored.
+//! [`RepairPlanner`] takes events ([`handle_event`](RepairPlanner::handle_event)) and returns actions
+//! ([`poll_actions`](RepairPlanner::poll_actions)), in any order, with a monotonic time. It reads the state but never
+//! changes it: it proposes changes, and receives their results ([`Event::Proposed`]). It stores nothing. The durable
+//! state and the block reports recover whatever a restart or a full queue loses.
 //!
-//! Four policies say what a block needs besides its number of replicas: [`drain`], [`maintenance`], [`rack_repair`],
-//! and [`balance`], which is carried out by [`moves`]. [`explain`] says why a block waits.
+//! [`policy`] and [`balance`] decide what a block needs besides its number of replicas. [`explain`] says why it waits.
 //!
-//! What it promises: a copy comes from a live node only; a replica is dropped only after it has durably left its
-//! set, and only while enough others stay that are known to be there; a good one leaves only once those that stay have
-//! shown that they are there ([`pending_removals`]); none joins a set that may yet be dropped ([`pending_additions`]); the limits per node
-//! hold.
+//! Guarantees:
+//!
+//! * A copy comes only from a live node, and the limits per node hold.
+//! * A replica is deleted only after its removal from the block's locations is durable, and only while enough others
+//!   are known to exist.
+//! * A good replica is removed only after the others were confirmed ([`replica_set::pending_removals`]).
+//! * No replica is added while it may still be deleted ([`replica_set::pending_additions`]).
 
 pub mod assess;
 pub mod balance;

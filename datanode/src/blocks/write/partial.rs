@@ -1,8 +1,8 @@
 //! A block on its way in: a file in `writing/` that becomes a replica when it is published.
 //!
 //! If its writer leaves before, what is verified of it stays, as an open block without a writer, and the namenode is
-//! told. What came of a repair copy is kept for a while for the next one ([`kept`](super::partial_copies)), unless the copy was
-//! found to be wrong; and a block of which nothing is verified vanishes with its writer.
+//! told. What came of a repair copy is kept for a while for the next one ([`partial_copies`](super::partial_copies)),
+//! unless the copy was found to be wrong; and a block of which nothing is verified vanishes with its writer.
 //!
 //! Whoever has a [`PartialReplica`] is the only one that writes its file: a writer that is to leave is told so
 //! ([`fenced`](PartialReplica::fenced)), and nobody gets the block before it has dropped this. So of a writer that was

@@ -17,13 +17,13 @@
 //! which nothing depends on.
 //!
 //! A writer that does not wait for stable storage skips 2 and 4. Its sidecar is named `.unsynced`
-//! until a late sync has made up for both ([`late_sync`](crate::blocks::sync::deferred)), and a start that finds
+//! until a late sync has made up for both ([`deferred`](crate::blocks::sync::deferred)), and a start that finds
 //! such a name verifies every byte.
 //!
 //! A small block of a client that waits for stable storage skips 2 and 4 too. Before 5 all of it goes to the folder's
-//! log, whose one sync serves all that wait at the time ([`small_log`](crate::blocks::sync::wal)); then it is durable, and its
-//! own files become so by the late sync. If the log does not take it, its files are synced at once and its sidecar gets
-//! its final name. Not logged is what stands in the place of a bad replica, or may once have: a start could not
+//! log, whose one sync serves all that wait at the time ([`wal`](crate::blocks::sync::wal)); then it is durable, and
+//! its own files become so by the late sync. If the log does not take it, its files are synced at once and its sidecar
+//! gets its final name. Not logged is what stands in the place of a bad replica, or may once have: a start could not
 //! tell which of the two came last.
 //!
 //! A block that was put on stable storage while it was open must be found again whatever a crash does to names: it is

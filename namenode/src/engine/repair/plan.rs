@@ -417,7 +417,8 @@ impl RepairPlanner {
     }
 
     /// Whether `node` may drop its replica by what is known now: it is not in the set, nor on its way into it (see
-    /// [`pending_additions`](super::replica_set::pending_additions)), and what stays is enough. Of a block that is gone nothing has to stay.
+    /// [`pending_additions`](super::replica_set::pending_additions)), and what stays is enough. Of a block that is gone
+    /// nothing has to stay.
     fn may_drop(
         &self,
         node: NodeId,
