@@ -18,3 +18,8 @@ pub mod parser;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 pub mod workload;
+
+/// Chooses the size of a chaos or volume test: `full` if `DOLDAM_TEST_FULL=1`, as in `.ci/full long`.
+pub fn test_size<T>(normal: T, full: T) -> T {
+    if std::env::var("DOLDAM_TEST_FULL").is_ok_and(|value| value == "1") { full } else { normal }
+}

@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use doldam_integration_tests::parser::{PARSERS, Parser};
+use doldam_integration_tests::test_size;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::TestRunner;
@@ -121,7 +122,7 @@ fn every_cut_and_every_flipped_bit_of_the_corpus_passes() {
                 (parser.feed)(&input[..length]);
             }
             let mut flipped = input.clone();
-            for bit in places(input.len() * 8, 2048) {
+            for bit in places(input.len() * 8, test_size(512, 2048)) {
                 flipped[bit / 8] ^= 1 << (bit % 8);
                 (parser.feed)(&flipped);
                 flipped[bit / 8] ^= 1 << (bit % 8);

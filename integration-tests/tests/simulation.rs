@@ -12,6 +12,7 @@ use std::process::Command;
 
 use doldam_integration_tests::simulation::trace::Fault;
 use doldam_integration_tests::simulation::{Options, Run, run};
+use doldam_integration_tests::test_size;
 use doldam_runtime::planted::Bug;
 use doldam_runtime::random::{Random, SystemRandom};
 
@@ -81,6 +82,7 @@ fn fresh_seeds_keep_every_promise() {
 
 /// Among them is every kind of fault: promises that were never put to the test are easily kept.
 #[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn seeds_that_failed_once_keep_every_promise() {
     let mut met = BTreeSet::new();
     for (seed, found) in REGRESSIONS {
@@ -96,8 +98,8 @@ fn seeds_that_failed_once_keep_every_promise() {
 #[test]
 fn one_seed_has_one_trace_byte_for_byte() {
     let mut hashes = BTreeSet::new();
-    // In the last three the namenode stops, by an operator or by itself, while it is asked something.
-    for seed in [3, 4, 360, 10324, 56823] {
+    // From seed 360 on, the namenode stops, by an operator or by itself, while it is asked something.
+    for seed in test_size(vec![3, 360], vec![3, 4, 360, 10324, 56823]) {
         let whole = Options { whole_trace: true, ..Options::new(seed) };
         let (first, second) = (run(whole), run(whole));
         let differing = first.trace.lines().zip(second.trace.lines()).find(|(a, b)| a != b);
@@ -140,6 +142,7 @@ fn assert_found(bug: Bug, promises: &[&str]) {
 }
 
 #[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn a_datanode_that_acknowledges_before_it_syncs_is_found() {
     assert_found(Bug::AckBeforeSync, &["acknowledged bytes exist"]);
 }
@@ -160,6 +163,7 @@ fn a_datanode_that_drops_an_acknowledgement_is_found() {
 }
 
 #[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn a_namenode_that_answers_before_its_journal_is_synced_is_found() {
     let promises = [
         "answers are true",

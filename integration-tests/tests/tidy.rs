@@ -263,6 +263,25 @@ fn engines_name_every_variant_they_match() {
     assert_none("an engine denies `clippy::wildcard_enum_match_arm`", &findings);
 }
 
+#[test]
+fn imports_of_the_cli_run_one_way() {
+    let mut findings = Vec::new();
+    for (path, text) in files(&["rs"]) {
+        let Some(module) = path.strip_prefix("cli/src/") else { continue };
+        let forbidden: &[&str] = match module.split(['/', '.']).next() {
+            Some("lib" | "parser") => &[],
+            Some("command") => &["crate::parser"],
+            _ => &["crate::parser", "crate::command"],
+        };
+        for (line, code) in without_tests(&text) {
+            let code = code.split("//").next().unwrap();
+            let found = forbidden.iter().filter(|name| has_word(code, name));
+            findings.extend(found.map(|name| format!("{path}:{line}: {name}")));
+        }
+    }
+    assert_none("the parser uses the commands, and the commands use the rest", &findings);
+}
+
 fn manifest(folder: &str) -> Table {
     fs::read_to_string(root().join(folder).join("Cargo.toml")).unwrap().parse().unwrap()
 }

@@ -9,6 +9,7 @@ use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::{b3sum, bytes, write_file};
 use doldam_integration_tests::cluster::disk_fault::{ReplicaFile, replica_file, stored_bytes};
 use doldam_integration_tests::cluster::layout::Layout;
+use doldam_integration_tests::test_size;
 use futures::{StreamExt, TryStreamExt};
 use tokio::io::AsyncWriteExt;
 
@@ -202,12 +203,12 @@ async fn a_folder_has_one_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_twenty_thousand_entries_is_listed_whole_and_in_order() {
-    const ENTRIES: usize = 20_000;
+async fn a_directory_of_several_pages_is_listed_whole_and_in_order() {
+    let entries: usize = test_size(2_500, 20_000);
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     client.mkdir("/many", false).await.unwrap();
-    let made = futures::stream::iter(0..ENTRIES)
+    let made = futures::stream::iter(0..entries)
         .map(|index| {
             let client = client.clone();
             async move { client.mkdir(format!("/many/{index:05}"), false).await.unwrap() }
@@ -216,11 +217,11 @@ async fn a_directory_of_twenty_thousand_entries_is_listed_whole_and_in_order() {
         .filter(|created| std::future::ready(*created))
         .count()
         .await;
-    assert_eq!(made, ENTRIES);
+    assert_eq!(made, entries);
     for _before_and_after_a_restart in 0..2 {
         let names: Vec<String> =
             client.list("/many").map_ok(|entry| entry.path).try_collect().await.unwrap();
-        let expected: Vec<String> = (0..ENTRIES).map(|index| format!("{index:05}")).collect();
+        let expected: Vec<String> = (0..entries).map(|index| format!("{index:05}")).collect();
         assert!(names == expected, "{} names", names.len());
         cluster.namenode.kill();
         cluster.namenode.restart();

@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::layout::{Layout, SHORT_LEASES};
+use doldam_integration_tests::test_size;
 use doldam_integration_tests::workload::streams::Streams;
 use doldam_integration_tests::workload::verdict::{check, patient_client};
 use doldam_integration_tests::workload::{Load, Workload};
 use doldam_runtime::random::{Random, SeededRandom, SystemRandom};
 
 const DATANODES: usize = 5;
-const KILLS_DEFAULT: u64 = 40;
 /// Between two kills so many changes and reads get through, and at the most this many more.
 const STEPS_MIN: u64 = 3;
 const STEPS_MORE: u64 = 40;
@@ -109,7 +109,7 @@ fn number(variable: &str) -> Option<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_storm_of_kills_loses_nothing_that_was_acknowledged() {
-    let kills = number("DOLDAM_STORM_KILLS").unwrap_or(KILLS_DEFAULT);
+    let kills = number("DOLDAM_STORM_KILLS").unwrap_or_else(|| test_size(16, 40));
     let seed = number("DOLDAM_STORM_SEED").unwrap_or_else(|| SystemRandom.next_u64() >> 32);
     // Past the test harness, which keeps what passing tests print to itself.
     let line = format!("{kills} kills, DOLDAM_STORM_SEED={seed}\n");

@@ -276,7 +276,6 @@ async fn every_command_that_is_shown_for_a_running_cluster_does_what_it_should()
             failed.push(format!("{command}\n{said}"));
         }
     }
-    failed.extend(fields_not_documented(&stage));
     assert!(failed.is_empty(), "{}", failed.join("\n"));
     // The audit log is whole once its writer has ended.
     assert!(stage.cluster.namenode.stop());
@@ -284,6 +283,21 @@ async fn every_command_that_is_shown_for_a_running_cluster_does_what_it_should()
     let question = blocks.iter().find(|block| block.starts_with("jq ")).unwrap();
     let (is_done, told) = stage.run(&format!("cd {} && {question}", logs.path().display()));
     assert!(!has_jq || (is_done && told.contains("\tTrash\t/")), "{told}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_fields_that_commands_print_are_documented() {
+    let stage = Stage { cluster: Cluster::start(4).await };
+    let lines = PRINTING.lines().filter(|line| !line.starts_with("bench faults"));
+    assert_eq!(fields_not_documented(&stage, lines), Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes most of a minute; `.ci/full long` runs it"]
+async fn all_fields_that_the_fault_benchmark_prints_are_documented() {
+    let stage = Stage { cluster: Cluster::start(4).await };
+    let line = PRINTING.lines().find(|line| line.starts_with("bench faults")).unwrap();
+    assert_eq!(fields_not_documented(&stage, [line].into_iter()), Vec::<String>::new());
 }
 
 /// Commands that print records, to be run one after the other.
@@ -347,12 +361,15 @@ bench faults --size 16MiB --block-size 1MiB --files 100 --dead-after 5s --runs 1
 ls /missing";
 
 /// What commands print and docs/json.md does not have where it tells of them.
-fn fields_not_documented(stage: &Stage) -> Vec<String> {
+fn fields_not_documented(
+    stage: &Stage,
+    commands: impl Iterator<Item = &'static str>,
+) -> Vec<String> {
     let page = document("docs/json.md");
     stage.prepare("", true);
     stage.run("echo hello > a; doldam checksum /a.csv > sums");
     let mut found = Vec::new();
-    for command in PRINTING.lines() {
+    for command in commands {
         let line = command.replace("10.0.0.11:8030", &stage.cluster.datanodes[3].address);
         let (_, said) = stage.run(&format!("doldam --json {line}"));
         let record = said.lines().next().and_then(|line| serde_json::from_str(line).ok());

@@ -1,4 +1,4 @@
-//! A tree of ten thousand small files, in and out through the command line, identical.
+//! A tree of many small files is uploaded and downloaded unchanged by the CLI.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,12 +7,11 @@ use std::path::Path;
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::disk_fault::files_below;
+use doldam_integration_tests::test_size;
 
-const FILES: usize = 10_000;
-
-/// A hundred folders, some nested, with a hundred files each: empty ones, odd names, up to 3 KiB.
-fn make_tree(root: &Path) {
-    for folder in 0..FILES / 100 {
+/// Directories, some nested, with a hundred files each: empty ones, odd names, up to 3 KiB.
+fn make_tree(root: &Path, files: usize) {
+    for folder in 0..files / 100 {
         let dir = match folder % 3 {
             0 => root.join(format!("d{folder}")),
             1 => root.join(format!("d{folder}/ünder")),
@@ -37,12 +36,13 @@ fn tree(root: &Path) -> BTreeMap<String, String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_files_go_in_and_out_identical() {
+async fn many_files_go_in_and_out_identical() {
     let cluster = Cluster::start(3).await;
     let (source, target) = (cluster.folder().join("source"), cluster.folder().join("target"));
-    make_tree(&source);
+    let files = test_size(600, 10_000);
+    make_tree(&source, files);
     let before = tree(&source);
-    assert_eq!(before.len(), FILES);
+    assert_eq!(before.len(), files);
 
     let arguments =
         |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
@@ -65,7 +65,7 @@ async fn ten_thousand_files_go_in_and_out_identical() {
     assert!(target.join("empty/one").is_dir(), "empty folders too");
 
     let found = cluster.doldam_ok(&["find", "/tree", "--type", "f"]);
-    assert_eq!(found.lines().count(), FILES);
+    assert_eq!(found.lines().count(), files);
     cluster.doldam_ok(&["rm", "--recursive", "/tree"]);
     assert!(cluster.doldam_ok(&["ls", "/"]).is_empty());
 }
