@@ -23,121 +23,122 @@ use crate::args::hedge::HedgeChoice;
 #[cfg(feature = "otlp")]
 pub(crate) const OTLP_ENDPOINT_VARIABLE: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
-/// Options of every subcommand.
+/// Options shared by all subcommands.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct GlobalArgs {
-    /// Where the namenode listens; several addresses are separated by commas.
+    /// Connect to the namenode at this address; separate several addresses with commas.
     ///
-    /// Without it the configuration file decides, and without that 127.0.0.1:8020.
+    /// Defaults to the configuration file's setting, then to 127.0.0.1:8020.
     #[arg(long, global = true, env = "DOLDAM_NAMENODE", value_name = "HOST:PORT[,HOST:PORT]")]
     #[arg(value_delimiter = ',', value_parser = parse_address)]
     pub(crate) namenode: Vec<String>,
 
-    /// On whose behalf to act; nothing proves it [default: the user that runs this].
+    /// Act as this user; the name is not authenticated [default: the current user].
     #[arg(long, global = true, env = "DOLDAM_USER", value_name = "NAME", value_parser = parse_account)]
     pub(crate) user: Option<String>,
 
-    /// Permissions that new files and directories do not get, in octal [default: 022].
+    /// Clear these permission bits (octal) on new files and directories [default: 022].
     #[arg(long, global = true, env = "DOLDAM_UMASK", value_name = "BITS", value_parser = parse_umask)]
     pub(crate) umask: Option<u32>,
 
-    /// Configuration file (TOML).
+    /// Read settings from this TOML file.
     ///
-    /// Without it `$XDG_CONFIG_HOME/doldam/config.toml`, then /etc/doldam/config.toml, if there.
+    /// Defaults to `$XDG_CONFIG_HOME/doldam/config.toml`, then to /etc/doldam/config.toml, if they exist.
     #[arg(long, global = true, env = "DOLDAM_CONFIG", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 
-    /// Print one JSON object per line, also for errors.
+    /// Print results and errors as JSON, one object per line.
     #[arg(long, global = true, env = "DOLDAM_JSON")]
     #[arg(value_parser = clap::builder::FalseyValueParser::new())]
     pub(crate) json: bool,
 
-    /// Print results and errors only: no progress, no summaries.
+    /// Print only results and errors, without progress or summaries.
     #[arg(long, short, global = true, env = "DOLDAM_QUIET", conflicts_with = "verbose")]
     #[arg(value_parser = clap::builder::FalseyValueParser::new())]
     pub(crate) quiet: bool,
 
-    /// Say more; twice for debugging. `DOLDAM_LOG` sets it by module.
+    /// Print more detail; repeat for debug output. `DOLDAM_LOG` sets the level per module.
     #[arg(long, short, global = true, action = clap::ArgAction::Count)]
     pub(crate) verbose: u8,
 
-    /// Send traces of requests to this collector, by OTLP over gRPC, such as `http://127.0.0.1:4317`.
+    /// Send request traces to this OTLP/gRPC collector, such as `http://127.0.0.1:4317`.
     #[cfg(feature = "otlp")]
     #[arg(long, global = true, env = OTLP_ENDPOINT_VARIABLE, value_name = "URL")]
     pub(crate) otlp: Option<String>,
 
-    /// Whether to colour; `auto` does on a terminal unless `NO_COLOR` is set.
+    /// Choose when to use colour; `auto` uses it on a terminal unless `NO_COLOR` is set.
     #[arg(long, global = true, value_name = "WHEN", default_value = "auto", env = "DOLDAM_COLOR")]
     pub(crate) color: ColorChoice,
 
-    /// Longest wait for one answer of a server, such as 10s.
+    /// Wait at most this long for each server response, such as 10s.
     #[arg(long, global = true, env = "DOLDAM_TIMEOUT", value_name = "DURATION")]
     #[arg(value_parser = parse_duration)]
     pub(crate) timeout: Option<Duration>,
 
-    /// When to ask a second replica for bytes that the first one owes: after the first delay at the
-    /// earliest, the second one at the latest, as reads took lately; or `off` [default: 50ms..400ms].
+    /// Read from a second replica if the first has not responded after a delay. The delay adapts to recent read
+    /// latency, between MIN and MAX; `off` disables hedged reads [default: 50ms..400ms].
     #[arg(long, global = true, env = "DOLDAM_HEDGE", value_name = "MIN..MAX")]
     pub(crate) hedge: Option<HedgeChoice>,
 
-    /// Names of this host, separated by commas; replicas on it are read and written first [default:
-    /// its name, and its address on the way to the namenode].
+    /// Identify this host by these comma-separated names, to read and write local replicas first [default: the host
+    /// name, and the local address of the connection to the namenode].
     #[arg(long, global = true, env = "DOLDAM_CLIENT_HOST", value_name = "HOST[,HOST]")]
     pub(crate) client_host: Option<String>,
 
-    /// Rack of this host, such as /r1; replicas on it are read next [default: that of a datanode on
-    /// this host].
+    /// Set this host's rack, such as /r1, to prefer its replicas after local ones when reading [default: the rack of a
+    /// datanode on this host].
     #[arg(long, global = true, env = "DOLDAM_RACK", value_name = "RACK")]
     pub(crate) client_rack: Option<String>,
 
-    /// Threads of a client command [default: as many as processors, 4 at most].
+    /// Run a client command on this many threads [default: the number of processors, at most 4].
     #[arg(long, global = true, env = "DOLDAM_THREADS", value_name = "COUNT", hide = true)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) threads: Option<u8>,
 
-    /// Whether standard error is a log of JSON objects, which nothing else may come between.
+    /// Whether standard error carries a JSON log, which must not be mixed with other output.
     #[arg(skip)]
     pub(crate) logs_json: bool,
 }
 
-/// When to colour.
+/// When to use colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ColorChoice {
-    /// On a terminal.
+    /// Use colour on a terminal.
     Auto,
-    /// Always.
+    /// Always use colour.
     Always,
-    /// Never.
+    /// Never use colour.
     Never,
 }
 
-/// How new files are kept.
+/// Storage options for new files.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct WriteArgs {
-    /// Replicas of each block; more replicas survive more failures [default: the cluster's].
+    /// Store this many replicas of each block; more replicas survive more failures [default: the directory's or the
+    /// cluster's setting].
     #[arg(long, env = "DOLDAM_REPLICATION", value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(REPLICATION_MAX)))]
     pub(crate) replication: Option<u32>,
 
-    /// Bytes of a block, a power of two from 64KiB to 1GiB [default: the cluster's].
+    /// Use this block size, a power of two from 64KiB to 1GiB [default: the directory's or the cluster's setting].
     #[arg(long, env = "DOLDAM_BLOCK_SIZE", value_name = "SIZE")]
     #[arg(value_parser = parse_block_bytes)]
     pub(crate) block_size: Option<u64>,
 
-    /// Replicas on stable storage before the file counts as stored [default: all].
+    /// Choose how many replicas are synced to disk before the write is acknowledged [default: all].
     #[arg(long, env = "DOLDAM_DURABILITY", value_name = "LEVEL")]
     pub(crate) durability: Option<DurabilityChoice>,
 }
 
-/// How many replicas are on stable storage before a write is acknowledged.
+/// How many replicas are synced to disk before a write is acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum DurabilityChoice {
-    /// Every replica: survives a power loss of all nodes.
+    /// Sync every replica. Survives a power failure of all nodes.
     All,
-    /// The first replica; the others follow within seconds.
+    /// Sync the first replica. The others are synced within seconds.
     One,
-    /// None yet: survives the death of processes, not a power loss of all nodes at once.
+    /// Do not wait for a sync. Survives process crashes, but not a simultaneous power failure of all nodes.
     Memory,
 }
 
@@ -151,19 +152,19 @@ impl From<DurabilityChoice> for Durability {
     }
 }
 
-/// How much happens at once.
+/// Concurrency options.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ParallelArgs {
-    /// Blocks of one file, and files, in flight at once.
+    /// Transfer this many files, and this many blocks of each file, concurrently.
     #[arg(long, env = "DOLDAM_PARALLEL", value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) parallel: Option<u16>,
 }
 
-/// What other tools want to hear before they take a directory.
+/// The `-r` flag that other tools require for directories.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct RecursiveFlag {
-    /// Taken, and not needed: directories go with all that is below them.
+    /// Accepted for compatibility: directories are always copied recursively.
     #[arg(long = "recursive", short = 'r', short_alias = 'R', hide = true)]
     _recursive: bool,
 }

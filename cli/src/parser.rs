@@ -13,10 +13,10 @@ use crate::command::Command;
 use crate::error::ErrorRecord;
 use crate::exit_code::EXIT_CODES_HELP;
 
-/// Doldam, a distributed file system: store, fetch and manage files, and run the servers.
+/// Doldam, a distributed file system: upload, download and manage files, and run the servers.
 ///
-/// Every byte is checksummed from disk to disk: what `get` writes is verified against what `put`
-/// read. Results go to standard output, progress and errors to standard error.
+/// Data is checksummed end to end: what `get` writes is verified against what `put` read. Results go to standard
+/// output; progress and errors go to standard error.
 #[derive(Debug, Parser)]
 #[command(name = "doldam", version, after_help = EXIT_CODES_HELP, max_term_width = 100)]
 #[command(subcommand_required = true, arg_required_else_help = true)]

@@ -19,40 +19,40 @@ use crate::transfer::destination::remote_path;
 use crate::transfer::streaming::{self, StreamFailure};
 use crate::tree::local_tree::{self, LocalKind};
 
-/// Add local files to the end of a file in the cluster.
+/// Append local files to a file in the cluster.
 ///
-/// All of them or none: readers see the file as it was until everything is stored. What is there already is
-/// neither read nor sent again.
+/// The append is atomic: readers see the old content until all sources are stored. The existing content is neither read
+/// nor sent again.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam append today.log /logs/app.log
-  doldam append jan.csv feb.csv /2026.csv       one behind the other
-  dmesg | doldam append - /logs/kernel.log      standard input")]
+  doldam append jan.csv feb.csv /2026.csv       append both, in order
+  dmesg | doldam append - /logs/kernel.log      append standard input")]
 pub(crate) struct AppendArgs {
-    /// Files on this machine, in order; `-` is standard input.
+    /// Local files to append, in order; `-` is standard input.
     #[arg(required = true, num_args = 1.., value_name = "LOCAL")]
     sources: Vec<PathBuf>,
 
-    /// The file in the cluster; it must be there.
+    /// File in the cluster; it must exist.
     #[arg(value_name = "REMOTE", value_parser = parse_remote)]
     target: String,
 }
 
-/// A file that was added to.
+/// The result of an append.
 #[derive(Debug, Serialize)]
 struct AppendedRecord {
-    /// The file.
+    /// Path of the file.
     path: String,
-    /// Bytes that were added.
+    /// Number of bytes appended.
     appended_bytes: u64,
-    /// Its length now.
+    /// New length in bytes.
     bytes: u64,
-    /// What `b3sum` prints for it now.
+    /// New BLAKE3 digest, as `b3sum` prints it.
     digest: Option<String>,
-    /// Blocks with fewer replicas than wanted, healed later.
+    /// Number of under-replicated blocks. They are re-replicated in the background.
     under_replicated_blocks: u32,
-    /// How long it took.
+    /// Elapsed time in seconds.
     seconds: f64,
 }
 

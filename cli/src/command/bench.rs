@@ -21,7 +21,7 @@ const PATTERN_BYTES: usize = 16 << 20;
 /// Bytes handed to a writer at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Measure throughput, operations per second, and what failures cost.
+/// Measure throughput, operation rates and the impact of failures.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchCommand {
     Io(io::IoArgs),

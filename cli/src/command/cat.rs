@@ -11,7 +11,7 @@ use crate::tree::expansion::expand_files;
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::{Outcomes, must_be_file};
 
-/// Print the content of files, every byte verified.
+/// Print files, verifying every byte.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

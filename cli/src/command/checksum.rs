@@ -33,33 +33,33 @@ const QUESTIONS_MAX: usize = 4;
 
 /// Print the BLAKE3 digests of files, exactly as `b3sum` does.
 ///
-/// The cluster knows them: no data is read, and every read is verified against the same values.
+/// The digests are stored in the cluster, so no file data is read. Every read is verified against the same hashes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam checksum /backups/backup.tar
   doldam checksum -r /archive > archive.b3
-  doldam checksum --check archive.b3     compare with what was kept; exit code 1 if any differs")]
+  doldam checksum --check archive.b3     check a saved list; exit with 1 on a mismatch")]
 pub(crate) struct ChecksumArgs {
     /// Files or patterns in the cluster.
     #[arg(required_unless_present = "check", value_name = "PATH", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// Every file below a directory.
+    /// Process all files in directories recursively.
     #[arg(long, short = 'r', visible_short_alias = 'R')]
     recursive: bool,
 
-    /// Compare the cluster's files with the lines of FILE (`-` for standard input).
+    /// Check files in the cluster against the digests listed in FILE (`-` for standard input).
     #[arg(long, short = 'c', value_name = "FILE", conflicts_with = "paths")]
     check: Option<PathBuf>,
 }
 
-/// A file's digest.
+/// The digest of a file.
 #[derive(Debug, Serialize, PartialEq, Eq)]
 struct ChecksumRecord {
-    /// What `b3sum` prints for it: 64 hexadecimal digits.
+    /// BLAKE3 digest, as `b3sum` prints it: 64 hexadecimal digits.
     digest: String,
-    /// The file.
+    /// Path of the file.
     path: String,
 }
 
@@ -74,16 +74,16 @@ impl fmt::Display for ChecksumRecord {
     }
 }
 
-/// A file's digest beside the listed one.
+/// The result of checking a file against its listed digest.
 #[derive(Debug, Serialize)]
 struct CheckRecord {
-    /// The file.
+    /// Path of the file.
     path: String,
-    /// Whether the digests are the same.
+    /// Whether the digests match.
     ok: bool,
-    /// The digest that is listed.
+    /// Digest in the list.
     expected: String,
-    /// The digest that the cluster has; absent if there is no such file.
+    /// Digest in the cluster; absent if the file does not exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     found: Option<String>,
 }

@@ -6,16 +6,16 @@ use crate::error::CommandResult;
 use crate::session::Session;
 use crate::tree::tree_change::TreeArgs;
 
-/// Give files and directories to another group.
+/// Change the group of files and directories.
 ///
-/// Their owner may give them to a group that they are in, a superuser to any.
+/// The owner can choose any group they belong to. A superuser can choose any group.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam chgrp analysts /data/sales.csv
   doldam chgrp -R analysts /data")]
 pub(crate) struct ChgrpArgs {
-    /// The new group.
+    /// New group.
     #[arg(value_name = "GROUP", value_parser = parse_account)]
     group: String,
 

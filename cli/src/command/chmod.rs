@@ -10,18 +10,19 @@ use crate::output::entry::octal;
 use crate::session::Session;
 use crate::tree::tree_change::{TreeArgs, change_each};
 
-/// Change who may read, write and enter files and directories.
+/// Change the permissions of files and directories.
 ///
-/// Their owner may, and superusers. `rwx` is to read, to write, and to enter a directory; `t` makes a
-/// directory sticky: in it everybody deletes only what is theirs.
+/// Only the owner or a superuser can change permissions. `r` allows reading, `w` writing, and `x` entering a directory.
+/// `t` sets the sticky bit on a directory, so that users can delete only their own entries in it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam chmod 640 /data/salaries.csv
-  doldam chmod -R g+rwX,o= /team          for the group everything, for others nothing
-  doldam chmod 1777 /shared               everybody may add, and delete only what is theirs")]
+  doldam chmod -R g+rwX,o= /team          full access for the group, none for others
+  doldam chmod 1777 /shared               all users can add files, and delete only their own")]
 pub(crate) struct ChmodArgs {
-    /// In octal, or as changes: who (ugoa), `+`, `-` or `=`, and what (rwxXt), with commas.
+    /// Octal mode, or comma-separated changes, each made of users (ugoa), an operator (`+`, `-` or `=`) and permissions
+    /// (rwxXt).
     #[arg(value_name = "PERMISSIONS")]
     change: PermissionChange,
 
@@ -29,14 +30,14 @@ pub(crate) struct ChmodArgs {
     tree: TreeArgs,
 }
 
-/// A file or directory with its new permissions.
+/// A file or directory whose permissions were set.
 #[derive(Debug, Serialize)]
 struct ChmodRecord {
-    /// The file or directory.
+    /// Path of the file or directory.
     path: String,
-    /// Its permissions before, in octal.
+    /// Previous permissions, in octal.
     previous: String,
-    /// Its permissions now, in octal.
+    /// New permissions, in octal.
     permissions: String,
 }
 

@@ -10,16 +10,16 @@ use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::tree::tree_change::{TreeArgs, change_each};
 
-/// Give files and directories to another owner, group or both.
+/// Change the owner and group of files and directories.
 ///
-/// That takes a superuser; see `chgrp` for what their owner may do.
+/// Only a superuser can change the owner. See `chgrp` for the group changes that an owner can make.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam chown ann /home/ann
   doldam chown -R ann:analysts /data/sales")]
 pub(crate) struct ChownArgs {
-    /// The new owner, the new group behind a colon, or both.
+    /// New owner, new group after a colon, or both.
     #[arg(value_name = "OWNER[:GROUP]")]
     to: NewOwner,
 
@@ -59,14 +59,14 @@ impl FromStr for NewOwner {
     }
 }
 
-/// A file or directory with its new owner.
+/// A file or directory whose owner or group was set.
 #[derive(Debug, Serialize)]
 struct ChownRecord {
-    /// The file or directory.
+    /// Path of the file or directory.
     path: String,
-    /// Whose it is now.
+    /// New owner.
     owner: String,
-    /// Its group now.
+    /// New group.
     group: String,
 }
 

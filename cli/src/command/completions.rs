@@ -18,21 +18,21 @@ const QUOTING_IN_BASH: &str = r#"
 }
 "#;
 
-/// Print what makes a shell complete command lines, with paths on this machine and in the cluster.
+/// Print a shell script that completes commands, local paths and cluster paths.
 ///
-/// The shell then asks this program for each word, so that new commands are known at once. Let it be read anew by each
-/// shell, since another release may print something else.
+/// The script calls this program for each completion, so new commands are available immediately. Generate it at every
+/// shell startup instead of saving it, because it may change between releases.
 ///
-/// The Tab key waits at most 1.5 s for the cluster; if that is far away, set `DOLDAM_COMPLETE_TIMEOUT` to more.
+/// Completion waits at most 1.5 s for the cluster. Increase `DOLDAM_COMPLETE_TIMEOUT` for a distant cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  doldam completions bash                       for this shell: source <(doldam completions bash)
+  doldam completions bash                       load with: source <(doldam completions bash)
   echo 'source <(doldam completions bash)' >> ~/.bashrc
-  echo 'source <(doldam completions zsh)' >> ~/.zshrc        behind compinit
+  echo 'source <(doldam completions zsh)' >> ~/.zshrc        after compinit
   echo 'doldam completions fish | source' >> ~/.config/fish/config.fish")]
 pub(crate) struct CompletionsArgs {
-    /// The shell.
+    /// Shell to generate the script for.
     shell: Shell,
 }
 

@@ -17,21 +17,21 @@ use crate::transfer::destination::remote_path;
 use crate::tree::expansion::expand_files;
 use crate::tree::sources::must_be_file;
 
-/// Append files to another and delete them, in one step.
+/// Append files to another file and delete them, atomically.
 ///
-/// Readers see all files as they were until TARGET has grown and the others are gone. The datanodes
-/// join them: no byte comes to this machine. If anything fails, nothing has changed.
+/// Readers see all files unchanged until TARGET is extended and the sources are deleted. The datanodes join the files,
+/// so no file data passes through this machine. If the operation fails, nothing changes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam concat /logs/2026.log /logs/today.log
-  doldam touch /all && doldam concat /all '/parts/part-*'     in the order of their names")]
+  doldam touch /all && doldam concat /all '/parts/part-*'     in name order")]
 pub(crate) struct ConcatArgs {
-    /// The file that grows; it must exist.
+    /// File to append to; it must exist.
     #[arg(value_name = "TARGET", value_parser = parse_remote)]
     target: String,
 
-    /// Files or patterns in the cluster, in this order; a thousand at the most.
+    /// Files or patterns in the cluster, in order; at most 1000 files.
     #[arg(required = true, value_name = "SOURCE", value_parser = parse_remote)]
     sources: Vec<String>,
 
@@ -39,18 +39,18 @@ pub(crate) struct ConcatArgs {
     parallel: ParallelArgs,
 }
 
-/// A file that others are a part of now.
+/// The result of a concatenation.
 #[derive(Debug, Serialize)]
 struct JoinedRecord {
-    /// The file that was added to.
+    /// Path of the target file.
     path: String,
-    /// How many files were added to it.
+    /// Number of files appended.
     sources: usize,
-    /// Its length before.
+    /// Previous length in bytes.
     previous_bytes: u64,
-    /// Its length now.
+    /// New length in bytes.
     bytes: u64,
-    /// What `b3sum` prints for it now.
+    /// New BLAKE3 digest, as `b3sum` prints it.
     digest: Option<String>,
 }
 

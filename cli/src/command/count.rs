@@ -16,8 +16,9 @@ use crate::tree::usage::{usage_of, without_trash};
 
 /// Count directories, files and bytes.
 ///
-/// Prints the number of directories, PATH included, that of files, the bytes of the files, and the path. With -Q the
-/// quota of names, what is left of it, the quota of space and what is left of that come first, `-` where there is none.
+/// The columns are the number of directories (including PATH), the number of files, their total size in bytes, and the
+/// path. With -Q, four columns come first: name quota, remaining name quota, space quota and remaining space quota. A
+/// `-` means that no quota is set.
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
@@ -32,15 +33,15 @@ pub(crate) struct CountArgs {
     #[arg(default_value = "/", value_name = "PATH", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// Quotas and what is left of them, too.
+    /// Also show quotas and remaining quotas.
     #[arg(long, short = 'Q')]
     quotas: bool,
 
-    /// A line of titles first.
+    /// Print a header line.
     #[arg(long)]
     titles: bool,
 
-    /// Sizes with units.
+    /// Print sizes in human-readable units.
     #[arg(long = "human-readable", short = 'h')]
     human: bool,
 
@@ -49,29 +50,29 @@ pub(crate) struct CountArgs {
     help: Option<bool>,
 }
 
-/// What there is at and below a path.
+/// Recursive totals for a path.
 #[derive(Debug, Serialize)]
 struct CountRecord {
-    /// The file or directory.
+    /// Path of the file or directory.
     path: String,
-    /// Number of directories, itself included.
+    /// Number of directories, including this one.
     directories: u64,
     /// Number of files.
     files: u64,
-    /// Bytes of the files.
+    /// Total size of the files in bytes.
     bytes: u64,
-    /// Bytes times wanted replicas.
+    /// Total size in bytes, multiplied by each file's replication factor.
     replicated_bytes: u64,
-    /// How many names may be below it; absent without a quota.
+    /// Name quota; absent if none is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     names_quota: Option<u64>,
-    /// Names that still fit; negative if there are too many.
+    /// Remaining name quota; negative if the quota is exceeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     names_left: Option<i128>,
-    /// How many replicated bytes may be below it; absent without a quota.
+    /// Space quota in bytes, counting all replicas; absent if none is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     space_quota: Option<u64>,
-    /// Replicated bytes that still fit; negative if there are too many.
+    /// Remaining space quota in bytes; negative if the quota is exceeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     space_left: Option<i128>,
     #[serde(skip)]

@@ -22,11 +22,13 @@ use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
 use tree::{CopyJob, Tree};
 
-/// Copy files, and with -r directories, within the cluster.
+/// Copy files and directories within the cluster.
 ///
-/// The datanodes make the copy: no byte comes to this machine, and full blocks take no space until
-/// one of the two files goes. A copy keeps the replication, block size and durability of its source
-/// unless told otherwise, and appears whole or not at all.
+/// The datanodes make the copy, so no file data passes through this machine. Full blocks initially share disk space
+/// with the source. Each copied file appears atomically. Directories require -r.
+///
+/// A copy keeps the replication, block size and durability of its source, instead of the defaults shown below. Options
+/// override all three, and the configuration file overrides replication and block size.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -38,11 +40,11 @@ pub(crate) struct CpArgs {
     #[arg(required = true, num_args = 1.., value_name = "SOURCE", value_parser = parse_remote)]
     sources: Vec<String>,
 
-    /// The path of the copy, or the directory to copy into.
+    /// Path of the copy, or a directory to copy into.
     #[arg(value_name = "TARGET", value_parser = parse_remote)]
     target: String,
 
-    /// Directories with all that is below them.
+    /// Copy directories recursively.
     #[arg(long, short = 'r', visible_short_alias = 'R')]
     recursive: bool,
 
@@ -60,13 +62,13 @@ pub(crate) struct CpArgs {
 /// A copied file.
 #[derive(Debug, Serialize)]
 pub(crate) struct CopiedRecord {
-    /// What was copied.
+    /// Path of the source.
     from: String,
-    /// The copy.
+    /// Path of the copy.
     to: String,
-    /// Its length.
+    /// Length in bytes.
     bytes: u64,
-    /// What `b3sum` prints for it.
+    /// BLAKE3 digest, as `b3sum` prints it.
     digest: Option<String>,
 }
 

@@ -16,24 +16,24 @@ use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
 use crate::tree::usage::{above, set_policy};
 
-/// Choose replicas and block size of new files for whole directories.
+/// Manage the default replication and block size of directories.
 ///
-/// The nearest directory above a new file counts, and whatever its creator asks for counts more. Files that are there
-/// stay as they are.
+/// A new file inherits the defaults of its nearest ancestor that has them, unless its writer specifies other values.
+/// Existing files are not changed.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DefaultsCommand {
-    /// Set what new files below directories get.
+    /// Set the defaults for new files under directories.
     #[command(after_help = "\
 Examples:
   doldam defaults set /scratch --replication 1
   doldam defaults set /videos --block-size 1GiB --replication 2")]
     Set(SetArgs),
-    /// Take it away: then a directory above decides, or the cluster.
+    /// Remove the defaults, so that those of an ancestor or of the cluster apply.
     #[command(after_help = "\
 Examples:
   doldam defaults clear /scratch")]
     Clear(PathArgs),
-    /// Show what holds for new files below directories, and which directory says so.
+    /// Show the defaults that apply to directories, and where each is set.
     #[command(after_help = "\
 Examples:
   doldam defaults ls /scratch/today")]
@@ -47,17 +47,17 @@ pub(crate) struct SetArgs {
     #[command(flatten)]
     directories: PathArgs,
 
-    /// Replicas of a file.
+    /// Store this many replicas of new files.
     #[arg(long, value_name = "COUNT", required_unless_present = "block_size")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(REPLICATION_MAX)))]
     replication: Option<u32>,
 
-    /// Bytes of a block, a power of two from 64KiB to 1GiB.
+    /// Use this block size for new files, a power of two from 64KiB to 1GiB.
     #[arg(long, value_name = "SIZE", value_parser = parse_block_bytes)]
     block_size: Option<u64>,
 }
 
-/// The directories.
+/// The directories to operate on.
 #[derive(Debug, clap::Args)]
 pub(crate) struct PathArgs {
     /// Directories or patterns in the cluster.
@@ -65,15 +65,15 @@ pub(crate) struct PathArgs {
     paths: Vec<String>,
 }
 
-/// What new files below a directory get.
+/// The defaults that a directory sets for new files.
 #[derive(Debug, Serialize)]
 struct DefaultsRecord {
-    /// The directory.
+    /// Path of the directory.
     path: String,
-    /// Replicas of new files; absent if it does not say.
+    /// Replication factor of new files; absent if this directory does not set it.
     #[serde(skip_serializing_if = "Option::is_none")]
     replication: Option<u32>,
-    /// Block size of new files; absent if it does not say.
+    /// Block size of new files in bytes; absent if this directory does not set it.
     #[serde(skip_serializing_if = "Option::is_none")]
     block_bytes: Option<u64>,
 }

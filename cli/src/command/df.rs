@@ -10,9 +10,9 @@ use crate::error::{CommandError, CommandResult};
 use crate::output::size::{human_bytes, percent};
 use crate::session::Session;
 
-/// Show how much room there is in the cluster and on each datanode.
+/// Show the capacity and free space of the cluster and each datanode.
 ///
-/// Sizes are bytes on disk: a file takes its length times its replication.
+/// Sizes are raw disk space: a file uses its length times its replication factor.
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
@@ -23,15 +23,15 @@ Examples:
   doldam df --json | jq 'select(.name == \"cluster\").available'"
 )]
 pub(crate) struct DfArgs {
-    /// Taken, and not needed: all paths share the same room.
+    /// Accepted for compatibility: all paths share the same storage.
     #[arg(value_name = "PATH", value_parser = parse_remote)]
     _paths: Vec<String>,
 
-    /// Sizes in bytes.
+    /// Print sizes in bytes.
     #[arg(long, short = 'B', conflicts_with = "human")]
     bytes: bool,
 
-    /// Sizes with units (the default).
+    /// Print sizes in human-readable units (the default).
     #[arg(long = "human-readable", short = 'h')]
     human: bool,
 
@@ -40,16 +40,16 @@ pub(crate) struct DfArgs {
     help: Option<bool>,
 }
 
-/// Room in one place.
+/// Disk space of the cluster or of one datanode.
 #[derive(Debug, Serialize)]
 struct RoomRecord {
     /// `cluster`, or the address of a datanode.
     name: String,
-    /// Bytes of its data folders.
+    /// Capacity of the data directories in bytes.
     capacity: u64,
-    /// Bytes of replicas.
+    /// Bytes used by replicas.
     used: u64,
-    /// Bytes that new replicas may take.
+    /// Bytes available for new replicas.
     available: u64,
     #[serde(skip)]
     exact: bool,

@@ -14,37 +14,37 @@ use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 use crate::tree::sources::Outcomes;
 use crate::tree::usage::{usage_of, without_trash};
 
-/// Show how much is in directories.
+/// Show the disk usage of files and directories.
 ///
-/// Prints the bytes of the files, the bytes with all wanted replicas, and the path. The namenode keeps these sums: they
-/// are there at once, however much is below.
+/// The columns are the total file size in bytes, the size including all replicas at the target replication, and the
+/// path. The namenode maintains these totals, so the size of the tree does not affect how long they take.
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
     after_help = "\
 Examples:
-  doldam du -h /                  the directories in / and / itself
-  doldam du -s '/projects/*'      one line for each
-  doldam du -a -d 2 / --json      files too, two levels down"
+  doldam du -h /                  / and each directory in it
+  doldam du -s '/projects/*'      one total for each match
+  doldam du -a -d 2 / --json      include files, two levels deep"
 )]
 pub(crate) struct DuArgs {
     /// Directories, files or patterns in the cluster.
     #[arg(default_value = "/", value_name = "PATH", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// One line per PATH only.
+    /// Print only one total for each PATH.
     #[arg(long, short = 's', conflicts_with_all = ["max_depth", "all"])]
     summarize: bool,
 
-    /// Lines for files too.
+    /// List files as well as directories.
     #[arg(long, short = 'a')]
     all: bool,
 
-    /// Lines down to this many levels below PATH; each counts all that is below it.
+    /// List entries at most this many levels below PATH; each total still covers the whole subtree.
     #[arg(long, short = 'd', value_name = "LEVELS", default_value_t = 1)]
     max_depth: usize,
 
-    /// Sizes with units.
+    /// Print sizes in human-readable units.
     #[arg(long = "human-readable", short = 'h')]
     human: bool,
 
@@ -53,18 +53,19 @@ pub(crate) struct DuArgs {
     help: Option<bool>,
 }
 
-/// What a directory or file comes to.
+/// The disk usage of a file or directory.
 #[derive(Debug, Serialize, PartialEq, Eq)]
 pub(crate) struct UsageRecord {
-    /// The file or directory.
+    /// Path of the file or directory.
     path: String,
-    /// Bytes of the files.
+    /// Total size of the files in bytes.
     bytes: u64,
-    /// Bytes times wanted replicas; of what is being written as far as it is committed.
+    /// Total size in bytes, multiplied by each file's replication factor. Files being written count up to their
+    /// committed length.
     replicated_bytes: u64,
     /// Number of files.
     files: u64,
-    /// Number of directories, itself included.
+    /// Number of directories, including this one.
     directories: u64,
     #[serde(skip)]
     human: bool,

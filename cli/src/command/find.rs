@@ -19,63 +19,63 @@ use crate::tree::sources::Outcomes;
 
 const DAY_MS: u64 = 86_400_000;
 
-/// Find files and directories; all tests must hold.
+/// Find files and directories that match all given tests.
 ///
-/// Tests may be written with one dash, as with other `find` programs.
+/// Tests can also be written with a single dash, as in other `find` programs.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam find /logs -name '*.gz'
   doldam find / -type f -size +1GiB
   doldam find / -path '*/2026/*' -iname '*.JPG'
-  doldam find / -user ann -perm /022            what others may change
+  doldam find / -user ann -perm /022            writable by the group or others
   doldam find /scratch -mtime +30 -type f --json | jq -r .path")]
 pub(crate) struct FindArgs {
-    /// Where to start: directories, files or patterns in the cluster.
+    /// Starting points: directories, files or patterns in the cluster.
     #[arg(default_value = "/", value_name = "PATH", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// The name matches this pattern: `*`, `?`, `[a-z]`, `{a,b}`.
+    /// Match the name against this pattern, which may use `*`, `?`, `[a-z]` and `{a,b}`.
     #[arg(long, value_name = "PATTERN")]
     name: Option<String>,
 
-    /// As --name, upper and lower case being the same.
+    /// Match like --name, ignoring case.
     #[arg(long, value_name = "PATTERN")]
     iname: Option<String>,
 
-    /// The whole path matches this pattern, in which `*` and `?` stand for slashes too.
+    /// Match the full path against this pattern; `*` and `?` also match slashes.
     #[arg(long = "path", value_name = "PATTERN")]
     whole_path: Option<String>,
 
-    /// It is a file (f) or a directory (d).
+    /// Match files (f) or directories (d).
     #[arg(long = "type", value_name = "TYPE")]
     kind: Option<Kind>,
 
-    /// A file of exactly SIZE, of more (+SIZE) or of less (-SIZE), such as +10MiB.
+    /// Match files of exactly SIZE, larger (+SIZE) or smaller (-SIZE), such as +10MiB.
     #[arg(long, value_name = "[+-]SIZE", allow_hyphen_values = true)]
     size: Option<Bound<Size>>,
 
-    /// Last changed DAYS days ago, before that (+DAYS) or since (-DAYS).
+    /// Match entries modified exactly DAYS whole days ago, earlier (+DAYS) or later (-DAYS).
     #[arg(long, value_name = "[+-]DAYS", allow_hyphen_values = true)]
     mtime: Option<Bound<Days>>,
 
-    /// It is this user's; `-user` is the same.
+    /// Match entries owned by this user; `-user` is an alias.
     #[arg(long, value_name = "NAME")]
     owner: Option<String>,
 
-    /// It belongs to this group.
+    /// Match entries that belong to this group.
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
 
-    /// Its permissions are exactly these, in octal, have all of these (-BITS) or any of them (/BITS).
+    /// Match entries with exactly these octal permission bits, all of them (-BITS) or any of them (/BITS).
     #[arg(long, value_name = "[-/]BITS", allow_hyphen_values = true)]
     perm: Option<Perm>,
 
-    /// Goes down this many levels below PATH at most.
+    /// Descend at most this many levels below PATH.
     #[arg(long, value_name = "LEVELS")]
     maxdepth: Option<usize>,
 
-    /// Taken, and not needed: what is found is printed.
+    /// Accepted for compatibility: matches are always printed.
     #[arg(long = "print", hide = true)]
     _print: bool,
 }

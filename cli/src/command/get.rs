@@ -25,27 +25,25 @@ use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
 use tree::{GetJob, Tree};
 
-/// Fetch files and directories from the cluster.
+/// Download files and directories from the cluster.
 ///
-/// Every byte is verified against the namenode's checksums before it is written; a local file
-/// appears whole or not at all. As with `cp`, an existing local directory takes the sources under
-/// their own names.
+/// Every byte is verified against the namenode's checksums before it is written, and each local file appears
+/// atomically. As with `cp`, if LOCAL is an existing directory, the sources are copied into it.
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 #[command(after_help = "\
 Examples:
   doldam get /backups/backup.tar .             into the current directory
-  doldam get /archive/2026/photos photos       a whole tree
-  doldam get '/logs/2026-*/*.gz' logs/         what matches a pattern
+  doldam get /archive/2026/photos photos       a directory, recursively
+  doldam get '/logs/2026-*/*.gz' logs/         files that match a pattern
   doldam get /data.tar - | tar x               to standard output
-  doldam get --resume /images/disk.img .       after a break: fetch only what is missing")]
+  doldam get --resume /images/disk.img .       resume an interrupted download")]
 pub(crate) struct GetArgs {
     /// Files, directories or patterns in the cluster.
     #[arg(required = true, num_args = 1.., value_name = "REMOTE", value_parser = parse_remote)]
     sources: Vec<String>,
 
-    /// Where to: an existing directory, the path of the new file or directory, or `-` for standard
-    /// output.
+    /// Destination: an existing directory, the path of the new file or directory, or `-` for standard output.
     #[arg(value_name = "LOCAL")]
     target: PathBuf,
 
@@ -53,19 +51,20 @@ pub(crate) struct GetArgs {
     #[arg(long, short = 'f')]
     overwrite: bool,
 
-    /// Give files and directories the permissions and the time of the last change that they have in the cluster.
+    /// Preserve the permissions and modification times of files and directories.
     ///
-    /// Their owner and group are not kept, nor is the time of the last read.
+    /// Owners, groups and access times are not preserved.
     #[arg(long)]
     preserve: bool,
 
-    /// Put each local file on stable storage before it gets its name.
+    /// Sync each local file to disk before giving it its final name.
     #[arg(long)]
     sync: bool,
 
-    /// Go on where an earlier try broke off: what is there already, by digest, is not fetched again.
+    /// Resume an interrupted download, skipping data whose hashes already match.
     ///
-    /// Works after any break if the file has more than 128 MiB, or the first try was given --resume too.
+    /// Files larger than 128 MiB can be resumed after any interruption. Smaller files can be resumed only if the first
+    /// attempt also used --resume.
     #[arg(long)]
     resume: bool,
 
@@ -83,23 +82,23 @@ impl GetArgs {
     }
 }
 
-/// A fetched file.
+/// A downloaded file.
 #[derive(Debug, Serialize)]
 pub(crate) struct FetchedRecord {
-    /// In the cluster.
+    /// Path in the cluster.
     path: String,
-    /// The local file.
+    /// Local path.
     target: String,
-    /// Its length.
+    /// Length in bytes.
     bytes: u64,
-    /// How much of it was there already and was not fetched again.
+    /// Bytes that were already present and were not downloaded again.
     saved_bytes: u64,
-    /// What `b3sum` prints for it.
+    /// BLAKE3 digest, as `b3sum` prints it.
     digest: Option<String>,
-    /// What was verified, and met on the way.
+    /// Verification and failover statistics.
     #[serde(flatten)]
     verification: VerificationRecord,
-    /// How long it took.
+    /// Elapsed time in seconds.
     seconds: f64,
 }
 

@@ -13,21 +13,21 @@ use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 use crate::tree::sources::Outcomes;
 use crate::tree::tree_change::TreeArgs;
 
-/// Show what is noted about files and directories: extended attributes.
+/// Show the extended attributes of files and directories.
 ///
-/// Without -n or -d only their names. A value that is no text is shown in hexadecimal, as 0x...
+/// Without -n or -d, only the names are shown. Values that are not text are shown in hexadecimal, prefixed with 0x.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam getfattr /data/a.csv
-  doldam getfattr -d /data/a.csv             with their values
+  doldam getfattr -d /data/a.csv             show the values too
   doldam getfattr -n user.source /data/a.csv")]
 pub(crate) struct GetfattrArgs {
-    /// Only this one, with its value.
+    /// Show only this attribute and its value.
     #[arg(long, short = 'n', value_name = "NAME")]
     name: Option<String>,
 
-    /// All, with their values.
+    /// Show all attributes and their values.
     #[arg(long, short = 'd', conflicts_with = "name")]
     dump: bool,
 
@@ -35,12 +35,12 @@ pub(crate) struct GetfattrArgs {
     tree: TreeArgs,
 }
 
-/// What is noted about one file or directory.
+/// The extended attributes of a file or directory.
 #[derive(Debug, Serialize)]
 struct XattrsRecord {
-    /// The file or directory.
+    /// Path of the file or directory.
     path: String,
-    /// Values by their names: text, or 0x and hexadecimal.
+    /// Values by attribute name, as text or as hexadecimal prefixed with 0x.
     attributes: BTreeMap<String, String>,
     #[serde(skip)]
     with_values: bool,

@@ -20,30 +20,30 @@ use crate::tree::expansion::expand_files;
 use crate::tree::remote_tree::{RemoteEntry, joined};
 use crate::tree::sources::Outcomes;
 
-/// Fetch several files as one.
+/// Download several files and merge them into one.
 ///
-/// Directories stand for the files in them, in order of their names, not for what is further below. The local file
-/// appears whole or not at all.
+/// For a directory, the files directly in it are merged in name order; subdirectories are skipped. The local file
+/// appears atomically.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  doldam getmerge /output/2026-03 march.csv              all files of a directory
-  doldam getmerge --nl /a/part-0 /a/part-1 both.txt      each ended by a line break
+  doldam getmerge /output/2026-03 march.csv              all files in a directory
+  doldam getmerge --nl /a/part-0 /a/part-1 both.txt      add a newline after each file
   doldam getmerge --skip-empty-file '/logs/*' -          to standard output")]
 pub(crate) struct GetmergeArgs {
     /// Files, directories or patterns in the cluster.
     #[arg(required = true, num_args = 1.., value_name = "REMOTE", value_parser = parse_remote)]
     sources: Vec<String>,
 
-    /// The local file, or `-` for standard output.
+    /// Local file, or `-` for standard output.
     #[arg(value_name = "LOCAL")]
     target: PathBuf,
 
-    /// A line break behind each file.
+    /// Add a newline after each file.
     #[arg(long)]
     nl: bool,
 
-    /// None behind empty files.
+    /// With --nl, add no newline after empty files.
     #[arg(long)]
     skip_empty_file: bool,
 
@@ -52,14 +52,14 @@ pub(crate) struct GetmergeArgs {
     overwrite: bool,
 }
 
-/// What was put together.
+/// The result of a merge.
 #[derive(Debug, Serialize)]
 struct MergedRecord {
-    /// The local file.
+    /// Local path.
     target: String,
-    /// How many files it is made of.
+    /// Number of files merged.
     files: u64,
-    /// Its length.
+    /// Length in bytes.
     bytes: u64,
 }
 

@@ -26,11 +26,11 @@ pub(crate) struct HeadArgs {
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// Lines to print.
+    /// Print this many lines.
     #[arg(long, short = 'n', default_value_t = 10, value_name = "COUNT")]
     lines: u64,
 
-    /// Bytes to print instead of lines, such as 512 or 64KiB.
+    /// Print this many bytes instead of lines, such as 512 or 64KiB.
     #[arg(long, short = 'c', value_name = "SIZE", value_parser = parse_bytes)]
     #[arg(conflicts_with = "lines")]
     bytes: Option<u64>,

@@ -18,11 +18,11 @@ use crate::tree::sources::Outcomes;
 /// Files whose replicas are asked for at once.
 const QUESTIONS_MAX: usize = 16;
 
-/// List directories.
+/// List directory contents.
 ///
-/// Names come in byte order, directories with a `/` behind them. With -l: kind and
-/// permissions, replicas, owner, group, size in bytes, last change (UTC) and name. Any other order
-/// is that within each directory, and a long one is sorted through a temporary file in TMPDIR.
+/// Names are sorted in byte order, and directories end with `/`. With -l, the columns are type and permissions,
+/// replication, owner, group, size in bytes, modification time (UTC) and name. Other sort orders apply within each
+/// directory; large directories are sorted through a temporary file in TMPDIR.
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 #[command(
@@ -31,8 +31,8 @@ const QUESTIONS_MAX: usize = 16;
 Examples:
   doldam ls /logs
   doldam ls -lh '/logs/2026-*'
-  doldam ls -ltr /logs                  the latest change last
-  doldam ls --live /logs                2/3: one replica is missing
+  doldam ls -ltr /logs                  newest last
+  doldam ls --live /logs                2/3 means that one replica is missing
   doldam ls -R / --json | jq -r .path"
 )]
 pub(crate) struct LsArgs {
@@ -40,39 +40,39 @@ pub(crate) struct LsArgs {
     #[arg(default_value = "/", value_name = "PATH", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// Everything about each entry, not only its name.
+    /// Use the long listing format.
     #[arg(long, short = 'l')]
     long: bool,
 
-    /// All that is below, too, with whole paths.
+    /// List directories recursively, with full paths.
     #[arg(long, short = 'R')]
     recursive: bool,
 
-    /// The trash of the root directory, too.
+    /// Also list the trash in the root directory.
     #[arg(long, short = 'a')]
     all: bool,
 
-    /// A directory itself instead of what is in it.
+    /// List directories themselves, not their contents.
     #[arg(long, short = 'd', conflicts_with = "recursive")]
     directory: bool,
 
-    /// Sizes with units.
+    /// Print sizes in human-readable units.
     #[arg(long = "human-readable", short = 'h')]
     human: bool,
 
-    /// The latest change first.
+    /// Sort by modification time, newest first.
     #[arg(long, short = 't', conflicts_with = "by_size")]
     by_time: bool,
 
-    /// The largest first.
+    /// Sort by size, largest first.
     #[arg(long, short = 'S')]
     by_size: bool,
 
-    /// The other way round.
+    /// Reverse the sort order.
     #[arg(long, short = 'r')]
     reverse: bool,
 
-    /// As -l, with the replicas on live nodes beside those that are wanted; asks for each file.
+    /// Use the long format, and show live replicas next to the target replication; makes a request for each file.
     #[arg(long)]
     live: bool,
 

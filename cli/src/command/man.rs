@@ -8,14 +8,14 @@ use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::session::Session;
 
-/// Print the manual page, or write the pages of all commands into a directory.
+/// Print the manual page, or write the pages of all commands to a directory.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam man | man -l -
   doldam man --dir ~/.local/share/man/man1")]
 pub(crate) struct ManArgs {
-    /// Write doldam.1, doldam-put.1 and so on into this directory.
+    /// Write doldam.1, doldam-put.1 and so on to this directory.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }

@@ -21,17 +21,17 @@ pub(crate) struct MkdirArgs {
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// Create missing parents too; a directory that exists is no error.
+    /// Create missing parent directories, and ignore directories that already exist.
     #[arg(long, short = 'p')]
     parents: bool,
 }
 
-/// A directory that is there now.
+/// A directory that was created or already existed.
 #[derive(Debug, Serialize)]
 struct MadeRecord {
-    /// The directory.
+    /// Path of the directory.
     path: String,
-    /// Whether it was not there before.
+    /// Whether it was created.
     created: bool,
 }
 

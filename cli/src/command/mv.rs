@@ -17,10 +17,10 @@ use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
 use crate::tree::tree_change::{CHANGES_MAX, change_apart};
 
-/// Rename files and directories.
+/// Move or rename files and directories.
 ///
-/// Each rename is one atomic step: everyone sees the old name or the new one. An existing directory
-/// takes the sources under their own names.
+/// Each rename is atomic: every client sees either the old path or the new one. If TARGET is an existing directory, the
+/// sources are moved into it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -32,21 +32,21 @@ pub(crate) struct MvArgs {
     #[arg(required = true, num_args = 1.., value_name = "SOURCE", value_parser = parse_remote)]
     sources: Vec<String>,
 
-    /// The new path, or the directory to move into.
+    /// New path, or a directory to move into.
     #[arg(value_name = "TARGET", value_parser = parse_remote)]
     target: String,
 
-    /// Replace an existing file, or an empty directory.
+    /// Replace an existing file or an empty directory.
     #[arg(long, short = 'f')]
     replace: bool,
 }
 
-/// Something under its new name.
+/// A file or directory that was moved.
 #[derive(Debug, Serialize)]
 struct MovedRecord {
-    /// The old path.
+    /// Old path.
     from: String,
-    /// The new path.
+    /// New path.
     to: String,
 }
 

@@ -17,24 +17,24 @@ use crate::signals::Signals;
 
 /// Run a namenode in the foreground.
 ///
-/// Prints one line when it serves; Ctrl-C or SIGTERM stops it cleanly. Everything else it can be
-/// told stands in the section `[namenode]` of the configuration file.
+/// Prints one line when it is ready. Ctrl-C or SIGTERM stops it cleanly. Further settings are in the `[namenode]`
+/// section of the configuration file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam namenode --dir /srv/doldam/namenode --listen 0.0.0.0:8020
   doldam namenode --dir nn --listen 127.0.0.1:8020 --http 127.0.0.1:8021")]
 pub(crate) struct NamenodeArgs {
-    /// Where the namespace is kept: journal and checkpoints.
+    /// Store the namespace (journal and checkpoints) in this directory.
     #[arg(long, env = "DOLDAM_NAMENODE_DIR", value_name = "DIR")]
     dir: Option<PathBuf>,
 
-    /// Where clients and datanodes reach it; port 0 takes any free one [default: 127.0.0.1:8020].
+    /// Listen for clients and datanodes on this address; port 0 picks a free port [default: 127.0.0.1:8020].
     #[arg(long, env = "DOLDAM_NAMENODE_LISTEN", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_address)]
     listen: Option<String>,
 
-    /// The page of the cluster, its files over HTTP, metrics and health; off without it.
+    /// Serve the web UI, HTTP file access, metrics and health checks on this address [default: disabled].
     #[arg(long, env = "DOLDAM_NAMENODE_HTTP", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_address)]
     http: Option<String>,
@@ -42,12 +42,12 @@ pub(crate) struct NamenodeArgs {
     #[command(flatten)]
     names: HttpNames,
 
-    /// Silence after which a datanode gets no new blocks.
+    /// Stop placing new blocks on a datanode after this long without a heartbeat.
     #[arg(long, env = "DOLDAM_SUSPECT_AFTER", value_name = "DURATION")]
     #[arg(value_parser = parse_duration)]
     suspect_after: Option<Duration>,
 
-    /// Silence after which what a datanode held is rebuilt elsewhere.
+    /// Declare a datanode dead and re-replicate its blocks after this long without a heartbeat.
     #[arg(long, env = "DOLDAM_DEAD_AFTER", value_name = "DURATION")]
     #[arg(value_parser = parse_duration)]
     dead_after: Option<Duration>,

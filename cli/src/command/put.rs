@@ -27,26 +27,26 @@ use crate::tree::local_tree::{self, FoundPaths, LocalKind};
 use crate::tree::sources::Outcomes;
 use tree::{PutJob, Tree};
 
-/// Store local files and directories in the cluster.
+/// Upload local files and directories to the cluster.
 ///
-/// A file appears at its path whole or not at all, also when it replaces another one. As with `cp`,
-/// an existing directory takes the sources under their own names. Symbolic links are followed.
+/// Each file appears atomically, even when it replaces another. As with `cp`, if REMOTE is an existing directory, the
+/// sources are copied into it. Symbolic links are followed.
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 #[command(after_help = "\
 Examples:
-  doldam put backup.tar /backups/              into a directory, under its own name
-  doldam put -p photos /archive/2026/photos    a whole tree, missing parents too
-  doldam put 'logs/*.gz' /logs/                a pattern the shell leaves alone
-  tar c data | doldam put -f - /data.tar       from standard input, replacing what is there
-  doldam put --resume disk.img /images/        after a break: send only what is missing
+  doldam put backup.tar /backups/              into an existing directory
+  doldam put -p photos /archive/2026/photos    a directory, creating missing parents
+  doldam put 'logs/*.gz' /logs/                a quoted pattern, expanded by doldam
+  tar c data | doldam put -f - /data.tar       from standard input, replacing the file
+  doldam put --resume disk.img /images/        resume an interrupted upload
   doldam put --durability one --replication 2 x /scratch/x")]
 pub(crate) struct PutArgs {
-    /// Files, directories or patterns on this machine; `-` is standard input.
+    /// Local files, directories or patterns; `-` is standard input.
     #[arg(required = true, num_args = 1.., value_name = "LOCAL")]
     sources: Vec<PathBuf>,
 
-    /// Where to: an existing directory, or the path of the new file or directory.
+    /// Destination: an existing directory, or the path of the new file or directory.
     #[arg(value_name = "REMOTE", value_parser = parse_remote)]
     target: String,
 
@@ -58,15 +58,16 @@ pub(crate) struct PutArgs {
     #[arg(long, short = 'p')]
     parents: bool,
 
-    /// Give files and directories the permissions and the time of the last change that they have on this machine.
+    /// Preserve the permissions and modification times of files and directories.
     ///
-    /// Their owner and group are not kept, nor is the time of the last read.
+    /// Owners, groups and access times are not preserved.
     #[arg(long)]
     preserve: bool,
 
-    /// Go on where an earlier try broke off: what is there already, by digest, is not sent again.
+    /// Resume an interrupted upload, skipping the leading blocks whose hashes match the local file.
     ///
-    /// Works after any break if the file has more than 128 MiB, or the first try was given --resume too.
+    /// Files larger than 128 MiB can be resumed after any interruption. Smaller files can be resumed only if the first
+    /// attempt also used --resume.
     #[arg(long)]
     resume: bool,
 
@@ -87,32 +88,32 @@ impl PutArgs {
     }
 }
 
-/// A stored file.
+/// An uploaded file.
 #[derive(Debug, Serialize)]
 pub(crate) struct StoredRecord {
-    /// The local file, `-` for standard input.
+    /// Local path, or `-` for standard input.
     source: String,
-    /// Where it is now.
+    /// Path in the cluster.
     path: String,
-    /// Its length.
+    /// Length in bytes.
     bytes: u64,
-    /// How much of it was there already and was not sent again.
+    /// Bytes that were already stored and were not uploaded again.
     saved_bytes: u64,
-    /// What `b3sum` prints for it.
+    /// BLAKE3 digest, as `b3sum` prints it.
     digest: Option<String>,
-    /// Wanted replicas.
+    /// Replication factor.
     replication: u32,
-    /// Block size.
+    /// Block size in bytes.
     block_bytes: u64,
-    /// How many replicas were on stable storage when it counted as stored: `all`, `one` or `memory`.
+    /// How many replicas were synced to disk before the write was acknowledged: `all`, `one` or `memory`.
     durability: Option<Durability>,
-    /// Blocks with fewer replicas than wanted, healed later.
+    /// Number of under-replicated blocks. They are re-replicated in the background.
     under_replicated_blocks: u32,
-    /// Blocks that had to be sent again from their start because no datanode was left that had a part of them.
+    /// Number of blocks that were resent from the start because no remaining datanode had a partial replica.
     rewritten_blocks: u32,
-    /// Blocks that other datanodes went on with because one failed or was too slow.
+    /// Number of blocks whose write continued on other datanodes after one failed or was too slow.
     recovered_blocks: u32,
-    /// How long it took.
+    /// Elapsed time in seconds.
     seconds: f64,
 }
 

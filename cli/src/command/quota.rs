@@ -15,24 +15,25 @@ use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
 use crate::tree::usage::{above, below, set_policy};
 
-/// Limit how many names and how much space there may be below directories.
+/// Manage name and space quotas on directories.
 ///
-/// A quota refuses what would take more, and never what gives back. All quotas above a path count.
+/// Operations that would exceed a quota fail. Operations that free space or names are never blocked by a quota. The
+/// quotas of all ancestors of a path apply.
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
-    /// Set quotas; one below what is used lets nothing more in.
+    /// Set quotas; a quota below the current usage prevents further growth.
     #[command(after_help = "\
 Examples:
   doldam quota set /home/ann --space 10TiB
   doldam quota set /tmp --names 1000000 --space 500GiB")]
     Set(SetArgs),
-    /// Take quotas away.
+    /// Remove quotas.
     #[command(after_help = "\
 Examples:
-  doldam quota clear /tmp                 both
-  doldam quota clear /tmp --space         only that of space")]
+  doldam quota clear /tmp                 remove both quotas
+  doldam quota clear /tmp --space         remove only the space quota")]
     Clear(ClearArgs),
-    /// Show the quotas that hold for directories: their own, and those of directories above.
+    /// Show the quotas that apply to directories, including those of their ancestors.
     #[command(after_help = "\
 Examples:
   doldam quota ls /home/ann
@@ -48,12 +49,12 @@ pub(crate) struct SetArgs {
     #[arg(required = true, value_name = "DIR", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// Most files and directories below DIR, unfinished ones included.
+    /// Limit the number of files and directories under DIR, including unfinished writes.
     #[arg(long, value_name = "COUNT", required_unless_present = "space")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     names: Option<u64>,
 
-    /// Most bytes below DIR, all replicas counted.
+    /// Limit the space used under DIR, counting all replicas.
     #[arg(long, value_name = "SIZE", value_parser = parse_space)]
     space: Option<u64>,
 }
@@ -65,11 +66,11 @@ pub(crate) struct ClearArgs {
     #[arg(required = true, value_name = "DIR", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// Only the quota of names.
+    /// Remove only the name quota.
     #[arg(long)]
     names: bool,
 
-    /// Only the quota of space.
+    /// Remove only the space quota.
     #[arg(long)]
     space: bool,
 }
@@ -89,19 +90,19 @@ fn parse_space(text: &str) -> Result<u64, String> {
     }
 }
 
-/// The quotas of a directory, and what is used of them.
+/// The quotas and usage of a directory.
 #[derive(Debug, Serialize)]
 struct QuotaRecord {
-    /// The directory.
+    /// Path of the directory.
     path: String,
-    /// How many files, directories and unfinished writes are below it.
+    /// Number of files, directories and unfinished writes under it.
     names: u64,
-    /// How many there may be; absent without a quota.
+    /// Name quota; absent if none is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     names_quota: Option<u64>,
-    /// Bytes below it, all wanted replicas counted.
+    /// Bytes under it, multiplied by each file's replication factor.
     replicated_bytes: u64,
-    /// How many there may be; absent without a quota.
+    /// Space quota in bytes; absent if none is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     space_quota: Option<u64>,
 }

@@ -18,42 +18,41 @@ use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
 use crate::tree::tree_change::change_all;
 
-/// Delete files, and with -r directories with all below.
+/// Delete files and directories.
 ///
-/// They are moved to the trash, where `doldam trash restore` finds them until they expire. What is
-/// deleted there, or with --skip-trash, cannot be brought back; its blocks are collected in the
-/// background.
+/// Deleted entries move to the trash, where `doldam trash restore` can recover them until they expire. Deleting from
+/// the trash, or with --skip-trash, is permanent, and the blocks are freed in the background. Directories require -r.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam rm /logs/old.log
   doldam rm -r /scratch
-  doldam rm -r --skip-trash /scratch    frees the space at once
-  doldam rm -f '/tmp/*.part'            no error if nothing is there")]
+  doldam rm -r --skip-trash /scratch    delete permanently and free the space
+  doldam rm -f '/tmp/*.part'            succeed even if nothing matches")]
 pub(crate) struct RmArgs {
     /// Files, directories or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// Directories with all that is below them.
+    /// Delete directories recursively.
     #[arg(long, short = 'r', visible_short_alias = 'R')]
     recursive: bool,
 
-    /// Nothing at a path is no error.
+    /// Ignore paths that do not exist.
     #[arg(long, short = 'f')]
     force: bool,
 
-    /// Delete for good; with `trash = false` in the configuration file that is always so.
+    /// Delete permanently instead of moving to the trash; implied by `trash = false` in the configuration file.
     #[arg(long, alias = "skipTrash")]
     skip_trash: bool,
 }
 
-/// Something that is gone.
+/// A deleted file or directory.
 #[derive(Debug, Serialize)]
 struct DeletedRecord {
-    /// Where it was.
+    /// Original path.
     path: String,
-    /// Where it is in the trash; absent if it is gone for good.
+    /// Path in the trash; absent if it was deleted permanently.
     #[serde(skip_serializing_if = "Option::is_none")]
     trash_path: Option<String>,
 }

@@ -27,17 +27,17 @@ pub(crate) struct RmdirArgs {
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// Leave those that are not empty, without an error.
+    /// Skip directories that are not empty, without an error.
     #[arg(long)]
     ignore_fail_on_non_empty: bool,
 }
 
-/// A directory that is gone, or was left.
+/// A directory that was deleted or skipped.
 #[derive(Debug, Serialize)]
 struct RemovedRecord {
-    /// The directory.
+    /// Path of the directory.
     path: String,
-    /// Whether it is gone; `--ignore-fail-on-non-empty` leaves one that is not empty.
+    /// Whether it was deleted; `--ignore-fail-on-non-empty` skips directories that are not empty.
     deleted: bool,
 }
 

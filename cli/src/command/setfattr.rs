@@ -9,25 +9,25 @@ use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::tree::tree_change::{TreeArgs, change_each};
 
-/// Note something about files and directories: set or remove an extended attribute.
+/// Set or remove an extended attribute of files and directories.
 ///
-/// Names start with `user.`; values have at most 64 KiB. What is noted follows a file when that is
-/// renamed, and goes with it.
+/// Names must start with `user.`, and values are limited to 64 KiB. Attributes are kept when a file is renamed, and
+/// deleted with the file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam setfattr -n user.source -v sensor-7 /data/a.csv
-  doldam setfattr -x user.source /data/a.csv          remove it")]
+  doldam setfattr -x user.source /data/a.csv          remove the attribute")]
 pub(crate) struct SetfattrArgs {
-    /// Sets this one.
+    /// Set the attribute with this name.
     #[arg(long, short = 'n', value_name = "NAME", required_unless_present = "remove")]
     name: Option<String>,
 
-    /// To this value: text, or 0x and hexadecimal; `-v` is the same [default: empty].
+    /// Use this value, as text or as hexadecimal prefixed with 0x; `-v` is an alias [default: empty].
     #[arg(long, value_name = "VALUE", requires = "name", value_parser = parse_value)]
     value: Option<Value>,
 
-    /// Removes this one.
+    /// Remove the attribute with this name.
     #[arg(long, short = 'x', value_name = "NAME", conflicts_with = "name")]
     remove: Option<String>,
 
@@ -38,14 +38,14 @@ pub(crate) struct SetfattrArgs {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Value(Vec<u8>);
 
-/// An attribute that was changed.
+/// An extended attribute that was set or removed.
 #[derive(Debug, Serialize)]
 struct SetRecord {
-    /// The file or directory.
+    /// Path of the file or directory.
     path: String,
-    /// The name of the attribute.
+    /// Name of the attribute.
     name: String,
-    /// Whether it was removed, not set.
+    /// Whether it was removed rather than set.
     removed: bool,
 }
 

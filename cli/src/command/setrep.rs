@@ -21,17 +21,17 @@ use crate::tree::tree_change::{change_all, walk_all};
 /// Between two looks at a file that does not have its replicas yet.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Set the number of replicas of files.
+/// Set the replication factor of files.
 ///
-/// The cluster copies or trims in the background; -w waits until it is done.
+/// The cluster adds or removes replicas in the background. Use -w to wait until it has finished.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam setrep 2 /cold/archive.tar
   doldam setrep -w 5 '/config/*'
-  doldam setrep -R 2 /cold              every file below")]
+  doldam setrep -R 2 /cold              all files, recursively")]
 pub(crate) struct SetrepArgs {
-    /// Replicas wanted.
+    /// New replication factor.
     #[arg(value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=i64::from(REPLICATION_MAX)))]
     replication: u32,
 
@@ -39,27 +39,27 @@ pub(crate) struct SetrepArgs {
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// Every file below a directory.
+    /// Change all files in directories recursively.
     #[arg(long, short = 'R', visible_short_alias = 'r')]
     recursive: bool,
 
-    /// Wait until every block has exactly that many live replicas.
+    /// Wait until every block has exactly COUNT live replicas.
     #[arg(long, short = 'w')]
     wait: bool,
 
-    /// Longest wait with -w.
+    /// With -w, wait at most this long.
     #[arg(long, default_value = "10m", value_name = "DURATION", value_parser = parse_duration)]
     wait_max: Duration,
 }
 
-/// A file with its new number of replicas.
+/// A file whose replication factor was set.
 #[derive(Debug, Serialize)]
 struct SetrepRecord {
-    /// The file.
+    /// Path of the file.
     path: String,
-    /// Replicas wanted before.
+    /// Previous replication factor.
     previous: u32,
-    /// Replicas wanted now.
+    /// New replication factor.
     replication: u32,
 }
 

@@ -19,43 +19,43 @@ use crate::tree::expansion::expand;
 use crate::tree::remote_tree::{RemoteEntry, joined};
 use crate::tree::sources::Outcomes;
 
-/// Keep directories as they are now, to look at or get back from later.
+/// Manage read-only snapshots of directories.
 ///
-/// A snapshot is made at once and copies nothing. It is read like any directory, at DIR/.snapshot/NAME, and never
-/// changes.
+/// Creating a snapshot is immediate and copies no data. A snapshot never changes, and can be read like any directory at
+/// DIR/.snapshot/NAME.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
-    /// Make a snapshot of a directory.
+    /// Create a snapshot of a directory.
     #[command(after_help = "\
 Examples:
   doldam snapshot create /projects before-cleanup
-  doldam snapshot create /projects              named by the time
-  doldam snapshot create '/projects/*' monday   one of each
+  doldam snapshot create /projects              named after the current time
+  doldam snapshot create '/projects/*' monday   one snapshot for each match
   doldam cp -r /projects/.snapshot/before-cleanup/a /projects/a")]
     Create(CreateArgs),
     /// List the snapshots of a directory.
     #[command(after_help = "\
 Examples:
   doldam snapshot ls /projects
-  doldam snapshot ls -R /               of all directories")]
+  doldam snapshot ls -R /               the snapshots of all directories")]
     #[command(visible_alias = "list")]
     Ls(ls::LsArgs),
-    /// Show what differs between a snapshot and another, or what is there now.
+    /// Compare a snapshot with another snapshot or with the current state.
     ///
-    /// Looks only into directories below which a name or a file has changed; no file is read.
+    /// Only subtrees that contain changes are visited, and no file data is read.
     #[command(after_help = "\
 Examples:
   doldam snapshot diff /projects monday
   doldam snapshot diff /projects monday tuesday --json")]
     Diff(DiffArgs),
-    /// Delete a snapshot; what only it has is freed.
+    /// Delete a snapshot and free the data that only it references.
     #[command(after_help = "\
 Examples:
   doldam snapshot delete /projects before-cleanup")]
     Delete(NameArgs),
 }
 
-/// One directory, or several.
+/// A directory, or a pattern that matches several.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DirArgs {
     /// Directory or pattern in the cluster.
@@ -69,7 +69,7 @@ pub(crate) struct CreateArgs {
     #[command(flatten)]
     directory: DirArgs,
 
-    /// Its name; without it the time, such as 2026-03-01T12-34-56Z.
+    /// Name of the snapshot; defaults to the current time, such as 2026-03-01T12-34-56Z.
     #[arg(value_name = "NAME")]
     name: Option<String>,
 }
@@ -80,7 +80,7 @@ pub(crate) struct NameArgs {
     #[command(flatten)]
     directory: DirArgs,
 
-    /// The snapshot.
+    /// Name of the snapshot.
     #[arg(value_name = "NAME")]
     name: String,
 }
@@ -92,19 +92,19 @@ pub(crate) struct DiffArgs {
     #[arg(value_name = "DIR", value_parser = parse_remote)]
     path: String,
 
-    /// The older snapshot.
+    /// Older snapshot.
     #[arg(value_name = "FROM")]
     from: String,
 
-    /// The newer one; without it what is there now.
+    /// Newer snapshot; defaults to the current state.
     #[arg(value_name = "TO")]
     to: Option<String>,
 }
 
-/// A snapshot that was made or deleted.
+/// A snapshot that was created or deleted.
 #[derive(Debug, Serialize)]
 struct ChangedRecord {
-    /// Where it is, or was, read.
+    /// Path of the snapshot.
     path: String,
 }
 

@@ -18,25 +18,26 @@ use crate::tree::expansion::expand;
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
 
-/// Show everything about files and directories.
+/// Show the metadata of files and directories.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam stat /backups/backup.tar
-  doldam stat --blocks /backups/backup.tar      with every block and its replicas
-  doldam stat --format '%b %y %n' '/logs/*'     size, last change and name, a line each
+  doldam stat --blocks /backups/backup.tar      include blocks and their replicas
+  doldam stat --format '%b %y %n' '/logs/*'     size, modification time and name
   doldam stat --json / | jq .modified_ms")]
 pub(crate) struct StatArgs {
     /// Files, directories or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// Each block with its replicas.
+    /// Also show each block and its replicas.
     #[arg(long, short = 'b')]
     blocks: bool,
 
-    /// One line for each, with %n name, %b bytes, %F kind, %o block size, %r replication, %u owner, %g group, %a and %A
-    /// permissions, in octal and in letters, %y and %Y last change, as UTC and in milliseconds, %x and %X last read.
+    /// Print one line per entry in this format: %n name, %b size in bytes, %F type, %o block size, %r replication, %u
+    /// owner, %g group, %a and %A permissions (octal and symbolic), %y and %Y modification time (UTC and milliseconds
+    /// since the Unix epoch), %x and %X access time (likewise).
     #[arg(long, short = 'c', value_name = "FORMAT", conflicts_with = "blocks")]
     format: Option<String>,
 }
@@ -46,7 +47,7 @@ pub(crate) struct StatArgs {
 struct StatRecord {
     #[serde(flatten)]
     entry: EntryRecord,
-    /// With `stat --blocks`, of a file: its blocks, with their replicas.
+    /// With `stat --blocks`: the file's blocks and their replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     blocks: Option<Vec<FsckBlock>>,
 }

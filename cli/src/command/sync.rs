@@ -26,54 +26,55 @@ use endpoints::{Ends, Towards};
 use filter::Filter;
 use plan::Plan;
 
-/// Make a directory like another one, from this machine to the cluster or back.
+/// Synchronise a directory to or from the cluster.
 ///
-/// The path in the cluster is written with a colon: `:/archive`. Files of the same size and time are taken for the
-/// same. Where only the times differ, the content is compared by digest, and copied only if it differs. Copies get the
-/// time of their source, and go on where an earlier sync broke off. Symbolic links on this machine are followed in
-/// SOURCE and never in TARGET.
+/// Prefix the cluster path with a colon: `:/archive`. Files with the same size and modification time are assumed to be
+/// identical. If only the times differ, the digests are compared, and the file is copied only if they differ. Copies
+/// get the modification time of their source, and interrupted copies are resumed. Local symbolic links are followed in
+/// SOURCE, but never in TARGET.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam sync photos :/archive/photos                  to the cluster
-  doldam sync :/archive/photos photos                  and back
-  doldam sync --delete --dry-run site :/www            what would be copied and deleted
+  doldam sync :/archive/photos photos                  from the cluster
+  doldam sync --delete --dry-run site :/www            preview copies and deletions
   doldam sync --exclude '*.tmp' --exclude target . :/backup
-  doldam sync --exclude '*' --include '*.gz' :/logs .  nothing else")]
+  doldam sync --exclude '*' --include '*.gz' :/logs .  only *.gz files")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 pub(crate) struct SyncArgs {
-    /// The directory to copy from.
+    /// Directory to copy from.
     #[arg(value_name = "SOURCE")]
     source: String,
 
-    /// The directory to change; made if it is missing.
+    /// Directory to update; created if it does not exist.
     #[arg(value_name = "TARGET")]
     target: String,
 
-    /// Compare the content of all files, whatever their times are.
+    /// Compare the content of all files, regardless of their modification times.
     #[arg(long)]
     checksum: bool,
 
-    /// Delete what is only in TARGET, and directories there where SOURCE has a file, or the other way round. Nothing
-    /// more is deleted once something of SOURCE cannot be read.
+    /// Delete entries that exist only in TARGET, or that are a file on one side and a directory on the other. Deletion
+    /// stops as soon as any part of SOURCE cannot be read.
     ///
-    /// What is deleted in the cluster is moved to the trash, as `doldam rm` does it.
+    /// Entries deleted in the cluster move to the trash, as with `doldam rm`.
     #[arg(long)]
     delete: bool,
 
-    /// With --delete: delete for good, not to the trash.
+    /// With --delete, delete permanently instead of moving to the trash.
     #[arg(long, alias = "skipTrash", requires = "delete")]
     skip_trash: bool,
 
-    /// Say what would be done, and do nothing.
+    /// Show what would be done, without changing anything.
     #[arg(long, short = 'n')]
     dry_run: bool,
 
-    /// Leave out what matches, with all that is below it, on both sides: a name, or with a slash a path below SOURCE.
+    /// Skip matching entries and their subtrees, on both sides. PATTERN matches a name or, if it contains a slash, a
+    /// path relative to SOURCE.
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<String>,
 
-    /// Take what matches all the same, with all that is below it.
+    /// Include matching entries and their subtrees even if --exclude matches them.
     #[arg(long, value_name = "PATTERN")]
     include: Vec<String>,
 

@@ -30,27 +30,27 @@ const FOLLOWED_MAX: usize = STAT_BATCH_MAX;
 Examples:
   doldam tail /logs/app.log
   doldam tail -n 100 /logs/app.log | grep error
-  doldam tail -f /logs/app.log                  and what is flushed from now on
+  doldam tail -f /logs/app.log                  keep printing data as it is flushed
   doldam tail -c 22 /archive.zip | xxd")]
 pub(crate) struct TailArgs {
     /// Files or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// Lines to print.
+    /// Print this many lines.
     #[arg(long, short = 'n', default_value_t = 10, value_name = "COUNT")]
     lines: u64,
 
-    /// Bytes to print instead of lines, such as 512 or 64KiB.
+    /// Print this many bytes instead of lines, such as 512 or 64KiB.
     #[arg(long, short = 'c', value_name = "SIZE", value_parser = parse_bytes)]
     #[arg(conflicts_with = "lines")]
     bytes: Option<u64>,
 
-    /// Go on with what is added, until interrupted. A file that is replaced, or cut, is printed from its start.
+    /// Keep printing appended data until interrupted. A file that is replaced or truncated is printed from the start.
     #[arg(long, short = 'f', visible_short_alias = 'F')]
     follow: bool,
 
-    /// Pause between two looks at the files with -f.
+    /// With -f, wait this long between checks for new data.
     #[arg(long, short = 's', default_value = "1s", value_name = "DURATION")]
     #[arg(value_parser = parse_duration)]
     sleep_interval: Duration,

@@ -15,9 +15,9 @@ use crate::transfer::destination::remote_path;
 use crate::tree::expansion::expand;
 use crate::tree::glob::is_pattern;
 
-/// Ask whether something is there; the answer is the exit code: 0 yes, 1 no.
+/// Test a path, and exit with 0 if the condition is true or 1 if it is false.
 ///
-/// Of a pattern the answer is yes if it matches something, and it is so for all that it matches.
+/// For a pattern, the result is true if there is at least one match and the condition is true for every match.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -28,51 +28,51 @@ pub(crate) struct TestArgs {
     #[command(flatten)]
     question: Question,
 
-    /// A path or pattern in the cluster.
+    /// Path or pattern in the cluster.
     #[arg(value_name = "PATH", value_parser = parse_remote)]
     path: String,
 }
 
-/// What to ask.
+/// The condition to test.
 #[derive(Debug, Clone, clap::Args)]
 #[group(required = true, multiple = false)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of which exactly one is given")]
 struct Question {
-    /// Is anything there?
+    /// Test whether the path exists.
     #[arg(long, short = 'e')]
     exists: bool,
 
-    /// Is it a file?
+    /// Test whether the path is a file.
     #[arg(long, short = 'f')]
     file: bool,
 
-    /// Is it a directory?
+    /// Test whether the path is a directory.
     #[arg(long, short = 'd')]
     directory: bool,
 
-    /// Is it a file that is not empty?
+    /// Test whether the path is a non-empty file.
     #[arg(long, short = 's')]
     size: bool,
 
-    /// Is it an empty file?
+    /// Test whether the path is an empty file.
     #[arg(long, short = 'z')]
     zero: bool,
 
-    /// May I read it: the bytes of a file, the names in a directory?
+    /// Test whether you can read the file or list the directory.
     #[arg(long, short = 'r')]
     readable: bool,
 
-    /// May I change it?
+    /// Test whether you have write permission.
     #[arg(long, short = 'w')]
     writable: bool,
 }
 
-/// The answer.
+/// The result of a test.
 #[derive(Debug, Serialize)]
 struct AnswerRecord {
-    /// What was asked about.
+    /// Path that was tested.
     path: String,
-    /// Whether it is so.
+    /// Whether the condition is true.
     answer: bool,
 }
 

@@ -25,11 +25,11 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// Bytes at the start of a file that tell how it is packed.
 const MAGIC_BYTES: u64 = 10;
 
-/// Print files, unpacking those that gzip, zstd or deflate has packed.
+/// Print files, decompressing gzip, zstd and deflate.
 ///
-/// How a file is packed is told by its first bytes, whatever its name is. Only deflate, which has no mark of its own,
-/// is told by the name `*.deflate`. What bzip2, lz4 or snappy has packed is refused, with the program that unpacks it.
-/// Anything else is printed as it is.
+/// The format is detected from the first bytes of the file. Formats without a magic number are detected by name:
+/// `*.deflate`, and Hadoop's `*.lz4` and `*.snappy`. Files compressed with bzip2, lz4 or snappy are rejected, and the
+/// error names a program that can decompress them. All other files are printed unchanged.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

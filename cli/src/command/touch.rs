@@ -19,34 +19,34 @@ use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
 use crate::tree::tree_change::change_all;
 
-/// Create empty files, or set the time of last change of existing ones.
+/// Create empty files, or update the modification time of existing ones.
 ///
-/// A pattern stands for what is there, and creates nothing.
+/// A pattern matches only existing entries and never creates a file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam touch /jobs/done
-  doldam touch '/logs/*.log'            all that are there
-  doldam touch -c /logs/app.log         not if it is missing
+  doldam touch '/logs/*.log'            all existing matches
+  doldam touch -c /logs/app.log         do not create it if it is missing
   doldam touch -t '2026-03-01 12:00:00' /reports/march")]
 pub(crate) struct TouchArgs {
     /// Files, directories or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// Set the time of the last read, not that of the last change.
+    /// Set the access time instead of the modification time.
     #[arg(long, short = 'a')]
     access: bool,
 
-    /// Set the time of the last change, as without -a; with -a both.
+    /// Set the modification time (the default); with -a, set both times.
     #[arg(long, short = 'm')]
     modification: bool,
 
-    /// Do not create what is missing.
+    /// Do not create missing files.
     #[arg(long, short = 'c')]
     no_create: bool,
 
-    /// This time, in UTC, instead of now.
+    /// Use this UTC time instead of the current time.
     #[arg(long, short = 't', value_name = "TIME", value_parser = parse_utc)]
     time: Option<u64>,
 

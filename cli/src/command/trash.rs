@@ -9,7 +9,7 @@ use clap::Subcommand;
 use crate::error::CommandResult;
 use crate::session::Session;
 
-/// See what `rm` moved to the trash, have it back, or delete it for good.
+/// List, restore or permanently delete what `rm` moved to the trash.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TrashCommand {
     #[command(visible_alias = "list")]

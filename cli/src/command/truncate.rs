@@ -20,17 +20,18 @@ use crate::tree::tree_change::change_apart;
 /// Files cut at once: of each the block that is cut may have to be written again, and is held until then.
 const CUTS_MAX: usize = 4;
 
-/// Cut files to their first LENGTH bytes.
+/// Truncate files to LENGTH bytes.
 ///
-/// Readers see a file as it was until it is cut. Only a part of one block is copied, however long the file is.
+/// Readers see the old content until the truncation completes. At most part of one block is copied, regardless of the
+/// file's size.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  doldam truncate 0 /logs/app.log               empty it, and keep its settings
-  doldam truncate 128MiB /data/table            sizes with units
-  doldam truncate 1000 '/parts/*'               whatever a pattern means")]
+  doldam truncate 0 /logs/app.log               empty the file, keeping its settings
+  doldam truncate 128MiB /data/table            a length with a unit
+  doldam truncate 1000 '/parts/*'               every file that matches")]
 pub(crate) struct TruncateArgs {
-    /// Bytes to keep, such as 1000 or 64KiB; no more than each file has.
+    /// New length, such as 1000 or 64KiB; it must not exceed the current length of any file.
     #[arg(value_name = "LENGTH", value_parser = parse_bytes)]
     length: u64,
 
@@ -39,16 +40,16 @@ pub(crate) struct TruncateArgs {
     paths: Vec<String>,
 }
 
-/// A file that was cut.
+/// A truncated file.
 #[derive(Debug, Serialize)]
 struct TruncatedRecord {
-    /// The file.
+    /// Path of the file.
     path: String,
-    /// Its length before.
+    /// Previous length in bytes.
     previous_bytes: u64,
-    /// Its length now.
+    /// New length in bytes.
     bytes: u64,
-    /// What `b3sum` prints for it now.
+    /// New BLAKE3 digest, as `b3sum` prints it.
     digest: Option<String>,
 }
 

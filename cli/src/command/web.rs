@@ -17,10 +17,10 @@ use crate::signals::Signals;
 /// How long the cluster may take to hear of uploads that the end of this server cuts off.
 const SETTLE_WITHIN: Duration = Duration::from_secs(2);
 
-/// Serve the page of a cluster, and its files over HTTP, in the foreground.
+/// Serve the web UI and HTTP file access in the foreground.
 ///
-/// A namenode does that at its own --http; this keeps the transfers off its machine. Whoever reaches
-/// the address may read, change and delete everything: keep it in a trusted network.
+/// A namenode serves the same on its --http address; this command keeps HTTP transfers off the namenode's machine.
+/// Expose the address only to a trusted network: anyone who can reach it can read, change and delete all files.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -28,7 +28,7 @@ Examples:
   curl -T report.pdf http://10.0.0.5:8080/files/report.pdf
   curl http://10.0.0.5:8080/files/report.pdf --output copy.pdf")]
 pub(crate) struct WebArgs {
-    /// Where browsers and other programs reach it; port 0 takes any free one.
+    /// Listen for HTTP requests on this address; port 0 picks a free port.
     #[arg(
         long,
         env = "DOLDAM_WEB_LISTEN",

@@ -9,47 +9,48 @@ use crate::output::size::human_bytes;
 use crate::output::time::utc;
 use crate::tree::remote_tree::RemoteEntry;
 
-/// The stable form with `--json`.
+/// A file or directory, in the stable format of `--json`.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct EntryRecord {
-    /// The whole path.
+    /// Full path.
     pub(crate) path: String,
     /// `file` or `directory`.
     pub(crate) kind: FileKind,
     /// Length in bytes; 0 for a directory.
     pub(crate) bytes: u64,
-    /// Wanted replicas; 0 for a directory.
+    /// Replication factor; 0 for a directory.
     pub(crate) replication: u32,
-    /// Block size; 0 for a directory.
+    /// Block size in bytes; 0 for a directory.
     pub(crate) block_bytes: u64,
-    /// Last change, milliseconds since the Unix epoch.
+    /// Modification time in milliseconds since the Unix epoch.
     pub(crate) modified_ms: u64,
-    /// Creation, milliseconds since the Unix epoch.
+    /// Creation time in milliseconds since the Unix epoch.
     pub(crate) created_ms: u64,
-    /// Names this very file, whatever happens to its path.
+    /// Inode number, which identifies the file even after a rename.
     pub(crate) inode: u64,
-    /// Whose it is; empty for nobody's in particular.
+    /// Owner; empty if there is none.
     pub(crate) owner: String,
-    /// The group whose members have rights of their own; empty for none.
+    /// Group; empty if there is none.
     pub(crate) group: String,
-    /// Who may do what with it, in octal, such as `0644`.
+    /// Permissions in octal, such as `0644`.
     pub(crate) permissions: String,
-    /// Last read, milliseconds since the Unix epoch, if the cluster notes it; absent if not.
+    /// Access time in milliseconds since the Unix epoch; absent if the cluster does not record it.
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) accessed_ms: u64,
-    /// What `b3sum` prints; absent for a directory.
+    /// BLAKE3 digest, as `b3sum` prints it; absent for a directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) digest: Option<String>,
-    /// How many replicas are on stable storage before a write counts: `all`, `one` or `memory`; absent for a directory.
+    /// How many replicas are synced to disk before a write is acknowledged: `all`, `one` or `memory`; absent for a
+    /// directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) durability: Option<Durability>,
-    /// `true` while somebody writes it, so that length and digest may change; absent if nobody does.
+    /// `true` while the file is open for writing, so its length and digest may change; otherwise absent.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) being_written: bool,
-    /// With `ls --live`: good replicas on live nodes, of the block that has the fewest.
+    /// With `ls --live`: the lowest number of healthy replicas on live datanodes among the file's blocks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) live_replicas: Option<u32>,
-    /// How it is printed for people.
+    /// Options for the human-readable output.
     #[serde(skip)]
     pub(crate) style: EntryStyle,
 }

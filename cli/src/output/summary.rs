@@ -56,29 +56,29 @@ impl Summary {
     }
 }
 
-/// What a read verified and met on its way.
+/// Verification and failover statistics of a read.
 #[derive(Debug, Default, Clone, Serialize)]
 pub(crate) struct VerificationRecord {
-    /// Bytes checked against the namenode's values: all that were read.
+    /// Bytes verified against the namenode's hashes, which is every byte read.
     pub(crate) bytes_verified: u64,
-    /// How often the read went on from another replica.
+    /// Number of times the read failed over to another replica.
     pub(crate) failovers: u64,
-    /// How often a second replica was asked because the first one was late.
+    /// Number of hedged reads: requests sent to a second replica because the first was slow.
     pub(crate) hedges: u64,
-    /// How often that one was faster.
+    /// Number of hedged reads that finished first.
     pub(crate) hedges_won: u64,
-    /// Replicas that were found bad and reported.
+    /// Bad replicas that were detected and reported.
     pub(crate) bad_replicas: Vec<BadReplicaRecord>,
 }
 
-/// A replica that was found bad.
+/// A bad replica.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct BadReplicaRecord {
-    /// The block.
+    /// Block ID.
     pub(crate) block: u64,
-    /// `HOST:PORT` of the datanode that holds it.
+    /// `HOST:PORT` of the datanode that stores the replica.
     pub(crate) node: String,
-    /// What was wrong with it.
+    /// Description of the fault.
     pub(crate) what: String,
 }
 

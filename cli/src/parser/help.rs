@@ -1,4 +1,4 @@
-//! `doldam --help`: the commands in groups, since a flat list of them is none a newcomer reads.
+//! `doldam --help`: lists the commands in groups, which are easier to scan than one long list.
 
 use std::collections::BTreeMap;
 
@@ -6,30 +6,30 @@ use clap::{Command, CommandFactory};
 
 use crate::parser::Cli;
 
-/// Commands by what they are for, in the order in which one gets to know them. One that is in none comes last.
+/// Commands grouped by purpose, in the order a new user needs them. Ungrouped commands are listed last.
 const GROUPS: [(&str, &[&str]); 6] = [
     (
-        "Get files in and out",
+        "Transfer and read files",
         &["put", "get", "sync", "append", "cat", "text", "head", "tail", "getmerge"],
     ),
     (
-        "Look around",
+        "Inspect files",
         &["ls", "stat", "find", "du", "count", "df", "checksum", "test", "getfattr", "snapshot"],
     ),
     (
-        "Change what is there",
+        "Manage files",
         &[
             "mkdir", "cp", "mv", "rm", "rmdir", "trash", "touch", "truncate", "concat", "setrep",
             "chmod", "chown", "chgrp", "setfattr", "quota", "defaults",
         ],
     ),
     ("Run a cluster", &["local", "namenode", "datanode", "web"]),
-    ("Look after a cluster", &["fsck", "admin", "doctor", "explain", "top", "bench"]),
-    ("Help and shells", &["help", "completions", "man"]),
+    ("Administer a cluster", &["fsck", "admin", "doctor", "explain", "top", "bench"]),
+    ("Help and shell integration", &["help", "completions", "man"]),
 ];
 
-/// The name of the last group.
-const OTHERS: &str = "More";
+/// The title for ungrouped commands.
+const OTHERS: &str = "Other commands";
 
 /// The command line with its commands in groups.
 pub(crate) fn command() -> Command {
@@ -47,7 +47,7 @@ fn grouped(command: &Command) -> String {
     };
     let mut all: BTreeMap<String, String> =
         command.get_subcommands().filter(|command| !command.is_hide_set()).map(described).collect();
-    all.insert("help".to_owned(), "Print this, or the help of a command".to_owned());
+    all.insert("help".to_owned(), "Print this overview or the help of a command".to_owned());
     let width = all.keys().map(String::len).max().unwrap_or(0);
     let mut text = String::new();
     let mut add = |title: &str, commands: Vec<(String, String)>| {
@@ -82,7 +82,7 @@ mod tests {
             assert_eq!(help.matches(&line).count(), 1, "{}", command.get_name());
         }
         assert!(help.starts_with("Doldam, a distributed file system"), "{help}");
-        for part in ["\nUsage: doldam", "\nLook around:\n  ls ", "--namenode", "\nExit codes:"] {
+        for part in ["\nUsage: doldam", "\nInspect files:\n  ls ", "--namenode", "\nExit codes:"] {
             assert!(help.contains(part), "{part:?} is not in\n{help}");
         }
     }

@@ -16,14 +16,14 @@ use crate::tree::sources::Outcomes;
 /// Changes under way at once: one sync of the namenode's journal is enough for all of them.
 pub(crate) const CHANGES_MAX: usize = 32;
 
-/// What is to be changed.
+/// The paths to operate on.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TreeArgs {
     /// Files, directories or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = crate::args::parse_remote)]
     pub(crate) paths: Vec<String>,
 
-    /// All that is below a directory, too.
+    /// Process directories recursively.
     #[arg(long, short = 'R')]
     pub(crate) recursive: bool,
 }

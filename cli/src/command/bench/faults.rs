@@ -22,12 +22,11 @@ use measure::Measurements;
 /// Enough for three replicas on others when one is gone.
 const DATANODES: usize = 4;
 
-/// Measure what failures cost.
+/// Measure the impact of server failures.
 ///
-/// Starts a namenode and four datanodes as processes of its own in a temporary folder, kills (kill -9)
-/// and stops (kill -STOP) them in the middle of transfers, and measures how long that is felt: by
-/// running transfers, by small reads and writes, and until every block has its replicas again. No
-/// other cluster is touched. Everything is deleted afterwards.
+/// Starts a namenode and four datanodes as separate processes in a temporary directory, then kills (kill -9) and pauses
+/// (kill -STOP) them during transfers. Measures how long running transfers and small reads and writes are delayed, and
+/// how long re-replication takes. No other cluster is affected, and all data is deleted afterwards.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -35,57 +34,58 @@ Examples:
   doldam bench faults --size 2GiB --runs 5 --tmp /srv/scratch
   doldam bench faults --files 1000000 --runs 1 --json")]
 pub(crate) struct FaultsArgs {
-    /// Bytes of each file that is transferred, and of what is repaired.
+    /// Set the size of each transferred file, and of the data to re-replicate.
     #[arg(long, default_value = "512MiB", value_name = "SIZE", value_parser = parse_bytes)]
     size: u64,
 
-    /// Bytes of a block.
+    /// Use this block size.
     #[arg(long, default_value = "16MiB", value_name = "SIZE", value_parser = parse_block_bytes)]
     block_size: u64,
 
-    /// Files that the namenode knows when it is killed and started again.
+    /// Create this many files before killing and restarting the namenode.
     #[arg(long, default_value_t = 100_000, value_name = "COUNT")]
     files: u64,
 
-    /// Silence after which what a datanode held is rebuilt elsewhere.
+    /// Declare a datanode dead and re-replicate its blocks after this long without a heartbeat.
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = parse_duration)]
     dead_after: Duration,
 
-    /// How often to measure.
+    /// Run each measurement this many times.
     #[arg(long, default_value_t = 3, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: u32,
 
-    /// Local folder to work in; needs about eight times --size [default: that for temporary files].
+    /// Work in this local directory, which needs about eight times --size of free space [default: the system's
+    /// temporary directory].
     #[arg(long, value_name = "DIR")]
     tmp: Option<PathBuf>,
 }
 
-/// What failures cost.
+/// Results of the failure benchmark.
 #[derive(Debug, Serialize)]
 struct FaultsRecord {
-    /// Bytes of each file.
+    /// Size of each file in bytes.
     bytes: u64,
-    /// Block size.
+    /// Block size in bytes.
     block_bytes: u64,
-    /// Files that the namenode knew.
+    /// Number of files in the namespace.
     files: u64,
-    /// When a datanode counted as dead, in seconds.
+    /// Seconds without a heartbeat before a datanode was declared dead.
     dead_after_secs: f64,
-    /// What was measured, in this order.
+    /// Measurements, in the order they were taken.
     results: Vec<Measured>,
 }
 
-/// One thing that was measured.
+/// One measurement.
 #[derive(Debug, Serialize)]
 struct Measured {
-    /// What was measured.
+    /// Name of the measurement.
     what: String,
     /// `s`, `MB/s` or `%`.
     unit: &'static str,
-    /// The middle of `values`.
+    /// Median of `values`.
     median: f64,
-    /// What each run came to.
+    /// Result of each run.
     values: Vec<f64>,
 }
 

@@ -19,10 +19,10 @@ use crate::output::size::{human_bytes, megabytes_per_second};
 use crate::output::table::table;
 use crate::session::Session;
 
-/// Measure put and get of one large file.
+/// Measure upload and download throughput for one large file.
 ///
-/// Each run stores a file from memory and one from the local disk, then reads it to nowhere and to
-/// the local disk. Prints MB/s (10⁶ bytes) of each run and the median. Everything is deleted
+/// Each run uploads a file from memory and from the local disk, then downloads it twice: discarding the data, and
+/// writing it to the local disk. Prints the MB/s (10⁶ bytes) of each run and the median. All data is deleted
 /// afterwards.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -31,25 +31,25 @@ Examples:
   doldam bench io --size 4GiB --runs 5 --parallel 4
   doldam bench io --replication 1 --durability memory --json")]
 pub(crate) struct IoArgs {
-    /// Bytes of the file.
+    /// Use a file of this size.
     #[arg(long, default_value = "1GiB", value_name = "SIZE", value_parser = parse_bytes)]
     size: u64,
 
-    /// How often to measure.
+    /// Run each measurement this many times.
     #[arg(long, default_value_t = 3, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: u32,
 
-    /// Directory in the cluster to work in.
+    /// Work in this cluster directory.
     #[arg(long, default_value = "/", value_name = "PATH", value_parser = parse_remote)]
     path: String,
 
-    /// Local folder for the files that are stored and fetched [default: that for temporary files].
+    /// Keep the local files in this directory [default: the system's temporary directory].
     #[arg(long, value_name = "DIR")]
     tmp: Option<PathBuf>,
 
-    /// Rest before each put, with nothing left in the cluster of the one before; then this machine
-    /// writes back what it holds. Else a put pays for the one before.
+    /// Before each upload, delete the previous one, wait this long, and sync this machine's disks. Without a pause,
+    /// background work from one upload slows down the next.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pause: Option<Duration>,
 
@@ -60,31 +60,31 @@ pub(crate) struct IoArgs {
     parallel: ParallelArgs,
 }
 
-/// How fast a file goes in and out.
+/// Results of the large-file benchmark.
 #[derive(Debug, Serialize)]
 struct IoRecord {
-    /// Bytes of the file.
+    /// File size in bytes.
     bytes: u64,
-    /// Wanted replicas.
+    /// Replication factor.
     replication: u32,
-    /// Block size.
+    /// Block size in bytes.
     block_bytes: u64,
-    /// When a put counted as done.
+    /// Durability level of the uploads.
     durability: String,
-    /// Blocks in flight; `None` if that was left to the client.
+    /// Number of blocks transferred concurrently; `None` if the client's default was used.
     parallel: Option<usize>,
-    /// What was measured, in this order.
+    /// Measurements, in the order they were taken.
     results: Vec<Measured>,
 }
 
 /// One kind of transfer.
 #[derive(Debug, Serialize)]
 struct Measured {
-    /// `put from memory`, `put from file`, `get to nowhere`, `get to file`.
+    /// `put from memory`, `put from file`, `get to nowhere` or `get to file`.
     what: &'static str,
-    /// MB/s of each run.
+    /// Throughput of each run in MB/s.
     megabytes_per_second: Vec<f64>,
-    /// The middle of these.
+    /// Median throughput in MB/s.
     median: f64,
 }
 

@@ -34,11 +34,10 @@ const TIMER_SLACK: Duration = Duration::from_millis(2);
 /// Digits in which chance is drawn.
 const CHANCE: u64 = 1 << 32;
 
-/// Measure a running mix of operations at a given rate.
+/// Measure the latency of a mixed workload at a fixed rate.
 ///
-/// Operations begin at random times, so many a second on average, also while earlier ones are
-/// still under way, and their latencies count from when they were due. Everything is deleted
-/// afterwards.
+/// Operations start at random times, at the given average rate, even if earlier ones are still running. Latency is
+/// measured from each operation's scheduled start. All data is deleted afterwards.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -46,35 +45,35 @@ Examples:
   doldam bench load --rate 2000 --seconds 60
   doldam bench load --mix read=70,write=10,stat=20 --size 64KiB --json")]
 pub(crate) struct LoadArgs {
-    /// Operations a second.
+    /// Start this many operations per second.
     #[arg(long, default_value_t = 200, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
 
-    /// How long.
+    /// Run for this many seconds.
     #[arg(long, default_value_t = 10, value_name = "SECONDS")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=86_400))]
     seconds: u32,
 
-    /// How much there is of which operation: stat, list, read, write.
+    /// Set the relative weights of the operations stat, list, read and write.
     #[arg(long, default_value = "stat=40,list=10,read=40,write=10", value_name = "MIX")]
     mix: Mix,
 
-    /// Bytes of the files that are read and written.
+    /// Read and write files of this size.
     #[arg(long, default_value = "64KiB", value_name = "SIZE", value_parser = parse_bytes)]
     size: u64,
 
-    /// Files to stat and to read.
+    /// Create this many files to stat and read.
     #[arg(long, default_value_t = 100, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     files: u64,
 
-    /// Operations under way at the most; more that are due wait, and that counts.
+    /// Run at most this many operations concurrently. Further operations wait, which adds to their latency.
     #[arg(long, default_value_t = 1024, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     in_flight: u32,
 
-    /// Directory in the cluster to work in.
+    /// Work in this cluster directory.
     #[arg(long, default_value = "/", value_name = "PATH", value_parser = parse_remote)]
     path: String,
 
@@ -144,31 +143,31 @@ impl Mix {
     }
 }
 
-/// How long operations take at a given rate.
+/// Results of the mixed-workload benchmark.
 #[derive(Debug, Serialize)]
 struct LoadRecord {
-    /// Operations a second, as wanted.
+    /// Requested operations per second.
     rate: u32,
-    /// For how many seconds they were begun.
+    /// Seconds during which operations were started.
     seconds: u32,
-    /// Seconds until the last one ended.
+    /// Seconds until the last operation finished.
     took_seconds: f64,
-    /// Bytes of the files.
+    /// Size of each file in bytes.
     bytes: u64,
-    /// By operation.
+    /// Results for each operation.
     operations: Vec<Measured>,
 }
 
 /// One operation.
 #[derive(Debug, Serialize)]
 struct Measured {
-    /// Its name.
+    /// Name of the operation.
     operation: &'static str,
-    /// How often it was called.
+    /// Number of calls.
     calls: u64,
-    /// How many calls failed.
+    /// Number of failed calls.
     failures: u64,
-    /// From when a call was due to its end.
+    /// Latency from the scheduled start of a call to its completion.
     #[serde(flatten)]
     latencies: LatencySummary,
 }

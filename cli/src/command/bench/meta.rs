@@ -17,8 +17,8 @@ use crate::session::Session;
 
 /// Measure metadata operations.
 ///
-/// Each of the clients works in a directory of its own: mkdir, create and close of empty files,
-/// stat, list of one directory, rename, delete. Everything is deleted afterwards.
+/// Each client works in its own directory. The operations are mkdir, create and close of empty files, stat, listing one
+/// directory, rename and delete. All data is deleted afterwards.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -26,54 +26,54 @@ Examples:
   doldam bench meta --clients 64 --ops 100000 --connections 4
   doldam bench meta --json")]
 pub(crate) struct MetaArgs {
-    /// Calls in flight at once.
+    /// Run this many calls concurrently.
     #[arg(long, default_value_t = 32, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=4096))]
     clients: u16,
 
-    /// Calls of each operation.
+    /// Call each operation this many times.
     #[arg(long, default_value_t = 10_000, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     ops: u64,
 
-    /// Connections to the namenode.
+    /// Open this many connections to the namenode.
     #[arg(long, default_value_t = 2, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=64))]
     connections: u8,
 
-    /// Entries of the directory that is listed.
+    /// Create this many entries in the listed directory.
     #[arg(long, default_value_t = 100, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u64).range(0..=100_000))]
     entries: u64,
 
-    /// Directory in the cluster to work in.
+    /// Work in this cluster directory.
     #[arg(long, default_value = "/", value_name = "PATH", value_parser = parse_remote)]
     path: String,
 }
 
-/// How fast the namenode answers, by operation.
+/// Results of the metadata benchmark.
 #[derive(Debug, Serialize)]
 struct MetaRecord {
-    /// Calls in flight at once.
+    /// Number of concurrent calls.
     clients: u16,
-    /// Connections to the namenode.
+    /// Number of connections to the namenode.
     connections: u8,
-    /// Entries of the directory that was listed.
+    /// Number of entries in the listed directory.
     entries: u64,
-    /// What was measured, in this order.
+    /// Measurements, in the order they were taken.
     operations: Vec<Measured>,
 }
 
 /// One operation.
 #[derive(Debug, Serialize)]
 struct Measured {
-    /// Its name.
+    /// Name of the operation.
     operation: &'static str,
-    /// How often it was called.
+    /// Number of calls.
     calls: u64,
-    /// Calls a second, all clients together.
+    /// Calls per second across all clients.
     per_second: f64,
-    /// How long a call took.
+    /// Latency of a call.
     #[serde(flatten)]
     latencies: LatencySummary,
 }

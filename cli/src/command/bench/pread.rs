@@ -17,10 +17,10 @@ use crate::output::size::human_bytes;
 use crate::output::table::table;
 use crate::session::Session;
 
-/// Measure verified reads at random places.
+/// Measure verified random reads.
 ///
-/// Stores a file, opens it once for each reader, and reads it at random places, after some reads
-/// that do not count. Every byte is verified. The file is deleted afterwards.
+/// Uploads a file, opens it once per reader, and reads at random offsets after a warm-up. Every byte is verified. The
+/// file is deleted afterwards.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -28,26 +28,26 @@ Examples:
   doldam bench pread --readers 8 --bytes 64KiB --ops 100000
   doldam bench pread --size 4GiB --json")]
 pub(crate) struct PreadArgs {
-    /// Bytes of the file.
+    /// Use a file of this size.
     #[arg(long, default_value = "256MiB", value_name = "SIZE", value_parser = parse_bytes)]
     size: u64,
 
-    /// Bytes of a read; may be given several times.
+    /// Read this many bytes at a time; repeat the option to measure several sizes.
     #[arg(long = "bytes", value_name = "SIZE", value_parser = parse_bytes)]
     #[arg(default_values = ["4KiB", "64KiB"])]
     read_bytes: Vec<u64>,
 
-    /// Reads of each size.
+    /// Make this many reads of each size.
     #[arg(long, default_value_t = 20_000, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     ops: u64,
 
-    /// Readers at once, each with the file open for itself.
+    /// Run this many concurrent readers, each of which opens the file separately.
     #[arg(long, default_value_t = 1, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
     readers: u16,
 
-    /// Directory in the cluster to work in.
+    /// Work in this cluster directory.
     #[arg(long, default_value = "/", value_name = "PATH", value_parser = parse_remote)]
     path: String,
 
@@ -55,27 +55,27 @@ pub(crate) struct PreadArgs {
     write: WriteArgs,
 }
 
-/// How fast parts of a file are read, by their size.
+/// Results of the random-read benchmark.
 #[derive(Debug, Serialize)]
 struct PreadRecord {
-    /// Bytes of the file.
+    /// File size in bytes.
     bytes: u64,
-    /// Readers at once.
+    /// Number of concurrent readers.
     readers: u16,
-    /// What was measured, in this order.
+    /// Results for each read size, in the order they were measured.
     sizes: Vec<Measured>,
 }
 
-/// One size.
+/// One read size.
 #[derive(Debug, Serialize)]
 struct Measured {
-    /// Bytes of a read.
+    /// Size of each read in bytes.
     read_bytes: u64,
-    /// How many reads were made.
+    /// Number of reads.
     reads: u64,
-    /// Reads a second, all readers together.
+    /// Reads per second across all readers.
     per_second: f64,
-    /// How long a read took.
+    /// Latency of a read.
     #[serde(flatten)]
     latencies: LatencySummary,
 }

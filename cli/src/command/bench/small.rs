@@ -20,10 +20,10 @@ use crate::session::Session;
 /// Largest file that is called small here.
 const SIZE_MAX: u64 = 16 << 20;
 
-/// Measure many small files in and out.
+/// Measure uploads and downloads of many small files.
 ///
-/// Each of the clients stores one file after another, then reads one after another, whole and
-/// verified. Everything is deleted afterwards.
+/// Each client uploads files one at a time, then reads them back in full with verification. All data is deleted
+/// afterwards.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -31,21 +31,21 @@ Examples:
   doldam bench small --clients 1 --files 1000
   doldam bench small --size 100KiB --durability memory --json")]
 pub(crate) struct SmallArgs {
-    /// Files.
+    /// Use this many files.
     #[arg(long, default_value_t = 5_000, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     files: u64,
 
-    /// Bytes of a file, at most 16MiB.
+    /// Use files of this size, at most 16MiB.
     #[arg(long, default_value = "4KiB", value_name = "SIZE", value_parser = parse_bytes)]
     size: u64,
 
-    /// Files in flight at once.
+    /// Transfer this many files concurrently.
     #[arg(long, default_value_t = 16, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
     clients: u16,
 
-    /// Directory in the cluster to work in.
+    /// Work in this cluster directory.
     #[arg(long, default_value = "/", value_name = "PATH", value_parser = parse_remote)]
     path: String,
 
@@ -53,18 +53,18 @@ pub(crate) struct SmallArgs {
     write: WriteArgs,
 }
 
-/// How fast small files go in and out.
+/// Results of the small-file benchmark.
 #[derive(Debug, Serialize)]
 struct SmallRecord {
-    /// How many files.
+    /// Number of files.
     files: u64,
-    /// Bytes of each.
+    /// Size of each file in bytes.
     bytes: u64,
-    /// Files in flight at once.
+    /// Number of files transferred concurrently.
     clients: u16,
-    /// When a file counted as stored.
+    /// Durability level of the uploads.
     durability: String,
-    /// What was measured, in this order.
+    /// Measurements, in the order they were taken.
     results: Vec<Measured>,
 }
 
@@ -73,9 +73,9 @@ struct SmallRecord {
 struct Measured {
     /// `put` or `get`.
     what: &'static str,
-    /// Files a second, all clients together.
+    /// Files per second across all clients.
     per_second: f64,
-    /// How long a file took.
+    /// Latency per file.
     #[serde(flatten)]
     latencies: LatencySummary,
 }

@@ -53,17 +53,17 @@ impl Latencies {
     }
 }
 
-/// What latencies come to, in milliseconds.
+/// Latency percentiles in milliseconds.
 #[derive(Debug, Clone, Copy, Serialize)]
 #[expect(clippy::struct_field_names, reason = "the unit is part of each name in the record")]
 pub(super) struct LatencySummary {
-    /// Half of the calls were faster.
+    /// Median latency in milliseconds.
     p50_ms: f64,
-    /// 99 of 100 calls were faster.
+    /// 99th percentile latency in milliseconds.
     p99_ms: f64,
-    /// 999 of 1000 calls were faster.
+    /// 99.9th percentile latency in milliseconds.
     p999_ms: f64,
-    /// The slowest.
+    /// Maximum latency in milliseconds.
     max_ms: f64,
 }
 

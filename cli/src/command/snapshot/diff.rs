@@ -13,24 +13,25 @@ use crate::session::Session;
 use crate::tree::remote_tree::joined;
 use crate::tree::sources::Outcomes;
 
-/// How something differs.
+/// The kind of difference.
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Change {
-    /// Only in the newer.
+    /// Exists only in the newer state.
     Added,
-    /// Only in the older.
+    /// Exists only in the older state.
     Removed,
-    /// A file with other bytes.
+    /// A file whose content differs.
     Modified,
 }
 
-/// Something that differs.
+/// A file or directory that differs.
 #[derive(Debug, Serialize)]
 struct DiffRecord {
-    /// `added`, `removed` or `modified`. What was renamed is removed and added.
+    /// `added`, `removed` or `modified`. A rename is reported as a removal and an addition.
     change: Change,
-    /// Below the directory, without a slash at the start. All that is below an added or removed directory is meant too.
+    /// Path relative to the directory, without a leading slash. An added or removed directory includes its whole
+    /// subtree.
     path: String,
     /// Whether it is a directory.
     directory: bool,

@@ -23,7 +23,7 @@ pub(crate) struct LsArgs {
     #[command(flatten)]
     directory: DirArgs,
 
-    /// Those of all directories below, too, with whole paths; asks for each directory.
+    /// List the snapshots of subdirectories recursively, with full paths; makes a request for each directory.
     #[arg(long, short = 'R', visible_short_alias = 'r')]
     recursive: bool,
 }
@@ -31,15 +31,15 @@ pub(crate) struct LsArgs {
 /// A snapshot.
 #[derive(Debug, Serialize)]
 struct SnapshotRecord {
-    /// Where it is read.
+    /// Path of the snapshot.
     path: String,
-    /// Its name.
+    /// Name of the snapshot.
     name: String,
-    /// When it was made, milliseconds since the Unix epoch.
+    /// Creation time in milliseconds since the Unix epoch.
     created_ms: u64,
-    /// Files in it.
+    /// Number of files in the snapshot.
     files: u64,
-    /// Bytes of these.
+    /// Total size of the files in bytes.
     bytes: u64,
     #[serde(skip)]
     shows_path: bool,

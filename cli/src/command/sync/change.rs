@@ -54,28 +54,28 @@ impl Job for Change {
     }
 }
 
-/// What was done, or would be.
+/// The action taken, or planned in a dry run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Action {
     Copy,
     Delete,
-    /// The content is the same; only the time of the copy was another.
+    /// The content was identical, and only the modification time of the copy differed.
     Time,
-    /// Nothing: content and time are the same.
+    /// No action: the content and modification time are identical.
     None,
 }
 
-/// A change that was made, or with `--dry-run` would be.
+/// A change that was made, or that `--dry-run` would make.
 #[derive(Debug, Serialize)]
 pub(super) struct ChangeRecord {
-    /// `copy`, `delete`, or `time`: the content was the same, and only the time of the copy another.
+    /// `copy`, `delete` or `time`. `time` means that the content was identical and only the modification time differed.
     pub(super) action: Action,
-    /// Its path below both directories.
+    /// Path relative to the source and target directories.
     pub(super) path: String,
-    /// Length of the file.
+    /// Length of the file in bytes.
     pub(super) bytes: u64,
-    /// How much of it was there already, left by an earlier try.
+    /// Bytes that an earlier attempt had already transferred.
     pub(super) saved_bytes: u64,
 }
 

@@ -16,24 +16,25 @@ use crate::output::size::counted;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
 
-/// Delete for good what is in your trash.
+/// Permanently delete the contents of your trash.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam trash empty
   doldam trash empty --older-than 3d")]
 pub(crate) struct EmptyArgs {
-    /// Only what was deleted longer ago than this, by the clocks of this machine and the namenode.
+    /// Delete only entries that have been in the trash for longer than this. The age compares this machine's clock with
+    /// the namenode's timestamps.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     older_than: Option<Duration>,
 }
 
-/// A trash with less in it.
+/// The result of emptying the trash.
 #[derive(Debug, Serialize)]
 struct EmptiedRecord {
-    /// The directory of your trash.
+    /// Path of your trash directory.
     path: String,
-    /// Folders that are gone; each holds what was deleted in one second.
+    /// Number of trash directories deleted; each contains the deletions of one second.
     folders: u64,
 }
 

@@ -14,7 +14,7 @@ use crate::session::Session;
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::usage::usage_of;
 
-/// List what you deleted, the oldest first: when, bytes, and where it was.
+/// List your trash, oldest first, with deletion time, size and original path.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -22,18 +22,18 @@ Examples:
   doldam trash ls --json | jq -r .trash_path")]
 pub(crate) struct LsArgs {}
 
-/// Something that was deleted.
+/// An entry in the trash.
 #[derive(Debug, Serialize)]
 struct TrashRecord {
-    /// Where it was.
+    /// Original path.
     path: String,
-    /// Where it is.
+    /// Path in the trash.
     trash_path: String,
-    /// When it was deleted, milliseconds since the Unix epoch.
+    /// Deletion time in milliseconds since the Unix epoch.
     deleted_ms: u64,
     /// `file` or `directory`.
     kind: FileKind,
-    /// Bytes of it, with all below.
+    /// Size in bytes, including the whole subtree of a directory.
     bytes: u64,
 }
 

@@ -23,32 +23,33 @@ use crate::tree::tree_change::CHANGES_MAX;
 /// all are held until then.
 const MATCHES_MAX: usize = 1_000_000;
 
-/// Bring back what you deleted.
+/// Restore files and directories from your trash.
 ///
-/// Of several deletions of one path the last one counts. Missing directories above it are made anew.
+/// If a path was deleted more than once, the most recent deletion is restored. Missing parent directories are
+/// recreated.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam trash restore /logs/app.log
-  doldam trash restore '/logs/*.gz'              what was deleted at paths that match
-  doldam trash restore /project/src              a part of a directory that was deleted
-  doldam trash restore /.trash/ann/2026-12-17T181051Z/a.csv     an older deletion, as `trash ls --json` names it")]
+  doldam trash restore '/logs/*.gz'              deleted files whose paths match
+  doldam trash restore /project/src              part of a deleted directory
+  doldam trash restore /.trash/ann/2026-12-17T181051Z/a.csv     an older deletion, from `trash ls --json`")]
 pub(crate) struct RestoreArgs {
-    /// Paths as they were, patterns of these, or paths in the trash.
+    /// Original paths, patterns that match original paths, or paths in the trash.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
     paths: Vec<String>,
 
-    /// Replace a file that is there by now.
+    /// Replace a file that now exists at the original path.
     #[arg(long, short = 'f')]
     overwrite: bool,
 }
 
-/// Something that is back.
+/// A restored file or directory.
 #[derive(Debug, Serialize)]
 struct RestoredRecord {
-    /// Where it is.
+    /// Restored path.
     path: String,
-    /// Where it was in the trash.
+    /// Former path in the trash.
     trash_path: String,
 }
 
