@@ -62,7 +62,7 @@ pub(crate) struct GlobalArgs {
     #[arg(long, short, global = true, action = clap::ArgAction::Count)]
     pub(crate) verbose: u8,
 
-    /// Send request traces to this OTLP/gRPC collector, such as `http://127.0.0.1:4317`.
+    /// Send request traces to this OTLP collector over gRPC, such as `http://127.0.0.1:4317`.
     #[cfg(feature = "otlp")]
     #[arg(long, global = true, env = OTLP_ENDPOINT_VARIABLE, value_name = "URL")]
     pub(crate) otlp: Option<String>,
