@@ -7,7 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use doldam_runtime::tasks::BackgroundTasks;
+use doldam_runtime::tasks::{BackgroundTasks, TaskFailure};
 
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
@@ -66,16 +66,26 @@ pub(crate) async fn serve(
     if signalled.is_some() {
         session.messages.note(&format!("{name}: stopping"));
     }
-    stop(tasks, signals).await?;
-    match tasks.first_failure() {
-        None => Ok(ExitCode::Done),
-        Some(failure) => Err(CommandError::Server {
-            what: format!("the {} failed: {}", failure.name, failure.cause),
-            next_step: "mend the cause, then start it again; what was acknowledged is kept"
-                .to_owned(),
-            source: None,
-        }),
-    }
+    let stopped = stop(tasks, signals).await;
+    outcome(name, signalled.is_some(), tasks.first_failure(), stopped)
+}
+
+/// A server succeeds only if a signal stopped it and nothing failed, before or during the stop.
+fn outcome(
+    name: &str,
+    is_signalled: bool,
+    failure: Option<TaskFailure>,
+    stopped: Result<(), CommandError>,
+) -> CommandResult {
+    let what = match failure {
+        // It comes first because it is often why the stop did not finish.
+        Some(failure) => format!("the {} failed: {}", failure.name, failure.cause),
+        None if is_signalled => return stopped.map(|()| ExitCode::Done),
+        None => format!("{name} stopped although it received no signal"),
+    };
+    let next_step =
+        "fix the cause, which the log describes, then start the server again".to_owned();
+    Err(CommandError::Server { what, next_step, source: None })
 }
 
 /// Stops everything; a second signal does not wait for it.
@@ -139,6 +149,23 @@ mod tests {
     #[error("cannot listen at 127.0.0.1:1")]
     struct CannotListen {
         source: io::Error,
+    }
+
+    #[test]
+    fn only_a_clean_stop_after_a_signal_succeeds() {
+        let failure = || Some(TaskFailure { name: "journal".into(), cause: "disk full".into() });
+        let late = || Err(CommandError::request("too late", "wait"));
+        assert_eq!(outcome("web", true, None, Ok(())).unwrap(), ExitCode::Done);
+        for (is_signalled, failure, stopped, text) in [
+            (false, None, Ok(()), "web stopped although it received no signal"),
+            (true, None, late(), "too late"),
+            (true, failure(), Ok(()), "the journal failed: disk full"),
+            (false, failure(), late(), "the journal failed: disk full"),
+        ] {
+            let error = outcome("web", is_signalled, failure, stopped).unwrap_err();
+            assert_eq!(error.one_line(), text);
+            assert_ne!(error.exit_code(), ExitCode::Done);
+        }
     }
 
     #[test]

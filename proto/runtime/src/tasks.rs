@@ -49,6 +49,13 @@ struct Shared {
     first_failure: Mutex<Option<TaskFailure>>,
 }
 
+impl Shared {
+    fn record_failure(&self, name: &str, cause: &str) {
+        let failure = || TaskFailure { name: name.to_owned(), cause: cause.to_owned() };
+        self.first_failure.lock().get_or_insert_with(failure);
+    }
+}
+
 /// Who runs, by the order of their start.
 #[derive(Debug, Default)]
 struct Running {
@@ -83,7 +90,14 @@ impl BackgroundTasks {
         self.shared.stopping.clone()
     }
 
-    /// Asks everything to stop, and does not wait.
+    /// Stops the server because its part `name` failed, and does not wait. The process then exits with an error.
+    pub fn fail(&self, name: &str, cause: &str) {
+        error!(task = %name, cause, "failed");
+        self.shared.record_failure(name, cause);
+        self.stop();
+    }
+
+    /// Asks everything to stop, and does not wait. For a stop that is caused by a failure, use [`fail`](Self::fail).
     pub fn stop(&self) {
         self.shared.stopping.cancel();
     }
@@ -212,7 +226,7 @@ impl BackgroundTasks {
         self.shared.abandoned.cancel();
     }
 
-    /// What stopped the server, if a critical task did.
+    /// The failure that stopped the server, if one did.
     pub fn first_failure(&self) -> Option<TaskFailure> {
         self.shared.first_failure.lock().clone()
     }
@@ -269,8 +283,7 @@ impl Watch {
     fn fail(&self, cause: &str) {
         error!(task = %self.name, cause, "failed");
         if self.critical {
-            let failure = TaskFailure { name: self.name.to_string(), cause: cause.to_owned() };
-            self.shared.first_failure.lock().get_or_insert(failure);
+            self.shared.record_failure(&self.name, cause);
         }
     }
 }
@@ -294,6 +307,9 @@ impl Drop for Watch {
     fn drop(&mut self) {
         if !self.ended && thread::panicking() {
             self.fail("panicked");
+        } else if !self.ended && self.critical && !self.shared.stopping.is_cancelled() {
+            // Not logged: a simulated kill ends every task this way. The CLI reports it.
+            self.shared.record_failure(&self.name, "it was dropped or could not be started");
         }
         self.shared.running.lock().names.remove(&self.id);
         if self.critical {

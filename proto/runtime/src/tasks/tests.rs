@@ -178,3 +178,22 @@ fn causes_are_told_in_one_line_and_once() {
     assert_eq!(with_causes(&full), "the journal has failed: no space left");
     assert_eq!(with_causes(&io::Error::other(full)), "the journal has failed: no space left");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_reported_failure_stops_the_server_and_the_first_one_is_kept() {
+    let tasks = BackgroundTasks::default();
+    tasks.fail("store", "damaged");
+    tasks.fail("journal", "closed");
+    assert!(tasks.stopping().is_cancelled());
+    assert_eq!(tasks.first_failure().unwrap().to_string(), "store: damaged");
+}
+
+#[test]
+fn a_critical_task_that_is_dropped_with_its_runtime_is_a_failure() {
+    let tasks = BackgroundTasks::default();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    runtime.block_on(async { tasks.spawn_critical("rpc", pending::<Result<(), Infallible>>()) });
+    drop(runtime);
+    assert!(tasks.stopping().is_cancelled());
+    assert_eq!(tasks.first_failure().unwrap().name, "rpc");
+}
