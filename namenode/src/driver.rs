@@ -16,8 +16,10 @@ mod durable_index;
 pub mod identity;
 mod open;
 mod queue;
+mod scrub;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod writer;
 
 use std::sync::Arc;
@@ -28,15 +30,16 @@ use doldam_proto::id::{BlockId, ClusterId, Epoch, Generation, JournalIndex, Node
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Caller, Command, Outcome, RequestId};
 use doldam_runtime::Seams;
-use doldam_runtime::tasks::BackgroundTasks;
+use doldam_runtime::tasks::{BackgroundTasks, with_causes};
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::{Notify, oneshot};
-use tracing::error;
 
 use self::durable_index::DurableIndex;
 pub use self::open::{DriverOptions, StartError};
 use self::queue::{Proposal, ProposalQueue, Refused};
+pub use self::scrub::{ScrubMetrics, ScrubOptions};
+pub use self::verify::{VerifiedDirectory, verify};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::tables::Tables;
 use crate::journal::JournalWriter;
@@ -239,20 +242,14 @@ impl Driver {
 
 impl Shared {
     /// The end: nothing is answered any more, and the process stops.
-    fn fail(&self, cause: &dyn std::error::Error) {
+    fn fail(&self, cause: &(dyn std::error::Error + 'static)) {
+        // First, so that the cause is on record before any thread ends as a consequence of it.
         if !self.failed.swap(true, Ordering::AcqRel) {
-            let mut whole = cause.to_string();
-            let mut source = cause.source();
-            while let Some(cause) = source {
-                whole = format!("{whole}: {cause}");
-                source = cause.source();
-            }
-            error!(cause = whole, "the namenode cannot go on and stops");
+            self.tasks.fail("namenode", &with_causes(cause));
         }
         self.queue.abandon();
         self.progress.fail();
         self.journal.close();
-        self.tasks.stop();
     }
 
     fn add_block_changes(&self, block_changes: &mut BlockChanges) {

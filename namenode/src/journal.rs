@@ -17,6 +17,9 @@
 //! Only one case is left open: the last batch, acknowledged in the milliseconds before a crash, of
 //! which the medium then lost whole sectors. The layout stands in `docs/formats.md`.
 //!
+//! **Covered damage.** Records that the checkpoint already contains are not needed. Damage that is confined to them is
+//! skipped and reported as [`CoveredDamage`].
+//!
 //! **A failed write or sync is final.** Nothing is retried, since a sync that succeeds later proves
 //! nothing; everything waiting and everything after is refused, and the process stops.
 //!
@@ -24,6 +27,9 @@
 //! [`SegmentKeeper`] want one each), and locking the folder.
 
 mod appender;
+mod covered;
+#[cfg(test)]
+mod covered_test;
 #[cfg(test)]
 mod crash_test;
 #[cfg(test)]
@@ -47,10 +53,12 @@ use std::time::Duration;
 
 use doldam_proto::id::JournalIndex;
 
+pub use self::covered::CoveredDamage;
 pub use self::group_commit::{AppendDone, CommitLoop, JournalWriter, OnBatch, WrittenBatch, start};
 pub use self::record::{Record, RecordRef};
 pub use self::replay::{CutTail, JournalEnd, Replay};
 pub use self::segment_allocator::SegmentKeeper;
+use crate::engine::tables::RECOVERY;
 
 /// Why the journal cannot go on.
 #[derive(Debug, thiserror::Error)]
@@ -65,10 +73,10 @@ pub enum JournalError {
         /// The system's words.
         source: io::Error,
     },
-    /// Records that were acknowledged cannot be read. Restore the folder, or the whole namenode,
-    /// from another copy: going on would lose them.
+    /// Acknowledged records that the checkpoint does not contain cannot be read.
     #[error(
-        "{path} is damaged at offset {offset}, where record {index} is expected: {what}",
+        "{path} is damaged at offset {offset}, where record {index} is expected: {what}. \
+         {RECOVERY}",
         path = path.display()
     )]
     Damaged {
@@ -96,7 +104,7 @@ pub enum JournalError {
     },
     /// Records that the state needs were removed, or belong to another state.
     #[error(
-        "{dir} holds no record before {first}, but the state needs all from {needed}",
+        "{dir} holds no record before {first}, but the state needs all from {needed}. {RECOVERY}",
         dir = dir.display()
     )]
     MissingStart {
@@ -110,7 +118,8 @@ pub enum JournalError {
     /// The state has records that the journal does not: segments were lost, or belong to another
     /// state.
     #[error(
-        "{dir} ends with record {last}, but the state already has those before {needed}",
+        "{dir} ends with record {last}, but the state already has those before {needed}. \
+         {RECOVERY}",
         dir = dir.display()
     )]
     MissingEnd {

@@ -9,17 +9,32 @@
 //! What a crash leaves is the last checkpoint. The owner replays the journal from
 //! [`Store::applied_index`] on.
 //!
-//! The store takes no locks and starts no threads: its owner shares it behind a lock of its own and
+//! Every page that is read from the database is verified against a checksum, so a read is either right or fails with
+//! [`StoreError::DamagedStore`]. A [`Scrubber`] verifies the pages that no request reads.
+//!
+//! The store starts no threads: its owner shares it behind a lock of its own and
 //! runs [`FlushJob`]s on a thread of its own. The layout on disk is in `docs/formats.md`.
 
 mod backend;
 mod checkpoint;
+mod checksums;
 #[cfg(test)]
 mod conformance_test;
+#[cfg(test)]
+mod crash_test;
+#[cfg(test)]
+mod damage_test;
 mod database;
+mod file;
+mod header;
+mod migration;
 mod overlay;
+mod scrub;
+#[cfg(test)]
+pub(crate) mod test_store;
 #[cfg(test)]
 mod tests;
+mod view;
 
 use std::cell::Cell;
 use std::ops::Bound;
@@ -34,8 +49,9 @@ pub use self::checkpoint::{
     CHECKPOINT_INTERVAL_DEFAULT, CheckpointPolicy, CheckpointStep, FlushJob, Flushed,
     OVERLAY_BYTES_DEFAULT, Retired, StoreLoad,
 };
-use self::database::{Database, Snapshot};
+use self::database::{Database, Snapshot, Verification};
 use self::overlay::{Entry, Overlay};
+pub use self::scrub::{ScrubStep, Scrubber};
 use crate::engine::tables::{Change, Changes, StoreError, Table, Tables, Visit};
 
 /// How much memory the database may use for pages it has read, unless told otherwise.
@@ -46,9 +62,8 @@ pub const CACHE_BYTES_DEFAULT: usize = 128 << 20;
 pub struct StoreOptions {
     /// Memory for pages of the database, read or about to be written.
     pub cache_bytes: usize,
-    /// Reads the whole database at the start and checks every page: finds damage of the medium
-    /// before anything is served, at the price of the time to read it. Without, a page that the
-    /// medium changed may be served as it is.
+    /// Verifies every page in use when the store opens, which reads the whole database. Otherwise each page is
+    /// verified when it is first read.
     pub check_at_open: bool,
 }
 
@@ -80,10 +95,58 @@ impl Store {
         dir: &Path,
         options: StoreOptions,
     ) -> Result<Self, StoreError> {
-        let database = Arc::new(Database::open(disk.as_ref(), dir, options)?);
+        Self::over(Database::open(disk, dir, options)?)
+    }
+
+    /// Adds page checksums to the store of a directory of format 1, after verifying it against redb's own checksums.
+    ///
+    /// The database file is not changed. Any existing checksum file is replaced: the previous release may have
+    /// changed the database since an interrupted migration.
+    ///
+    /// # Errors
+    /// If the database is damaged, or the disk fails or is full. The previous release can still use the store then.
+    pub fn migrate(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), StoreError> {
+        if has_file(disk, dir, file::TABLES_NAME)? {
+            migration::build_checksums(disk, dir)?;
+        }
+        Ok(())
+    }
+
+    /// Verifies every page in use and opens the store for reading, without changing any file. Commits stay in memory
+    /// and a checkpoint fails. No process may write to the store meanwhile.
+    ///
+    /// # Errors
+    /// If the store is missing, damaged or unreadable.
+    pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, StoreError> {
+        let checksums = has_file(disk, dir, file::CHECKSUMS_NAME)?.then_some(file::CHECKSUMS_NAME);
+        let verification = Verification::Full { checksums };
+        Self::over(Database::open_read_only(disk, dir, CACHE_BYTES_DEFAULT, verification)?)
+    }
+
+    /// As [`verify`](Self::verify), for a directory of format 1: uses only redb's own checksums.
+    ///
+    /// # Errors
+    /// If the store is missing, damaged or unreadable.
+    pub fn verify_unmigrated(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, StoreError> {
+        let verification = Verification::Full { checksums: None };
+        Self::over(Database::open_read_only(disk, dir, CACHE_BYTES_DEFAULT, verification)?)
+    }
+
+    fn over(database: Database) -> Result<Self, StoreError> {
+        let database = Arc::new(database);
         let snapshot = database.snapshot()?;
         let active = Overlay::after(snapshot.checkpointed);
         Ok(Self { database, snapshot, frozen: None, active })
+    }
+
+    /// The file whose copy of the header was damaged when the store opened, if any. The other copy was used.
+    pub fn damaged_header_copy(&self) -> Option<&Path> {
+        self.database.damaged_header_copy()
+    }
+
+    /// A scrubber at the start of a pass. It needs no lock on the store.
+    pub fn scrubber(&self) -> Scrubber {
+        Scrubber::new(Arc::clone(&self.database))
     }
 
     /// Makes the changes of the commands up to `index` part of the state. A crash loses them:
@@ -175,6 +238,11 @@ impl Store {
         }
         Ok(())
     }
+}
+
+fn has_file(disk: &Arc<dyn Disk>, dir: &Path, name: &str) -> Result<bool, StoreError> {
+    file::exists(disk.as_ref(), &dir.join(name))
+        .map_err(|cause| StoreError::Storage { what: "opening the database", source: cause.into() })
 }
 
 impl Tables for Store {

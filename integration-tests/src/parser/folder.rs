@@ -83,7 +83,7 @@ pub(super) fn folder_file_seeds() -> Vec<Vec<u8>> {
         with_checksum(VERSION_FILE, alone),
         with_checksum(SCRUB_FILE, scrub),
         text(NAMENODE_VERSION_FILE, namenode),
-        text(NAMENODE_VERSION_FILE, &namenode.replace("format 1", "format 2")),
+        text(NAMENODE_VERSION_FILE, &namenode.replace("format 1", "format 3")),
         text(REPLICA_NAME, "00000000000000ff_3_65536.blk"),
         text(REPLICA_NAME, "00000000000000ff_3.blk"),
     ]

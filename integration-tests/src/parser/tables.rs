@@ -1,5 +1,6 @@
 //! The namenode's state as a start finds it: records of its tables, and the file of its store.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Bound;
 use std::ops::ControlFlow;
@@ -176,9 +177,9 @@ pub(super) fn table_records_seeds() -> Vec<Vec<u8>> {
     vec![encode_entries(&state(false)), encode_entries(&state(true)), with_long_name()]
 }
 
-/// A store with the small namespace in it, as it lies on disk.
-fn store_file() -> &'static [u8] {
-    static FILE: OnceLock<Vec<u8>> = OnceLock::new();
+/// The database file and the checksum file of a store with the small namespace in it.
+fn store_files() -> &'static [Vec<u8>; 2] {
+    static FILE: OnceLock<[Vec<u8>; 2]> = OnceLock::new();
     FILE.get_or_init(|| {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
@@ -193,22 +194,23 @@ fn store_file() -> &'static [u8] {
         store.commit(changes, JournalIndex(9));
         store.checkpoint(JournalIndex(9)).expect("a checkpoint");
         drop(store);
-        fs::read(folder.path().join(STORE_FILE)).expect("the file that was just written")
+        [STORE_FILE, CHECKSUM_FILE].map(|name| fs::read(folder.path().join(name)).expect("a file"))
     })
 }
 
 const STORE_FILE: &str = "tables.redb";
+const CHECKSUM_FILE: &str = "tables.sums";
 const PATCHES_MAX: usize = 64;
 
 fn options(check_at_open: bool) -> StoreOptions {
     StoreOptions { cache_bytes: 1 << 20, check_at_open }
 }
 
-/// The file of the store with changes: whether to check it at the start, how much is cut off its end (in 4 KiB), then
-/// a place (u32) and a byte for each. It is opened and read, or refused.
+/// A damaged database file. The input holds flags (1: verify at the start, 2: no checksum file, as before a migration),
+/// how many pages to truncate, and then an offset (u32) and a byte for each change. Reads are right or refused.
 pub fn store_damage(bytes: &[u8]) {
     let Some(([check, cut], patches)) = bytes.split_first_chunk::<2>() else { return };
-    let mut file = store_file().to_vec();
+    let mut file = store_files()[0].clone();
     file.truncate(file.len().saturating_sub(usize::from(*cut) * 4096));
     for patch in patches.as_chunks::<5>().0.iter().take(PATCHES_MAX) {
         let place = u32::from_le_bytes([patch[0], patch[1], patch[2], patch[3]]) as usize;
@@ -218,6 +220,9 @@ pub fn store_damage(bytes: &[u8]) {
     }
     in_empty_folder(|folder| {
         fs::write(folder.join(STORE_FILE), &file).expect("a folder in memory takes a file");
+        if check & 2 == 0 {
+            fs::write(folder.join(CHECKSUM_FILE), &store_files()[1]).expect("a writable directory");
+        }
         let _ = read_store(folder, check & 1 != 0);
     });
 }
@@ -225,8 +230,15 @@ pub fn store_damage(bytes: &[u8]) {
 fn read_store(folder: &std::path::Path, check_at_open: bool) -> Result<(), StoreError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let store = Store::open(&disk, folder, options(check_at_open))?;
+    // Without the checksum file, damage to redb's header can select the checkpoint before, which is empty.
+    let expected = if store.applied_index().0 == 0 { MemoryTables::new() } else { state(false) };
     for table in Table::ALL {
-        store.scan(table, Bound::Unbounded, &mut |_, _| ControlFlow::Continue(()))?;
+        let mut found = BTreeMap::new();
+        store.scan(table, Bound::Unbounded, &mut |key, value| {
+            found.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            ControlFlow::Continue(())
+        })?;
+        assert_eq!(&found, expected.entries(table), "{table:?}");
     }
     read_views(&store);
     Ok(())
@@ -256,7 +268,7 @@ mod tests {
             assert_eq!(invariant::check(&tables), []);
         }
         in_empty_folder(|folder| {
-            fs::write(folder.join(STORE_FILE), store_file()).unwrap();
+            fs::write(folder.join(STORE_FILE), &store_files()[0]).unwrap();
             read_store(folder, true).unwrap();
         });
     }

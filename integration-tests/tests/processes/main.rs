@@ -16,6 +16,7 @@ mod full_disk;
 mod http;
 mod kill_storm;
 mod lost_folder;
+mod metadata_damage;
 mod monitoring;
 mod partition;
 mod power_loss;

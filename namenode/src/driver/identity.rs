@@ -1,10 +1,10 @@
 //! Which cluster a namenode's folder belongs to.
 //!
-//! The file `VERSION` is written before anything else and never changed; its layout is in `docs/formats.md`:
+//! The file `VERSION` is written first and changed only by a migration. Its layout is in `docs/formats.md`:
 //!
 //! ```text
 //! doldam namenode
-//! format 1
+//! format 2
 //! cluster 0123456789abcdef0123456789abcdef
 //! ```
 
@@ -14,14 +14,20 @@ use std::path::Path;
 use doldam_proto::id::ClusterId;
 use doldam_runtime::disk::{Disk, read_file_bounded, write_file_durably};
 
+use crate::engine::tables::RECOVERY;
+
 /// Name of the file.
 pub const FILE_NAME: &str = "VERSION";
 /// What a crash leaves of the file while it is written.
 const UNFINISHED_NAME: &str = "VERSION.new";
+/// The root of a new ext4 file system contains it.
+const LOST_AND_FOUND: &str = "lost+found";
 /// What the first line says.
 const MAGIC: &str = "doldam namenode";
-/// The format this program reads and writes.
-pub const FORMAT: u32 = 1;
+/// The format that this program writes: the store has page checksums.
+pub const FORMAT: u32 = 2;
+/// The oldest format that this program migrates.
+const FORMAT_MIN: u32 = 1;
 const FILE_BYTES_MAX: u64 = 4096;
 
 /// Why a folder cannot be used.
@@ -31,7 +37,7 @@ pub enum IdentityError {
     #[error("cannot read or write the identity of the namenode")]
     Io(#[from] io::Error),
     /// The file is not what it should be.
-    #[error("the file {FILE_NAME} is damaged: {what}")]
+    #[error("the file {FILE_NAME} is damaged: {what}. {RECOVERY}")]
     Damaged {
         /// What is wrong.
         what: String,
@@ -42,12 +48,41 @@ pub enum IdentityError {
         /// What the file says.
         found: u32,
     },
+    /// The directory was never formatted.
+    #[error("it has no file {FILE_NAME}; check the path, and that its disk is mounted")]
+    Missing,
     /// Something is in the folder that is not Doldam's, or `VERSION` was lost.
     #[error("the folder is not empty and has no file {FILE_NAME}: it holds {found}")]
     Foreign {
         /// The first such name.
         found: String,
     },
+}
+
+/// The content of `VERSION`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Identity {
+    /// The cluster that the directory belongs to.
+    pub cluster: ClusterId,
+    /// The format of the directory. It needs a migration if this is less than [`FORMAT`].
+    pub format: u32,
+}
+
+/// The identity of the directory `dir`, or `None` if it has none.
+///
+/// # Errors
+/// If the file is damaged, unreadable or of an unknown format.
+pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, IdentityError> {
+    let path = dir.join(FILE_NAME);
+    if disk.file_bytes(&path)?.is_none() {
+        return Ok(None);
+    }
+    parse(&read_file_bounded(disk, &path, FILE_BYTES_MAX)?).map(Some)
+}
+
+/// Atomically records that `dir` belongs to `cluster` and has the current format.
+pub(super) fn write(disk: &dyn Disk, dir: &Path, cluster: ClusterId) -> Result<(), IdentityError> {
+    Ok(write_file_durably(disk, &dir.join(FILE_NAME), text(cluster).as_bytes())?)
 }
 
 /// The cluster whose namenode has the folder `dir`; `choose` names it if the folder is new. Names in `known` may be
@@ -61,17 +96,16 @@ pub fn open(
     known: &[&str],
     choose: impl FnOnce() -> ClusterId,
 ) -> Result<ClusterId, IdentityError> {
-    let path = dir.join(FILE_NAME);
-    if disk.file_bytes(&path)?.is_some() {
-        let bytes = read_file_bounded(disk, &path, FILE_BYTES_MAX)?;
-        return parse(&bytes);
+    if let Some(identity) = read(disk, dir)? {
+        return Ok(identity.cluster);
     }
-    let is_known = |name: &str| name == UNFINISHED_NAME || known.contains(&name);
+    let is_known =
+        |name: &str| [UNFINISHED_NAME, LOST_AND_FOUND].contains(&name) || known.contains(&name);
     if let Some(entry) = disk.list(dir)?.into_iter().find(|entry| !is_known(&entry.name)) {
         return Err(IdentityError::Foreign { found: entry.name });
     }
     let cluster = choose();
-    write_file_durably(disk, &path, text(cluster).as_bytes())?;
+    write(disk, dir, cluster)?;
     Ok(cluster)
 }
 
@@ -79,7 +113,7 @@ fn text(cluster: ClusterId) -> String {
     format!("{MAGIC}\nformat {FORMAT}\ncluster {cluster}\n")
 }
 
-fn parse(bytes: &[u8]) -> Result<ClusterId, IdentityError> {
+fn parse(bytes: &[u8]) -> Result<Identity, IdentityError> {
     let damaged = |what: &str| IdentityError::Damaged { what: what.to_owned() };
     let text = std::str::from_utf8(bytes).map_err(|_| damaged("it is no text"))?;
     let mut lines = text.lines();
@@ -89,13 +123,13 @@ fn parse(bytes: &[u8]) -> Result<ClusterId, IdentityError> {
     let format = lines.next().and_then(|line| line.strip_prefix("format "));
     let found =
         format.and_then(|format| format.parse().ok()).ok_or_else(|| damaged("no format"))?;
-    if found != FORMAT {
+    if !(FORMAT_MIN..=FORMAT).contains(&found) {
         return Err(IdentityError::UnknownFormat { found });
     }
     let cluster = lines.next().and_then(|line| line.strip_prefix("cluster "));
     let cluster = cluster.and_then(ClusterId::from_hex).ok_or_else(|| damaged("no cluster id"))?;
     match lines.next() {
-        None => Ok(cluster),
+        None => Ok(Identity { cluster, format: found }),
         Some(_) => Err(damaged("more lines than it should have")),
     }
 }
@@ -132,14 +166,14 @@ mod tests {
     #[test]
     fn every_change_of_a_byte_is_noticed_or_harmless() {
         let good = text(CLUSTER).into_bytes();
-        assert_eq!(parse(&good).unwrap(), CLUSTER);
+        assert_eq!(parse(&good).unwrap(), Identity { cluster: CLUSTER, format: FORMAT });
         assert!(parse(&good[..good.len() - 2]).is_err());
         for position in 0..good.len() - 34 {
             let mut bad = good.clone();
             bad[position] ^= 0x02;
             assert!(parse(&bad).is_err(), "{position}");
         }
-        let newer = text(CLUSTER).replace("format 1", "format 2");
-        assert!(matches!(parse(newer.as_bytes()), Err(IdentityError::UnknownFormat { found: 2 })));
+        let newer = text(CLUSTER).replace("format 2", "format 3");
+        assert!(matches!(parse(newer.as_bytes()), Err(IdentityError::UnknownFormat { found: 3 })));
     }
 }

@@ -12,7 +12,7 @@ use doldam_proto::id::{ClusterId, Epoch, JournalIndex};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Caller, Command, CountTotalsCommand, FormatCommand, outcome};
 use doldam_runtime::Seams;
-use doldam_runtime::disk::{DirLock, create_dir_durably};
+use doldam_runtime::disk::{DirLock, Disk, create_dir_durably};
 use doldam_runtime::tasks::{BackgroundTasks, inline, with_causes};
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
@@ -21,21 +21,22 @@ use tracing::{info, warn};
 
 use super::checkpoint::{checkpoints, policy};
 use super::durable_index::DurableIndex;
-use super::identity::{self, IdentityError};
+use super::identity::{self, Identity, IdentityError};
 use super::queue::ProposalQueue;
+use super::scrub::{self, ScrubMetrics, ScrubOptions};
 use super::{BlockChanges, Driver, Shared, writer};
 use crate::engine::namespace::{apply_again, view};
-use crate::engine::tables::StoreError;
-use crate::journal::{self, JournalEnd, JournalError, JournalOptions, Replay};
+use crate::engine::tables::{RECOVERY, StoreError};
+use crate::journal::{self, JournalEnd, JournalError, JournalOptions, RecordRef, Replay};
 use crate::metrics::Metrics;
 use crate::store::{Store, StoreOptions};
 
 /// Folder of the journal's segments.
-const JOURNAL_DIR: &str = "journal";
+pub(super) const JOURNAL_DIR: &str = "journal";
 /// Folder of the metadata store.
-const STORE_DIR: &str = "store";
+pub(super) const STORE_DIR: &str = "store";
 /// File by which a folder is locked.
-const LOCK_FILE: &str = "LOCK";
+pub(super) const LOCK_FILE: &str = "LOCK";
 /// Inodes counted by one command.
 const INODES_AT_ONCE: u32 = 10_000;
 /// Epochs are up to so far apart, by chance: a folder that is started from an old copy must not take that of a run
@@ -59,6 +60,12 @@ pub struct DriverOptions {
     pub journal: JournalOptions,
     /// Whose the root directory of a new namespace is; everybody's without.
     pub founder: Option<Caller>,
+    /// Whether a directory without a namespace is formatted as a new cluster. Otherwise the start fails.
+    pub allow_format: bool,
+    /// Settings of the background scrub of the store.
+    pub scrub: ScrubOptions,
+    /// Where the scrub reports. The default is not registered anywhere.
+    pub scrub_metrics: ScrubMetrics,
 }
 
 impl DriverOptions {
@@ -72,6 +79,9 @@ impl DriverOptions {
             proposals_max: 8192,
             journal: JournalOptions::default(),
             founder: None,
+            allow_format: true,
+            scrub: ScrubOptions::default(),
+            scrub_metrics: ScrubMetrics::default(),
         }
     }
 }
@@ -103,8 +113,22 @@ pub enum StartError {
         /// Why.
         source: IdentityError,
     },
+    /// The directory holds no namespace, and [`DriverOptions::allow_format`] is off.
+    #[error(
+        "{dir} holds no namespace, and formatting is disabled. Check the path, and that its disk is \
+         mounted. If the metadata is lost, restore a backup with `doldam admin restore FILE --dir DIR`. \
+         Enable formatting only to create a new cluster",
+        dir = dir.display()
+    )]
+    FormatDisabled {
+        /// The directory.
+        dir: PathBuf,
+    },
     /// Journal and `VERSION` are of different clusters.
-    #[error("the folder is of cluster {folder}, its state of cluster {state}")]
+    #[error(
+        "the file VERSION names cluster {folder}, but the store and journal belong to cluster {state}: \
+         VERSION is damaged, or the files come from different namenodes. {RECOVERY}"
+    )]
     MixedUp {
         /// What `VERSION` says.
         folder: ClusterId,
@@ -118,7 +142,7 @@ pub enum StartError {
     #[error("the journal cannot be used")]
     Journal(#[from] JournalError),
     /// A record that was acknowledged does not fit the state.
-    #[error("record {index} of the journal does not apply: {what}")]
+    #[error("record {index} of the journal does not apply: {what}. {RECOVERY}")]
     Replay {
         /// Which.
         index: JournalIndex,
@@ -137,7 +161,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+    pub(super) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Io { what, path, source }
     }
@@ -211,14 +235,25 @@ async fn open_in_thread(
 
 fn open(options: &DriverOptions, seams: &Seams) -> Result<Opened, StartError> {
     let (dir, disk) = (&options.dir, &seams.disk);
+    let unusable = |source| StartError::Identity { dir: dir.clone(), source };
+    let format_disabled = || StartError::FormatDisabled { dir: dir.clone() };
+    // Before anything is created: the directory may be the mount point of a disk that is not mounted.
+    if !options.allow_format && identity::read(disk.as_ref(), dir).map_err(unusable)?.is_none() {
+        return Err(format_disabled());
+    }
     create_dir_durably(disk.as_ref(), dir).map_err(StartError::io("creating", dir))?;
     let lock = disk.lock_dir(dir).map_err(|cause| match cause.kind() {
         io::ErrorKind::WouldBlock => StartError::InUse { dir: dir.clone() },
         _ => StartError::io("locking", dir)(cause),
     })?;
-    let new_id = || ClusterId(seams.random.next_id());
-    let cluster = identity::open(disk.as_ref(), dir, &[LOCK_FILE], new_id)
-        .map_err(|source| StartError::Identity { dir: dir.clone(), source })?;
+    let cluster = match identity::read(disk.as_ref(), dir).map_err(unusable)? {
+        Some(identity) if identity.format == identity::FORMAT => identity.cluster,
+        Some(identity) => migrate(disk, dir, identity)?,
+        None => {
+            let new_id = || ClusterId(seams.random.next_id());
+            identity::open(disk.as_ref(), dir, &[LOCK_FILE], new_id).map_err(unusable)?
+        }
+    };
     let [journal_dir, store_dir] = [JOURNAL_DIR, STORE_DIR].map(|name| dir.join(name));
     for folder in [&journal_dir, &store_dir] {
         create_dir_durably(disk.as_ref(), folder).map_err(StartError::io("creating", folder))?;
@@ -226,7 +261,33 @@ fn open(options: &DriverOptions, seams: &Seams) -> Result<Opened, StartError> {
     let store_options = StoreOptions { cache_bytes: options.cache_bytes, ..Default::default() };
     let mut store = Store::open(disk, &store_dir, store_options)?;
     let end = replay(&mut store, options, seams, &journal_dir)?;
+    if !options.allow_format && view::cluster_id(&store)?.is_none() {
+        return Err(format_disabled());
+    }
     Ok(Opened { lock, cluster, store, end })
+}
+
+/// Migrates a directory of format 1. Replacing `VERSION` commits the migration: until then the previous release can
+/// use the directory, and from then on it refuses to.
+fn migrate(disk: &Arc<dyn Disk>, dir: &Path, found: Identity) -> Result<ClusterId, StartError> {
+    let (from, to) = (found.format, identity::FORMAT);
+    info!(dir = %dir.display(), from, to, "migrating the directory; this verifies the whole store");
+    Store::migrate(disk, &dir.join(STORE_DIR))?;
+    identity::write(disk.as_ref(), dir, found.cluster)
+        .map_err(|source| StartError::Identity { dir: dir.to_owned(), source })?;
+    Ok(found.cluster)
+}
+
+/// Applies a journal record that follows the last command in `store`.
+pub(super) fn apply_record(store: &mut Store, record: RecordRef<'_>) -> Result<(), StartError> {
+    let index = record.index;
+    let refuse = |what: String| StartError::Replay { index, what };
+    let command = Command::decode(record.payload)
+        .map_err(|cause| refuse(format!("it does not decode: {cause}")))?;
+    let applied = apply_again(&*store, &command)?;
+    applied.outcome.map_err(|refusal| refuse(refusal.to_string()))?;
+    store.commit(applied.changes, index);
+    Ok(())
 }
 
 /// Applies what the journal has and the checkpoint has not.
@@ -240,16 +301,13 @@ fn replay(
     let checkpoint = store.applied_index();
     let mut replay = Replay::open(Arc::clone(&seams.disk), journal_dir, checkpoint.next())?;
     while let Some(record) = replay.next_record()? {
-        let index = record.index;
-        let refuse = |what: String| StartError::Replay { index, what };
-        let command = Command::decode(record.payload)
-            .map_err(|cause| refuse(format!("it does not decode: {cause}")))?;
-        let applied = apply_again(&*store, &command)?;
-        applied.outcome.map_err(|refusal| refuse(refusal.to_string()))?;
-        store.commit(applied.changes, index);
+        apply_record(store, record)?;
         if store.load().active_bytes >= options.overlay_bytes {
-            store.checkpoint(index)?;
+            store.checkpoint(store.applied_index())?;
         }
+    }
+    for damage in replay.covered_damage() {
+        warn!(%damage, "skipped damage in the journal");
     }
     let end = replay.finish()?;
     if let Some(cut) = end.cut_tail() {
@@ -311,6 +369,7 @@ fn start_threads(
         })
     };
     threads().map_err(failed)?;
+    start_scrub(&shared, options);
     let stopping = tasks.stopping();
     tasks.spawn("driver stop", async move {
         stopping.cancelled().await;
@@ -319,6 +378,18 @@ fn start_threads(
         }
     });
     Ok(Driver { shared })
+}
+
+fn start_scrub(shared: &Shared, options: &DriverOptions) {
+    if options.scrub.bytes_per_second == 0 {
+        return;
+    }
+    let (scrubber, clock) = (shared.store.read().scrubber(), Arc::clone(&shared.seams.clock));
+    let scrubbing = scrub::run(scrubber, options.scrub, options.scrub_metrics.clone(), clock);
+    let stopping = shared.tasks.stopping();
+    shared.tasks.spawn_critical("store scrub", async move {
+        stopping.run_until_cancelled(scrubbing).await.unwrap_or(Ok(()))
+    });
 }
 
 /// As the last line of the log is to say it: a full disk, say, is some causes below the journal's failure.

@@ -2,6 +2,7 @@
 //! once, and nobody sees what is not durable.
 
 mod crash_test;
+mod damage_test;
 mod directory_test;
 mod durability_test;
 

@@ -96,6 +96,10 @@ impl Table {
     }
 }
 
+/// How to recover from damaged metadata. Every error that reports such damage ends with it.
+pub const RECOVERY: &str = "To recover, keep this directory and restore a backup into a new one with \
+                            `doldam admin restore FILE --dir DIR`";
+
 /// The store failed. The namenode stops: it must not answer from a state it cannot read.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -108,7 +112,7 @@ pub enum StoreError {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// A record that does not decode or contradicts another.
-    #[error("damaged metadata in table {table:?}: {what}")]
+    #[error("damaged metadata in table {table:?}: {what}. {RECOVERY}")]
     Damaged {
         /// Where.
         table: Table,
@@ -123,10 +127,10 @@ pub enum StoreError {
         /// What this program reads and writes.
         known: u64,
     },
-    /// The bookkeeping of the store itself is missing or does not decode.
-    #[error("the metadata store is damaged: {what}")]
+    /// A file of the store is damaged.
+    #[error("the metadata store is damaged: {what}. {RECOVERY}")]
     DamagedStore {
-        /// What is wrong.
+        /// The file, the offset and what is wrong there.
         what: String,
     },
 }

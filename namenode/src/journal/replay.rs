@@ -6,23 +6,30 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use doldam_proto::id::{Epoch, JournalIndex};
-use doldam_runtime::disk::Disk;
+use doldam_runtime::disk::{Disk, OpenMode};
 
 use super::JournalError;
+use super::covered::{self, CoveredDamage, Resume};
 use super::record::{self, AtBody, AtHeader, HEADER_BYTES, Header, RecordRef};
-use super::segment::{self, RECORDS_START, Segment};
+use super::segment::{RECORDS_START, Segment};
 use super::tail::{self, Stop, Tail};
 use super::window::Window;
+
+/// Most [`CoveredDamage`] that is reported.
+const COVERED_DAMAGE_MAX: usize = 100;
 
 /// Streams the records of a journal. Call [`next_record`](Self::next_record) until it has none,
 /// then [`finish`](Self::finish).
 pub struct Replay {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
+    mode: OpenMode,
     /// The first record the caller wants.
     from: JournalIndex,
     /// Number and first record of every segment.
     segments: Vec<(u64, JournalIndex)>,
+    /// Place in `segments` of the oldest one that can be read, as can all after it.
+    oldest_readable: usize,
     /// Place in `segments` of the one being read.
     current: usize,
     /// `None` if the journal is empty.
@@ -40,6 +47,7 @@ pub struct Replay {
     last_index: JournalIndex,
     last_epoch: Epoch,
     cut: Option<CutTail>,
+    covered_damage: Vec<CoveredDamage>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -124,7 +132,36 @@ impl Replay {
     /// does not have the records that the state needs, or lacks some that the state has. Nothing
     /// was changed then.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, from: JournalIndex) -> Result<Self, JournalError> {
-        let segments = read_headers(disk.as_ref(), dir)?;
+        let mut replay = Self::at_end(disk, dir, from, OpenMode::Write)?;
+        replay.mend_end()?;
+        let needed = replay.segments.partition_point(|(_, first)| *first <= from);
+        replay.go_to(needed.saturating_sub(1))?;
+        Ok(replay)
+    }
+
+    /// As [`open`](Self::open), but changes nothing and also checks the segments before `from`. The result is for
+    /// reading only.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub fn inspect(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        from: JournalIndex,
+    ) -> Result<Self, JournalError> {
+        let mut replay = Self::at_end(disk, dir, from, OpenMode::Read)?;
+        replay.go_to(replay.oldest_readable)?;
+        Ok(replay)
+    }
+
+    fn at_end(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        from: JournalIndex,
+        mode: OpenMode,
+    ) -> Result<Self, JournalError> {
+        let covered::Listing { segments, oldest_readable, damage } =
+            covered::read_headers(disk.as_ref(), dir, from, mode)?;
         let dir = dir.to_owned();
         if let Some((_, first)) = segments.first().copied()
             && first > from
@@ -134,7 +171,9 @@ impl Replay {
         let mut replay = Self {
             disk,
             dir,
+            mode,
             from,
+            oldest_readable,
             current: segments.len().saturating_sub(1),
             segments,
             segment: None,
@@ -148,10 +187,9 @@ impl Replay {
             last_index: JournalIndex(0),
             last_epoch: Epoch(0),
             cut: None,
+            covered_damage: damage.into_iter().collect(),
         };
         replay.find_end()?;
-        replay.mend_end()?;
-        replay.go_to_start()?;
         Ok(replay)
     }
 
@@ -191,16 +229,17 @@ impl Replay {
         Ok(())
     }
 
-    fn go_to_start(&mut self) -> Result<(), JournalError> {
+    fn go_to(&mut self, place: usize) -> Result<(), JournalError> {
         if self.segments.is_empty() {
             return Ok(());
         }
         self.epoch = Epoch(0);
-        self.enter(self.segments.partition_point(|(_, first)| *first <= self.from) - 1)
+        self.enter(place)
     }
 
     fn enter(&mut self, place: usize) -> Result<(), JournalError> {
-        let segment = Segment::open(self.disk.as_ref(), &self.dir, self.segments[place].0)?;
+        let segment =
+            Segment::open(self.disk.as_ref(), &self.dir, self.segments[place].0, self.mode)?;
         self.current = place;
         self.expected = segment.header.first_index;
         self.epoch = self.epoch.max(segment.header.epoch);
@@ -215,6 +254,11 @@ impl Replay {
     /// The last record there is.
     pub const fn last_index(&self) -> JournalIndex {
         self.last_index
+    }
+
+    /// The damage skipped so far. It affects only records before `from`.
+    pub fn covered_damage(&self) -> &[CoveredDamage] {
+        &self.covered_damage
     }
 
     /// The next record, or `None` at the end of the journal.
@@ -242,27 +286,62 @@ impl Replay {
                 return Ok(None);
             }
             let stop = match read_record(segment, &mut self.window, self.position)? {
-                Ok(header) => {
-                    self.check_sequence(&header)?;
-                    return Ok(Some(self.advance(header)));
-                }
+                Ok(header) => match self.sequence_error(&header) {
+                    None => return Ok(Some(self.advance(header))),
+                    Some(what) if self.skip_covered(Stop::Damaged(what))? => continue,
+                    Some(what) => return Err(self.damaged(what)),
+                },
                 Err(stop) => stop,
             };
-            match next {
-                Some((_, first)) if first == self.expected => self.enter(self.current + 1)?,
-                Some(_) => {
-                    let what = match stop {
-                        Stop::Damaged(what) => what,
-                        Stop::Empty | Stop::Torn => "records before the next segment are missing",
-                    };
-                    return Err(self.damaged(what));
-                }
-                None => {
-                    let leftover = self.judge_tail(segment, stop)?;
-                    self.end = Some(End { position: self.position, leftover });
-                }
+            if next.is_some_and(|(_, first)| first == self.expected) {
+                self.enter(self.current + 1)?;
+            } else if self.skip_covered(stop)? {
+                // Reading continues after the damage.
+            } else if next.is_some() {
+                return Err(self.damaged(match stop {
+                    Stop::Damaged(what) => what,
+                    Stop::Empty | Stop::Torn => "records before the next segment are missing",
+                }));
+            } else {
+                let leftover = self.judge_tail(stop)?;
+                self.end = Some(End { position: self.position, leftover });
             }
         }
+    }
+
+    /// Moves past the unreadable record at `position`, if provably no record from `from` on is lost by that.
+    fn skip_covered(&mut self, stop: Stop) -> Result<bool, JournalError> {
+        let Some(segment) = self.segment.as_ref().filter(|_| self.expected < self.from) else {
+            return Ok(false);
+        };
+        let next_first = self.segments.get(self.current + 1).map(|(_, first)| *first);
+        let (position, index) =
+            match covered::resume(segment, &mut self.window, self.position, self.expected)? {
+                Resume::At { position, index } => (position, index),
+                Resume::Nothing { end } => {
+                    // The damage reaches the end of the segment. Something else must say which records it held.
+                    let is_last_covered = self.acknowledged.next() == self.from
+                        || (matches!(stop, Stop::Damaged(_)) && self.expected.next() == self.from);
+                    match (next_first, self.end) {
+                        (Some(first), _) => (end, first),
+                        // The first reading decided, and may have erased the torn record that it resumed at.
+                        (None, Some(found)) => (found.position, self.last_index.next()),
+                        (None, None) if is_last_covered => (end, self.from),
+                        (None, None) => return Ok(false),
+                    }
+                }
+            };
+        if index <= self.expected || index > next_first.map_or(self.from, |it| it.min(self.from)) {
+            return Ok(false);
+        }
+        // The newest segment is read twice. The first time only finds its end.
+        if self.end.is_some() && self.covered_damage.len() < COVERED_DAMAGE_MAX {
+            let what = format!("records {} to {} cannot be read", self.expected, index.0 - 1);
+            let (path, offset) = (segment.path.clone(), self.position);
+            self.covered_damage.push(CoveredDamage { path, offset, what });
+        }
+        (self.position, self.expected) = (position, index);
+        Ok(true)
     }
 
     fn advance(&mut self, header: Header) -> Header {
@@ -276,14 +355,12 @@ impl Replay {
         header
     }
 
-    fn check_sequence(&self, header: &Header) -> Result<(), JournalError> {
+    fn sequence_error(&self, header: &Header) -> Option<&'static str> {
         if header.index != self.expected {
-            return Err(self.damaged("another record stands in its place"));
+            return Some("another record stands in its place");
         }
-        if header.epoch < self.epoch {
-            return Err(self.damaged("the record is of an earlier epoch than the one before"));
-        }
-        Ok(())
+        (header.epoch < self.epoch)
+            .then_some("the record is of an earlier epoch than the one before")
     }
 
     fn damaged(&self, what: &'static str) -> JournalError {
@@ -291,7 +368,8 @@ impl Replay {
         JournalError::damaged(path, self.position, self.expected, what)
     }
 
-    fn judge_tail(&self, segment: &Segment, stop: Stop) -> Result<u64, JournalError> {
+    fn judge_tail(&self, stop: Stop) -> Result<u64, JournalError> {
+        let Some(segment) = &self.segment else { unreachable!("a tail is part of a segment") };
         if segment.mark.sealed {
             let what = "the segment was sealed, but there is no next one";
             return Err(self.damaged(what));
@@ -318,28 +396,6 @@ impl Replay {
             cut: self.cut,
         })
     }
-}
-
-/// Number and first record of each segment, in order and without gaps.
-fn read_headers(disk: &dyn Disk, dir: &Path) -> Result<Vec<(u64, JournalIndex)>, JournalError> {
-    let mut segments: Vec<(u64, JournalIndex)> = Vec::new();
-    for number in segment::list(disk, dir)? {
-        let first_index = Segment::open(disk, dir, number)?.header.first_index;
-        if let Some((before, first_before)) = segments.last() {
-            if number != before + 1 {
-                let missing = segment::path_of(dir, before + 1);
-                let what = "the segment is missing";
-                return Err(JournalError::damaged(&missing, 0, *first_before, what));
-            }
-            if first_index < *first_before {
-                let path = segment::path_of(dir, number);
-                let what = "the segment begins before the one before it";
-                return Err(JournalError::damaged(&path, 0, first_index, what));
-            }
-        }
-        segments.push((number, first_index));
-    }
-    Ok(segments)
 }
 
 /// Reads and checks the record at `position`, or says why there is none.

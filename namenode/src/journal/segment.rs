@@ -159,9 +159,14 @@ impl std::fmt::Debug for Segment {
 
 impl Segment {
     /// Opens the segment `number` and checks its header and length.
-    pub(super) fn open(disk: &dyn Disk, dir: &Path, number: u64) -> Result<Self, JournalError> {
+    pub(super) fn open(
+        disk: &dyn Disk,
+        dir: &Path,
+        number: u64,
+        mode: OpenMode,
+    ) -> Result<Self, JournalError> {
         let path = path_of(dir, number);
-        let file = disk.open(&path, OpenMode::Write).map_err(JournalError::io("opening", &path))?;
+        let file = disk.open(&path, mode).map_err(JournalError::io("opening", &path))?;
         let bytes = file.len().map_err(JournalError::io("measuring", &path))?;
         if bytes < RECORDS_START {
             return Err(JournalError::damaged(
@@ -261,14 +266,14 @@ impl Prepared {
     }
 }
 
-/// The numbers of the segments in `dir`, in order. Removes what a crash left of segments in
-/// preparation.
-pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, JournalError> {
+/// The numbers of the segments in `dir`, in order. In `OpenMode::Write`, removes the unfinished segments that a crash
+/// left.
+pub(super) fn list(disk: &dyn Disk, dir: &Path, mode: OpenMode) -> Result<Vec<u64>, JournalError> {
     let mut numbers = Vec::new();
     for entry in disk.list(dir).map_err(JournalError::io("listing", dir))? {
         if let Some(number) = number_of(&entry.name) {
             numbers.push(number);
-        } else if entry.name.ends_with(SPARE_SUFFIX) {
+        } else if mode == OpenMode::Write && entry.name.ends_with(SPARE_SUFFIX) {
             let path = dir.join(&entry.name);
             disk.remove_file(&path).map_err(JournalError::io("removing", &path))?;
         }

@@ -49,6 +49,19 @@ struct Faults {
     failed: bool,
     /// How many syncs there were.
     syncs: u64,
+    /// How many changes succeed before all fail, and with which error.
+    changes_left: Option<(u64, ErrorKind)>,
+}
+
+impl Faults {
+    fn count_change(&mut self) -> io::Result<()> {
+        match &mut self.changes_left {
+            Some((0, kind)) => return Err((*kind).into()),
+            Some((left, _)) => *left -= 1,
+            None => {}
+        }
+        Ok(())
+    }
 }
 
 #[derive(Default)]
@@ -137,6 +150,43 @@ impl CrashDisk {
             unsynced_names: Vec::new(),
         };
         Arc::new(Self { state: Mutex::new(state), faults: Arc::default() })
+    }
+
+    /// Another disk with everything that can be read from this one, all of it durable.
+    pub(crate) fn copy(&self) -> Arc<Self> {
+        let state = self.state.lock();
+        let copy = |content: &Mutex<Content>| {
+            let current = content.lock().current.clone();
+            Arc::new(Mutex::new(Content {
+                durable: current.clone(),
+                current,
+                unsynced: Vec::new(),
+            }))
+        };
+        let names: BTreeMap<_, _> =
+            state.names.iter().map(|(path, content)| (path.clone(), copy(content))).collect();
+        let state = State {
+            folders: state.folders.clone(),
+            durable_names: names.clone(),
+            names,
+            unsynced_names: Vec::new(),
+        };
+        Arc::new(Self { state: Mutex::new(state), faults: Arc::default() })
+    }
+
+    /// After `count` more writes, syncs or changes of names, all of them fail with `kind`. With `StorageFull`, files
+    /// can still be removed.
+    pub(crate) fn fail_after_changes(&self, count: u64, kind: ErrorKind) {
+        self.faults.lock().changes_left = Some((count, kind));
+    }
+
+    /// Durably flips one bit of the byte at `offset`. A second call restores it.
+    pub(crate) fn flip(&self, path: &Path, offset: usize) {
+        let content = Arc::clone(&self.state.lock().names[path]);
+        let Content { current, durable, .. } = &mut *content.lock();
+        for byte in [current.get_mut(offset), durable.get_mut(offset)].into_iter().flatten() {
+            *byte ^= 1 << (offset % 8);
+        }
     }
 
     /// After `count` more syncs one fails, and all writes and syncs after it.
@@ -229,6 +279,7 @@ impl Disk for CrashDisk {
         let content = match (mode, state.names.get(path)) {
             (OpenMode::CreateNew, Some(_)) => return Err(ErrorKind::AlreadyExists.into()),
             (OpenMode::CreateNew, None) => {
+                self.faults.lock().count_change()?;
                 let content = Arc::<Mutex<Content>>::default();
                 state.change_name(NameChange::Set(path.to_owned(), Arc::clone(&content)));
                 content
@@ -241,6 +292,7 @@ impl Disk for CrashDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.faults.lock().count_change()?;
         let mut state = self.state.lock();
         let content = state.names.get(from).cloned().ok_or(ErrorKind::NotFound)?;
         state.change_name(NameChange::Set(to.to_owned(), content));
@@ -252,6 +304,10 @@ impl Disk for CrashDisk {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
+        match self.faults.lock().count_change() {
+            Err(cause) if cause.kind() != ErrorKind::StorageFull => return Err(cause),
+            Ok(()) | Err(_) => {}
+        }
         let mut state = self.state.lock();
         if !state.names.contains_key(path) {
             return Err(ErrorKind::NotFound.into());
@@ -270,6 +326,7 @@ impl Disk for CrashDisk {
     }
 
     fn sync_dir(&self, _path: &Path) -> io::Result<()> {
+        self.faults.lock().count_change()?;
         let mut state = self.state.lock();
         state.durable_names = state.names.clone();
         state.unsynced_names.clear();
@@ -309,10 +366,11 @@ struct CrashFile {
 
 impl CrashFile {
     fn check_alive(&self) -> io::Result<()> {
-        if self.faults.lock().failed {
+        let mut faults = self.faults.lock();
+        if faults.failed {
             Err(io::Error::other("the disk has failed"))
         } else {
-            Ok(())
+            faults.count_change()
         }
     }
 

@@ -1,38 +1,164 @@
-//! The database's file as a [`DiskFile`], so that a simulated disk can stand below it.
+//! The storage backend under redb. It verifies every page that redb reads, because redb does not.
+//!
+//! redb reads and writes either its header, at offset 0, or whole aligned pages. It never overwrites a page that the
+//! last commit uses, and it commits in two phases: pages, sync, new root in the header, sync. The backend makes the
+//! checksums durable in the same sync as their pages. A crash can therefore leave a page that does not match its
+//! checksum only where the committed tree has no page, and redb writes such a page in full before it reads it.
 
-use std::fmt;
-use std::io;
+use std::io::{self, ErrorKind};
+use std::path::Path;
 
-use doldam_runtime::disk::DiskFile;
+use parking_lot::Mutex;
+use redb::StorageBackend;
 
-/// Adapts a file to the storage engine.
-pub(super) struct DiskBackend(pub(super) Box<dyn DiskFile>);
+use super::checksums::{self, Checksums};
+use super::file::{CHECKSUMS_NAME, PAGE_BYTES, StoreFile};
+use super::header::{self, COPY_BYTES, Chosen, Header, Location, REDB_HEADER_BYTES};
 
-impl fmt::Debug for DiskBackend {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("DiskBackend").finish_non_exhaustive()
+/// See the module.
+#[derive(Debug)]
+pub(super) struct CheckedBackend {
+    tables: StoreFile,
+    checksums: Checksums,
+    /// The copy of the header that counted when the files were opened.
+    source: Location,
+    other_is_damaged: bool,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// As last written.
+    header: Header,
+    /// redb's header, if redb has changed it since the last sync.
+    pending: Option<[u8; REDB_HEADER_BYTES]>,
+    /// The length that the database has at least after a crash.
+    durable_length: u64,
+}
+
+impl CheckedBackend {
+    /// Reads and checks the header, without writing. Call [`restore_header`](Self::restore_header) before any write.
+    pub(super) fn open(tables: StoreFile, checksums: Checksums) -> io::Result<Self> {
+        let (mut in_checksums, mut in_tables) = ([0; COPY_BYTES], [0; COPY_BYTES]);
+        checksums.file().read_padded(0, &mut in_checksums)?;
+        tables.read_padded(0, &mut in_tables)?;
+        let Chosen { header, source, other_is_damaged } =
+            header::choose(&in_checksums, &in_tables).map_err(|why| tables.damaged(0, why))?;
+        let (length, length_min) = (tables.len()?, header.length_min);
+        if length < length_min {
+            let why = format!("the file is truncated, it had at least {length_min} bytes");
+            return Err(tables.damaged(length, &why));
+        }
+        let state = Mutex::new(State { header, pending: None, durable_length: length_min });
+        Ok(Self { tables, checksums, source, other_is_damaged, state })
+    }
+
+    /// The file whose copy of the header failed its checksum, if any.
+    pub(super) fn damaged_header_copy(&self) -> Option<&Path> {
+        self.other_is_damaged.then(|| self.copies()[1].path())
+    }
+
+    /// Makes both copies of the header equal and durable, so that the next update can tear neither the last good copy
+    /// nor leave one behind by two versions. A copy that reads correctly may be left over from a failed sync.
+    pub(super) fn restore_header(&self) -> io::Result<()> {
+        let sector = self.state.lock().header.encode();
+        let [source, other] = self.copies();
+        source.sync_data()?;
+        [other, source].into_iter().try_for_each(|file| write_copy(file, &sector))
+    }
+
+    /// The file that the header was read from, then the other one.
+    const fn copies(&self) -> [&StoreFile; 2] {
+        match self.source {
+            Location::Checksums => [self.checksums.file(), &self.tables],
+            Location::Tables => [&self.tables, self.checksums.file()],
+        }
+    }
+
+    /// Writes the next version of the header. This syncs both files.
+    fn write_header(&self, state: &mut State, redb: &[u8; REDB_HEADER_BYTES]) -> io::Result<()> {
+        let sequence = state.header.sequence + 1;
+        state.header = Header { redb: *redb, sequence, length_min: state.durable_length };
+        let sector = state.header.encode();
+        write_copy(self.checksums.file(), &sector)?;
+        write_copy(&self.tables, &sector)
     }
 }
 
-/// Locking is left out: the namenode locks its whole folder.
-impl redb::StorageBackend for DiskBackend {
+fn write_copy(file: &StoreFile, sector: &[u8]) -> io::Result<()> {
+    file.write(0, sector)?;
+    file.sync_data()
+}
+
+/// The number of the first page of an access. Refuses any pattern that the checksums would not cover.
+pub(super) fn first_page(offset: u64, bytes: usize) -> io::Result<u64> {
+    let page_bytes = PAGE_BYTES as u64;
+    if offset == 0 || !offset.is_multiple_of(page_bytes) || !bytes.is_multiple_of(PAGE_BYTES) {
+        let why = format!("redb accessed {bytes} bytes at offset {offset}, which is not a page");
+        return Err(io::Error::new(ErrorKind::InvalidInput, why));
+    }
+    Ok(offset / page_bytes)
+}
+
+impl StorageBackend for CheckedBackend {
     fn len(&self) -> io::Result<u64> {
-        self.0.len()
+        self.tables.len()
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read_exact_at(out, offset)
+        if offset == 0 && out.len() <= REDB_HEADER_BYTES {
+            let state = self.state.lock();
+            out.copy_from_slice(&state.pending.unwrap_or(state.header.redb)[..out.len()]);
+            return Ok(());
+        }
+        let first = first_page(offset, out.len())?;
+        self.tables.read(offset, out)?;
+        for (page, number) in out.as_chunks::<PAGE_BYTES>().0.iter().zip(first..) {
+            if !self.checksums.matches(number, page)? {
+                let at = checksums::offset_of(number);
+                let why = format!(
+                    "the page does not match its checksum at offset {at} of {CHECKSUMS_NAME} \
+                     (if only {CHECKSUMS_NAME} is damaged, remove it and restart to rebuild it)"
+                );
+                return Err(self.tables.damaged(number * PAGE_BYTES as u64, &why));
+            }
+        }
+        Ok(())
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.0.set_len(bytes)
+        let mut state = self.state.lock();
+        state.durable_length = state.durable_length.min(bytes);
+        if bytes < state.header.length_min {
+            // The header must allow the shorter file first, or a crash would look like truncation.
+            let redb = state.header.redb;
+            self.write_header(&mut state, &redb)?;
+        }
+        self.tables.set_len(bytes)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        let mut state = self.state.lock();
+        let length = self.tables.len()?;
+        self.checksums.flush()?;
+        if let Some(redb) = state.pending.take() {
+            self.write_header(&mut state, &redb)?;
+        } else {
+            self.checksums.file().sync_data()?;
+            self.tables.sync_data()?;
+        }
+        state.durable_length = length;
+        Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write_all_at(data, offset)
+        if let (0, Ok(redb)) = (offset, data.try_into()) {
+            self.state.lock().pending = Some(redb);
+            return Ok(());
+        }
+        let first = first_page(offset, data.len())?;
+        self.tables.write(offset, data)?;
+        let mut pages = data.as_chunks::<PAGE_BYTES>().0.iter().zip(first..);
+        pages.try_for_each(|(page, number)| self.checksums.record(number, page))
     }
 }

@@ -9,25 +9,32 @@
 use std::fmt;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::{Disk, OpenMode};
-use redb::{ReadOnlyTable, ReadableDatabase, TableDefinition, TableError};
-use tracing::error;
+use parking_lot::{Mutex, MutexGuard};
+use redb::{ReadOnlyTable, ReadableDatabase, StorageBackend, TableDefinition, TableError};
+use tracing::{error, warn};
 
-use super::StoreOptions;
-use super::backend::DiskBackend;
+use super::backend::CheckedBackend;
+use super::checksums::Checksums;
+use super::file::{self, CHECKSUMS_NAME, Monitor, StoreFile, TABLES_NAME};
 use super::overlay::Overlay;
+use super::view::View;
+use super::{StoreOptions, migration};
 use crate::engine::tables::{Change, StoreError, Table, Visit};
 
-/// Name of the file in the store's folder.
-const FILE_NAME: &str = "tables.redb";
-/// The file while it is being created.
-const NEW_FILE_NAME: &str = "tables.redb.new";
+/// The database while it is being created.
+const UNFINISHED_NAME: &str = "tables.redb.new";
+/// The cache of checksums is this fraction of the page cache. It then covers 64 times as many pages.
+const CHECKSUM_CACHE_DIVISOR: usize = 16;
 /// Version of the layout; see `docs/formats.md`.
 const FORMAT_VERSION: u64 = 1;
+
+const OPENING: &str = "opening the database";
 
 const BOOKKEEPING: TableDefinition<'static, &'static str, u64> =
     TableDefinition::new("bookkeeping");
@@ -35,52 +42,171 @@ const KEY_FORMAT_VERSION: &str = "format_version";
 const KEY_APPLIED_INDEX: &str = "applied_index";
 const KEY_PREVIOUS_INDEX: &str = "previous_index";
 
-/// The database, open for as long as the store lives.
-#[derive(Debug)]
+/// What a read-only instance verifies.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Verification {
+    /// Each page when it is read.
+    OnRead,
+    /// In addition, every page in use against redb's own checksums, before the instance opens.
+    Full {
+        /// The name of the checksum file, if there is one.
+        checksums: Option<&'static str>,
+    },
+}
+
+/// One redb instance over the files of a store.
 pub(super) struct Database {
-    /// `None` only while it is being dropped.
+    /// `None` only while it is being opened or dropped.
     inner: Option<redb::Database>,
+    monitor: Arc<Monitor>,
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    damaged_header_copy: Option<PathBuf>,
+    /// Counts the checkpoints written. Held while one is being written.
+    checkpoints: Mutex<u64>,
+}
+
+impl fmt::Debug for Database {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Database").field("dir", &self.dir).finish_non_exhaustive()
+    }
 }
 
 impl Database {
-    /// Opens the database in `dir`, or creates it.
+    /// Opens the database in `dir`. Creates it, and its checksum file, if they do not exist.
     pub(super) fn open(
-        disk: &dyn Disk,
+        disk: &Arc<dyn Disk>,
         dir: &Path,
         options: StoreOptions,
     ) -> Result<Self, StoreError> {
-        let path = dir.join(FILE_NAME);
-        if disk.file_bytes(&path).map_err(failed("looking for the database"))?.is_none() {
-            create(disk, dir)?;
+        let monitor = Monitor::new(dir);
+        let exists = |name| monitor.run(OPENING, || file::exists(disk.as_ref(), &dir.join(name)));
+        if !exists(TABLES_NAME)? {
+            monitor.run("creating the database", || create(disk.as_ref(), dir, &monitor))?;
+            migration::build_checksums(disk, dir)?;
+        } else if !exists(CHECKSUMS_NAME)? {
+            warn!(dir = %dir.display(), "{CHECKSUMS_NAME} is missing; verifying the store to rebuild it");
+            migration::build_checksums(disk, dir)?;
         }
-        let file =
-            disk.open(&path, OpenMode::Write).map_err(failed("opening the database's file"))?;
-        let inner = guarded("opening the database", || {
+        let checksum_cache_bytes = options.cache_bytes / CHECKSUM_CACHE_DIVISOR;
+        let mut database = Self::unopened(disk, dir, monitor);
+        let backend = database.checked(CHECKSUMS_NAME, OpenMode::Write, checksum_cache_bytes)?;
+        if let Some(path) = database.damaged_header_copy() {
+            warn!(path = %path.display(), "rewriting a damaged copy of the store's header");
+        }
+        database.monitor.run(OPENING, || backend.restore_header())?;
+        database.start(backend, options.cache_bytes - checksum_cache_bytes, options.check_at_open)
+    }
+
+    /// Opens the database in `dir` without changing any file.
+    pub(super) fn open_read_only(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+        cache_bytes: usize,
+        verification: Verification,
+    ) -> Result<Self, StoreError> {
+        let mut database = Self::unopened(disk, dir, Monitor::new(dir));
+        let (checksums, is_full) = match verification {
+            Verification::OnRead => (Some(CHECKSUMS_NAME), false),
+            Verification::Full { checksums } => (checksums, true),
+        };
+        if let Some(name) = checksums {
+            let checksum_cache_bytes = cache_bytes / CHECKSUM_CACHE_DIVISOR;
+            let backend = database.checked(name, OpenMode::Read, checksum_cache_bytes)?;
+            return database.start(View::of(backend), cache_bytes, is_full);
+        }
+        let tables = database.file(TABLES_NAME, OpenMode::Read)?;
+        // redb would take an empty file for a new database.
+        database.monitor.run(OPENING, || tables.read(0, &mut [0]))?;
+        database.start(View::of(tables), cache_bytes, is_full)
+    }
+
+    /// A second instance, which reads every page from the files. It is valid until the next checkpoint.
+    pub(super) fn reopen_uncached(&self) -> Result<Self, StoreError> {
+        Self::open_read_only(&self.disk, &self.dir, 0, Verification::OnRead)
+    }
+
+    fn unopened(disk: &Arc<dyn Disk>, dir: &Path, monitor: Arc<Monitor>) -> Self {
+        Self {
+            inner: None,
+            monitor,
+            disk: Arc::clone(disk),
+            dir: dir.to_owned(),
+            damaged_header_copy: None,
+            checkpoints: Mutex::new(0),
+        }
+    }
+
+    fn file(&self, name: &str, mode: OpenMode) -> Result<StoreFile, StoreError> {
+        let path = self.dir.join(name);
+        self.monitor.run(OPENING, || StoreFile::open(self.disk.as_ref(), path, mode, &self.monitor))
+    }
+
+    fn checked(
+        &mut self,
+        checksums_name: &str,
+        mode: OpenMode,
+        cache_bytes: usize,
+    ) -> Result<CheckedBackend, StoreError> {
+        let tables = self.file(TABLES_NAME, mode)?;
+        let checksums = Checksums::new(self.file(checksums_name, mode)?, cache_bytes);
+        let backend = self.monitor.run(OPENING, || CheckedBackend::open(tables, checksums))?;
+        self.damaged_header_copy = backend.damaged_header_copy().map(Path::to_owned);
+        Ok(backend)
+    }
+
+    fn start(
+        mut self,
+        backend: impl StorageBackend,
+        cache_bytes: usize,
+        checks_integrity: bool,
+    ) -> Result<Self, StoreError> {
+        self.inner = Some(self.monitor.run(OPENING, || {
             redb::Builder::new()
-                .set_cache_size(options.cache_bytes)
-                .set_check_integrity_on_open(options.check_at_open)
-                .create_with_backend(DiskBackend(file))
-        })?;
-        Ok(Self { inner: Some(inner) })
+                .set_cache_size(cache_bytes)
+                .set_check_integrity_on_open(checks_integrity)
+                .create_with_backend(backend)
+        })?);
+        Ok(self)
+    }
+
+    /// The file whose copy of the header was damaged when this instance opened, if any.
+    pub(super) fn damaged_header_copy(&self) -> Option<&Path> {
+        self.damaged_header_copy.as_deref()
+    }
+
+    /// Bytes that this instance has read from the database file.
+    pub(super) fn bytes_read(&self) -> u64 {
+        self.monitor.bytes_read()
+    }
+
+    /// Waits for a running checkpoint and delays the next. The guard holds the number written so far.
+    pub(super) fn exclude_checkpoints(&self) -> MutexGuard<'_, u64> {
+        self.checkpoints.lock()
     }
 
     fn engine(&self) -> &redb::Database {
-        let Some(inner) = &self.inner else { unreachable!("only dropping takes it") };
+        let Some(inner) = &self.inner else { unreachable!("the database is open") };
         inner
     }
 
     /// The state as of the last flush.
     pub(super) fn snapshot(&self) -> Result<Snapshot, StoreError> {
-        const WHAT: &str = "beginning to read";
-        let transaction = guarded(WHAT, || self.engine().begin_read())?;
-        let numbers = guarded(WHAT, || transaction.open_table(BOOKKEEPING))?;
-        let found = number(&numbers, KEY_FORMAT_VERSION)?;
+        const WHAT: &str = "opening the tables";
+        let monitor = &self.monitor;
+        let transaction = monitor.run(WHAT, || self.engine().begin_read())?;
+        let numbers = monitor.run(WHAT, || transaction.open_table(BOOKKEEPING))?;
+        let number = |key: &str| {
+            let value = monitor.run(WHAT, || numbers.get(key).map(|it| it.map(|it| it.value())))?;
+            value.ok_or_else(|| monitor.damaged(&format!("the bookkeeping table has no {key}")))
+        };
+        let found = number(KEY_FORMAT_VERSION)?;
         if found != FORMAT_VERSION {
             return Err(StoreError::UnknownVersion { found, known: FORMAT_VERSION });
         }
         let mut tables = Vec::with_capacity(Table::COUNT);
         for table in Table::ALL {
-            tables.push(guarded(WHAT, || match transaction.open_table(definition(table)) {
+            tables.push(monitor.run(WHAT, || match transaction.open_table(definition(table)) {
                 Ok(open) => Ok(Some(open)),
                 Err(TableError::TableDoesNotExist(_)) => Ok(None),
                 Err(error) => Err(error),
@@ -88,8 +214,9 @@ impl Database {
         }
         Ok(Snapshot {
             tables,
-            checkpointed: JournalIndex(number(&numbers, KEY_APPLIED_INDEX)?),
-            previous: JournalIndex(number(&numbers, KEY_PREVIOUS_INDEX)?),
+            monitor: Arc::clone(monitor),
+            checkpointed: JournalIndex(number(KEY_APPLIED_INDEX)?),
+            previous: JournalIndex(number(KEY_PREVIOUS_INDEX)?),
         })
     }
 
@@ -99,28 +226,28 @@ impl Database {
         overlay: &Overlay,
         previous: JournalIndex,
     ) -> Result<(), StoreError> {
-        caught("writing a checkpoint", || self.write(overlay, previous))?
+        let mut checkpoints = self.checkpoints.lock();
+        *checkpoints += 1;
+        self.monitor.run("writing a checkpoint", || self.write(overlay, previous))
     }
 
-    fn write(&self, overlay: &Overlay, previous: JournalIndex) -> Result<(), StoreError> {
-        const WHAT: &str = "writing a checkpoint";
-        let mut transaction = self.engine().begin_write().map_err(failed(WHAT))?;
+    fn write(&self, overlay: &Overlay, previous: JournalIndex) -> Result<(), redb::Error> {
+        let mut transaction = self.engine().begin_write()?;
         transaction.set_quick_repair(true);
         for table in Table::ALL {
             let mut changes = overlay.range(table, Bound::Unbounded).peekable();
             if changes.peek().is_some() {
-                let mut open = transaction.open_table(definition(table)).map_err(failed(WHAT))?;
+                let mut open = transaction.open_table(definition(table))?;
                 for (key, entry) in changes {
                     match &entry.change {
                         Change::Put(value) => open.insert(key.as_ref(), value.as_ref()),
                         Change::Delete => open.remove(key.as_ref()),
-                    }
-                    .map_err(failed(WHAT))?;
+                    }?;
                 }
             }
         }
         set_numbers(&transaction, overlay.applied(), previous)?;
-        transaction.commit().map_err(failed(WHAT))
+        Ok(transaction.commit()?)
     }
 }
 
@@ -142,47 +269,38 @@ impl Drop for Database {
 
 struct Unwinding;
 
-/// Makes an empty database under another name first, so that a crash leaves all of it or none.
-fn create(disk: &dyn Disk, dir: &Path) -> Result<(), StoreError> {
-    const WHAT: &str = "creating the database";
-    let aside = dir.join(NEW_FILE_NAME);
-    if disk.file_bytes(&aside).map_err(failed(WHAT))?.is_some() {
-        disk.remove_file(&aside).map_err(failed(WHAT))?;
+/// Creates an empty database, without checksums, under another name first: a crash leaves all of it or none.
+fn create(disk: &dyn Disk, dir: &Path, monitor: &Arc<Monitor>) -> Result<(), redb::Error> {
+    if file::remove_if_present(disk, &dir.join(CHECKSUMS_NAME))? {
+        // It belongs to a database that was removed, and must not come back after a crash.
+        disk.sync_dir(dir)?;
     }
-    let file = disk.open(&aside, OpenMode::CreateNew).map_err(failed(WHAT))?;
-    let database =
-        redb::Builder::new().create_with_backend(DiskBackend(file)).map_err(failed(WHAT))?;
-    let mut transaction = database.begin_write().map_err(failed(WHAT))?;
+    let unfinished = dir.join(UNFINISHED_NAME);
+    file::remove_if_present(disk, &unfinished)?;
+    let file = StoreFile::open(disk, unfinished, OpenMode::CreateNew, monitor)?;
+    let database = redb::Builder::new().create_with_backend(file)?;
+    let mut transaction = database.begin_write()?;
     transaction.set_quick_repair(true);
     set_numbers(&transaction, JournalIndex(0), JournalIndex(0))?;
-    transaction.commit().map_err(failed(WHAT))?;
-    drop(database);
-    disk.rename(&aside, &dir.join(FILE_NAME)).map_err(failed(WHAT))?;
-    disk.sync_dir(dir).map_err(failed(WHAT))
+    transaction.commit()?;
+    database.close()?;
+    Ok(file::publish(disk, dir, UNFINISHED_NAME, TABLES_NAME)?)
 }
 
 fn set_numbers(
     transaction: &redb::WriteTransaction,
     applied: JournalIndex,
     previous: JournalIndex,
-) -> Result<(), StoreError> {
-    const WHAT: &str = "writing the bookkeeping";
-    let mut numbers = transaction.open_table(BOOKKEEPING).map_err(failed(WHAT))?;
+) -> Result<(), redb::Error> {
+    let mut numbers = transaction.open_table(BOOKKEEPING)?;
     for (key, value) in [
         (KEY_FORMAT_VERSION, FORMAT_VERSION),
         (KEY_APPLIED_INDEX, applied.0),
         (KEY_PREVIOUS_INDEX, previous.0),
     ] {
-        numbers.insert(key, value).map_err(failed(WHAT))?;
+        numbers.insert(key, value)?;
     }
     Ok(())
-}
-
-fn number(numbers: &ReadOnlyTable<&'static str, u64>, key: &str) -> Result<u64, StoreError> {
-    let value = guarded("reading the bookkeeping", || {
-        numbers.get(key).map(|value| value.map(|value| value.value()))
-    })?;
-    value.ok_or_else(|| StoreError::DamagedStore { what: format!("its bookkeeping has no {key}") })
 }
 
 /// The table's persistent name.
@@ -215,6 +333,7 @@ const fn definition(table: Table) -> TableDefinition<'static, &'static [u8], &'s
 pub(super) struct Snapshot {
     /// In order of [`Table::ALL`]; `None` where nothing was ever written.
     tables: Vec<Option<ReadOnlyTable<&'static [u8], &'static [u8]>>>,
+    monitor: Arc<Monitor>,
     /// The last command in it.
     pub(super) checkpointed: JournalIndex,
     /// The last command in the flush before.
@@ -233,7 +352,7 @@ impl fmt::Debug for Snapshot {
 impl Snapshot {
     pub(super) fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let Some(open) = &self.tables[table.index()] else { return Ok(None) };
-        guarded("reading a key", || {
+        self.monitor.run("reading a key", || {
             let value = open.get(key)?;
             Ok::<_, redb::StorageError>(value.map(|value| Bytes::copy_from_slice(value.value())))
         })
@@ -247,39 +366,16 @@ impl Snapshot {
     ) -> Result<(), StoreError> {
         const WHAT: &str = "scanning a table";
         let Some(open) = &self.tables[table.index()] else { return Ok(()) };
-        let mut entries = guarded(WHAT, || open.range::<&[u8]>((from, Bound::Unbounded)))?;
-        while let Some((key, value)) = guarded(WHAT, || entries.next().transpose())? {
-            let (key, value) =
-                guarded(WHAT, || Ok::<_, redb::StorageError>((key.value(), value.value())))?;
+        let mut entries =
+            self.monitor.run(WHAT, || open.range::<&[u8]>((from, Bound::Unbounded)))?;
+        while let Some((key, value)) = self.monitor.run(WHAT, || entries.next().transpose())? {
+            let (key, value) = self
+                .monitor
+                .run(WHAT, || Ok::<_, redb::StorageError>((key.value(), value.value())))?;
             if visit(key, value).is_break() {
                 break;
             }
         }
         Ok(())
     }
-}
-
-/// Runs `step` of the engine below, which may fail or come upon damage.
-fn guarded<T, E: std::error::Error + Send + Sync + 'static>(
-    what: &'static str,
-    step: impl FnOnce() -> Result<T, E>,
-) -> Result<T, StoreError> {
-    caught(what, step)?.map_err(failed(what))
-}
-
-/// Runs `step` of the engine below. It believes the pages it reads: over some that the medium changed it panics, and
-/// that is damage like any other, to be told and not to be guessed from a backtrace.
-fn caught<T>(what: &'static str, step: impl FnOnce() -> T) -> Result<T, StoreError> {
-    // Nothing of the engine is used again after this: whoever gets a `StoreError` stops.
-    catch_unwind(AssertUnwindSafe(step)).map_err(|panic| {
-        let said = panic.downcast_ref::<String>().map(String::as_str);
-        let said = said.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no word");
-        StoreError::DamagedStore { what: format!("{what} came upon pages that cannot be ({said})") }
-    })
-}
-
-fn failed<E: std::error::Error + Send + Sync + 'static>(
-    what: &'static str,
-) -> impl FnOnce(E) -> StoreError {
-    move |error| StoreError::Storage { what, source: Box::new(error) }
 }

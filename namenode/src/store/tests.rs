@@ -106,27 +106,12 @@ fn a_failed_flush_is_an_error_and_leaves_the_checkpoint_before() {
 }
 
 #[test]
-fn creating_survives_a_crash_at_every_sync() {
-    for syncs in 0..12 {
-        for seed in 0..8 {
-            let disk = CrashDisk::with_folder(FOLDER);
-            disk.fail_after_syncs(syncs, Fault::Power);
-            drop(open(&disk));
-            let disk = disk.after_crash(&SeededRandom::new(seed));
-            let store = open(&disk).unwrap();
-            assert_eq!(store.applied_index(), JournalIndex(0), "{syncs} syncs, seed {seed}");
-            assert_eq!(disk.paths().len(), 1);
-        }
-    }
-}
-
-#[test]
 fn a_file_that_is_no_database_is_refused() {
     let disk = CrashDisk::with_folder(FOLDER);
     drop(open(&disk).unwrap());
     let path = Path::new(FOLDER).join("tables.redb");
-    disk.damage(&path, |bytes| bytes[..64].fill(b'x'));
-    assert!(matches!(open(&disk), Err(StoreError::Storage { .. })));
+    disk.damage(&path, |bytes| bytes.fill(b'x'));
+    assert!(matches!(open(&disk), Err(StoreError::DamagedStore { .. })));
 }
 
 #[test]
@@ -145,11 +130,9 @@ fn a_changed_byte_is_found_when_every_page_is_checked() {
     let untouched = disk.bytes_of(&path);
     let mut refused = 0;
     for place in (0..untouched.len()).step_by(499) {
-        disk.damage(&path, |bytes| {
-            bytes.clone_from(&untouched);
-            bytes[place] ^= 0x10;
-        });
-        let disk = Arc::clone(&disk) as Arc<dyn Disk>;
+        let disk = disk.copy();
+        disk.flip(&path, place);
+        let disk = disk as Arc<dyn Disk>;
         let options = StoreOptions { check_at_open: true, ..SMALL };
         match Store::open(&disk, Path::new(FOLDER), options) {
             Ok(store) => assert_same(&store, &model),
@@ -191,7 +174,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => (any::<u8>(), any::<u8>()).prop_map(|(key, value)| Step::Commit(key % 16, value)),
         1 => Just(Step::Checkpoint),
-        2 => (0..4_u64, any::<u64>())
+        2 => (0..7_u64, any::<u64>())
             .prop_map(|(after_syncs, seed)| Step::CrashInCheckpoint { after_syncs, seed }),
     ]
 }

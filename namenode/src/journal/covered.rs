@@ -1,0 +1,126 @@
+//! Finds the way past damage in the part of the journal that the checkpoint already covers.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use doldam_proto::id::JournalIndex;
+use doldam_runtime::disk::{Disk, OpenMode};
+
+use super::JournalError;
+use super::record::{self, ALIGN_BYTES, AtHeader, HEADER_BYTES};
+use super::segment::{self, Segment};
+use super::window::Window;
+
+/// Damage that was skipped because the checkpoint contains all the affected records.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CoveredDamage {
+    /// The segment.
+    pub path: PathBuf,
+    /// Where the damage begins.
+    pub offset: u64,
+    /// What is wrong.
+    pub what: String,
+}
+
+impl fmt::Display for CoveredDamage {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (path, offset, what) = (self.path.display(), self.offset, &self.what);
+        write!(formatter, "{path}, offset {offset}: {what}; the checkpoint covers these records")
+    }
+}
+
+/// The segments of a journal.
+pub(super) struct Listing {
+    /// Number and first record of each, oldest first.
+    pub(super) segments: Vec<(u64, JournalIndex)>,
+    /// Those before this place are listed only so that they get removed. Each claims to hold no records.
+    pub(super) oldest_readable: usize,
+    /// Why the one before `oldest_readable` cannot be used.
+    pub(super) damage: Option<CoveredDamage>,
+}
+
+/// Reads the segment headers. Those from the one with the record `from` on must be intact and without gaps.
+pub(super) fn read_headers(
+    disk: &dyn Disk,
+    dir: &Path,
+    from: JournalIndex,
+    mode: OpenMode,
+) -> Result<Listing, JournalError> {
+    let mut unread = segment::list(disk, dir, mode)?;
+    let mut newest_first: Vec<(u64, JournalIndex)> = Vec::new();
+    let mut damage = None;
+    while let Some(number) = unread.last().copied() {
+        let following = newest_first.last().copied();
+        match first_index_of(disk, dir, number, following, mode) {
+            Ok(first) => newest_first.push((number, first)),
+            Err(JournalError::Damaged { path, offset, what, .. })
+                if following.is_some_and(|(_, first)| first <= from) =>
+            {
+                damage = Some(CoveredDamage { path, offset, what: what.to_owned() });
+                break;
+            }
+            Err(error) => return Err(error),
+        }
+        unread.pop();
+    }
+    let first = newest_first.last().map_or(from, |(_, first)| *first);
+    let unreadable = unread.iter().map(|number| (*number, first));
+    let segments = unreadable.chain(newest_first.into_iter().rev()).collect();
+    Ok(Listing { segments, oldest_readable: unread.len(), damage })
+}
+
+fn first_index_of(
+    disk: &dyn Disk,
+    dir: &Path,
+    number: u64,
+    following: Option<(u64, JournalIndex)>,
+    mode: OpenMode,
+) -> Result<JournalIndex, JournalError> {
+    let first = Segment::open(disk, dir, number, mode)?.header.first_index;
+    let damaged =
+        |number, what| JournalError::damaged(&segment::path_of(dir, number), 0, first, what);
+    match following {
+        Some((next, _)) if next != number + 1 => Err(damaged(number + 1, "the segment is missing")),
+        Some((next, next_first)) if next_first < first => {
+            Err(damaged(next, "the segment begins before the one before it"))
+        }
+        Some(_) | None => Ok(first),
+    }
+}
+
+/// What follows an unreadable record.
+pub(super) enum Resume {
+    /// The record `index` begins at `position`, or will be written there.
+    At { position: u64, index: JournalIndex },
+    /// No later record. The segment holds only zeros from `end` on.
+    Nothing { end: u64 },
+}
+
+/// Looks for the first record after `expected`, which should be at `start` and cannot be read.
+pub(super) fn resume(
+    segment: &Segment,
+    window: &mut Window,
+    start: u64,
+    expected: JournalIndex,
+) -> Result<Resume, JournalError> {
+    let mut end = start;
+    for position in (start..segment.header.bytes).step_by(ALIGN_BYTES) {
+        let slot = window.read(segment, position, HEADER_BYTES)?;
+        match slot.first_chunk().map(record::parse_header) {
+            Some(AtHeader::Empty) | None => continue,
+            Some(AtHeader::Header(header)) => {
+                // An intact header gives the exact length, so the payload need not be searched.
+                let after = position + header.extent_bytes() as u64;
+                if position == start && header.index == expected && after <= segment.header.bytes {
+                    return Ok(Resume::At { position: after, index: expected.next() });
+                }
+                if header.index > expected {
+                    return Ok(Resume::At { position, index: header.index });
+                }
+            }
+            Some(AtHeader::Torn | AtHeader::Damaged(_)) => {}
+        }
+        end = position + HEADER_BYTES as u64;
+    }
+    Ok(Resume::Nothing { end })
+}

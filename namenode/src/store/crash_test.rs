@@ -1,0 +1,103 @@
+//! A crash at any disk operation, with torn sectors, leaves a store that opens and reports no damage.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use doldam_runtime::random::SeededRandom;
+
+use super::Store;
+use super::test_store::{
+    DIR, LAST, checkpoint, checksums_path, command, compare, filled, model, open, open_with_cache,
+    scrub, shared, tables_path,
+};
+use crate::engine::tables::{Change, Changes, StoreError, Table};
+use crate::journal::test_disk::CrashDisk;
+
+/// Interrupts `work` at each disk operation. `check` gets what a kill leaves and what several power failures leave.
+fn crash_everywhere(
+    good: &CrashDisk,
+    work: impl Fn(&Arc<CrashDisk>) -> Result<(), StoreError>,
+    check: impl Fn(&Store, bool),
+) {
+    for operations in 0.. {
+        let disk = good.copy();
+        disk.fail_after_changes(operations, ErrorKind::Other);
+        let is_finished = work(&disk).is_ok();
+        let crashes =
+            (0..3).map(|seed| disk.after_crash(&SeededRandom::new(operations * 3 + seed)));
+        for disk in crashes.chain([disk.copy()]) {
+            let store = open(&disk).unwrap_or_else(|error| panic!("{operations}: {error}"));
+            check(&store, is_finished);
+            let errors = scrub(&store, u64::MAX);
+            assert!(errors.is_empty(), "{operations}: {errors:?}");
+            Store::verify(&shared(&disk), Path::new(DIR)).unwrap();
+        }
+        if is_finished {
+            assert!(operations > 10, "only {operations} operations");
+            return;
+        }
+    }
+}
+
+fn assert_before_or_after(store: &Store, is_finished: bool) {
+    let index = store.applied_index().0;
+    assert!(index == LAST + 1 || (index == LAST && !is_finished), "{index}");
+    compare(store, &model(index)).unwrap();
+}
+
+#[test]
+fn a_crash_while_opening_or_writing_a_checkpoint_leaves_one_of_the_checkpoints() {
+    // Without a cache, redb writes pages before the commit and reads them back.
+    let work = |disk: &Arc<CrashDisk>| {
+        checkpoint(&mut open_with_cache(disk, 32 << 10)?, command(LAST + 1))
+    };
+    crash_everywhere(&filled(), work, assert_before_or_after);
+}
+
+#[test]
+fn a_crash_while_a_damaged_header_copy_is_rewritten_keeps_the_good_one() {
+    for path in [tables_path(), checksums_path()] {
+        let disk = filled();
+        disk.flip(&path, 100);
+        let work = |disk: &Arc<CrashDisk>| open(disk).and_then(|_| open(disk)).map(drop);
+        crash_everywhere(&disk, work, |store, is_finished| {
+            assert!(!is_finished || store.damaged_header_copy().is_none());
+            compare(store, &model(LAST)).unwrap();
+        });
+    }
+}
+
+#[test]
+fn a_crash_while_creating_leaves_an_empty_store() {
+    let work = |disk: &Arc<CrashDisk>| open(disk).map(drop);
+    crash_everywhere(&CrashDisk::with_folder(DIR), work, |store, _| {
+        compare(store, &model(0)).unwrap();
+    });
+}
+
+#[test]
+fn a_crash_while_the_file_shrinks_does_not_look_like_truncation() {
+    let ballast = |change| {
+        let mut changes = Changes::new();
+        changes.insert(Table::Garbage, Bytes::from_static(b"ballast"), change);
+        changes
+    };
+    let disk = filled();
+    let mut store = open(&disk).unwrap();
+    checkpoint(&mut store, ballast(Change::Put(vec![1; 400_000].into()))).unwrap();
+    checkpoint(&mut store, ballast(Change::Delete)).unwrap();
+    drop(store);
+    let work = |disk: &Arc<CrashDisk>| checkpoint(&mut open(disk)?, Changes::new());
+    for _ in 0..10 {
+        let before = disk.copy();
+        work(&disk).unwrap();
+        if disk.bytes_of(&tables_path()).len() < before.bytes_of(&tables_path()).len() {
+            return crash_everywhere(&before, work, |store, _| {
+                compare(store, &model(LAST)).unwrap();
+            });
+        }
+    }
+    panic!("the file never shrank");
+}
