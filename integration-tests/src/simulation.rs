@@ -17,6 +17,7 @@ pub mod convergence;
 pub mod disk;
 pub mod features;
 pub mod log;
+pub mod metadata_rot;
 pub mod net;
 pub mod oracle;
 mod pace;

@@ -151,6 +151,20 @@ impl Machine {
         true
     }
 
+    /// Makes a bit of the file at `path` read as flipped until [`undo_rot`](Self::undo_rot).
+    pub fn rot(&self, path: &Path, chance: &SeededRandom) {
+        if let Some(offset) = self.inode(path).and_then(|inode| inode.lock().rot(chance)) {
+            self.trace.line(&self.name, format_args!("byte {offset} of {} rots", path.display()));
+        }
+    }
+
+    /// Restores the rotten bytes of the file at `path`.
+    pub fn undo_rot(&self, path: &Path) {
+        if let Some(inode) = self.inode(path) {
+            inode.lock().undo_rot();
+        }
+    }
+
     fn inode(&self, path: &Path) -> Option<Inode> {
         match self.state.lock().names.get(path)? {
             Entry::File(inode) => Some(Arc::clone(inode)),
@@ -368,7 +382,11 @@ impl DiskFile for SimFile {
             self.disk.machine.trace.met(Fault::ReadError);
             return Err(io::Error::other("the simulated medium cannot be read"));
         }
-        Ok(self.inode.lock().read(buffer, offset))
+        let content = self.inode.lock();
+        if content.has_rot(offset, buffer.len()) {
+            self.disk.machine.trace.met(Fault::MetadataRot);
+        }
+        Ok(content.read(buffer, offset))
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -7,11 +7,10 @@ use std::time::Duration;
 use doldam_runtime::random::{Random, SeededRandom};
 use tokio::time::sleep;
 
-use super::Violation;
 use super::disk::Faults;
 use super::net::LinkFaults;
 use super::world::World;
-use crate::invariant;
+use super::{Violation, metadata_rot};
 use crate::invariant::{Copy, replica_copies};
 
 /// How far a wall clock jumps at the most.
@@ -74,6 +73,8 @@ pub async fn run(world: &Rc<World>) -> Result<(), Violation> {
     // Some kinds only: what hides behind one shows without it.
     let mix: Vec<Trouble> = TROUBLES.into_iter().filter(|_| chance.below(3) > 0).collect();
     world.trace.line("world", format_args!("mix: {mix:?}"));
+    let rot = world.chance("metadata rot");
+    let has_rot = rot.below(3) == 0;
     let end = world.now() + world.settings.trouble;
     while world.now() < end {
         sleep(Duration::from_millis(100 + chance.below(4000))).await;
@@ -82,10 +83,14 @@ pub async fn run(world: &Rc<World>) -> Result<(), Violation> {
             world.trace.line("world", format_args!("{trouble:?}"));
             make(world, *trouble, &chance);
         }
-        invariant::check(world)?;
+        if has_rot {
+            world.metadata_rot.step(world, &rot);
+        }
+        metadata_rot::check_invariants(world)?;
     }
     world.trace.line("world", format_args!("heals"));
     calm(world);
+    world.metadata_rot.repair(world);
     world.allow_all();
     world.is_troubled.set(false);
     Ok(())

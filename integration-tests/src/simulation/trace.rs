@@ -35,13 +35,15 @@ pub enum Fault {
     PowerLoss,
     /// A bit flips on a disk.
     Flip,
+    /// A namenode reads a flipped bit of its metadata.
+    MetadataRot,
     /// A wall clock jumps.
     ClockJump,
 }
 
 impl Fault {
     /// Every kind.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Reset,
         Self::Refusal,
         Self::CutLink,
@@ -53,6 +55,7 @@ impl Fault {
         Self::DeathAtDisk,
         Self::PowerLoss,
         Self::Flip,
+        Self::MetadataRot,
         Self::ClockJump,
     ];
 }

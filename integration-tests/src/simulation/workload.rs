@@ -14,7 +14,6 @@ use super::Violation;
 use super::change::answer_of;
 use super::process::Incarnation;
 use super::world::{World, home};
-use crate::invariant;
 use crate::simulation::oracle::content::ContentId;
 use crate::simulation::oracle::history::{Answer, STATES_MAX};
 use crate::simulation::oracle::tree::{Change, Node};
@@ -64,7 +63,7 @@ impl Actor {
                 self.client = None;
                 sleep(AFTER_DEATH).await;
             }
-            invariant::check(&self.world)?;
+            super::metadata_rot::check_invariants(&self.world)?;
         }
         Ok(())
     }

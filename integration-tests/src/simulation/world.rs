@@ -22,6 +22,7 @@ use tracing::{Instrument, info_span};
 use super::clock::SimClock;
 use super::disk::Machine;
 use super::features::{Feature, Note};
+use super::metadata_rot::MetadataRot;
 use super::net::Network;
 use super::process::Incarnation;
 use super::stream_snapshots::StreamSnapshot;
@@ -35,6 +36,8 @@ use crate::simulation::oracle::tree::{BLOCK_BYTES, REPLICATION};
 
 /// Where the namenode listens.
 const NAMENODE: &str = "nn:8020";
+/// The namenode's directory.
+pub const NAMENODE_DIR: &str = "/nn";
 /// From the end of a process to its next start.
 const RESTART_PAUSE: Duration = Duration::from_millis(500);
 /// Time for a process to start or to stop; those that take longer are killed.
@@ -141,6 +144,8 @@ pub struct World {
     pub logged: RefCell<BTreeMap<u64, Logged>>,
     /// Replicas of which a bit was flipped, by their names.
     pub flipped: RefCell<BTreeSet<String>>,
+    /// The damage to the namenode's files.
+    pub metadata_rot: MetadataRot,
     /// Whether there is trouble.
     pub is_troubled: Cell<bool>,
     began: Instant,
@@ -213,6 +218,7 @@ impl World {
             hashes: RefCell::default(),
             logged: RefCell::default(),
             flipped: RefCell::default(),
+            metadata_rot: MetadataRot::default(),
             is_troubled: Cell::new(true),
             began: Instant::now(),
             allowed: Notify::new(),
@@ -359,6 +365,7 @@ impl World {
         tasks: &BackgroundTasks,
     ) -> Result<Option<NamenodeHandle>, String> {
         if index == 0 {
+            self.metadata_rot.before_start(seams.disk.as_ref()).map_err(|cause| chain(&cause))?;
             let config = NamenodeConfig {
                 superusers: self.superusers(),
                 trash_keep: HumanDuration(self.trash_keep.get()),
@@ -448,7 +455,7 @@ fn secs(secs: u64) -> HumanDuration {
 
 fn namenode_config() -> NamenodeConfig {
     NamenodeConfig {
-        dir: "/nn".into(),
+        dir: NAMENODE_DIR.into(),
         listen: NAMENODE.to_owned(),
         dead_after: secs(8),
         lease_soft: secs(10),

@@ -30,6 +30,8 @@ pub(super) struct Content {
     dirty: BTreeSet<u64>,
     /// A sync failed: what is read may not be what a power loss leaves, whatever was synced since.
     has_dropped: bool,
+    /// Bits that read as flipped, by offset, until the byte is overwritten or the rot is undone.
+    rot: BTreeMap<u64, u8>,
     /// Counts the changes of the current bytes.
     pub(super) version: u64,
 }
@@ -46,6 +48,7 @@ impl Default for Content {
             lengths: vec![0..=0],
             dirty: BTreeSet::new(),
             has_dropped: false,
+            rot: BTreeMap::new(),
             version: 0,
         }
     }
@@ -88,7 +91,32 @@ impl Content {
             buffer[part]
                 .copy_from_slice(&bytes[within..within + (count - start).min(PAGE_BYTES - within)]);
         }
+        for (at, mask) in self.rot.range(offset..offset + count as u64) {
+            buffer[(at - offset) as usize] ^= mask;
+        }
         count
+    }
+
+    /// Makes a random bit of a page that is not all zeros read as flipped, and returns its offset.
+    pub(super) fn rot(&mut self, chance: &SeededRandom) -> Option<u64> {
+        let place = chance.below(self.pages.len().max(1) as u64) as usize;
+        let (number, page) = self.pages.iter().nth(place)?;
+        let used = page.iter().rposition(|byte| *byte != 0)? as u64 + 1;
+        let offset = number * PAGE_BYTES as u64 + chance.below(used);
+        self.rot.insert(offset, 1 << chance.below(8));
+        self.version += 1;
+        Some(offset)
+    }
+
+    /// Whether any of `count` bytes at `offset` is rotten.
+    pub(super) fn has_rot(&self, offset: u64, count: usize) -> bool {
+        self.rot.range(offset..offset + count as u64).next().is_some()
+    }
+
+    /// Restores the rotten bytes, as a copy from a perfect backup would.
+    pub(super) fn undo_rot(&mut self) {
+        self.rot.clear();
+        self.version += 1;
     }
 
     pub(super) fn write(&mut self, bytes: &[u8], offset: u64) {
@@ -105,6 +133,7 @@ impl Content {
             self.dirty.insert(page);
         }
         let end = offset + bytes.len() as u64;
+        self.rot.retain(|at, _| !(offset..end).contains(at));
         if end > self.bytes {
             // Written in steps, so it grows in steps.
             match self.lengths.last_mut() {
@@ -117,6 +146,7 @@ impl Content {
 
     pub(super) fn set_len(&mut self, bytes: u64) {
         self.version += 1;
+        self.rot.retain(|at, _| *at < bytes);
         if bytes < self.bytes {
             let beyond: Vec<u64> = self
                 .pages
