@@ -17,6 +17,7 @@
 
 pub(crate) mod format;
 pub(crate) mod read;
+pub(crate) mod reinstate;
 pub(crate) mod removal;
 pub(crate) mod startup;
 pub(crate) mod store;

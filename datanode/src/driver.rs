@@ -276,9 +276,7 @@ fn verify_replica(node: &Node, order: VerifyOrder) -> Result<(), String> {
     match node.store.verify(key, Some(expected)) {
         Ok(()) | Err(StoreError::Damaged { .. }) => Ok(()),
         Err(StoreError::Quarantined { .. }) => {
-            // The namenode seems not to know.
-            node.store.report_bad(key, "found bad before");
-            Ok(())
+            node.store.reinstate(key, expected).map_err(|cause| chain(&cause))
         }
         Err(cause) => Err(chain(&cause)),
     }

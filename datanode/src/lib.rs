@@ -34,6 +34,7 @@ mod metrics;
 mod namenode_link;
 mod node;
 mod pages;
+mod quarantine_checker;
 mod scrubber;
 mod start;
 mod stream;

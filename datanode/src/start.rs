@@ -29,6 +29,7 @@ use crate::metrics::Metrics;
 use crate::namenode_link::{LinkError, keep_link};
 use crate::node::{Membership, Node, Repairs};
 use crate::pages::pages;
+use crate::quarantine_checker::check_quarantine;
 use crate::scrubber::scrub_folders;
 use crate::stream::buffers::BufferPool;
 use crate::stream::failure::chain;
@@ -199,6 +200,7 @@ fn start_tasks(
     });
     tasks.spawn_critical("late syncer", sync_late(Arc::clone(node)));
     tasks.spawn_critical("folder watch", watch_folders(Arc::clone(node)));
+    tasks.spawn_critical("quarantine checker", check_quarantine(Arc::clone(node)));
     tasks.spawn_critical("scrubber", scrub_folders(Arc::clone(node)));
 }
 

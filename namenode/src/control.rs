@@ -76,6 +76,7 @@ pub(crate) struct Control {
     unsent: Vec<Event>,
     was_paused: bool,
     was_stuck: usize,
+    was_disputed: usize,
 }
 
 impl Control {
@@ -104,6 +105,7 @@ impl Control {
             unsent: Vec::new(),
             was_paused: false,
             was_stuck: 0,
+            was_disputed: 0,
         }
     }
 
@@ -159,6 +161,7 @@ impl Control {
         }
         let stats = self.planner.stats();
         self.note_pause(&stats);
+        self.note_disputes(&stats);
         self.note_maintenance();
         let recovery = self.recovery.stats();
         self.note_stuck(&recovery);
@@ -292,6 +295,20 @@ impl Control {
                 info!("no abandoned file waits for a datanode any more");
             }
         }
+    }
+
+    fn note_disputes(&mut self, stats: &RepairStats) {
+        if stats.disputed > self.was_disputed {
+            let examples: Vec<u64> =
+                self.planner.disputed_blocks().iter().take(10).map(|block| block.0).collect();
+            tracing::error!(
+                blocks = stats.disputed,
+                ?examples,
+                "all replicas of these blocks agree with each other but not with the metadata; they are kept; \
+                 find the files with `doldam fsck /` and restore the namenode from a backup"
+            );
+        }
+        self.was_disputed = stats.disputed;
     }
 
     fn note_pause(&mut self, stats: &RepairStats) {

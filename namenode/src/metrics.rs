@@ -41,7 +41,7 @@ methods! {
     RenewLease, Locate, Stat, StatBatch, List, Rename, Delete, Trash, ListTrash, SetReplication, SetTimes,
     SetAttributes, SetXattr, RemoveXattr, GetXattrs, SetPolicy, CreateSnapshot, DeleteSnapshot,
     ReportBadReplica, Register, Heartbeat, Report, Fsck, Repair, Explain, SetNodeMode, Balance,
-    DiscardUnknown,
+    DiscardUnknown, Backup,
 }
 
 /// How a call ended.
@@ -130,6 +130,7 @@ pub struct Gauges {
     pub under_replicated: Gauge,
     pub missing: Gauge,
     pub corrupt: Gauge,
+    pub disputed: Gauge,
     pub repairs_running: Gauge,
     pub repairs_waiting: Gauge,
     pub repair_paused: Gauge,
@@ -253,7 +254,7 @@ impl Metrics {
 
 impl Gauges {
     fn register(&self, registry: &mut Registry) {
-        let gauges: [(&str, &str, &Gauge); 25] = [
+        let gauges: [(&str, &str, &Gauge); _] = [
             ("nodes_live", "Datanodes heard of lately", &self.nodes_live),
             (
                 "nodes_suspect",
@@ -270,6 +271,11 @@ impl Gauges {
             ),
             ("missing_blocks", "Blocks without a live good replica", &self.missing),
             ("corrupt_blocks", "Blocks with a replica known to be bad", &self.corrupt),
+            (
+                "disputed_blocks",
+                "Blocks whose replicas all agree with each other and disagree with the metadata",
+                &self.disputed,
+            ),
             ("repairs_running", "Copies under way", &self.repairs_running),
             ("repairs_waiting", "Blocks waiting for a copy or a removal", &self.repairs_waiting),
             (

@@ -1,7 +1,8 @@
 //! Quarantine and drop: how replicas leave.
 //!
 //! A bad replica is moved to `quarantine/` and kept: its bytes may be the last there are. It goes
-//! when the namenode orders it dropped, or when a good copy was published in its place.
+//! when the namenode orders it dropped, or when a good copy was published in its place. One that verifies
+//! again [returns to service](super::reinstate).
 //!
 //! A dropped replica is first moved to `trash/`, then removed: a crash in between leaves no half of
 //! it among the replicas, and the next start finishes the removal. Nothing is synced here: if a
@@ -42,6 +43,7 @@ impl BlockStore {
             let is_it = |held: &Replica| held.is_good() && held.volume == volume;
             let Some(replica) = state.inventory.get(key).filter(is_it) else { return };
             state.inventory.set_state(key, ReplicaState::Quarantined);
+            state.rechecked.remove(&key);
             replica
         };
         self.close_kept(key);
@@ -63,9 +65,13 @@ impl BlockStore {
 
     /// Has the namenode told that a replica in quarantine is bad, unless a good one took its place.
     pub(crate) fn report_bad(&self, key: ReplicaKey, what: &str) {
-        if let Some(replica) = self.state().inventory.get(key).filter(|held| !held.is_good()) {
-            let what = what.to_owned();
-            self.pending_reports().event(key, ReplicaEvent::Bad { length: replica.length, what });
+        let state = self.state();
+        if let Some(Replica { length, .. }) = state.inventory.get(key).filter(|it| !it.is_good()) {
+            let event = match state.rechecked.get(&key) {
+                Some(Some(value)) => ReplicaEvent::Intact { length, value: *value },
+                Some(None) | None => ReplicaEvent::Bad { length, what: what.to_owned() },
+            };
+            self.pending_reports().event(key, event);
         }
     }
 

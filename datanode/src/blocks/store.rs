@@ -9,6 +9,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use doldam_proto::digest::ChainingValue;
 use doldam_proto::id::Generation;
 use doldam_runtime::disk::{DiskFile, OpenMode};
 use parking_lot::{Mutex, MutexGuard};
@@ -53,6 +54,8 @@ pub(crate) struct State {
     pub(super) handle_cache: ReplicaHandleCache,
     /// More bad copies of replicas, which a start found in other folders than the one that the inventory names.
     pub(crate) other_bad: BTreeMap<ReplicaKey, Vec<Replica>>,
+    /// Quarantined replicas that were checked again, with the hash of those that are intact.
+    pub(super) rechecked: BTreeMap<ReplicaKey, Option<ChainingValue>>,
 }
 
 /// A replica, open to be read. It can be read to the end even if it is dropped meanwhile.
@@ -79,7 +82,8 @@ impl BlockStore {
         pending_reports: Arc<PendingReports>,
     ) -> Self {
         let (open, handle_cache) = (OpenBlocks::default(), ReplicaHandleCache::default());
-        let state = State { inventory, open, handle_cache, other_bad: BTreeMap::new() };
+        let (other_bad, rechecked) = (BTreeMap::new(), BTreeMap::new());
+        let state = State { inventory, open, handle_cache, other_bad, rechecked };
         let quarantining = volumes.iter().map(|_| Mutex::default()).collect();
         let late_syncs = DeferredSyncs::default();
         let (kept_copies, released) = (PartialCopies::default(), Notify::new());
@@ -178,8 +182,18 @@ impl BlockStore {
         key: ReplicaKey,
         replica: Replica,
     ) -> Result<OpenReplica, StoreError> {
+        self.open_files_in(Place::Blocks, key, replica)
+    }
+
+    /// As [`open_files`](Self::open_files), for a replica whose files are in `place`.
+    pub(super) fn open_files_in(
+        &self,
+        place: Place,
+        key: ReplicaKey,
+        replica: Replica,
+    ) -> Result<OpenReplica, StoreError> {
         let (volume, name) = (self.volume(replica.volume), ReplicaName::whole(key, replica.length));
-        let path = |kind| volume.layout().file(Place::Blocks, &name, kind);
+        let path = |kind| volume.layout().file(place, &name, kind);
         let data_path = path(FileKind::Data);
         let data = volume
             .disk()

@@ -43,6 +43,13 @@ pub(crate) enum ReplicaEvent {
         /// What is wrong with it.
         what: String,
     },
+    /// It is in quarantine, but matches its own sidecar.
+    Intact {
+        /// In bytes.
+        length: u64,
+        /// The hash in its sidecar.
+        value: ChainingValue,
+    },
 }
 
 #[derive(Debug)]

@@ -124,6 +124,12 @@ fn event((key, event): (ReplicaKey, ReplicaEvent)) -> wire::ReplicaEvent {
             message.length = length;
             message.what = what;
         }
+        ReplicaEvent::Intact { length, value } => {
+            message.set_kind(Kind::Bad);
+            message.length = length;
+            message.chaining_value = value.to_bytes();
+            "it is in quarantine, but matches its own checksums".clone_into(&mut message.what);
+        }
     }
     message
 }

@@ -174,6 +174,7 @@ impl PeriodicTasks {
         measure_room(gauges, cluster_state);
         measure_leaving(gauges, driver, cluster_state);
         let repair = cluster_state.repair();
+        set(&gauges.disputed, repair.disputed as u64);
         set(&gauges.repair_todo_bytes, repair.todo_bytes);
         set(&gauges.balance_moves_running, repair.moves_running as u64);
         let count = |counter: &Counter, total: u64| {

@@ -191,6 +191,7 @@ impl LeaseRecoveryPlanner {
             | Event::Dropped(..)
             | Event::Open(..)
             | Event::Bad(..)
+            | Event::Intact(..)
             | Event::Suspected(..)
             | Event::Found(..)
             | Event::ModeChanged(_)

@@ -18,6 +18,7 @@
 pub mod assess;
 pub mod balance;
 pub mod copy;
+mod disputes;
 mod events;
 pub mod explain;
 mod plan;
@@ -120,6 +121,8 @@ pub enum Event {
     Open(NodeId, BlockId, Generation),
     /// The node found its own replica bad and put it aside.
     Bad(NodeId, BlockId, Generation),
+    /// The node holds a quarantined replica that matches its own sidecar, which has this hash.
+    Intact(NodeId, ReplicaId, ChainingValue),
     /// A reader says that the replica on this node is bad.
     Suspected(NodeId, BlockId, Generation),
     /// The inventory of the node shows something.
@@ -193,6 +196,8 @@ pub struct RepairStats {
     pub failures: u64,
     /// Copies under way to balance.
     pub moves_running: usize,
+    /// Blocks whose replicas all agree with each other and disagree with the metadata.
+    pub disputed: usize,
 }
 
 /// See the module.
@@ -207,6 +212,7 @@ pub struct RepairPlanner {
     verifications: Verifications,
     scans: Scans,
     pending_removals: PendingRemovals,
+    disputes: disputes::Disputes,
     /// Removals that were proposed, one for a block at most.
     removing: BTreeMap<BlockId, Removal>,
     /// Replicas said to be lost or bad, whose change of the set is under way: nothing may rest on them.
@@ -263,6 +269,7 @@ impl RepairPlanner {
             verifications: Verifications::default(),
             scans: Scans::new(now),
             pending_removals: PendingRemovals::default(),
+            disputes: disputes::Disputes::default(),
             removing: BTreeMap::new(),
             doubted: BTreeSet::new(),
             failed: BTreeMap::new(),
@@ -390,6 +397,7 @@ impl RepairPlanner {
             copied: self.progress.total(),
             failures: self.failures,
             moves_running: self.moves_running(),
+            disputed: self.disputed_blocks().len(),
         }
     }
 

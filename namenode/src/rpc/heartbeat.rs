@@ -124,7 +124,11 @@ fn replica_event(node: NodeId, event: wire::ReplicaEvent) -> Result<Option<Event
         Kind::Bad => {
             let what = short_text("events.what", event.what)?;
             warn!(%node, %block, what, "a datanode found a replica bad");
-            Some(Event::Bad(node, block, generation))
+            let replica = ReplicaId { block, generation, length: event.length };
+            Some(match ChainingValue::from_slice(&event.chaining_value) {
+                Some(hash) => Event::Intact(node, replica, hash),
+                None => Event::Bad(node, block, generation),
+            })
         }
     })
 }

@@ -79,6 +79,10 @@ impl RepairPlanner {
                 self.pending_additions.denied(now, (node, block, generation));
                 self.bad(node, block, generation, around)?;
             }
+            Event::Intact(node, replica, hash) => {
+                self.pending_additions.denied(now, (node, replica.block, replica.generation));
+                self.intact(now, node, (replica, hash), around)?;
+            }
             Event::Suspected(node, block, generation) => {
                 self.verify(now, node, block, generation, around)?;
             }
@@ -140,6 +144,7 @@ impl RepairPlanner {
     pub(super) fn forget(&mut self, id: BlockId) {
         self.queue.forget(id);
         self.pending_removals.forget(id);
+        self.disputes.forget(id);
         self.failed.remove(&id);
         self.resumable.remove(&id);
     }
@@ -343,10 +348,24 @@ impl RepairPlanner {
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let Some(block) = this_generation(id, generation, around)? else { return Ok(()) };
-        let is_reachable = around.cluster.node(node).is_some_and(Node::has_stream);
-        if !is_reachable || !block.good.contains(&node) {
-            return Ok(());
+        if block.good.contains(&node) {
+            self.order_verification(now, node, &block, around);
         }
+        Ok(())
+    }
+
+    /// Makes the node verify its replica against the block's hash, unless it is doing so already.
+    pub(super) fn order_verification(
+        &mut self,
+        now: Uptime,
+        node: NodeId,
+        block: &Block,
+        around: &PlannerContext<'_>,
+    ) {
+        if !around.cluster.node(node).is_some_and(Node::has_stream) {
+            return;
+        }
+        let (id, generation) = (block.id, block.generation);
         let timeout = self.timeout_for(block.length).max(SHORT_ORDER_TIMEOUT);
         if self.verifications.start(now, (node, id), now + timeout) {
             let order = order::Kind::Verify(VerifyOrder {
@@ -358,7 +377,6 @@ impl RepairPlanner {
             let order = self.order(order, timeout);
             self.actions.push(Action::Order(node, order));
         }
-        Ok(())
     }
 
     fn found(
@@ -376,6 +394,12 @@ impl RepairPlanner {
                 return Ok(());
             }
             Finding::Missing(block, generation) => {
+                // Block reports omit quarantined replicas. Those are replaced first and deleted afterwards.
+                let is_quarantined = self.doubted.contains(&(block, node, SuspectedFault::Bad))
+                    || view::block(around.tables, block)?.is_some_and(|it| it.bad.contains(&node));
+                if is_quarantined {
+                    return Ok(());
+                }
                 return self.lost(node, block, generation, around);
             }
             Finding::Unexpected(replica) => replica,

@@ -80,6 +80,9 @@ impl RepairPlanner {
         let generation = Generation(command.generation);
         let was_denied = self.pending_additions.ended(&(node, block, generation));
         self.after_copy(now, block, node, end);
+        if end == ProposalEnd::Changed {
+            self.disputes.forget(block);
+        }
         if was_denied {
             self.lost(node, block, generation, around)?;
         }

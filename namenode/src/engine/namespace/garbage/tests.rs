@@ -1,9 +1,13 @@
 //! Collecting in slices.
 
-use doldam_proto::wire::GarbageOutcome;
+use doldam_proto::id::InodeId;
+use doldam_proto::wire::command::Change;
+use doldam_proto::wire::{CollectGarbageCommand, Command, GarbageOutcome};
 
 use crate::engine::namespace::testing::world::{BLOCK, World, commit, commit_blocks, delete};
-use crate::engine::namespace::view;
+use crate::engine::namespace::{apply_again, view};
+use crate::engine::records::blocks;
+use crate::engine::tables::WriteSet;
 
 /// A tree with files, empty directories, and writes with and without committed blocks.
 fn grown() -> World {
@@ -59,11 +63,23 @@ fn a_slice_does_no_more_than_it_is_allowed_and_says_whether_more_is_left() {
 #[test]
 fn nothing_to_collect_changes_nothing() {
     let world = World::new();
-    let change = doldam_proto::wire::CollectGarbageCommand { max_items: 9 };
-    let command = doldam_proto::wire::Command {
-        time_ms: 9,
-        change: Some(doldam_proto::wire::command::Change::CollectGarbage(change)),
-        ..Default::default()
-    };
+    let change = CollectGarbageCommand { max_items: 9 };
+    let command =
+        Command { time_ms: 9, change: Some(Change::CollectGarbage(change)), ..Default::default() };
     assert!(crate::engine::namespace::apply(&world.tables, &command).unwrap().changes.is_empty());
+}
+
+#[test]
+fn a_block_of_another_file_is_never_deleted() {
+    let mut world = World::new();
+    let [doomed, other] =
+        ["/doomed", "/other"].map(|path| InodeId(world.write_file(path, &[1]).inode_id));
+    world.request(1, delete("/doomed", false)).unwrap();
+    let foreign = blocks::get(&world.tables, other, 0).unwrap().unwrap();
+    let mut damaged = WriteSet::new(&world.tables);
+    blocks::put(&mut damaged, doomed, 0, &foreign);
+    let change = Change::CollectGarbage(CollectGarbageCommand { max_items: 10 });
+    let command = Command { change: Some(change), ..Command::default() };
+    let error = apply_again(&damaged, &command).map(drop).unwrap_err().to_string();
+    assert!(error.contains(&format!("belongs to inode {other}")), "{error}");
 }

@@ -260,13 +260,28 @@ pub(crate) fn put_new_block(
     (block, FIRST_GENERATION)
 }
 
-/// Removes a block; all that is there of it is dropped.
+/// Removes a block and deletes its replicas.
+///
+/// # Errors
+/// Damaged metadata if `BlockOwners` names another owner: the replicas would be those of another file.
 pub(crate) fn remove(
     txn: &mut Transaction<'_>,
     inode: InodeId,
     index: u32,
     block: &BlockRecord,
 ) -> Result<(), NamespaceError> {
+    let owner = block_owners::get(&txn.set, BlockId(block.block_id))?;
+    if owner != Some((inode, index)) {
+        let owner = owner.map_or_else(
+            || "no file".to_owned(),
+            |(inode, index)| format!("inode {inode} at index {index}"),
+        );
+        let what = format!(
+            "inode {inode} lists block {} at index {index}, but the block belongs to {owner}; no replica was deleted",
+            block.block_id
+        );
+        return Err(damaged(Table::Blocks, what).into());
+    }
     blocks::delete(&mut txn.set, inode, index);
     block_owners::delete(&mut txn.set, BlockId(block.block_id));
     drop_all(txn, block);
