@@ -91,6 +91,11 @@ pub(crate) struct GlobalArgs {
     #[arg(long, global = true, env = "DOLDAM_RACK", value_name = "RACK")]
     pub(crate) client_rack: Option<String>,
 
+    /// Fail a write if any block reaches fewer replicas than this [default: the cluster's minimum].
+    #[arg(long, global = true, env = "DOLDAM_MIN_REPLICATION", value_name = "COUNT")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(REPLICATION_MAX)))]
+    pub(crate) min_replication: Option<u32>,
+
     /// Run a client command on this many threads [default: the number of processors, at most 4].
     #[arg(long, global = true, env = "DOLDAM_THREADS", value_name = "COUNT", hide = true)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=64))]

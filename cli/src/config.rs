@@ -57,6 +57,8 @@ pub(crate) struct ClientSection {
     pub(crate) timeout: Option<HumanDuration>,
     /// Replicas of new files.
     pub(crate) replication: Option<u32>,
+    /// Fewest replicas that each written block must reach.
+    pub(crate) min_replication: Option<u32>,
     /// Block size of new files.
     pub(crate) block_size: Option<ByteSize>,
     /// When a new file counts as stored.
@@ -86,6 +88,8 @@ pub(crate) struct Settings {
     pub(crate) timeout: Option<Duration>,
     /// Replicas of new files.
     pub(crate) replication: Option<u32>,
+    /// Fewest replicas that each written block must reach.
+    pub(crate) min_replication: Option<u32>,
     /// Block size of new files.
     pub(crate) block_bytes: Option<u64>,
     /// When a new file counts as stored.
@@ -143,6 +147,9 @@ impl ClientSection {
         if let Some(Err(why)) = self.umask.as_deref().map(parse_umask) {
             return refuse("umask", why);
         }
+        if let Some(min) = self.min_replication.filter(|min| !(1..=REPLICATION_MAX).contains(min)) {
+            return refuse("min_replication", format!("{min} is not in 1..={REPLICATION_MAX}"));
+        }
         match (self.replication, self.block_size, self.parallel) {
             (Some(replication), ..) if !(1..=REPLICATION_MAX).contains(&replication) => {
                 refuse("replication", format!("{replication} is not in 1..={REPLICATION_MAX}"))
@@ -169,6 +176,7 @@ impl Settings {
             umask: global.umask.or_else(|| parse_umask(file.umask.as_deref()?).ok()),
             timeout: global.timeout.or(file.timeout.map(|timeout| timeout.0)),
             replication: file.replication,
+            min_replication: global.min_replication.or(file.min_replication),
             block_bytes: file.block_size.map(|size| size.0),
             durability: file.durability.unwrap_or_default(),
             parallel: file.parallel.map(usize::from),

@@ -100,6 +100,7 @@ fn subcommand_position(arguments: &[OsString]) -> Option<usize> {
             "--hedge",
             "--client-host",
             "--client-rack",
+            "--min-replication",
             "--threads",
             "--otlp",
         ];

@@ -16,6 +16,7 @@ use crate::error::CommandError;
 use crate::output::messages::{Messages, no_color};
 use crate::output::progress::Progress;
 use crate::output::{Format, Output};
+use crate::transfer::shortfalls::Shortfalls;
 
 /// How long an interrupted command may take to give up what it was writing.
 const SETTLE_WITHIN: Duration = Duration::from_secs(2);
@@ -34,6 +35,8 @@ pub(crate) struct Session {
     pub(crate) messages: Messages,
     /// Bars on standard error.
     pub(crate) progress: Progress,
+    /// Files that this command stored with too few replicas.
+    pub(crate) shortfalls: Shortfalls,
     /// Clock, chance, disk, network.
     pub(crate) seams: Seams,
     client: OnceLock<Client>,
@@ -59,6 +62,7 @@ impl Session {
             messages: Messages::new(command, global, progress.clone()),
             progress: progress.clone(),
             seams: Seams::system(),
+            shortfalls: Shortfalls::default(),
             client: OnceLock::new(),
         })
     }
@@ -100,6 +104,7 @@ impl Session {
         }
         config.user.clone_from(&self.settings.user);
         config.umask = self.settings.umask.unwrap_or(config.umask);
+        config.min_replication = self.settings.min_replication.unwrap_or(config.min_replication);
         config.client_host.clone_from(&self.settings.host);
         config.client_rack.clone_from(&self.settings.rack);
         config

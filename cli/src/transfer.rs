@@ -6,6 +6,7 @@
 pub(crate) mod destination;
 pub(crate) mod preserve;
 pub(crate) mod resume;
+pub(crate) mod shortfalls;
 pub(crate) mod streaming;
 
 use std::future::Future;

@@ -165,7 +165,10 @@ pub(crate) async fn make_blocks(
     let making = plans.map_ok(|plan| make_block(write, plan)).try_buffered(parallel);
     let (mut making, mut tree) = (pin!(making), FileTree::new());
     let (mut commits, mut rewritten) = (Vec::new(), 0);
+    let mut made = 0;
     while let Some((commit, attempts)) = making.try_next().await? {
+        write.check_replicas(made, commit.nodes.len())?;
+        made += 1;
         if let Some(progress) = progress {
             progress(commit.length);
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use doldam_proto::account::check_account;
-use doldam_proto::limits::{BLOCK_BYTES_MIN, TEXT_BYTES_MAX, WRITE_WINDOW_BYTES};
+use doldam_proto::limits::{BLOCK_BYTES_MIN, REPLICATION_MAX, TEXT_BYTES_MAX, WRITE_WINDOW_BYTES};
 use doldam_runtime::user::system_user;
 use tonic::metadata::AsciiMetadataValue;
 
@@ -78,6 +78,9 @@ pub struct ClientConfig {
     /// The rack this client is on: replicas there come after those on its host. By default that of a datanode on its
     /// host, if there is one.
     pub client_rack: Option<String>,
+    /// Fewest replicas that each block written by this client must reach, 1 to 16. A write that reaches fewer fails
+    /// with [`ClientError::BlockUnwritable`]. The cluster's own minimum applies too. Default 1.
+    pub min_replication: u32,
 }
 
 impl Default for ClientConfig {
@@ -107,6 +110,7 @@ impl Default for ClientConfig {
             hedge_delay_max: Duration::from_millis(400),
             client_host: None,
             client_rack: None,
+            min_replication: 1,
         }
     }
 }
@@ -131,6 +135,10 @@ impl ClientConfig {
         }
         if self.read_parallel == 0 || self.read_parallel > 256 {
             return refuse("read_parallel", format!("{} is not in 1..=256", self.read_parallel));
+        }
+        if !(1..=REPLICATION_MAX).contains(&self.min_replication) {
+            let why = format!("{} is not in 1..={REPLICATION_MAX}", self.min_replication);
+            return refuse("min_replication", why);
         }
         if self.block_attempts_max == 0 {
             return refuse("block_attempts_max", "0 would never write anything".to_owned());

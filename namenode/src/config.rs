@@ -52,6 +52,9 @@ pub struct NamenodeConfig {
     pub lease_hard: HumanDuration,
     /// Replicas of a file whose creator does not choose.
     pub default_replication: u32,
+    /// Fewest replicas that a block must reach. A write that reaches fewer fails, and so does a request for a lower
+    /// replication factor.
+    pub min_replication: u32,
     /// Block size of a file whose creator does not choose.
     pub default_block_bytes: ByteSize,
     /// Memory of changes that are not yet in the metadata store on disk. Twice this much may be used.
@@ -117,6 +120,7 @@ impl Default for NamenodeConfig {
             lease_soft: HumanDuration(LEASE_SOFT),
             lease_hard: HumanDuration(LEASE_HARD),
             default_replication: REPLICATION_DEFAULT,
+            min_replication: 1,
             default_block_bytes: ByteSize(BLOCK_BYTES_DEFAULT),
             overlay_bytes: ByteSize(64 << 20),
             cache_bytes: ByteSize(128 << 20),
@@ -189,6 +193,11 @@ impl NamenodeConfig {
         if !(1..=REPLICATION_MAX).contains(&self.default_replication) {
             let why = format!("{} is not from 1 to {REPLICATION_MAX}", self.default_replication);
             return refuse("default_replication", why);
+        }
+        if !(1..=self.default_replication).contains(&self.min_replication) {
+            let (min, default) = (self.min_replication, self.default_replication);
+            let why = format!("{min} is not from 1 to default_replication, {default}");
+            return refuse("min_replication", why);
         }
         if BlockBytes::new(self.default_block_bytes.0).is_none() {
             let why = format!(
@@ -289,6 +298,7 @@ mod tests {
         assert_eq!(refused(|config| config.lease_hard = config.lease_soft), "lease_hard");
         assert_eq!(refused(|config| config.default_replication = 0), "default_replication");
         assert_eq!(refused(|config| config.default_replication = 17), "default_replication");
+        assert_eq!(refused(|config| config.min_replication = 4), "min_replication");
         let odd = ByteSize(BLOCK_BYTES_MIN + 1);
         assert_eq!(refused(|config| config.default_block_bytes = odd), "default_block_bytes");
         assert_eq!(refused(|config| config.repair_copies_per_node = 0), "repair_copies_per_node");

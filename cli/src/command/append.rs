@@ -52,6 +52,8 @@ struct AppendedRecord {
     digest: Option<String>,
     /// Number of under-replicated blocks. They are re-replicated in the background.
     under_replicated_blocks: u32,
+    /// Fewest replicas that any written block reached; null if too few and the number is unknown.
+    replicas: Option<u32>,
     /// Elapsed time in seconds.
     seconds: f64,
 }
@@ -95,15 +97,10 @@ pub(crate) async fn run(session: &mut Session, args: AppendArgs) -> CommandResul
         bytes: report.status.length,
         digest: report.status.digest.map(|digest| digest.to_string()),
         under_replicated_blocks: report.under_replicated_blocks,
+        replicas: session.shortfalls.note(&client, target.as_str(), &report).await,
         seconds: session.seconds_since(start),
     };
-    if record.under_replicated_blocks > 0 {
-        session.messages.warn(&format!(
-            "{target}: stored, but {} blocks have fewer replicas than wanted, since too few datanodes took part; \
-             the cluster adds the missing ones as soon as it can",
-            record.under_replicated_blocks
-        ));
-    }
+    session.shortfalls.warn(&session.messages);
     if session.output.is_json() || !session.global.quiet {
         session.output.record(&record)?;
     }

@@ -101,6 +101,8 @@ pub(crate) async fn run(session: &mut Session, args: ConcatArgs) -> CommandResul
     let report = joined.map_err(CommandError::cluster("append to", &target))?;
     progress.done();
     session.progress.finish();
+    session.shortfalls.note(&client, target.as_str(), &report).await;
+    session.shortfalls.warn(&session.messages);
     let bytes = report.status.length;
     session.changed(&JoinedRecord {
         path: target.to_string(),

@@ -16,6 +16,7 @@ use crate::output::size::human_bytes;
 use crate::output::summary::Summary;
 use crate::session::Session;
 use crate::transfer::destination::{Names, place, remote_path};
+use crate::transfer::shortfalls::Shortfalls;
 use crate::transfer::{self, SLOTS_DEFAULT};
 use crate::tree::expansion::{expand_files, for_target};
 use crate::tree::remote_tree::RemoteEntry;
@@ -118,6 +119,7 @@ pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
             ..CopyOptions::default()
         },
         progress: session.progress.clone(),
+        shortfalls: session.shortfalls.clone(),
     };
     let slots = settings.parallel.unwrap_or(SLOTS_DEFAULT);
     let (messages, verbose) = (session.messages.clone(), session.global.verbose > 0);
@@ -137,6 +139,7 @@ pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
     .await?;
     outcomes.add(tally);
     session.progress.finish();
+    session.shortfalls.warn(&messages);
     if !session.output.is_json() && !session.global.quiet {
         let (failed, seconds) = (outcomes.tally().failed(), session.seconds_since(start));
         session.output.text(&Summary { verb: "copied", files, bytes, seconds, failed })?;
@@ -171,6 +174,7 @@ struct Copy {
     client: Client,
     options: CopyOptions,
     progress: Progress,
+    shortfalls: Shortfalls,
 }
 
 impl Copy {
@@ -188,6 +192,7 @@ impl Copy {
         let what = format!("{} to {target}", source.path);
         let report = copied.map_err(CommandError::cluster("copy", what))?;
         progress.done();
+        self.shortfalls.note(&self.client, target.as_str(), &report).await;
         Ok(CopiedRecord {
             from: source.path.to_string(),
             to: target.to_string(),

@@ -21,6 +21,7 @@ use crate::session::Session;
 use crate::transfer::destination::{Existing, Names, Placement, place, remote_path};
 use crate::transfer::preserve::{self, PreservedAttributes};
 use crate::transfer::resume::{self, LeaseWait, earlier_copy};
+use crate::transfer::shortfalls::Shortfalls;
 use crate::transfer::streaming::{self, StreamFailure};
 use crate::transfer::{self, SLOTS_DEFAULT};
 use crate::tree::local_tree::{self, FoundPaths, LocalKind};
@@ -103,6 +104,8 @@ pub(crate) struct StoredRecord {
     digest: Option<String>,
     /// Replication factor.
     replication: u32,
+    /// Fewest replicas that any written block reached; null if too few and the number is unknown.
+    replicas: Option<u32>,
     /// Block size in bytes.
     block_bytes: u64,
     /// How many replicas were synced to disk before the write was acknowledged: `all`, `one` or `memory`.
@@ -128,6 +131,11 @@ impl fmt::Display for StoredRecord {
             human_rate(self.bytes - self.saved_bytes, self.seconds),
             self.replication,
         )?;
+        match self.replicas {
+            Some(replicas) if replicas >= self.replication => {}
+            Some(replicas) => write!(formatter, " ({replicas} reached)")?,
+            None => formatter.write_str(" (not reached)")?,
+        }
         if let Some(durability) = self.durability {
             write!(formatter, ", durability {durability}")?;
         }
@@ -153,6 +161,7 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
     }
     let settings = session.settings.clone().with_write(&args.write).with_parallel(&args.parallel);
     let store = Store {
+        shortfalls: session.shortfalls.clone(),
         client: session.connect().await?,
         options: put_options(&settings, &args),
         preserve: args.preserve,
@@ -194,7 +203,7 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
     let finish = async |directory| store.finish(directory).await;
     outcomes.add(preserve::finish_beside(transferred, filling, &messages, &finish).await?);
     session.progress.finish();
-    totals.warn(session);
+    session.shortfalls.warn(&messages);
     if several && !session.output.is_json() && !session.global.quiet {
         let failed = outcomes.tally().failed();
         let seconds = session.seconds_since(start);
@@ -306,6 +315,7 @@ fn put_options(settings: &Settings, args: &PutArgs) -> PutOptions {
 
 /// Stores one file after another.
 struct Store {
+    shortfalls: Shortfalls,
     client: Client,
     options: PutOptions,
     preserve: bool,
@@ -339,7 +349,8 @@ impl Store {
         }
         progress.done();
         let seconds = self.clock.clock.now().saturating_sub(start).as_secs_f64();
-        let stored = record(&job, &report, seconds);
+        let replicas = self.shortfalls.note(&self.client, job.target.as_str(), &report).await;
+        let stored = record(&job, &report, replicas, seconds);
         // The directory around it may be finished from here on.
         drop(job.inside);
         Ok(stored)
@@ -381,7 +392,7 @@ async fn open_pipe(path: &Path) -> std::io::Result<std::fs::File> {
     opened.unwrap_or_else(|stopped| Err(std::io::Error::other(stopped)))
 }
 
-fn record(job: &PutJob, report: &WriteReport, seconds: f64) -> StoredRecord {
+fn record(job: &PutJob, report: &WriteReport, replicas: Option<u32>, seconds: f64) -> StoredRecord {
     StoredRecord {
         source: job.source.display().to_string(),
         path: job.target.to_string(),
@@ -389,6 +400,7 @@ fn record(job: &PutJob, report: &WriteReport, seconds: f64) -> StoredRecord {
         saved_bytes: report.status.length - report.bytes,
         digest: report.status.digest.map(|digest| digest.to_string()),
         replication: report.status.replication,
+        replicas,
         block_bytes: report.status.block_bytes,
         durability: report.status.durability,
         under_replicated_blocks: report.under_replicated_blocks,
@@ -404,8 +416,6 @@ struct Totals {
     files: u64,
     bytes: u64,
     saved: u64,
-    in_debt: u64,
-    example: Option<String>,
 }
 
 impl Totals {
@@ -413,27 +423,5 @@ impl Totals {
         self.files += 1;
         self.bytes += record.bytes;
         self.saved += record.saved_bytes;
-        if record.under_replicated_blocks > 0 {
-            self.in_debt += 1;
-            self.example.get_or_insert_with(|| {
-                let blocks = record.under_replicated_blocks;
-                format!("{} (blocks: {blocks})", record.path)
-            });
-        }
-    }
-
-    /// Says once what the cluster still owes.
-    fn warn(&self, session: &Session) {
-        if let Some(example) = &self.example {
-            let files = if self.in_debt == 1 {
-                example.clone()
-            } else {
-                format!("{example} and {} more files", self.in_debt - 1)
-            };
-            session.messages.warn(&format!(
-                "{files}: stored, but with fewer replicas than wanted, since too few datanodes \
-                 took part; the cluster adds the missing ones as soon as it can"
-            ));
-        }
     }
 }

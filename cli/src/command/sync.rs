@@ -136,6 +136,7 @@ pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult 
     let mut outcomes = Outcomes::default();
     outcomes.add(tally);
     session.progress.finish();
+    session.shortfalls.warn(&messages);
     if !session.output.is_json() && !session.global.quiet {
         let up_to_date = totals.up_to_date + up_to_date;
         let (failed, seconds) = (outcomes.tally().failed(), session.seconds_since(start));

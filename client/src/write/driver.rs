@@ -86,7 +86,9 @@ impl OpenWrite {
     ) -> Result<(Self, Option<AllocatedBlock>), ClientError> {
         let trace = inner.metadata.new_trace();
         let lease = Lease::hold(&inner.metadata);
-        let shunned = if allocate_first { inner.choice.shunned() } else { Vec::new() };
+        // With a minimum, a node that may not respond is better than a pipeline that is certainly too short.
+        let may_exclude = allocate_first && inner.config.min_replication == 1;
+        let shunned = if may_exclude { inner.choice.shunned() } else { Vec::new() };
         let create =
             |excluded| inner.metadata.create(&path, options, allocate_first, excluded, &trace);
         let created = match create(&shunned).await {
@@ -347,7 +349,7 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
     /// Other writes of this client may have found nodes that do not answer: no new replica goes there, unless there are
     /// no others.
     fn shun(&self, rounds: u32, excluded: &mut Vec<NodeId>, survivors: &[NodeId]) {
-        if rounds == 0 {
+        if rounds == 0 && self.write.inner.config.min_replication == 1 {
             let shunned = self.write.inner.choice.shunned();
             excluded.extend(shunned.into_iter().filter(|node| !survivors.contains(node)));
             excluded.sort_unstable();
@@ -381,6 +383,7 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
 
     fn send(&mut self, block: AllocatedBlock, resume: Option<ResumeAt>) -> Result<(), ClientError> {
         let index = block.index;
+        self.write.check_replicas(index, block.targets.len())?;
         let Some(source) = self.supply.block(index) else {
             // The engine starts only what the supply has announced.
             return Err(ClientError::Stopped { operation: "write" });

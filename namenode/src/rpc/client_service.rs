@@ -147,6 +147,7 @@ impl Context {
     ) -> Result<wire::SetReplicationResponse, FsError> {
         let (asked, _) = request_of(caller, request.request)?;
         let wire::SetReplicationRequest { path, replication, .. } = request;
+        self.check_replication(replication)?;
         let change = Change::SetReplication(wire::SetReplicationCommand { path, replication });
         match self.driver.propose(Some(asked), change).await?.kind {
             Some(outcome::Kind::SetReplication(set)) => {

@@ -3,6 +3,7 @@
 mod append;
 mod concat;
 mod lease_takeover;
+mod min_replication;
 mod pipeline_recovery;
 mod placement;
 
@@ -82,6 +83,7 @@ impl Context {
             let why = format!("{replication} is more than {REPLICATION_MAX}");
             return Err(FsError::InvalidArgument { field: "replication".to_owned(), why });
         }
+        self.check_replication(replication)?;
         if BlockBytes::new(block_bytes).is_none() {
             let why = format!("{block_bytes} is no power of two from 64 KiB to 1 GiB");
             return Err(FsError::InvalidArgument { field: "block_bytes".to_owned(), why });
@@ -128,6 +130,7 @@ impl Context {
     ) -> Result<wire::AllocateBlockResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
         check_placement_fields(&request.client_host, &request.excluded_nodes)?;
+        self.check_commits(request.inode_id, &request.commits).await?;
         let inode = InodeId(request.inode_id);
         let write = self.driver.read(|tables| view::unfinished_write(tables, inode)).await?;
         let write = write.ok_or(FsError::LeaseLost { inode: inode.0 })?;
@@ -176,6 +179,7 @@ impl Context {
     ) -> Result<wire::CommitBlocksResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
+        self.check_commits(request.inode_id, &request.commits).await?;
         let (inode_id, commits) = (request.inode_id, request.commits.clone());
         let command = wire::CommitBlocksCommand { inode_id, commits };
         self.driver.propose(Some(asked), Change::CommitBlocks(command)).await?;
@@ -190,6 +194,7 @@ impl Context {
     ) -> Result<wire::CompleteResponse, FsError> {
         let (asked, _) = request_of(caller, request.request)?;
         let wire::CompleteRequest { inode_id, length, commits, .. } = request;
+        self.check_commits(inode_id, &commits).await?;
         let command = wire::CompleteCommand { inode_id, length, commits: commits.clone() };
         let outcome = self.driver.propose(Some(asked), Change::Complete(command)).await?;
         let Some(outcome::Kind::Complete(completed)) = outcome.kind else {
@@ -211,6 +216,7 @@ impl Context {
         let (asked, client) = request_of(caller, request.request)?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
         let wire::FlushRequest { inode_id, length, commits, open, synced, .. } = request;
+        self.check_commits(inode_id, commits.iter().chain(&open)).await?;
         let asked_about = open.as_ref().filter(|_| request.ask_for_nodes);
         let holders = asked_about.map(|open| open.node_ids.clone());
         let told = commits.clone();

@@ -20,6 +20,7 @@ use crate::error::CommandError;
 use crate::output::progress::Progress;
 use crate::session::Session;
 use crate::transfer::resume::{LeaseWait, choose};
+use crate::transfer::shortfalls::Shortfalls;
 use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 
 /// Which of the two is changed.
@@ -42,6 +43,7 @@ pub(super) struct Ends {
     get: GetOptions,
     patience: Arc<LeaseWait>,
     progress: Progress,
+    shortfalls: Shortfalls,
 }
 
 impl Ends {
@@ -260,6 +262,7 @@ impl Ends {
                 let put = || self.client.put_file(&local, &remote, options.clone());
                 let report = self.patience.outlast(put).await;
                 let report = report.map_err(CommandError::cluster("store", &remote))?;
+                self.shortfalls.note(&self.client, remote.as_str(), &report).await;
                 report.status.length - report.bytes
             }
             Towards::ThisMachine => {

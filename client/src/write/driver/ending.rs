@@ -4,9 +4,21 @@ use doldam_proto::block::BlockCommit;
 use doldam_proto::file::FileStatus;
 
 use super::OpenWrite;
-use crate::error::ClientError;
+use crate::error::{ClientError, NodeFailure};
 
 impl OpenWrite {
+    /// Fails if block `index` has fewer `replicas` than the client's minimum.
+    pub(crate) fn check_replicas(&self, index: u32, replicas: usize) -> Result<(), ClientError> {
+        let min = self.inner.config.min_replication;
+        if replicas >= min as usize {
+            return Ok(());
+        }
+        let cause =
+            format!("the minimum replication is {min}, but the block can reach only {replicas}");
+        let tried = vec![NodeFailure { node: None, cause, bad_data: false }];
+        Err(ClientError::BlockUnwritable { path: self.path.to_string(), index, tried })
+    }
+
     /// Makes the file visible with `length` bytes. Until the namenode has said so, it is open whether it is.
     pub(crate) async fn complete(
         &mut self,

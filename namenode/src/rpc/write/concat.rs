@@ -16,6 +16,7 @@ impl Context {
     ) -> Result<wire::ConcatResponse, FsError> {
         let (asked, _) = request_of(caller, request.request)?;
         let wire::ConcatRequest { inode_id, target, sources, length, commits, .. } = request;
+        self.check_commits(inode_id, &commits).await?;
         let told = commits.clone();
         let command = wire::ConcatCommand { inode_id, target, sources, length, commits: told };
         let outcome = self.driver.propose(Some(asked), Change::Concat(command)).await?;

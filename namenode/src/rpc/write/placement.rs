@@ -41,7 +41,13 @@ impl Context {
             .cluster_state
             .with_reserved(|reserved| place(&RackAware, &cluster, reserved, &request, &mut rng));
         match placed {
-            Ok(nodes) => Ok(nodes.into_iter().map(|node| node.0).collect()),
+            Ok(nodes) => {
+                // A pipeline with holders is checked when its block is committed.
+                if wish.holders.is_empty() {
+                    self.check_pipeline(path, nodes.len())?;
+                }
+                Ok(nodes.into_iter().map(|node| node.0).collect())
+            }
             Err(refusals) => Err(FsError::NoDatanodes { path: path.to_owned(), refusals }),
         }
     }
