@@ -23,7 +23,7 @@ pub(crate) enum ExitCode {
 pub(crate) const EXIT_CODES_HELP: &str = "\
 Exit codes:
   0    done
-  1    the answer is no (test), or there are findings (fsck, doctor, checksum --check)
+  1    the answer is no (test), or there are findings (fsck, doctor, checksum --check, admin verify)
   2    the request is wrong: arguments, paths, local files
   3    the cluster could not, or could not be reached
   4    done in part; what failed is on standard error

@@ -1,5 +1,6 @@
 //! What administrators see: the cluster's report, the health of files, and repair; and what they do about it.
 
+mod backup;
 mod explain;
 mod operations;
 mod probe;
@@ -26,6 +27,7 @@ pub use self::repair::{
 };
 use crate::error::ClientError;
 use crate::metadata::{Metadata, bad_answer};
+pub use backup::BackupPart;
 
 /// The cluster at one moment, as the namenode sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

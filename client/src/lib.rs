@@ -80,9 +80,9 @@ mod whole;
 mod write;
 
 pub use admin::{
-    AtRisk, BalanceReport, BlockHealth, ClusterReport, CopyReason, DatanodeReport, ExplainedBlock,
-    ExplainedFile, FsckBlock, FsckFile, FsckStream, NodeMode, NodeReason, Probe, ProbeFailure,
-    ProbeStep, RepairReport, RunningCopy, StuckFile, VolumeReport, WaitingBlock,
+    AtRisk, BackupPart, BalanceReport, BlockHealth, ClusterReport, CopyReason, DatanodeReport,
+    ExplainedBlock, ExplainedFile, FsckBlock, FsckFile, FsckStream, NodeMode, NodeReason, Probe,
+    ProbeFailure, ProbeStep, RepairReport, RunningCopy, StuckFile, VolumeReport, WaitingBlock,
 };
 pub use client::{Client, ClientBuilder};
 pub use compose::concat::ConcatOptions;

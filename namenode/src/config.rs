@@ -65,6 +65,12 @@ pub struct NamenodeConfig {
     pub journal_segment_bytes: ByteSize,
     /// Longest time between two checkpoints, and so about the most that a restart replays.
     pub checkpoint_interval: HumanDuration,
+    /// Directory for scheduled backups of the metadata; off unless given. Put it on another disk than `dir`.
+    pub backup_dir: Option<PathBuf>,
+    /// Time between scheduled backups.
+    pub backup_interval: HumanDuration,
+    /// Number of scheduled backups to keep.
+    pub backup_keep: usize,
     /// Copies that one datanode sends, and that one receives, for repair at once.
     pub repair_copies_per_node: usize,
     /// Bytes that one datanode sends, and that one receives, for repair at once.
@@ -126,6 +132,9 @@ impl Default for NamenodeConfig {
             cache_bytes: ByteSize(128 << 20),
             journal_segment_bytes: ByteSize(JournalOptions::default().segment_bytes),
             checkpoint_interval: HumanDuration(Duration::from_mins(5)),
+            backup_dir: None,
+            backup_interval: HumanDuration(Duration::from_hours(1)),
+            backup_keep: 48,
             repair_copies_per_node: 8,
             repair_bytes_per_node: ByteSize(512 << 20),
             repair_copy_timeout: HumanDuration(Duration::from_secs(30)),
@@ -226,7 +235,22 @@ impl NamenodeConfig {
                 return refuse(setting, "must not be 0".to_owned());
             }
         }
+        self.check_backups()?;
         self.check_accounts()
+    }
+
+    fn check_backups(&self) -> Result<(), BadSetting> {
+        let refuse = |setting, why: &str| Err(BadSetting { setting, why: why.to_owned() });
+        if self.backup_interval.0.is_zero() {
+            return refuse("backup_interval", "must not be 0; omit backup_dir to turn backups off");
+        }
+        if self.backup_keep == 0 {
+            return refuse("backup_keep", "must not be 0");
+        }
+        if self.backup_dir.as_ref().is_some_and(|backups| backups.starts_with(&self.dir)) {
+            return refuse("backup_dir", "must be outside dir, or one failure would destroy both");
+        }
+        Ok(())
     }
 
     fn check_accounts(&self) -> Result<(), BadSetting> {
@@ -299,6 +323,8 @@ mod tests {
         assert_eq!(refused(|config| config.default_replication = 0), "default_replication");
         assert_eq!(refused(|config| config.default_replication = 17), "default_replication");
         assert_eq!(refused(|config| config.min_replication = 4), "min_replication");
+        assert_eq!(refused(|config| config.backup_keep = 0), "backup_keep");
+        assert_eq!(refused(|config| config.backup_dir = Some(config.dir.join("b"))), "backup_dir");
         let odd = ByteSize(BLOCK_BYTES_MIN + 1);
         assert_eq!(refused(|config| config.default_block_bytes = odd), "default_block_bytes");
         assert_eq!(refused(|config| config.repair_copies_per_node = 0), "repair_copies_per_node");

@@ -37,6 +37,7 @@ use tokio::sync::{Notify, oneshot};
 
 use self::durable_index::DurableIndex;
 pub use self::open::{DriverOptions, StartError};
+pub(crate) use self::open::{JOURNAL_DIR, LOCK_FILE, STORE_DIR};
 use self::queue::{Proposal, ProposalQueue, Refused};
 pub use self::scrub::{ScrubMetrics, ScrubOptions};
 pub use self::verify::{VerifiedDirectory, verify};
@@ -183,13 +184,27 @@ impl Driver {
         (self.judge(result), index)
     }
 
+    /// Pins the current state, and returns it once all of it is durable.
+    ///
+    /// # Errors
+    /// If the store or the journal failed.
+    pub async fn pin(&self) -> Result<crate::store::PinnedState, FsError> {
+        let pinned = self.shared.store.read().pin();
+        let pinned = self.judge(pinned.map_err(NamespaceError::Store))?;
+        self.durable(pinned.applied_index()).await?;
+        Ok(pinned)
+    }
+
+    /// Stops the namenode because a read of a pinned state failed, and returns the error for the caller.
+    pub(crate) fn store_failed(&self, cause: crate::engine::tables::StoreError) -> FsError {
+        self.shared.fail(&cause);
+        FsError::Internal { what: "the metadata store failed; see the log".to_owned() }
+    }
+
     fn judge<T>(&self, result: Result<T, NamespaceError>) -> Result<T, FsError> {
         result.map_err(|error| match error {
             NamespaceError::Refused(refusal) => refusal,
-            NamespaceError::Store(cause) => {
-                self.shared.fail(&cause);
-                FsError::Internal { what: "the metadata store failed; see the log".to_owned() }
-            }
+            NamespaceError::Store(cause) => self.store_failed(cause),
         })
     }
 

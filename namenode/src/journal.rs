@@ -57,6 +57,7 @@ pub use self::covered::CoveredDamage;
 pub use self::group_commit::{AppendDone, CommitLoop, JournalWriter, OnBatch, WrittenBatch, start};
 pub use self::record::{Record, RecordRef};
 pub use self::replay::{CutTail, JournalEnd, Replay};
+pub(crate) use self::segment::create_after;
 pub use self::segment_allocator::SegmentKeeper;
 use crate::engine::tables::RECOVERY;
 

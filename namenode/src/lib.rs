@@ -4,6 +4,7 @@
 //! clients and datanodes; the [`driver`] is the one write path between them. [`run`] puts the parts together.
 
 mod audit;
+pub mod backup;
 mod callers;
 pub mod config;
 mod control;
@@ -33,6 +34,7 @@ use tokio::sync::mpsc;
 use tracing::info;
 
 use self::audit::AuditLog;
+use self::backup::schedule::{BackupMetrics, Schedule};
 use self::callers::Callers;
 pub use self::config::{BadSetting, NamenodeConfig};
 use self::control::access_times::AccessTimes;
@@ -141,6 +143,7 @@ pub async fn run_with(
     let (listener, local_addr) = listen(&seams, &config.listen).await?;
     let mut registry = Registry::default();
     let metrics = Arc::new(Metrics::register(&mut registry));
+    let backup_metrics = BackupMetrics::register(&mut registry);
     let status = Arc::new(Status::default());
     let http_addr = match &config.http {
         Some(address) => {
@@ -164,6 +167,13 @@ pub async fn run_with(
     let (disk, stopping) = (Arc::clone(&seams.disk), tasks.stopping());
     let watching = disk_monitor::watch(disk, config.dir.clone(), Arc::clone(&metrics));
     tasks.spawn("room", async move { _ = stopping.run_until_cancelled(watching).await });
+    if let Some(schedule) = Schedule::new(&config, &driver, &seams, backup_metrics) {
+        let stopping = tasks.stopping();
+        tasks.spawn(
+            "backups",
+            async move { _ = stopping.run_until_cancelled(schedule.run()).await },
+        );
+    }
     let cluster_state = start_control(&config, &seams, &driver, &metrics, tasks).await?;
     status.serve(driver.clone(), Arc::clone(&cluster_state));
     let cluster = driver.cluster_id();
@@ -250,7 +260,7 @@ async fn start_control(
 }
 
 fn serve(context: &Arc<Context>, listener: Box<dyn Listener>, tasks: &BackgroundTasks) {
-    let (services, connections) = (rpc::services(context), tasks.clone());
+    let (services, connections) = (rpc::services(context, tasks), tasks.clone());
     tasks.spawn_critical("rpc", async move {
         doldam_runtime::grpc::serve(services, listener, STOP_GRACE, &connections).await;
         Ok::<_, Infallible>(())

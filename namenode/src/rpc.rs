@@ -1,4 +1,4 @@
-//! The three gRPC services: decode and check, ask the driver or the control loop, encode.
+//! The gRPC services: decode and check, ask the driver or the control loop, encode.
 //!
 //! Every limit of the protocol is enforced here or in the engine before anything is done. Nothing here panics on
 //! what a peer sends. The span of a request, with its trace id, is made by the server
@@ -6,6 +6,7 @@
 
 mod admin_service;
 mod attributes;
+mod backup_service;
 mod client_service;
 mod datanode_service;
 mod explain;
@@ -30,6 +31,7 @@ use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, ClientId, NodeId};
 use doldam_proto::limits::{GRPC_MESSAGE_BYTES_MAX, TEXT_BYTES_MAX};
 use doldam_proto::wire::admin_service_server::AdminServiceServer;
+use doldam_proto::wire::backup_service_server::BackupServiceServer;
 use doldam_proto::wire::client_service_server::ClientServiceServer;
 use doldam_proto::wire::datanode_service_server::DatanodeServiceServer;
 use doldam_proto::wire::{self, Caller};
@@ -73,7 +75,7 @@ pub(crate) struct CallerContext {
 }
 
 /// The services, ready to be served.
-pub(crate) fn services(context: &Arc<Context>) -> Services {
+pub(crate) fn services(context: &Arc<Context>, tasks: &BackgroundTasks) -> Services {
     let client = ClientServiceServer::new(client_service::ClientApi(Arc::clone(context)))
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
@@ -83,7 +85,11 @@ pub(crate) fn services(context: &Arc<Context>) -> Services {
     let admin = AdminServiceServer::new(admin_service::AdminApi(Arc::clone(context)))
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    Services { client, datanode, admin }
+    let backup = BackupServiceServer::new(backup_service::BackupApi::new(
+        Arc::clone(context),
+        tasks.clone(),
+    ));
+    Services { client, datanode, admin, backup }
 }
 
 impl Context {

@@ -29,6 +29,7 @@ mod file;
 mod header;
 mod migration;
 mod overlay;
+mod pinned;
 mod scrub;
 #[cfg(test)]
 pub(crate) mod test_store;
@@ -51,6 +52,7 @@ pub use self::checkpoint::{
 };
 use self::database::{Database, Snapshot, Verification};
 use self::overlay::{Entry, Overlay};
+pub use self::pinned::PinnedState;
 pub use self::scrub::{ScrubStep, Scrubber};
 use crate::engine::tables::{Change, Changes, StoreError, Table, Tables, Visit};
 

@@ -1,5 +1,6 @@
 //! `admin`: what administrators ask and do.
 
+pub(crate) mod backup;
 pub(crate) mod balance;
 pub(crate) mod decommission;
 pub(crate) mod discard_unknown;
@@ -9,6 +10,8 @@ pub(crate) mod maintenance;
 pub(crate) mod recommission;
 pub(crate) mod repair;
 pub(crate) mod report;
+pub(crate) mod restore;
+pub(crate) mod verify;
 
 use clap::Subcommand;
 
@@ -26,6 +29,9 @@ pub(crate) enum AdminCommand {
     Balance(balance::BalanceArgs),
     DiscardUnknown(discard_unknown::DiscardUnknownArgs),
     Health(health::HealthArgs),
+    Backup(backup::BackupArgs),
+    Verify(verify::VerifyArgs),
+    Restore(restore::RestoreArgs),
 }
 
 /// Does it.
@@ -42,5 +48,8 @@ pub(crate) async fn run(session: &mut Session, command: AdminCommand) -> Command
         AdminCommand::Balance(args) => balance::run(session, args).await,
         AdminCommand::DiscardUnknown(args) => discard_unknown::run(session, args).await,
         AdminCommand::Health(args) => health::run(session, args).await,
+        AdminCommand::Backup(args) => backup::run(session, args).await,
+        AdminCommand::Verify(args) => verify::run(session, args).await,
+        AdminCommand::Restore(args) => restore::run(session, args).await,
     }
 }

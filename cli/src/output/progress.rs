@@ -86,6 +86,11 @@ impl Progress {
         self.total.inc_length(bytes);
     }
 
+    /// Replaces the expected size of the whole transfer with a better estimate.
+    pub(crate) fn estimate_bytes(&self, bytes: u64) {
+        self.total.set_length(bytes);
+    }
+
     /// A file of `bytes`, if known, is in flight now.
     pub(crate) fn start_file(&self, name: &str, bytes: Option<u64>) -> FileProgress {
         let several = self.counts.files_expected.load(Ordering::Relaxed) > 1;

@@ -3,15 +3,20 @@
 use doldam_proto::FsError;
 use doldam_proto::limits::GRPC_MESSAGE_BYTES_MAX;
 use doldam_proto::path::FsPath;
+use doldam_proto::wire::backup_service_client::BackupServiceClient;
 use doldam_proto::wire::{self, admin_service_client::AdminServiceClient};
 use doldam_runtime::grpc::Channel;
-use futures::{Stream, StreamExt};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt, Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use super::retry::{Retry, cause_of};
 use super::{Endpoint, Metadata, bad_answer, within_deadline};
 use crate::admin::{BalanceReport, ClusterReport, DatanodeReport, ExplainedFile, RepairReport};
 use crate::error::{ClientError, NamenodeFailure};
+
+type StreamCall<A> = BoxFuture<'static, Result<Response<tonic::Streaming<A>>, Status>>;
 
 fn service(endpoint: &Endpoint) -> AdminServiceClient<Channel> {
     AdminServiceClient::new(endpoint.channel())
@@ -99,23 +104,46 @@ impl Metadata {
         }
     }
 
-    /// Starts a walk; each file of it has to come within the deadline of one try. A walk that broke off is not
-    /// taken up again: the caller has seen a part of it.
+    /// Starts a walk; each file of it has to come within the deadline of one try.
     pub(crate) async fn fsck(
         &self,
         path: &FsPath,
         only_findings: bool,
     ) -> Result<impl Stream<Item = Result<wire::FsckFile, ClientError>> + use<>, ClientError> {
-        let trace = self.new_trace();
-        let mut retry = Retry::new(self, "fsck", self.patience());
-        let (endpoint, files) = loop {
-            let (endpoint, within) = retry.next().await?;
-            let request = wire::FsckRequest { path: path.to_string(), only_findings };
-            // Its deadline is that of each file, not of the walk.
-            let request = self.signed(request, &trace);
+        let request = wire::FsckRequest { path: path.to_string(), only_findings };
+        let call = |endpoint: &Endpoint, request| {
             let mut service = service(endpoint);
-            match within_deadline(within, service.fsck(request)).await {
-                Ok(files) => break (endpoint, files.into_inner()),
+            async move { service.fsck(request).await }.boxed()
+        };
+        self.stream("fsck", request, call).await
+    }
+
+    pub(crate) async fn backup(
+        &self,
+    ) -> Result<impl Stream<Item = Result<wire::BackupPart, ClientError>> + use<>, ClientError>
+    {
+        let call = |endpoint: &Endpoint, request| {
+            let mut service = BackupServiceClient::new(endpoint.channel());
+            async move { service.backup(request).await }.boxed()
+        };
+        self.stream("backup", wire::BackupRequest {}, call).await
+    }
+
+    /// Starts a streaming call. Its timeout applies to each message. An interrupted stream is not resumed, because the
+    /// caller has seen a part of it.
+    async fn stream<Q: Clone, A: Send + 'static>(
+        &self,
+        operation: &'static str,
+        question: Q,
+        call: fn(&Endpoint, Request<Q>) -> StreamCall<A>,
+    ) -> Result<BoxStream<'static, Result<A, ClientError>>, ClientError> {
+        let trace = self.new_trace();
+        let mut retry = Retry::new(self, operation, self.patience());
+        let (endpoint, messages) = loop {
+            let (endpoint, within) = retry.next().await?;
+            let request = self.signed(question.clone(), &trace);
+            match within_deadline(within, call(endpoint, request)).await {
+                Ok(messages) => break (endpoint, messages.into_inner()),
                 Err(status) => retry.failed(endpoint, &status)?,
             }
         };
@@ -123,21 +151,22 @@ impl Metadata {
         let broken = move |status: &Status| match FsError::from_status(status) {
             Some(refusal) => ClientError::Refused(refusal),
             None => ClientError::Unreachable {
-                operation: "fsck",
+                operation,
                 tried: vec![NamenodeFailure { address: address.clone(), cause: cause_of(status) }],
                 waited: limit,
             },
         };
-        Ok(futures::stream::unfold(Some(files), move |files| {
+        let messages = futures::stream::unfold(Some(messages), move |messages| {
             let broken = broken.clone();
             async move {
-                let mut files = files?;
-                match within_deadline(limit, async { Ok(files.next().await) }).await {
-                    Ok(Some(Ok(file))) => Some((Ok(file), Some(files))),
+                let mut messages = messages?;
+                match within_deadline(limit, async { Ok(messages.next().await) }).await {
+                    Ok(Some(Ok(message))) => Some((Ok(message), Some(messages))),
                     Ok(None) => None,
                     Ok(Some(Err(status))) | Err(status) => Some((Err(broken(&status)), None)),
                 }
             }
-        }))
+        });
+        Ok(messages.boxed())
     }
 }

@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
+mod backup;
 mod bit_rot;
 mod clock_jumps;
 mod cluster;
@@ -17,6 +18,7 @@ mod http;
 mod kill_storm;
 mod lost_folder;
 mod metadata_damage;
+mod min_replication;
 mod monitoring;
 mod partition;
 mod power_loss;

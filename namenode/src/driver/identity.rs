@@ -81,7 +81,7 @@ pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, IdentityErr
 }
 
 /// Atomically records that `dir` belongs to `cluster` and has the current format.
-pub(super) fn write(disk: &dyn Disk, dir: &Path, cluster: ClusterId) -> Result<(), IdentityError> {
+pub(crate) fn write(disk: &dyn Disk, dir: &Path, cluster: ClusterId) -> Result<(), IdentityError> {
     Ok(write_file_durably(disk, &dir.join(FILE_NAME), text(cluster).as_bytes())?)
 }
 

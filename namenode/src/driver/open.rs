@@ -32,11 +32,11 @@ use crate::metrics::Metrics;
 use crate::store::{Store, StoreOptions};
 
 /// Folder of the journal's segments.
-pub(super) const JOURNAL_DIR: &str = "journal";
+pub(crate) const JOURNAL_DIR: &str = "journal";
 /// Folder of the metadata store.
-pub(super) const STORE_DIR: &str = "store";
+pub(crate) const STORE_DIR: &str = "store";
 /// File by which a folder is locked.
-pub(super) const LOCK_FILE: &str = "LOCK";
+pub(crate) const LOCK_FILE: &str = "LOCK";
 /// Inodes counted by one command.
 const INODES_AT_ONCE: u32 = 10_000;
 /// Epochs are up to so far apart, by chance: a folder that is started from an old copy must not take that of a run

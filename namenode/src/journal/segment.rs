@@ -266,6 +266,17 @@ impl Prepared {
     }
 }
 
+/// Creates a journal without records in the empty directory `dir`. Its first record will follow `last`.
+pub(crate) fn create_after(
+    disk: &dyn Disk,
+    dir: &Path,
+    last: JournalIndex,
+) -> Result<(), JournalError> {
+    let bytes = super::JournalOptions::default().segment_bytes;
+    let header = SegmentHeader { number: 1, first_index: last.next(), epoch: Epoch(1), bytes };
+    Segment::publish(disk, dir, Prepared::create(disk, dir, 1, bytes)?, header).map(drop)
+}
+
 /// The numbers of the segments in `dir`, in order. In `OpenMode::Write`, removes the unfinished segments that a crash
 /// left.
 pub(super) fn list(disk: &dyn Disk, dir: &Path, mode: OpenMode) -> Result<Vec<u64>, JournalError> {

@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::task::{Context, Poll};
 
 use doldam_proto::wire::admin_service_server::{AdminServiceServer, SERVICE_NAME as ADMIN};
+use doldam_proto::wire::backup_service_server::{BackupServiceServer, SERVICE_NAME as BACKUP};
 use doldam_proto::wire::client_service_server::{ClientServiceServer, SERVICE_NAME as CLIENT};
 use doldam_proto::wire::datanode_service_server::{
     DatanodeServiceServer, SERVICE_NAME as DATANODE,
@@ -18,6 +19,7 @@ use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 
 use super::admin_service::AdminApi;
+use super::backup_service::BackupApi;
 use super::client_service::ClientApi;
 use super::datanode_service::DatanodeApi;
 
@@ -27,6 +29,7 @@ pub(crate) struct Services {
     pub(super) client: ClientServiceServer<ClientApi>,
     pub(super) datanode: DatanodeServiceServer<DatanodeApi>,
     pub(super) admin: AdminServiceServer<AdminApi>,
+    pub(super) backup: BackupServiceServer<BackupApi>,
 }
 
 impl Service<Request<Incoming>> for Services {
@@ -44,6 +47,7 @@ impl Service<Request<Incoming>> for Services {
         match path.split_once('/').map(|(service, _method)| service) {
             Some(CLIENT) => self.client.call(request),
             Some(DATANODE) => self.datanode.call(request),
+            Some(BACKUP) => self.backup.call(request),
             Some(ADMIN) => {
                 let answer = self.admin.call(request);
                 // Such a call may look at everything there is. What waits gets a task of its own, so that it holds up

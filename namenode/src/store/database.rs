@@ -16,7 +16,10 @@ use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::{Disk, OpenMode};
 use parking_lot::{Mutex, MutexGuard};
-use redb::{ReadOnlyTable, ReadableDatabase, StorageBackend, TableDefinition, TableError};
+use redb::{
+    ReadOnlyTable, ReadableDatabase, ReadableTableMetadata, StorageBackend, TableDefinition,
+    TableError,
+};
 use tracing::{error, warn};
 
 use super::backend::CheckedBackend;
@@ -350,6 +353,13 @@ impl fmt::Debug for Snapshot {
 }
 
 impl Snapshot {
+    /// The number of records in all tables.
+    pub(super) fn records(&self) -> Result<u64, StoreError> {
+        let count =
+            |table: &ReadOnlyTable<_, _>| self.monitor.run("counting records", || table.len());
+        self.tables.iter().flatten().map(count).sum()
+    }
+
     pub(super) fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let Some(open) = &self.tables[table.index()] else { return Ok(None) };
         self.monitor.run("reading a key", || {

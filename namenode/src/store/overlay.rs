@@ -15,14 +15,14 @@ use crate::engine::tables::{Change, Changes, Table};
 const ENTRY_OVERHEAD_BYTES: usize = 192;
 
 /// The last change of a key, and the command that made it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Entry {
     pub(super) change: Change,
     pub(super) index: JournalIndex,
 }
 
 /// The changes of the commands up to one index.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Overlay {
     tables: [BTreeMap<Bytes, Entry>; Table::COUNT],
     applied: JournalIndex,

@@ -64,8 +64,8 @@ impl Ends {
         }
         let patience = Arc::new(LeaseWait::new(&session.messages, &session.seams));
         let progress = session.progress.clone();
-        let trash = settings.trash;
-        Self { client, local, remote, towards, trash, put, get, patience, progress }
+        let (trash, shortfalls) = (settings.trash, session.shortfalls.clone());
+        Self { client, local, remote, towards, trash, put, get, patience, progress, shortfalls }
     }
 
     /// Source and target. A target that is missing is made, unless this is a `dry_run`.

@@ -1,0 +1,180 @@
+//! `admin backup`: saves the metadata of a running namenode to a local file.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+
+use doldam_namenode::backup::{BackupError, BackupInfo, verify_file};
+use futures::TryStreamExt;
+use serde::Serialize;
+use tempfile::NamedTempFile;
+use tokio::io::AsyncWriteExt;
+
+use crate::error::{CommandError, CommandResult};
+use crate::exit_code::ExitCode;
+use crate::output::size::human_bytes;
+use crate::output::time::utc;
+use crate::session::Session;
+
+/// Save a consistent copy of the metadata from the running namenode.
+///
+/// The backup contains the namespace and the block locations, but no file data. It includes every change that was
+/// acknowledged before the command started, and clients can keep writing meanwhile. FILE appears only after it has been
+/// synced and verified, and only its owner can read it. Requires a superuser.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  doldam admin backup metadata.backup
+  doldam admin backup --overwrite /mnt/backups/latest.backup")]
+pub(crate) struct BackupArgs {
+    /// The local file to create.
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+
+    /// Replace FILE if it exists.
+    #[arg(long, short = 'f')]
+    overwrite: bool,
+}
+
+/// A backup that was saved.
+#[derive(Debug, Serialize)]
+struct BackupRecord {
+    /// The local file.
+    path: String,
+    /// Its size.
+    bytes: u64,
+    /// The id of the cluster.
+    cluster_id: String,
+    /// The last journal record that it contains.
+    journal_index: u64,
+    /// When it was taken, in milliseconds since the Unix epoch.
+    created_ms: u64,
+}
+
+impl fmt::Display for BackupRecord {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { path, cluster_id, journal_index, .. } = self;
+        let (size, time) = (human_bytes(self.bytes), utc(self.created_ms));
+        write!(
+            formatter,
+            "saved {path}: {size}, cluster {cluster_id} as of {time} (journal index {journal_index})"
+        )
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If the namenode refuses or stops, or the file cannot be written. An existing file is then unchanged.
+pub(crate) async fn run(session: &mut Session, args: BackupArgs) -> CommandResult {
+    let BackupArgs { file: path, overwrite } = args;
+    check_target(&path, overwrite)?;
+    let dir = path
+        .parent()
+        .filter(|dir| !dir.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
+        .to_owned();
+    let partial = tempfile::Builder::new().prefix(".doldam-backup-").tempfile_in(&dir);
+    let partial = partial.map_err(CommandError::local("create a file in", &dir))?;
+    let bytes = download(session, &partial, &path).await?;
+
+    let (disk, written) = (session.seams.disk.clone(), partial.path().to_owned());
+    let verified = in_thread(move || verify_file(disk.as_ref(), &written, &|_bytes| ())).await;
+    let BackupInfo { cluster, index, created_ms, .. } =
+        verified.map_err(|cause| CommandError::Server {
+            what: format!(
+                "the backup is incomplete or damaged, and {} was not written",
+                path.display()
+            ),
+            next_step: "check that the namenode is running, and try again".to_owned(),
+            source: Some(Box::new(cause)),
+        })?;
+    let saved = if overwrite { partial.persist(&path) } else { partial.persist_noclobber(&path) };
+    saved.map_err(|failure| CommandError::local("create", &path)(failure.error))?;
+    session.seams.disk.sync_dir(&dir).map_err(CommandError::local("sync", &dir))?;
+    session.progress.finish();
+    let (path, cluster_id) = (path.display().to_string(), cluster.to_string());
+    session.output.record(&BackupRecord {
+        path,
+        bytes,
+        cluster_id,
+        journal_index: index.0,
+        created_ms,
+    })?;
+    Ok(ExitCode::Done)
+}
+
+/// Refuses a target that a rename must not replace: a directory, a device, a pipe or a link.
+fn check_target(path: &Path, overwrite: bool) -> Result<(), CommandError> {
+    let refuse = |what: &str, next_step| {
+        Err(CommandError::request(format!("{}: {what}", path.display()), next_step))
+    };
+    if path == Path::new("-") {
+        return refuse("a backup cannot be written to standard output", "name a file");
+    }
+    match path.symlink_metadata() {
+        Ok(found) if !found.is_file() => {
+            refuse("not a regular file", "name the backup file itself")
+        }
+        Ok(_) if !overwrite => refuse("already exists", "choose another name, or add --overwrite"),
+        Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
+            Err(CommandError::local("create", path)(cause))
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// Writes the backup to `partial` and syncs it. Returns its size.
+async fn download(
+    session: &Session,
+    partial: &NamedTempFile,
+    path: &Path,
+) -> Result<u64, CommandError> {
+    let remote = || CommandError::cluster("back up", session.cluster_name());
+    let local = || CommandError::local("write", path);
+    let mut file = tokio::fs::File::from_std(partial.as_file().try_clone().map_err(local())?);
+    let client = session.connect().await?;
+    let mut parts = pin!(client.backup().await.map_err(remote())?);
+    session.progress.start("backup");
+    session.progress.expect_file(0);
+    let progress = session.progress.start_file(&path.display().to_string(), Some(0));
+    let (advance, mut bytes) = (progress.advance(), 0);
+    while let Some(part) = parts.try_next().await.map_err(remote())? {
+        file.write_all(&part.data).await.map_err(local())?;
+        bytes += part.data.len() as u64;
+        session.progress.estimate_bytes(part.estimated_bytes);
+        advance(part.data.len() as u64);
+    }
+    // Tokio reports the error of the last write only on a flush.
+    file.flush().await.map_err(local())?;
+    file.sync_all().await.map_err(local())?;
+    Ok(bytes)
+}
+
+/// Runs `work`, which blocks on the disk, so that signals are still handled.
+pub(super) async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let ended = tokio::task::spawn_blocking(work).await;
+    ended.unwrap_or_else(|failure| std::panic::resume_unwind(failure.into_panic()))
+}
+
+/// The error of a command that reads a backup, with the next step for its cause.
+pub(super) fn backup_error(error: BackupError) -> CommandError {
+    let next_step = match error {
+        BackupError::Io { action, path, source } => {
+            return CommandError::Local { action, path, source };
+        }
+        BackupError::NotABackup { .. } => {
+            "name a file that `doldam admin backup` or the namenode wrote"
+        }
+        BackupError::UnknownVersion { .. } => {
+            "use the release of Doldam that wrote it, or a newer one"
+        }
+        BackupError::Damaged { .. } => "use another copy, or an older backup",
+        BackupError::NotEmpty { .. } => {
+            "name an empty or new directory; move a damaged one aside, and keep it"
+        }
+        _ => "check the directory's disk, its free space, and that no namenode uses it",
+    };
+    CommandError::request(doldam_runtime::tasks::with_causes(&error), next_step)
+}

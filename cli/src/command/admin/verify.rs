@@ -1,0 +1,178 @@
+//! `admin verify`: checks a backup or the directory of a stopped namenode.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use doldam_namenode::StartError;
+use doldam_namenode::backup::{BackupError, restore, verify_file};
+use doldam_namenode::driver::identity::IdentityError;
+use doldam_namenode::driver::verify;
+use doldam_namenode::engine::invariant;
+use doldam_runtime::disk::Disk;
+use doldam_runtime::tasks::with_causes;
+use serde::Serialize;
+
+use super::backup::{backup_error, in_thread};
+use crate::error::{CommandError, CommandResult};
+use crate::exit_code::ExitCode;
+use crate::output::size::counted;
+use crate::server::io_kind;
+use crate::session::Session;
+
+/// The most broken invariants that are listed.
+const PROBLEMS_MAX: usize = 100;
+
+/// Check a backup or the directory of a stopped namenode.
+///
+/// Verifies every checksum, and then the invariants between the tables. Changes nothing, and needs no running cluster.
+/// Exits with 1 if the metadata is damaged.
+///
+/// Checking the invariants takes memory in proportion to the number of files. For a backup it also restores a copy in
+/// the directory for temporary files (`TMPDIR`).
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  doldam admin verify metadata.backup
+  doldam admin verify /srv/doldam/namenode")]
+pub(crate) struct VerifyArgs {
+    /// A backup file, or a namenode directory.
+    #[arg(value_name = "FILE|DIR")]
+    path: PathBuf,
+
+    /// Skip the invariants. Memory use is then independent of the number of files.
+    #[arg(long)]
+    checksums_only: bool,
+}
+
+/// The result of a verification.
+#[derive(Debug, Default, Serialize)]
+struct VerifiedRecord {
+    /// The file or directory.
+    path: String,
+    /// Whether no problem was found.
+    intact: bool,
+    /// Whether the invariants were checked.
+    invariants_checked: bool,
+    /// The id of the cluster; null if damage prevented reading it.
+    cluster_id: Option<String>,
+    /// The last journal record in the metadata; null if damage prevented reading it.
+    journal_index: Option<u64>,
+    /// Damage and broken invariants; at most 100 are listed.
+    problems: Vec<String>,
+    /// Damage that loses nothing and does not prevent a start.
+    warnings: Vec<String>,
+}
+
+impl fmt::Display for VerifiedRecord {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (label, lines) in [("problem", &self.problems), ("warning", &self.warnings)] {
+            // They may quote file names.
+            for line in lines {
+                let line: String =
+                    line.chars().map(|c| if c.is_control() { '?' } else { c }).collect();
+                writeln!(formatter, "{label}: {line}")?;
+            }
+        }
+        let path = &self.path;
+        match (self.intact, &self.cluster_id, self.journal_index) {
+            (true, Some(cluster), Some(index)) => {
+                let checked =
+                    if self.invariants_checked { "checksums and invariants" } else { "checksums" };
+                write!(
+                    formatter,
+                    "{path} is intact: {checked} verified, cluster {cluster}, journal index {index}"
+                )
+            }
+            _ => {
+                let problems = counted(self.problems.len() as u64, "problem", "problems");
+                write!(
+                    formatter,
+                    "{path} is DAMAGED: {problems} listed; restore from an intact backup"
+                )
+            }
+        }
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If the path cannot be read, is neither a backup nor a namenode directory, or is in use.
+pub(crate) async fn run(session: &mut Session, args: VerifyArgs) -> CommandResult {
+    let VerifyArgs { path, checksums_only } = args;
+    let is_dir = path.metadata().map_err(CommandError::local("read", &path))?.is_dir();
+    let (disk, checked) = (session.seams.disk.clone(), path.clone());
+    let check = if is_dir { check_directory } else { check_backup };
+    let mut record = in_thread(move || check(&disk, &checked, !checksums_only)).await?;
+    (record.path, record.intact) = (path.display().to_string(), record.problems.is_empty());
+    session.output.outlive_reader();
+    session.output.record(&record)?;
+    Ok(if record.intact { ExitCode::Done } else { ExitCode::AnswerIsNo })
+}
+
+fn check_backup(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    invariants: bool,
+) -> Result<VerifiedRecord, CommandError> {
+    let info = match verify_file(disk.as_ref(), path, &|_bytes| ()) {
+        Ok(info) => info,
+        Err(error @ BackupError::Damaged { .. }) => return Ok(damaged(&error)),
+        Err(error) => return Err(backup_error(error)),
+    };
+    let mut record = VerifiedRecord::default();
+    if invariants {
+        let scratch = tempfile::tempdir()
+            .map_err(CommandError::local("create a directory in", std::env::temp_dir()))?;
+        restore(disk, path, scratch.path(), &|_bytes| ()).map_err(backup_error)?;
+        record = check_directory(disk, scratch.path(), true)?;
+    }
+    (record.cluster_id, record.journal_index) =
+        (Some(info.cluster.to_string()), Some(info.index.0));
+    Ok(record)
+}
+
+fn check_directory(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    invariants: bool,
+) -> Result<VerifiedRecord, CommandError> {
+    let verified = match verify(disk, dir) {
+        Ok(verified) => verified,
+        Err(error) => {
+            let next_step = match &error {
+                StartError::InUse { .. } => {
+                    "stop the namenode, or verify a backup from `doldam admin backup`"
+                }
+                StartError::Identity { source: IdentityError::Missing, .. } => {
+                    "name a namenode's directory"
+                }
+                StartError::Identity { source: IdentityError::UnknownFormat { .. }, .. } => {
+                    "use a newer release"
+                }
+                _ if io_kind(&error) == Some(io::ErrorKind::PermissionDenied) => {
+                    "run this as the namenode's user"
+                }
+                _ => return Ok(damaged(&error)),
+            };
+            return Err(CommandError::request(with_causes(&error), next_step));
+        }
+    };
+    let violations = if invariants { invariant::check(&verified.store) } else { Vec::new() };
+    let describe =
+        |found: &invariant::Violation| format!("table {:?}: {}", found.table, found.what);
+    Ok(VerifiedRecord {
+        invariants_checked: invariants,
+        cluster_id: Some(verified.cluster.to_string()),
+        journal_index: Some(verified.store.applied_index().0),
+        problems: violations.iter().take(PROBLEMS_MAX).map(describe).collect(),
+        warnings: verified.warnings.clone(),
+        ..VerifiedRecord::default()
+    })
+}
+
+fn damaged(error: &(dyn std::error::Error + 'static)) -> VerifiedRecord {
+    VerifiedRecord { problems: vec![with_causes(error)], ..VerifiedRecord::default() }
+}

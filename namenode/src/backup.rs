@@ -1,0 +1,78 @@
+//! Backups of the metadata: a checksummed copy of all tables as of one command.
+//!
+//! A [`BackupStream`] exports a pinned state while the namenode keeps serving. Both `doldam admin backup` and the
+//! [scheduled backups](schedule) use it. [`verify_file`] checks a backup, and [`restore`] makes a namenode directory
+//! from one. The file's layout is in [`format`](mod@format).
+
+mod export;
+pub mod format;
+mod restore;
+pub(crate) mod schedule;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+pub(crate) use self::export::BackupStream;
+pub use self::format::{BackupInfo, BackupReader};
+pub use self::restore::{restore, verify_file};
+use crate::driver::StartError;
+
+/// Why a backup cannot be written, read or restored.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// A file or directory cannot be used.
+    #[error("cannot {action} {}", path.display())]
+    Io {
+        /// The operation, as a verb.
+        action: &'static str,
+        /// Its object.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The file does not start like a backup.
+    #[error("{} is not a Doldam metadata backup", path.display())]
+    NotABackup {
+        /// The file.
+        path: PathBuf,
+    },
+    /// A newer release wrote the file.
+    #[error("{} has backup format {found}, but this release reads format {}", path.display(), format::VERSION)]
+    UnknownVersion {
+        /// The file.
+        path: PathBuf,
+        /// Its format version.
+        found: u32,
+    },
+    /// The file is damaged or incomplete.
+    #[error("{} is damaged at offset {offset}: {what}", path.display())]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// The start of the first damaged part.
+        offset: u64,
+        /// What is wrong.
+        what: &'static str,
+    },
+    /// The target of a restore is not empty.
+    #[error("{} is not empty: it contains {found:?}", dir.display())]
+    NotEmpty {
+        /// The directory.
+        dir: PathBuf,
+        /// One of its entries.
+        found: String,
+    },
+    /// The namenode directory cannot be created or opened.
+    #[error(transparent)]
+    Directory(#[from] StartError),
+}
+
+impl BackupError {
+    fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        let path = path.to_owned();
+        move |source| Self::Io { action, path, source }
+    }
+}

@@ -1,0 +1,135 @@
+//! Verifies a backup file, and creates a namenode directory from one.
+//!
+//! A restore writes the store, then an empty journal that continues after it, and `VERSION` last. A namenode refuses a
+//! directory that has files but no `VERSION`, so an interrupted restore never starts as a partial namespace.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use doldam_proto::id::JournalIndex;
+use doldam_runtime::disk::{Disk, create_dir_durably};
+use tracing::warn;
+
+use super::{BackupError, BackupInfo, BackupReader};
+use crate::driver::{JOURNAL_DIR, LOCK_FILE, STORE_DIR, StartError, identity};
+use crate::engine::tables::{Change, Changes};
+use crate::journal;
+use crate::store::{Store, StoreOptions};
+
+/// The memory of restored records at which they are written to the store.
+const BATCH_BYTES: usize = 32 << 20;
+
+/// Verifies every checksum of the backup at `path`, in bounded memory. `progress` receives numbers of bytes.
+///
+/// # Errors
+/// If the file cannot be read, or is not a complete and undamaged backup.
+pub fn verify_file(
+    disk: &dyn Disk,
+    path: &Path,
+    progress: &dyn Fn(u64),
+) -> Result<BackupInfo, BackupError> {
+    let mut reader = BackupReader::open(disk, path)?;
+    read_all(&mut reader, progress, |_changes| Ok(()))?;
+    Ok(reader.info())
+}
+
+/// Creates the namenode directory `dir` from the backup at `path`, in bounded memory. `dir` must be empty or missing.
+///
+/// # Errors
+/// If the backup is damaged, `dir` is not empty or in use, or the disk fails. `dir` is then left without metadata.
+pub fn restore(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    dir: &Path,
+    progress: &dyn Fn(u64),
+) -> Result<BackupInfo, BackupError> {
+    let mut reader = BackupReader::open(disk.as_ref(), path)?;
+    create_dir_durably(disk.as_ref(), dir).map_err(BackupError::io("create", dir))?;
+    require_empty(disk.as_ref(), dir)?;
+    let _lock = disk.lock_dir(dir).map_err(|cause| match cause.kind() {
+        io::ErrorKind::WouldBlock => StartError::InUse { dir: dir.to_owned() }.into(),
+        _ => BackupError::io("lock", dir)(cause),
+    })?;
+    // Again, because another process may have used the directory before it was locked.
+    require_empty(disk.as_ref(), dir)?;
+    let restored = fill(disk, &mut reader, dir, progress);
+    if restored.is_err() {
+        undo(disk.as_ref(), dir);
+    }
+    restored.map(|()| reader.info())
+}
+
+fn require_empty(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
+    let entries = disk.list(dir).map_err(BackupError::io("list", dir))?;
+    match entries
+        .into_iter()
+        .find(|entry| ![LOCK_FILE, "lost+found"].contains(&entry.name.as_str()))
+    {
+        Some(entry) => Err(BackupError::NotEmpty { dir: dir.to_owned(), found: entry.name }),
+        None => Ok(()),
+    }
+}
+
+fn fill(
+    disk: &Arc<dyn Disk>,
+    reader: &mut BackupReader,
+    dir: &Path,
+    progress: &dyn Fn(u64),
+) -> Result<(), BackupError> {
+    let [store_dir, journal_dir] = [STORE_DIR, JOURNAL_DIR].map(|name| dir.join(name));
+    for path in [&store_dir, &journal_dir] {
+        create_dir_durably(disk.as_ref(), path).map_err(BackupError::io("create", path))?;
+    }
+    let mut store =
+        Store::open(disk, &store_dir, StoreOptions::default()).map_err(StartError::from)?;
+    read_all(reader, progress, |changes| {
+        let index = store.applied_index().next();
+        store.commit(changes, index);
+        if store.load().active_bytes >= BATCH_BYTES {
+            store.checkpoint(index).map_err(StartError::from)?;
+        }
+        Ok(())
+    })?;
+    // The journal continues at the backup's index, unless there were more chunks than commands.
+    let last = JournalIndex(reader.info().index.0.max(store.applied_index().next().0));
+    store.commit(Changes::new(), last);
+    store.checkpoint(last).map_err(StartError::from)?;
+    drop(store);
+    journal::create_after(disk.as_ref(), &journal_dir, last).map_err(StartError::from)?;
+    let written = identity::write(disk.as_ref(), dir, reader.info().cluster);
+    Ok(written.map_err(|source| StartError::Identity { dir: dir.to_owned(), source })?)
+}
+
+/// Removes what a failed restore wrote: `VERSION` first, so that the rest is never taken for a namenode directory.
+fn undo(disk: &dyn Disk, dir: &Path) {
+    let ignore_missing = |result: io::Result<()>| match result {
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    };
+    let removed = ignore_missing(disk.remove_file(&dir.join(identity::FILE_NAME)))
+        .and_then(|()| disk.sync_dir(dir))
+        .and_then(|()| ignore_missing(disk.remove_dir_all(&dir.join(STORE_DIR))))
+        .and_then(|()| ignore_missing(disk.remove_dir_all(&dir.join(JOURNAL_DIR))));
+    if let Err(cause) = removed {
+        warn!(dir = %dir.display(), %cause, "cannot remove the files of the failed restore");
+    }
+}
+
+fn read_all(
+    reader: &mut BackupReader,
+    progress: &dyn Fn(u64),
+    mut each: impl FnMut(Changes) -> Result<(), BackupError>,
+) -> Result<(), BackupError> {
+    let mut reported = 0;
+    loop {
+        let chunk = reader.next_chunk()?;
+        progress(reader.offset() - std::mem::replace(&mut reported, reader.offset()));
+        let Some(records) = chunk else { return Ok(()) };
+        let mut changes = Changes::new();
+        for (table, key, value) in records {
+            changes.insert(table, key, Change::Put(value));
+        }
+        each(changes)?;
+    }
+}

@@ -1,0 +1,216 @@
+//! Scheduled backups into `backup_dir`, and their retention.
+//!
+//! A backup is written under a temporary name, synced, read back and renamed. Only then are old ones deleted. Its name
+//! has the cluster id and a sequence number. Retention uses both, so it never deletes another cluster's backups, such
+//! as those of the cluster that an accidental format replaced, and a wall clock that jumps cannot reorder them.
+
+use std::error::Error;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_proto::id::ClusterId;
+use doldam_proto::moment::Moment;
+use doldam_runtime::Seams;
+use doldam_runtime::disk::{Disk, DiskFile, OpenMode, create_dir_durably};
+use doldam_runtime::tasks::{run_blocking, with_causes};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use tracing::{error, info};
+
+use super::{BackupError, BackupInfo, BackupReader, BackupStream, verify_file};
+use crate::config::NamenodeConfig;
+use crate::driver::Driver;
+
+const SUFFIX: &str = ".backup";
+/// The longest pause after a failed backup.
+const RETRY_AFTER: Duration = Duration::from_mins(1);
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// The metrics of scheduled backups.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct BackupMetrics {
+    interval: Gauge,
+    last_success: Gauge,
+    failures: Counter,
+}
+
+impl BackupMetrics {
+    pub(crate) fn register(registry: &mut Registry) -> Self {
+        let metrics = Self::default();
+        let registry = registry.sub_registry_with_prefix("doldam_namenode");
+        let help = "Time between scheduled backups; 0 if they are off";
+        registry.register("backup_interval_seconds", help, metrics.interval.clone());
+        let help = "Unix time of the newest scheduled backup; 0 if there is none";
+        registry.register(
+            "backup_last_success_timestamp_seconds",
+            help,
+            metrics.last_success.clone(),
+        );
+        registry.register(
+            "backup_failures",
+            "Scheduled backups that failed",
+            metrics.failures.clone(),
+        );
+        metrics
+    }
+
+    fn succeeded(&self, created_ms: u64) {
+        self.last_success.set(i64::try_from(created_ms / 1000).unwrap_or(i64::MAX));
+    }
+}
+
+/// The backups of one cluster in a directory. Its methods block on the disk.
+#[derive(Clone)]
+pub(super) struct BackupDirectory {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) dir: PathBuf,
+    pub(super) cluster: ClusterId,
+}
+
+impl BackupDirectory {
+    /// The sequence number and path of each backup, oldest first.
+    pub(super) fn list(&self) -> Result<Vec<(u64, PathBuf)>, BackupError> {
+        let prefix = format!("{}-", self.cluster);
+        let number = |name: &str| {
+            name.strip_prefix(&prefix)?.strip_suffix(SUFFIX)?.split_once('-')?.0.parse::<u64>().ok()
+        };
+        let entries = self.disk.list(&self.dir).map_err(BackupError::io("list", &self.dir))?;
+        let mut backups: Vec<(u64, PathBuf)> = entries
+            .iter()
+            .filter_map(|entry| Some((number(&entry.name)?, self.dir.join(&entry.name))))
+            .collect();
+        backups.sort();
+        Ok(backups)
+    }
+
+    /// When the newest backup was taken, if there is one with a readable header.
+    fn newest_ms(&self) -> Option<u64> {
+        let (_, path) = self.list().ok()?.pop()?;
+        Some(BackupReader::open(self.disk.as_ref(), &path).ok()?.info().created_ms)
+    }
+
+    pub(super) fn partial(&self) -> PathBuf {
+        self.dir.join(format!("{}.partial", self.cluster))
+    }
+
+    pub(super) fn begin(&self) -> Result<Box<dyn DiskFile>, BackupError> {
+        create_dir_durably(self.disk.as_ref(), &self.dir)
+            .map_err(BackupError::io("create", &self.dir))?;
+        self.discard()?;
+        let path = self.partial();
+        self.disk.open(&path, OpenMode::CreateNew).map_err(BackupError::io("create", &path))
+    }
+
+    fn discard(&self) -> Result<(), BackupError> {
+        match self.disk.remove_file(&self.partial()) {
+            Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
+                Err(BackupError::io("remove", &self.partial())(cause))
+            }
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Gives the finished backup its name, and then deletes all but the newest `keep`.
+    pub(super) fn publish(&self, file: &dyn DiskFile, keep: usize) -> Result<PathBuf, BackupError> {
+        let partial = self.partial();
+        file.sync_all().map_err(BackupError::io("sync", &partial))?;
+        let info = verify_file(self.disk.as_ref(), &partial, &|_bytes| ())?;
+        let older = self.list()?;
+        let number = older.last().map_or(0, |(number, _)| *number).saturating_add(1);
+        let Moment { year, month, day, hour, minute, second } = Moment::of(info.created_ms);
+        let time = format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z");
+        let path = self.dir.join(format!("{}-{number:06}-{time}{SUFFIX}", self.cluster));
+        self.disk.rename(&partial, &path).map_err(BackupError::io("rename", &partial))?;
+        self.disk.sync_dir(&self.dir).map_err(BackupError::io("sync", &self.dir))?;
+        for (_, old) in older.iter().rev().skip(keep.saturating_sub(1)) {
+            self.disk.remove_file(old).map_err(BackupError::io("remove", old))?;
+        }
+        Ok(path)
+    }
+}
+
+/// Takes a backup every `backup_interval`.
+pub(crate) struct Schedule {
+    directory: BackupDirectory,
+    interval: Duration,
+    keep: usize,
+    driver: Driver,
+    seams: Seams,
+    metrics: BackupMetrics,
+}
+
+impl Schedule {
+    /// Returns `None` if scheduled backups are off.
+    pub(crate) fn new(
+        config: &NamenodeConfig,
+        driver: &Driver,
+        seams: &Seams,
+        metrics: BackupMetrics,
+    ) -> Option<Self> {
+        let (disk, dir) = (Arc::clone(&seams.disk), config.backup_dir.clone()?);
+        let directory = BackupDirectory { disk, dir, cluster: driver.cluster_id() };
+        let (interval, keep) = (config.backup_interval.0, config.backup_keep);
+        Some(Self {
+            directory,
+            interval,
+            keep,
+            driver: driver.clone(),
+            seams: seams.clone(),
+            metrics,
+        })
+    }
+
+    /// Runs until it is dropped. A failure is logged and counted, and never stops the namenode.
+    pub(crate) async fn run(self) {
+        self.metrics
+            .interval
+            .set(i64::try_from(self.interval.as_secs().max(1)).unwrap_or(i64::MAX));
+        let directory = self.directory.clone();
+        let newest_ms = run_blocking(move || directory.newest_ms()).await.ok().flatten();
+        let mut pause = Duration::ZERO;
+        if let Some(newest_ms) = newest_ms {
+            self.metrics.succeeded(newest_ms);
+            // A restart does not add a backup, or a namenode that keeps restarting would replace all older ones.
+            let age = Duration::from_millis(self.seams.clock.wall_ms().saturating_sub(newest_ms));
+            pause = self.interval.saturating_sub(age);
+        }
+        loop {
+            tokio::time::sleep(pause).await;
+            pause = match self.take().await {
+                Ok((info, path)) => {
+                    info!(path = %path.display(), index = %info.index, "wrote a metadata backup");
+                    self.metrics.succeeded(info.created_ms);
+                    self.interval
+                }
+                Err(failure) => {
+                    error!(cause = with_causes(&*failure), "the scheduled metadata backup failed");
+                    self.metrics.failures.inc();
+                    // The next attempt removes the file too, and reports it if that fails.
+                    let directory = self.directory.clone();
+                    _ = run_blocking(move || directory.discard()).await;
+                    self.interval.min(RETRY_AFTER)
+                }
+            };
+        }
+    }
+
+    async fn take(&self) -> Result<(BackupInfo, PathBuf), Failure> {
+        let directory = self.directory.clone();
+        let file: Arc<dyn DiskFile> = run_blocking(move || directory.begin()).await??.into();
+        let mut stream = BackupStream::start(&self.driver, self.seams.clock.wall_ms()).await?;
+        let (info, mut offset) = (stream.info(), 0);
+        while let Some((part, _)) = stream.next_part().await? {
+            let (file, length) = (Arc::clone(&file), part.len() as u64);
+            let written = run_blocking(move || file.write_all_at(&part, offset)).await?;
+            written.map_err(BackupError::io("write", &self.directory.partial()))?;
+            offset += length;
+        }
+        drop(stream);
+        let (directory, keep) = (self.directory.clone(), self.keep);
+        Ok((info, run_blocking(move || directory.publish(&*file, keep)).await??))
+    }
+}

@@ -1,0 +1,85 @@
+//! Streams a backup of the metadata to an administrator.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_proto::FsError;
+use doldam_proto::wire::backup_service_server::BackupService;
+use doldam_proto::wire::{BackupPart, BackupRequest};
+use doldam_runtime::tasks::BackgroundTasks;
+use futures::Stream;
+use tokio::sync::{Semaphore, mpsc};
+use tonic::{Request, Response, Status};
+use tracing::warn;
+
+use super::Context;
+use crate::backup::BackupStream;
+use crate::metrics::Method;
+
+/// The longest wait for the client to take one part. A backup keeps old pages of the store from being reused.
+const SEND_TIMEOUT: Duration = Duration::from_mins(1);
+/// The most data in one message, well below the limit of gRPC.
+const MESSAGE_BYTES_MAX: usize = 512 << 10;
+
+type Parts = Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Send>>;
+
+/// The service.
+pub(super) struct BackupApi {
+    context: Arc<Context>,
+    tasks: BackgroundTasks,
+    /// Each backup copies an overlay, so only one runs at a time.
+    running: Arc<Semaphore>,
+}
+
+impl BackupApi {
+    pub(super) fn new(context: Arc<Context>, tasks: BackgroundTasks) -> Self {
+        Self { context, tasks, running: Arc::new(Semaphore::new(1)) }
+    }
+
+    async fn start(&self, request: Request<BackupRequest>) -> Result<Parts, FsError> {
+        let Context { callers, driver, seams, stopping, .. } = &*self.context;
+        callers.check_superuser(request.metadata(), "back up the metadata")?;
+        let busy = |_| FsError::Unavailable { why: "another backup is running".to_owned() };
+        let permit = Arc::clone(&self.running).try_acquire_owned().map_err(busy)?;
+        let backup = BackupStream::start(driver, seams.clock.wall_ms()).await?;
+        let (sender, mut receiver) = mpsc::channel(2);
+        let stopping = stopping.clone();
+        self.tasks.spawn("backup", async move {
+            let _permit = permit;
+            stopping.run_until_cancelled(send(backup, sender)).await;
+        });
+        Ok(Box::pin(futures::stream::poll_fn(move |context| receiver.poll_recv(context))))
+    }
+}
+
+/// Sends all parts. If it stops early, the client sees a file without its end.
+async fn send(mut backup: BackupStream, sender: mpsc::Sender<Result<BackupPart, Status>>) {
+    loop {
+        let (mut data, estimated_bytes) = match backup.next_part().await {
+            Ok(Some(part)) => part,
+            Ok(None) => return,
+            Err(error) => {
+                // The cause is in the log, also if the client is gone.
+                _ = sender.send_timeout(Err(error.into()), SEND_TIMEOUT).await;
+                return;
+            }
+        };
+        while !data.is_empty() {
+            let data = data.split_to(data.len().min(MESSAGE_BYTES_MAX));
+            let part = BackupPart { data, estimated_bytes };
+            if let Err(cause) = sender.send_timeout(Ok(part), SEND_TIMEOUT).await {
+                return warn!(%cause, "aborted a backup because its client stopped reading");
+            }
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl BackupService for BackupApi {
+    type BackupStream = Parts;
+
+    async fn backup(&self, request: Request<BackupRequest>) -> Result<Response<Parts>, Status> {
+        self.context.answer(Method::Backup, self.start(request)).await
+    }
+}

@@ -1,0 +1,65 @@
+//! A read-only view of the state at one command, which later commands do not change.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use doldam_proto::id::JournalIndex;
+
+use super::Store;
+use crate::engine::tables::{StoreError, Table, Tables, Visit};
+
+/// The state as of [`Store::pin`]. While it lives, the database cannot reuse the pages that it reads.
+#[derive(Debug)]
+pub struct PinnedState(Store);
+
+impl Store {
+    /// Pins the current state. This copies the active overlay, so it takes time and memory up to that overlay's limit.
+    ///
+    /// # Errors
+    /// If the database cannot be read.
+    pub fn pin(&self) -> Result<PinnedState, StoreError> {
+        // The database may already contain the frozen overlay. Reading both gives the same values.
+        let snapshot = self.database.snapshot()?;
+        assert!(
+            snapshot.checkpointed <= self.applied_index(),
+            "the database is ahead of the state"
+        );
+        let (database, frozen) = (Arc::clone(&self.database), self.frozen.clone());
+        Ok(PinnedState(Self { database, snapshot, frozen, active: self.active.clone() }))
+    }
+}
+
+impl PinnedState {
+    /// The last command in this state.
+    pub const fn applied_index(&self) -> JournalIndex {
+        self.0.applied_index()
+    }
+
+    /// Estimates the number of records: a changed one counts twice.
+    ///
+    /// # Errors
+    /// If the database cannot be read.
+    pub fn estimated_records(&self) -> Result<u64, StoreError> {
+        let overlays = std::iter::once(&self.0.active).chain(self.0.frozen.as_deref());
+        let changes = overlays
+            .flat_map(|overlay| Table::ALL.map(|table| overlay.range(table, Bound::Unbounded)));
+        let puts = changes.flatten().filter(|(_, entry)| entry.change.value().is_some());
+        Ok(self.0.snapshot.records()? + puts.count() as u64)
+    }
+}
+
+impl Tables for PinnedState {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.0.get(table, key)
+    }
+
+    fn scan(
+        &self,
+        table: Table,
+        from: Bound<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
+        self.0.scan(table, from, visit)
+    }
+}
