@@ -14,6 +14,7 @@ use doldam_proto::limits::{
 use doldam_runtime::config::{ByteSize, HumanDuration};
 use serde::{Deserialize, Serialize};
 
+use crate::driver::ScrubOptions;
 use crate::engine::cluster::LivenessLimits;
 use crate::engine::cluster::block_report::{RECONCILE_EVERY, RECONCILE_PAUSE};
 use crate::engine::repair::RepairLimits;
@@ -32,6 +33,9 @@ const JOURNAL_SEGMENT_BYTES: RangeInclusive<u64> =
 pub struct NamenodeConfig {
     /// Folder of the journal and the metadata store; created if missing, used by one namenode at a time.
     pub dir: PathBuf,
+    /// Whether an empty `dir` is formatted as a new cluster. Turn it off in production, so that a disk that failed to
+    /// mount stops the namenode; `doldam namenode --format` then creates the cluster.
+    pub auto_format: bool,
     /// `HOST:PORT` for clients and datanodes.
     pub listen: String,
     /// `HOST:PORT` of the page, metrics, health, and all files over HTTP; off unless given. There is no password:
@@ -65,6 +69,10 @@ pub struct NamenodeConfig {
     pub journal_segment_bytes: ByteSize,
     /// Longest time between two checkpoints, and so about the most that a restart replays.
     pub checkpoint_interval: HumanDuration,
+    /// Time between two background verifications of the metadata store.
+    pub scrub_interval: HumanDuration,
+    /// Bytes per second that this verification reads; 0 turns it off.
+    pub scrub_bytes_per_sec: ByteSize,
     /// Directory for scheduled backups of the metadata; off unless given. Put it on another disk than `dir`.
     pub backup_dir: Option<PathBuf>,
     /// Time between scheduled backups.
@@ -117,6 +125,7 @@ impl Default for NamenodeConfig {
     fn default() -> Self {
         Self {
             dir: PathBuf::from("doldam-namenode"),
+            auto_format: true,
             listen: "127.0.0.1:8020".to_owned(),
             http: None,
             heartbeat: HumanDuration(Duration::from_secs(1)),
@@ -132,6 +141,8 @@ impl Default for NamenodeConfig {
             cache_bytes: ByteSize(128 << 20),
             journal_segment_bytes: ByteSize(JournalOptions::default().segment_bytes),
             checkpoint_interval: HumanDuration(Duration::from_mins(5)),
+            scrub_interval: HumanDuration(ScrubOptions::default().interval),
+            scrub_bytes_per_sec: ByteSize(ScrubOptions::default().bytes_per_second),
             backup_dir: None,
             backup_interval: HumanDuration(Duration::from_hours(1)),
             backup_keep: 48,
@@ -226,6 +237,7 @@ impl NamenodeConfig {
             ("repair_copies_per_node", self.repair_copies_per_node as u64),
             ("repair_bytes_per_node", self.repair_bytes_per_node.0),
             ("repair_rate_min", self.repair_rate_min.0),
+            ("scrub_interval", self.scrub_interval.0.as_millis() as u64),
             ("overlay_bytes", self.overlay_bytes.0),
             ("audit_log_bytes", self.audit_log_bytes.0),
             ("audit_log_files", self.audit_log_files as u64),
@@ -269,6 +281,14 @@ impl NamenodeConfig {
     /// What the journal needs of it.
     pub(crate) fn journal(&self) -> JournalOptions {
         JournalOptions { segment_bytes: self.journal_segment_bytes.0, ..JournalOptions::default() }
+    }
+
+    /// The settings of the store's scrub.
+    pub(crate) fn scrub(&self) -> ScrubOptions {
+        ScrubOptions {
+            interval: self.scrub_interval.0,
+            bytes_per_second: self.scrub_bytes_per_sec.0,
+        }
     }
 
     /// What liveness needs of it.

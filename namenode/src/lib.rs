@@ -44,7 +44,7 @@ use self::control::repair_queries::QUERIES_WAITING_MAX;
 use self::control::shared_state::ClusterState;
 use self::control::{Control, MESSAGES_WAITING_MAX};
 pub use self::driver::StartError;
-use self::driver::{Driver, DriverOptions};
+use self::driver::{Driver, DriverOptions, ScrubMetrics};
 use self::engine::cluster::{Cluster, Mode, NodeIdentity};
 use self::engine::namespace::view;
 use self::health::Status;
@@ -144,6 +144,7 @@ pub async fn run_with(
     let mut registry = Registry::default();
     let metrics = Arc::new(Metrics::register(&mut registry));
     let backup_metrics = BackupMetrics::register(&mut registry);
+    let scrub_metrics = ScrubMetrics::register(&mut registry);
     let status = Arc::new(Status::default());
     let http_addr = match &config.http {
         Some(address) => {
@@ -161,6 +162,9 @@ pub async fn run_with(
         cache_bytes: config.cache_bytes.0 as usize,
         checkpoint_interval: config.checkpoint_interval.0,
         journal: config.journal(),
+        allow_format: config.auto_format,
+        scrub: config.scrub(),
+        scrub_metrics,
         ..DriverOptions::new(&config.dir)
     };
     let driver = Driver::start(options, seams.clone(), tasks, Arc::clone(&metrics)).await?;

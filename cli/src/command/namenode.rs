@@ -1,15 +1,19 @@
 //! `namenode`: runs the metadata server.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use doldam_namenode::NamenodeConfig;
+use doldam_namenode::driver::identity;
 use doldam_runtime::config::HumanDuration;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
+use serde::Serialize;
 
 use crate::args::{parse_address, parse_duration};
 use crate::error::{CommandError, CommandResult};
+use crate::exit_code::ExitCode;
 use crate::server::ready::ReadyRecord;
 use crate::server::{self, HttpNames, ServerArgs};
 use crate::session::Session;
@@ -22,6 +26,7 @@ use crate::signals::Signals;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
+  doldam namenode --dir /srv/doldam/namenode --format
   doldam namenode --dir /srv/doldam/namenode --listen 0.0.0.0:8020
   doldam namenode --dir nn --listen 127.0.0.1:8020 --http 127.0.0.1:8021")]
 pub(crate) struct NamenodeArgs {
@@ -38,6 +43,10 @@ pub(crate) struct NamenodeArgs {
     #[arg(long, env = "DOLDAM_NAMENODE_HTTP", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_address)]
     http: Option<String>,
+
+    /// Create a new cluster in the empty directory, and exit. Needed only if the setting `auto_format` is off.
+    #[arg(long)]
+    format: bool,
 
     #[command(flatten)]
     names: HttpNames,
@@ -64,6 +73,12 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
     let mut signals = Signals::listen()?;
     let config = configured(session.file.namenode.clone(), &args)?;
     let tasks = BackgroundTasks::default();
+    if args.format {
+        let formatted = format(session, config, &tasks).await;
+        server::stop(&tasks, &mut signals).await?;
+        session.output.record(&formatted?)?;
+        return Ok(ExitCode::Done);
+    }
     let web = Web::new(args.names.http_names, session.client_config());
     let routes = Some(web.router());
     let started = doldam_namenode::run_with(config, session.seams.clone(), &tasks, routes).await;
@@ -82,6 +97,49 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
     })?;
     session.output.flush()?;
     server::serve(session, "namenode", &tasks, &mut signals).await
+}
+
+/// A namenode directory that was formatted.
+#[derive(Debug, Serialize)]
+struct FormattedRecord {
+    /// The directory.
+    dir: String,
+    /// The id of the new cluster.
+    cluster_id: String,
+}
+
+impl fmt::Display for FormattedRecord {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "formatted {} as the new cluster {}", self.dir, self.cluster_id)
+    }
+}
+
+/// Starts a namenode that no datanode can find on a directory without a namespace.
+async fn format(
+    session: &Session,
+    config: NamenodeConfig,
+    tasks: &BackgroundTasks,
+) -> Result<FormattedRecord, CommandError> {
+    let dir = config.dir.display().to_string();
+    let version = config.dir.join(identity::FILE_NAME);
+    if version.try_exists().map_err(CommandError::local("read", &version))? {
+        return Err(CommandError::request(
+            format!("{dir} is already formatted, and was not changed"),
+            "start the namenode without --format",
+        ));
+    }
+    let listen = "127.0.0.1:0".to_owned();
+    let config = NamenodeConfig {
+        auto_format: true,
+        listen,
+        http: None,
+        backup_dir: None,
+        audit_log: None,
+        ..config
+    };
+    let started = doldam_namenode::run(config, session.seams.clone(), tasks).await;
+    let namenode = started.map_err(|error| server::not_started("the namenode", error))?;
+    Ok(FormattedRecord { dir, cluster_id: namenode.cluster_id().to_string() })
 }
 
 fn configured(

@@ -59,3 +59,16 @@ fn groups_superusers_audit_log_access_times_and_trash_are_as_configured() {
     let mut made = lines.iter().filter(|line| line["call"] == "Mkdir" && line["result"] == "ok");
     assert!(made.all(|line| line["took_us"].as_u64() > Some(0)), "{log}");
 }
+
+#[test]
+fn without_auto_format_only_the_flag_creates_a_cluster_and_only_once() {
+    let home = Home::of_servers("auto_format = false");
+    let namenode = ["namenode", "--dir", "nn", "--listen", "127.0.0.1:0"];
+    home.run(&namenode).expect(3).says(&["formatting is disabled", "admin restore"]);
+    let format = [&namenode[..], &["--format"]].concat();
+    assert!(home.run(&format).ok().text().starts_with("formatted nn as the new cluster "));
+    let version = std::fs::read(home.path("nn/VERSION")).unwrap();
+    home.run(&format).expect(2).says(&["already formatted"]);
+    assert_eq!(std::fs::read(home.path("nn/VERSION")).unwrap(), version);
+    home.run(&["admin", "verify", "nn"]).ok();
+}

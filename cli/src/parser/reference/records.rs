@@ -71,6 +71,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("admin restore", ONE, "RestoredDirectoryRecord"),
     ("local", ONE, "ClusterRecord"),
     ("namenode, datanode, web", ONE, "ReadyRecord"),
+    ("namenode --format", ONE, "FormattedRecord"),
     ("bench io", ONE, "IoRecord"),
     ("bench pread", ONE, "PreadRecord"),
     ("bench meta", ONE, "MetaRecord"),
