@@ -99,3 +99,44 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} did not verify everything in {{ $labels.folder }} within two weeks."
           action: Raise `scrub_bytes_per_sec`.
+      - alert: DoldamMetadataDamaged
+        expr: doldam_namenode_store_scrub_errors > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The scrubber found {{ $value }} damaged pages in the namenode's metadata."
+          action: Keep the existing backups. Follow the steps for damaged metadata in docs/operations.md.
+      - alert: DoldamBlocksDisputed
+        expr: doldam_namenode_disputed_blocks > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "All replicas of {{ $value }} blocks disagree with the namenode's metadata. The replicas are kept."
+          action: "The namenode's log names the blocks. Check the metadata with `doldam admin verify`."
+      - alert: DoldamBackupOld
+        expr: >-
+          time() - doldam_namenode_backup_last_success_timestamp_seconds
+          > 2 * (doldam_namenode_backup_interval_seconds > 0)
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The last two scheduled metadata backups did not succeed.
+          action: "The namenode's log gives the cause. Check that `backup_dir` is writable and has free space."
+      - alert: DoldamLogLinesDropped
+        expr: increase(doldam_log_dropped_lines_total[10m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its log and is dropping lines."
+          action: Free space on the log disk, or restart the program that reads the log.
+      - alert: DoldamDatanodeLowOnInodes
+        expr: doldam_datanode_free_inodes < 100000
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.folder }} on {{ $labels.instance }} has few free inodes."
+          action: Delete or merge small files, or add a disk. Each replica needs two inodes.
+      - alert: DoldamDatanodeBusy
+        expr: sum by (instance) (rate(doldam_datanode_requests_total{outcome="busy"}[5m])) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Clients are waiting because {{ $labels.instance }} or a datanode downstream of it is at a limit."
+          action: Raise `streams_max`, `connections_max` or the limit on open files, or add datanodes.

@@ -95,3 +95,51 @@ tests:
         eval_time: 10m
         exp_samples:
           - { labels: '{alertname="DoldamNamenodeDown"}', value: 1 }
+
+  - name: damaged metadata and old backups
+    interval: 1m
+    input_series:
+      - { series: 'doldam_namenode_nodes_live{instance="namenode"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_store_scrub_errors{instance="namenode"}', values: "0x20 1+0x40" }
+      - { series: 'doldam_namenode_disputed_blocks{instance="namenode"}', values: "0x20 1+0x40" }
+      - { series: 'doldam_namenode_backup_interval_seconds{instance="namenode"}', values: "600+0x60" }
+      - { series: 'doldam_namenode_backup_last_success_timestamp_seconds{instance="namenode"}', values: "0+0x60" }
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 15m
+        exp_samples: []
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{alertname="DoldamBackupOld"}', value: 1 }
+          - { labels: '{alertname="DoldamBlocksDisputed"}', value: 1 }
+          - { labels: '{alertname="DoldamMetadataDamaged"}', value: 1 }
+
+  - name: backups are not scheduled
+    interval: 1m
+    input_series:
+      - { series: 'doldam_namenode_nodes_live{instance="namenode"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_backup_interval_seconds{instance="namenode"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_backup_last_success_timestamp_seconds{instance="namenode"}', values: "0+0x60" }
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 1h
+        exp_samples: []
+
+  - name: a datanode at its limits
+    interval: 1m
+    input_series:
+      - { series: 'doldam_namenode_nodes_live{instance="namenode"}', values: "3+0x60" }
+      - { series: 'doldam_log_dropped_lines_total{instance="datanode"}', values: "0x20 1+1x40" }
+      - { series: 'doldam_datanode_free_inodes{instance="datanode", folder="/disk1"}', values: "900000x20 500+0x40" }
+      - { series: 'doldam_datanode_requests_total{instance="datanode", outcome="busy"}', values: "0x20 0+600x40" }
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 15m
+        exp_samples: []
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 50m
+        exp_samples:
+          - { labels: '{alertname="DoldamDatanodeBusy"}', value: 1 }
+          - { labels: '{alertname="DoldamDatanodeLowOnInodes"}', value: 1 }
+          - { labels: '{alertname="DoldamLogLinesDropped"}', value: 1 }
