@@ -1,7 +1,9 @@
 //! What administrators see: the cluster's report, the health of files, and repair; and what they do about it.
 
 mod explain;
+mod membership;
 mod operations;
+mod placement;
 mod probe;
 mod repair;
 
@@ -19,6 +21,10 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 
 pub use self::explain::{ExplainedBlock, ExplainedFile};
+pub use self::membership::{
+    ClusterStatus, ForgottenDatanode, RefusalCause, RefusedDatanode, ReplacedDatanode,
+};
+pub use self::placement::{CheckedFile, MisreplicatedBlock};
 pub use self::probe::{Probe, ProbeFailure, ProbeStep};
 pub use self::repair::{
     AtRisk, BalanceReport, CopyReason, NodeMode, NodeReason, RepairReport, RunningCopy, StuckFile,
@@ -73,7 +79,7 @@ pub struct ClusterReport {
     pub namenode_capacity: u64,
     /// Bytes that are left on it. Without any no change is possible.
     pub namenode_available: u64,
-    /// Every datanode that ever registered.
+    /// Every datanode that has registered and was not forgotten since.
     pub datanodes: Vec<DatanodeReport>,
 }
 
@@ -205,7 +211,7 @@ pub struct FsckStream(BoxStream<'static, Result<FsckFile, ClientError>>);
 impl FsckStream {
     pub(crate) fn new(metadata: Arc<Metadata>, path: FsPath, only_findings: bool) -> Self {
         let start = async move {
-            let files = metadata.fsck(&path, only_findings).await?;
+            let files = metadata.fsck(&path, only_findings, false).await?;
             Ok::<_, ClientError>(files.and_then(|file| async { file.try_into() }))
         };
         Self(stream::once(start).try_flatten().boxed())

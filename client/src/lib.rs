@@ -80,9 +80,11 @@ mod whole;
 mod write;
 
 pub use admin::{
-    AtRisk, BalanceReport, BlockHealth, ClusterReport, CopyReason, DatanodeReport, ExplainedBlock,
-    ExplainedFile, FsckBlock, FsckFile, FsckStream, NodeMode, NodeReason, Probe, ProbeFailure,
-    ProbeStep, RepairReport, RunningCopy, StuckFile, VolumeReport, WaitingBlock,
+    AtRisk, BalanceReport, BlockHealth, CheckedFile, ClusterReport, ClusterStatus, CopyReason,
+    DatanodeReport, ExplainedBlock, ExplainedFile, ForgottenDatanode, FsckBlock, FsckFile,
+    FsckStream, MisreplicatedBlock, NodeMode, NodeReason, Probe, ProbeFailure, ProbeStep,
+    RefusalCause, RefusedDatanode, RepairReport, ReplacedDatanode, RunningCopy, StuckFile,
+    VolumeReport, WaitingBlock,
 };
 pub use client::{Client, ClientBuilder};
 pub use compose::concat::ConcatOptions;

@@ -2,13 +2,15 @@
 //! other.
 //!
 //! When the stream breaks, the node registers again, with the next namenode if several are known.
-//! What was sent shortly before is sent again ([`Outbox`](crate::engine::outbox)). Only two things
-//! end the link, and with it the process: the node belongs to another cluster, or the namenode
-//! speaks another version; neither mends itself.
+//! What was sent shortly before is sent again ([`Outbox`](crate::engine::outbox)).
+//!
+//! A datanode that is refused keeps its data and retries: the namenode may have started on the wrong directory, or the
+//! process with the same identity or address may stop. A protocol version mismatch ends the link and the process.
 
 mod message;
 mod session;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,13 +19,14 @@ use doldam_proto::id::{ClusterId, NodeId};
 use doldam_proto::limits::{GRPC_MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
 use doldam_proto::wire;
 use doldam_proto::wire::datanode_service_client::DatanodeServiceClient;
+use doldam_runtime::clock::Uptime;
 use doldam_runtime::grpc::{self, Channel};
 use doldam_runtime::leader::{Leader, NoNamenode};
 use doldam_runtime::retry::Backoff;
 use doldam_runtime::tasks::run_blocking;
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Status};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use crate::blocks::format::version_file::FolderIdentity;
 use crate::blocks::volume::FolderError;
@@ -36,6 +39,8 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pauses between attempts.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// How often an unchanged refusal is logged.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_mins(1);
 /// Bounds of what a namenode may ask for.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(20);
 const HEARTBEAT_MAX: Duration = Duration::from_mins(1);
@@ -43,10 +48,10 @@ const HEARTBEAT_MAX: Duration = Duration::from_mins(1);
 /// Why the node cannot go on.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// It belongs to another cluster than the namenode.
+    /// It belongs to another cluster than the namenode. The datanode logs this and keeps retrying.
     #[error(
-        "the namenode at {namenode} refuses this datanode ({why}); \
-         start it with the namenode of its own cluster, or with empty data folders"
+        "{why}; check that the namenode at {namenode} is the right one, and that its --dir is the right directory \
+         and is mounted; keep the data directories unchanged: the datanode rejoins when its own cluster is back"
     )]
     WrongCluster {
         /// Which namenode.
@@ -85,7 +90,9 @@ pub(crate) enum End {
     Stopping,
     /// Another attempt may succeed.
     Lost(Status),
-    /// No attempt will.
+    /// The namenode refuses this datanode until an administrator acts. Contains the cause and the next step.
+    Refused(String),
+    /// No attempt will succeed.
     Fatal(LinkError),
 }
 
@@ -116,15 +123,33 @@ pub(crate) async fn keep_link(
         grpc::channel(Arc::clone(&node.seams.net), address, PAUSE_MAX)?; // Only to check it.
     }
     let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
+    let incarnation = node.seams.random.next_u64().max(1);
+    // The last refusal that was logged for each namenode, and when.
+    let mut logged: BTreeMap<String, (String, Uptime)> = BTreeMap::new();
     loop {
         let namenode = leader.current().to_owned();
-        let end = attempt(&node, &driver, &namenode, &mut backoff).await;
+        let end = attempt(&node, &driver, &namenode, incarnation, &mut backoff).await;
         node.membership.set_connected(false);
         node.metrics.registered(false);
         node.store.pending_reports().stream_lost();
+        let pause = backoff.next_pause(&*node.seams.random);
         match end {
             End::Stopping => return Ok(()),
             End::Fatal(cause) => return Err(cause),
+            End::Refused(why) => {
+                leader.handle_silence(&namenode);
+                let now = node.seams.clock.now();
+                let is_repeated = logged.get(&namenode).is_some_and(|(last, at)| {
+                    *last == why && now.saturating_sub(*at) < REFUSAL_LOG_INTERVAL
+                });
+                if !is_repeated {
+                    error!(
+                        namenode,
+                        "the namenode refuses this datanode, which keeps retrying: {why}"
+                    );
+                    logged.insert(namenode, (why, now));
+                }
+            }
             End::Lost(status) => {
                 match FsError::from_status(&status) {
                     Some(FsError::NotLeader { leader: hint }) => {
@@ -134,15 +159,15 @@ pub(crate) async fn keep_link(
                         leader.handle_silence(&namenode);
                     }
                 }
-                let pause = backoff.next_pause(&*node.seams.random);
                 let why = chain(&status);
                 warn!(namenode, why, ?pause, "no link to the namenode; trying again");
-                tokio::select! {
-                    biased;
-                    () = tokio::time::sleep(pause) => {}
-                    () = node.stopping.cancelled() => return Ok(()),
-                }
+                logged.remove(&namenode);
             }
+        }
+        tokio::select! {
+            biased;
+            () = tokio::time::sleep(pause) => {}
+            () = node.stopping.cancelled() => return Ok(()),
         }
     }
 }
@@ -151,6 +176,7 @@ async fn attempt(
     node: &Arc<Node>,
     driver: &mpsc::Sender<LinkEvent>,
     namenode: &str,
+    incarnation: u64,
     backoff: &mut Backoff,
 ) -> End {
     let connect_timeout = node.config.connect_timeout.0;
@@ -164,7 +190,7 @@ async fn attempt(
     let registered = tokio::select! {
         biased;
         () = node.stopping.cancelled() => return End::Stopping,
-        registered = register(node, &mut client, namenode) => registered,
+        registered = register(node, &mut client, namenode, incarnation) => registered,
     };
     let registration = match registered {
         Ok(registration) => registration,
@@ -183,6 +209,7 @@ async fn register(
     node: &Arc<Node>,
     client: &mut DatanodeServiceClient<Channel>,
     namenode: &str,
+    incarnation: u64,
 ) -> Result<Registration, End> {
     let mut request = Request::new(wire::RegisterRequest {
         protocol_version: PROTOCOL_VERSION,
@@ -192,6 +219,7 @@ async fn register(
         rack: node.config.rack.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         last_block: node.store.last_block().map_or(0, |block| block.0),
+        incarnation,
     });
     request.set_timeout(REGISTER_TIMEOUT);
     let answered = tokio::time::timeout(REGISTER_TIMEOUT, client.register(request)).await;
@@ -218,9 +246,10 @@ async fn register(
 fn refused(namenode: &str, status: Status) -> End {
     let namenode = namenode.to_owned();
     match FsError::from_status(&status) {
-        Some(cause @ FsError::WrongCluster { .. }) => {
-            End::Fatal(LinkError::WrongCluster { namenode, why: cause.to_string() })
+        Some(FsError::WrongCluster { expected, found }) => {
+            wrong_cluster(namenode, &found, &expected)
         }
+        Some(FsError::NotAllowed { why, .. }) => End::Refused(why),
         Some(cause @ FsError::WrongVersion { .. }) => {
             End::Fatal(LinkError::WrongVersion { namenode, why: cause.to_string() })
         }
@@ -232,14 +261,24 @@ fn refused(namenode: &str, status: Status) -> End {
     }
 }
 
+fn wrong_cluster(namenode: String, ours: &str, theirs: &str) -> End {
+    let why = format!(
+        "this datanode belongs to cluster {ours}, but the namenode serves cluster {theirs}"
+    );
+    End::Refused(LinkError::WrongCluster { namenode, why }.to_string())
+}
+
 /// Writes down to which cluster this node belongs, before anything is done in its name. A node
 /// joins once.
 async fn join(node: &Arc<Node>, namenode: &str, cluster: ClusterId) -> Result<(), End> {
     match node.membership.cluster() {
         Some(ours) if ours == cluster => return Ok(()),
         Some(ours) => {
-            let (namenode, why) = (namenode.to_owned(), format!("it is {cluster}, we are {ours}"));
-            return Err(End::Fatal(LinkError::WrongCluster { namenode, why }));
+            return Err(wrong_cluster(
+                namenode.to_owned(),
+                &ours.to_string(),
+                &cluster.to_string(),
+            ));
         }
         None => {}
     }

@@ -28,7 +28,20 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: So many datanodes vanished at once that it may be the network; nothing is repaired.
-          action: Look at the network and bring the nodes back.
+          action: Check the network and start the missing datanodes. If they will not return, run `doldam admin resume-repair`.
+      - alert: DoldamForeignDatanodes
+        expr: doldam_namenode_nodes_foreign > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} datanodes belong to another cluster. The namenode may have started on the wrong directory."
+          action: Check that the namenode's directory is mounted. Keep the datanodes' data unchanged. `doldam doctor` names them.
+      - alert: DoldamDatanodeConflict
+        expr: doldam_namenode_nodes_conflicting > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} datanodes are refused because their identity or address is in use."
+          action: "`doldam doctor` names them and the datanodes they conflict with."
       - alert: DoldamBlocksUnderReplicated
         expr: doldam_namenode_under_replicated_blocks > 0
         for: 30m
@@ -42,7 +55,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} datanodes are dead. What they held is made again elsewhere."
-          action: Start them again. If one is gone for good, `doldam admin decommission` ends this once it is empty.
+          action: Start them again. If one will not return, run `doldam admin forget` once its replicas are re-replicated.
       - alert: DoldamDatanodeUnregistered
         # A namenode that is down has an alert of its own.
         expr: doldam_datanode_registered == 0 and on () doldam_namenode_nodes_live

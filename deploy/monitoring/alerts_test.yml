@@ -12,6 +12,8 @@ tests:
       - { series: 'doldam_namenode_repair_paused{instance="namenode"}', values: "0+0x60" }
       - { series: 'doldam_namenode_under_replicated_blocks{instance="namenode"}', values: "0+0x60" }
       - { series: 'doldam_namenode_nodes_dead{instance="namenode"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_nodes_foreign{instance="namenode"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_nodes_conflicting{instance="namenode"}', values: "0+0x60" }
       # A large disk has enough left when a tenth is not.
       - { series: 'doldam_namenode_disk_capacity_bytes{instance="namenode"}', values: "1000000000000+0x60" }
       - { series: 'doldam_namenode_disk_available_bytes{instance="namenode"}', values: "50000000000+0x60" }
@@ -37,6 +39,8 @@ tests:
       - { series: 'doldam_namenode_repair_paused{instance="namenode"}', values: "1+0x60" }
       - { series: 'doldam_namenode_under_replicated_blocks{instance="namenode"}', values: "5+0x60" }
       - { series: 'doldam_namenode_nodes_dead{instance="namenode"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_nodes_foreign{instance="namenode"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_nodes_conflicting{instance="namenode"}', values: "1+0x60" }
       - { series: 'doldam_namenode_disk_capacity_bytes{instance="namenode"}', values: "50000000000+0x60" }
       - { series: 'doldam_namenode_disk_available_bytes{instance="namenode"}', values: "4000000000+0x60" }
       - { series: 'doldam_namenode_journal_sync_seconds_bucket{instance="namenode", le="0.1"}', values: "0+0x60" }
@@ -57,6 +61,8 @@ tests:
           - { labels: '{alertname="DoldamBlocksMissing"}', value: 1 }
           - { labels: '{alertname="DoldamBytesLost"}', value: 1 }
           - { labels: '{alertname="DoldamDataFolderFailed"}', value: 1 }
+          - { labels: '{alertname="DoldamDatanodeConflict"}', value: 1 }
+          - { labels: '{alertname="DoldamForeignDatanodes"}', value: 1 }
           - { labels: '{alertname="DoldamNotVerified"}', value: 1 }
           - { labels: '{alertname="DoldamRepairHoldsStill"}', value: 1 }
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
@@ -67,6 +73,8 @@ tests:
           - { labels: '{alertname="DoldamBlocksUnderReplicated"}', value: 1 }
           - { labels: '{alertname="DoldamBytesLost"}', value: 1 }
           - { labels: '{alertname="DoldamDataFolderFailed"}', value: 1 }
+          - { labels: '{alertname="DoldamDatanodeConflict"}', value: 1 }
+          - { labels: '{alertname="DoldamForeignDatanodes"}', value: 1 }
           - { labels: '{alertname="DoldamDatanodeDead"}', value: 1 }
           - { labels: '{alertname="DoldamDatanodeFull"}', value: 1 }
           - { labels: '{alertname="DoldamDatanodeUnregistered"}', value: 1 }

@@ -44,6 +44,9 @@ pub struct NamenodeConfig {
     pub suspect_after: HumanDuration,
     /// Silence after which what a datanode held is copied elsewhere.
     pub dead_after: HumanDuration,
+    /// Time after a start during which writes wait for known datanodes to register again, if they need them; 0 turns
+    /// this off. Keep it above 2 s, the longest retry interval of a datanode, and below the timeout of clients.
+    pub rejoin_wait: HumanDuration,
     /// Longest time between two block reports of a datanode whose replicas differ from the metadata; at least 1s.
     pub block_report_interval: HumanDuration,
     /// Silence of a writing client after which another may take over its path.
@@ -113,6 +116,7 @@ impl Default for NamenodeConfig {
             heartbeat: HumanDuration(Duration::from_secs(1)),
             suspect_after: HumanDuration(Duration::from_secs(3)),
             dead_after: HumanDuration(Duration::from_secs(30)),
+            rejoin_wait: HumanDuration(Duration::from_secs(4)),
             block_report_interval: HumanDuration(RECONCILE_EVERY),
             lease_soft: HumanDuration(LEASE_SOFT),
             lease_hard: HumanDuration(LEASE_HARD),

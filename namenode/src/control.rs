@@ -298,9 +298,12 @@ impl Control {
         if stats.paused != self.was_paused {
             self.was_paused = stats.paused;
             if stats.paused {
-                warn!("so many datanodes are missing at once that repair holds still");
+                warn!(
+                    "repair is paused because many datanodes went offline together; if they will not return, run \
+                     `doldam admin resume-repair`"
+                );
             } else {
-                info!("repair goes on");
+                info!("repair has resumed");
             }
         }
     }

@@ -210,8 +210,16 @@ async fn start_control(
         address: node.address.clone(),
         rack: node.rack.clone(),
     });
-    let cluster = Cluster::new(config.liveness(), identities, now)
-        .with_maintenance_live_min(config.maintenance_live_replicas);
+    let mut cluster = Cluster::new(config.liveness(), identities, now)
+        .with_maintenance_live_min(config.maintenance_live_replicas)
+        .with_rejoin_wait(config.rejoin_wait.0);
+    for node in &known {
+        let replicas = driver.read(|tables| Ok(view::replica_sum(tables, node.id)?.count)).await;
+        // It may have been gone for years. If it stays away, repair has nothing to wait for.
+        if replicas.map_err(NamenodeError::State)? == 0 {
+            cluster.write_off(node.id);
+        }
+    }
     let mut leases = Leases::new(config.lease_soft.0, config.lease_hard.0);
     let mut after = None;
     loop {
@@ -235,7 +243,9 @@ async fn start_control(
     let cluster_state = Arc::new(cluster_state);
     for node in &known {
         let mode = Mode::of(node.decision, now, clock.wall_ms());
-        if mode != Mode::InService {
+        if node.forgotten {
+            cluster_state.forget(node.id);
+        } else if mode != Mode::InService {
             cluster_state.set_mode(node.id, mode);
         }
     }

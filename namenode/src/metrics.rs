@@ -41,7 +41,7 @@ methods! {
     RenewLease, Locate, Stat, StatBatch, List, Rename, Delete, Trash, ListTrash, SetReplication, SetTimes,
     SetAttributes, SetXattr, RemoveXattr, GetXattrs, SetPolicy, CreateSnapshot, DeleteSnapshot,
     ReportBadReplica, Register, Heartbeat, Report, Fsck, Repair, Explain, SetNodeMode, Balance,
-    DiscardUnknown,
+    DiscardUnknown, ForgetNode, ResumeRepair,
 }
 
 /// How a call ended.
@@ -125,6 +125,8 @@ pub struct Gauges {
     pub nodes_live: Gauge,
     pub nodes_suspect: Gauge,
     pub nodes_dead: Gauge,
+    pub nodes_conflicting: Gauge,
+    pub nodes_foreign: Gauge,
     pub capacity_bytes: Gauge,
     pub available_bytes: Gauge,
     pub under_replicated: Gauge,
@@ -182,6 +184,7 @@ impl Metrics {
         };
         metrics.register_store(registry);
         metrics.gauges.register(registry);
+        metrics.gauges.register_refusals(registry);
         metrics
     }
 
@@ -252,6 +255,13 @@ impl Metrics {
 }
 
 impl Gauges {
+    fn register_refusals(&self, registry: &mut Registry) {
+        let help = "Datanodes refused because their identity or address is in use";
+        registry.register("nodes_conflicting", help, self.nodes_conflicting.clone());
+        let help = "Datanodes refused because they belong to another cluster";
+        registry.register("nodes_foreign", help, self.nodes_foreign.clone());
+    }
+
     fn register(&self, registry: &mut Registry) {
         let gauges: [(&str, &str, &Gauge); 25] = [
             ("nodes_live", "Datanodes heard of lately", &self.nodes_live),

@@ -5,6 +5,7 @@
 //! ([`doldam_runtime::grpc::serve`]).
 
 mod admin_service;
+mod admission;
 mod attributes;
 mod client_service;
 mod datanode_service;
@@ -16,6 +17,7 @@ mod node_mode;
 mod policy;
 mod repair;
 mod restore_guard;
+mod retirement;
 mod services;
 mod snapshot;
 #[cfg(test)]
@@ -62,6 +64,7 @@ pub(crate) struct Context {
     /// Held while an administrator's decision about a node is made durable and told to the cluster view: the two are of
     /// one order.
     pub(crate) deciding: tokio::sync::Mutex<()>,
+    claims: admission::PendingClaims,
     /// The id that the first new block of this run gets.
     pub(crate) first_block: BlockId,
 }
@@ -110,6 +113,7 @@ impl Context {
             audit,
             stopping,
             deciding,
+            claims: admission::PendingClaims::default(),
             first_block,
         }
     }
@@ -148,7 +152,7 @@ impl Context {
     }
 
     /// Sees to it that blocks are looked at by repair that were committed with a holder that is not live or not in
-    /// service, or on one rack while there are others.
+    /// service, or that are mis-replicated.
     fn look_at_commits(&self, commits: &[wire::BlockCommit]) {
         let cluster = self.cluster_state.cluster();
         let is_sound = |node: &NodeId| {

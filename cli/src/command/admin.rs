@@ -3,12 +3,14 @@
 pub(crate) mod balance;
 pub(crate) mod decommission;
 pub(crate) mod discard_unknown;
+pub(crate) mod forget;
 pub(crate) mod health;
 pub(crate) mod leaving;
 pub(crate) mod maintenance;
 pub(crate) mod recommission;
 pub(crate) mod repair;
 pub(crate) mod report;
+pub(crate) mod resume_repair;
 
 use clap::Subcommand;
 
@@ -20,9 +22,11 @@ use crate::session::Session;
 pub(crate) enum AdminCommand {
     Report(report::ReportArgs),
     Repair(repair::RepairArgs),
+    ResumeRepair(resume_repair::ResumeRepairArgs),
     Decommission(decommission::DecommissionArgs),
     Recommission(recommission::RecommissionArgs),
     Maintenance(maintenance::MaintenanceArgs),
+    Forget(forget::ForgetArgs),
     Balance(balance::BalanceArgs),
     DiscardUnknown(discard_unknown::DiscardUnknownArgs),
     Health(health::HealthArgs),
@@ -36,9 +40,11 @@ pub(crate) async fn run(session: &mut Session, command: AdminCommand) -> Command
     match command {
         AdminCommand::Report(args) => report::run(session, args).await,
         AdminCommand::Repair(args) => repair::run(session, args).await,
+        AdminCommand::ResumeRepair(args) => resume_repair::run(session, args).await,
         AdminCommand::Decommission(args) => decommission::run(session, args).await,
         AdminCommand::Recommission(args) => recommission::run(session, args).await,
         AdminCommand::Maintenance(args) => maintenance::run(session, args).await,
+        AdminCommand::Forget(args) => forget::run(session, args).await,
         AdminCommand::Balance(args) => balance::run(session, args).await,
         AdminCommand::DiscardUnknown(args) => discard_unknown::run(session, args).await,
         AdminCommand::Health(args) => health::run(session, args).await,

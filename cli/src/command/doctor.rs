@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use doldam_client::{
-    Client, ClusterReport, DatanodeReport, NodeState, Probe, RepairReport, VolumeReport,
+    Client, ClusterStatus, NodeMode, NodeState, Probe, RepairReport, VolumeReport,
 };
 use doldam_proto::limits::PROTOCOL_VERSION;
 use doldam_web::{Alarm, Severity};
@@ -27,7 +27,7 @@ const PARALLEL: usize = 64;
 /// Find out what is wrong: try every server from here, and say what to do about it.
 ///
 /// Looks up, connects to and asks every namenode and every datanode; compares clocks and releases;
-/// looks at room, failed disks, slow disks and repair. Changes nothing. Ends with what to do, the
+/// checks free space, failed and slow disks, refused datanodes and repair. Changes nothing. Ends with what to do, the
 /// most urgent first. Exit code 0: nothing needs anybody; 1: something does; 3: no namenode answers.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -49,7 +49,7 @@ struct Examination {
     /// The tries to reach the datanodes, in the order of the report.
     datanodes: Vec<Probe>,
     /// As `admin report`, if a namenode answers.
-    report: Option<ClusterReport>,
+    report: Option<ClusterStatus>,
     /// What needs attention, the most urgent first.
     findings: Vec<Alarm>,
 }
@@ -72,14 +72,14 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
     let mut findings = findings::of_namenodes(&examined.namenodes, examined.version);
     if examined.namenodes.iter().any(Probe::is_reached) {
         match ask(session, within).await {
-            Ok((client, report, repair)) => {
+            Ok((client, status, repair)) => {
                 let cluster = client.cluster_id();
-                let nodes = report.datanodes.iter();
+                let nodes = status.report.datanodes.iter();
                 let probes =
                     nodes.map(|node| Probe::datanode(&node.node.address, cluster, within, &seams));
                 examined.datanodes = stream::iter(probes).buffered(PARALLEL).collect().await;
-                findings.extend(findings::of_cluster(&report, &repair, &examined.datanodes));
-                examined.report = Some(report);
+                findings.extend(findings::of_cluster(&status, &repair, &examined.datanodes));
+                examined.report = Some(status);
             }
             Err(error) => findings.push(findings::no_report(&error)),
         }
@@ -95,14 +95,14 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
 async fn ask(
     session: &Session,
     within: Duration,
-) -> Result<(Client, ClusterReport, RepairReport), CommandError> {
+) -> Result<(Client, ClusterStatus, RepairReport), CommandError> {
     let hurry = |config: &mut doldam_client::ClientConfig| {
         config.connect_timeout = within;
         config.operation_timeout = within;
         config.attempt_timeout = config.attempt_timeout.min(within);
     };
     let client = session.connect_with(hurry).await?;
-    let asked = tokio::try_join!(client.report(), client.repair(0, 0));
+    let asked = tokio::try_join!(client.cluster_status(), client.repair(0, 0));
     let (report, repair) = asked.map_err(CommandError::cluster("ask", session.cluster_name()))?;
     Ok((client, report, repair))
 }
@@ -128,13 +128,13 @@ impl fmt::Display for Examination {
             formatter,
             "\nthis is version {version}, and speaks protocol {protocol}, as all do that are reached"
         )?;
-        if let Some(report) = &self.report {
+        if let Some(status @ ClusterStatus { report, .. }) = &self.report {
             if report.journal_sync_us > 0 {
                 let sync = human_millis(report.journal_sync_us);
                 write!(formatter, "\nthe journal is synced in {sync}")?;
             }
             if !report.datanodes.is_empty() {
-                write!(formatter, "\n\n{}", datanodes(&report.datanodes, &self.datanodes))?;
+                write!(formatter, "\n\n{}", datanodes(status, &self.datanodes))?;
             }
         }
         if self.findings.is_empty() {
@@ -168,7 +168,7 @@ fn namenodes(probes: &[Probe]) -> String {
     table(header, rows.collect(), &[2, 3, 4])
 }
 
-fn datanodes(nodes: &[DatanodeReport], probes: &[Probe]) -> String {
+fn datanodes(status: &ClusterStatus, probes: &[Probe]) -> String {
     let header = [
         "id",
         "datanode",
@@ -181,8 +181,12 @@ fn datanodes(nodes: &[DatanodeReport], probes: &[Probe]) -> String {
         "available",
         "version",
     ];
-    let rows = nodes.iter().zip(probes).map(|(node, probe)| {
+    let rows = status.report.datanodes.iter().zip(probes).map(|(node, probe)| {
+        let is_replaced = status.replaced_datanodes.iter().any(|former| former.id == node.node.id);
+        let is_retired = node.mode == NodeMode::Draining && node.safe_to_stop;
         let state = match node.node.state {
+            _ if is_replaced => "replaced",
+            NodeState::Suspect | NodeState::Dead if is_retired => "decommissioned",
             NodeState::Live => "live",
             NodeState::Suspect => "suspect",
             NodeState::Dead => "DEAD",

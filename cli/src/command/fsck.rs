@@ -1,9 +1,10 @@
 //! `fsck`: the health of files, by the replicas that the namenode knows of.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::slice;
 
-use doldam_client::{BlockHealth, Client, FsPath, FsckBlock, FsckFile};
+use doldam_client::{BlockHealth, CheckedFile, Client, FsPath, FsckBlock, FsckFile};
 use futures::StreamExt;
 use serde::Serialize;
 
@@ -17,11 +18,14 @@ use crate::transfer::destination::remote_path;
 use crate::tree::expansion::expand;
 use crate::tree::sources::Outcomes;
 
+const MISREPLICATED: &str = "mis-replicated";
+
 /// Check that every block of every file has its replicas.
 ///
 /// Prints each file with a finding: under-replicated (copies are being made, or a datanode is back
-/// and it is not confirmed yet what it still has), corrupt (a replica is bad, good ones are left) or
-/// missing (no good replica is on a live datanode). Exit code 1 if there are findings.
+/// and it is not confirmed yet what it still has), corrupt (a replica is bad, good ones are left),
+/// missing (no good replica is on a live datanode) or mis-replicated (all replicas are on one host or
+/// in one rack, although the cluster has others). Exit code 1 if there are findings.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -39,16 +43,20 @@ pub(crate) struct FsckArgs {
     all: bool,
 }
 
-/// A file as checked; with `--json` with the fields of [`FsckFile`].
+/// A file as checked; with `--json` with the fields of [`CheckedFile`].
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct FileRecord(FsckFile);
+struct FileRecord(CheckedFile);
 
 impl fmt::Display for FileRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let FsckFile { path, replication, health, block_count, blocks, .. } = &self.0;
+        let FsckFile { path, replication, health, block_count, blocks, .. } = &self.0.file;
         let blocks_word = counted(u64::from(*block_count), "block", "blocks");
-        write!(formatter, "{path}: {} ({blocks_word}, replication {replication})", word(*health))?;
+        let is_only_misplaced = *health == BlockHealth::Healthy && self.0.misreplicated > 0;
+        let verdict = if is_only_misplaced { MISREPLICATED } else { word(*health) };
+        write!(formatter, "{path}: {verdict} ({blocks_word}, replication {replication})")?;
+        let misplaced = self.0.misreplicated_blocks.iter();
+        let domains: BTreeMap<_, _> = misplaced.map(|it| (it.id, &it.shared_domain)).collect();
         for block in blocks {
             let finding = match block.health {
                 BlockHealth::Healthy => String::new(),
@@ -57,7 +65,10 @@ impl fmt::Display for FileRecord {
                     format!("{}, {live}{}; ", word(health), unconfirmed(block))
                 }
             };
-            write!(formatter, "\n  {finding}{}", BlockLine(block))?;
+            let placement = domains.get(&block.id);
+            let placement =
+                placement.map_or_else(String::new, |at| format!("all replicas on {at}; "));
+            write!(formatter, "\n  {finding}{placement}{}", BlockLine(block))?;
         }
         Ok(())
     }
@@ -78,11 +89,14 @@ struct Findings {
     under_replicated: u64,
     corrupt: u64,
     missing: u64,
+    /// Files whose only finding is the placement of their replicas.
+    misreplicated: u64,
 }
 
 impl Findings {
-    fn add(&mut self, health: BlockHealth) {
+    fn add(&mut self, health: BlockHealth, is_misreplicated: bool) {
         match health {
+            BlockHealth::Healthy if is_misreplicated => self.misreplicated += 1,
             BlockHealth::Healthy => self.healthy += 1,
             BlockHealth::UnderReplicated => self.under_replicated += 1,
             BlockHealth::Corrupt => self.corrupt += 1,
@@ -90,8 +104,12 @@ impl Findings {
         }
     }
 
+    fn count(&self) -> u64 {
+        self.under_replicated + self.corrupt + self.missing + self.misreplicated
+    }
+
     fn any(&self) -> bool {
-        self.under_replicated + self.corrupt + self.missing > 0
+        self.count() > 0
     }
 
     fn in_words(&self, path: &str) -> String {
@@ -102,10 +120,11 @@ impl Findings {
             (self.missing, "missing"),
             (self.corrupt, "corrupt"),
             (self.under_replicated, "under-replicated"),
+            (self.misreplicated, MISREPLICATED),
         ];
         let found = kinds.iter().filter(|(count, _)| *count > 0);
         let found: Vec<String> = found.map(|(count, word)| format!("{count} {word}")).collect();
-        let files = counted(self.under_replicated + self.corrupt + self.missing, "file", "files");
+        let files = counted(self.count(), "file", "files");
         format!("{path}: findings in {files}: {}", found.join(", "))
     }
 }
@@ -145,11 +164,12 @@ async fn check(
     all: bool,
     findings: &mut Findings,
 ) -> Result<(), CommandError> {
-    let mut files = client.fsck(path, !all);
+    let mut files = client.fsck_with_placement(path, !all);
     while let Some(file) = files.next().await {
         let file = file.map_err(CommandError::cluster("check", path))?;
-        findings.add(file.health);
-        if all || file.health != BlockHealth::Healthy {
+        let (health, is_misreplicated) = (file.file.health, file.misreplicated > 0);
+        findings.add(health, is_misreplicated);
+        if all || health != BlockHealth::Healthy || is_misreplicated {
             match session.output.record(&FileRecord(file)) {
                 // Nobody reads on, but the exit code is an answer, too: it is certain from the first finding on.
                 Err(error) if error.is_closed_pipe() && !findings.any() => {}
@@ -172,45 +192,52 @@ pub(crate) fn word(health: BlockHealth) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use doldam_client::{BlockId, Generation};
+    use doldam_proto::wire;
 
     use super::*;
 
+    /// The text for a file with three wanted replicas and this one block.
+    fn printed(block: wire::FsckBlock) -> String {
+        let file = wire::FsckFile {
+            path: "/a".to_owned(),
+            replication: 3,
+            health: block.health,
+            block_count: 1,
+            misreplicated: u32::from(!block.shared_domain.is_empty()),
+            blocks: vec![block],
+            ..Default::default()
+        };
+        FileRecord(file.try_into().unwrap()).to_string()
+    }
+
     #[test]
     fn replicas_that_may_be_lost_are_told() {
-        let block = FsckBlock {
-            id: BlockId(7),
-            generation: Generation(1),
-            index: 0,
-            health: BlockHealth::UnderReplicated,
-            live: 3,
-            unconfirmed: 1,
-            replicas: Vec::new(),
-            bad_replicas: Vec::new(),
-        };
-        let file = FsckFile {
-            path: "/a".to_owned(),
-            length: 1,
-            replication: 3,
-            health: BlockHealth::UnderReplicated,
-            block_count: 1,
-            blocks: vec![block],
-        };
-        let told = FileRecord(file).to_string();
+        let health = wire::BlockHealth::UnderReplicated as i32;
+        let told =
+            printed(wire::FsckBlock { health, live: 3, unconfirmed: 1, ..Default::default() });
         assert!(told.contains("under-replicated, 3 of 3 live, 1 not confirmed yet; "), "{told}");
+    }
+
+    #[test]
+    fn a_misreplicated_block_is_printed_with_its_host() {
+        let (health, shared_domain) = (wire::BlockHealth::Healthy as i32, "host h1".to_owned());
+        let told = printed(wire::FsckBlock { health, shared_domain, ..Default::default() });
+        assert!(told.starts_with("/a: mis-replicated (1 block"), "{told}");
+        assert!(told.contains("\n  all replicas on host h1; block 0"), "{told}");
     }
 
     #[test]
     fn only_what_is_not_healthy_is_a_finding() {
         let mut findings = Findings::default();
-        findings.add(BlockHealth::Healthy);
+        findings.add(BlockHealth::Healthy, false);
         assert!(!findings.any());
         assert_eq!(findings.in_words("/"), "/ is healthy: every block has its replicas");
-        findings.add(BlockHealth::UnderReplicated);
-        findings.add(BlockHealth::Missing);
+        findings.add(BlockHealth::UnderReplicated, true);
+        findings.add(BlockHealth::Missing, false);
+        findings.add(BlockHealth::Healthy, true);
         assert_eq!(
             findings.in_words("/a"),
-            "/a: findings in 2 files: 1 missing, 1 under-replicated"
+            "/a: findings in 3 files: 1 missing, 1 under-replicated, 1 mis-replicated"
         );
     }
 }

@@ -10,7 +10,9 @@ use tonic::{Request, Response, Status};
 
 use super::retry::{Retry, cause_of};
 use super::{Endpoint, Metadata, bad_answer, within_deadline};
-use crate::admin::{BalanceReport, ClusterReport, DatanodeReport, ExplainedFile, RepairReport};
+use crate::admin::{
+    BalanceReport, ClusterReport, ClusterStatus, DatanodeReport, ExplainedFile, RepairReport,
+};
 use crate::error::{ClientError, NamenodeFailure};
 
 fn service(endpoint: &Endpoint) -> AdminServiceClient<Channel> {
@@ -21,6 +23,10 @@ fn service(endpoint: &Endpoint) -> AdminServiceClient<Channel> {
 
 impl Metadata {
     pub(crate) async fn report(&self) -> Result<ClusterReport, ClientError> {
+        Ok(self.cluster_status().await?.report)
+    }
+
+    pub(crate) async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
         let request = wire::ReportRequest {};
         let answer = self.ask("report", request, |mut service, request| async move {
             service.report(request).await
@@ -77,6 +83,24 @@ impl Metadata {
         Ok(answer.await?.replicas)
     }
 
+    pub(crate) async fn forget_node(
+        &self,
+        request: wire::ForgetNodeRequest,
+    ) -> Result<wire::ForgetNodeResponse, ClientError> {
+        let answer = self.ask("forget node", request, |mut service, request| async move {
+            service.forget_node(request).await
+        });
+        answer.await
+    }
+
+    pub(crate) async fn resume_repair(&self) -> Result<wire::ResumeRepairResponse, ClientError> {
+        let request = wire::ResumeRepairRequest {};
+        let answer = self.ask("resume repair", request, |mut service, request| async move {
+            service.resume_repair(request).await
+        });
+        answer.await
+    }
+
     /// Makes one call, again after failures that may pass: none of them does harm if it is made twice.
     async fn ask<Q: Clone, A, F>(
         &self,
@@ -105,12 +129,14 @@ impl Metadata {
         &self,
         path: &FsPath,
         only_findings: bool,
+        check_placement: bool,
     ) -> Result<impl Stream<Item = Result<wire::FsckFile, ClientError>> + use<>, ClientError> {
         let trace = self.new_trace();
         let mut retry = Retry::new(self, "fsck", self.patience());
         let (endpoint, files) = loop {
             let (endpoint, within) = retry.next().await?;
-            let request = wire::FsckRequest { path: path.to_string(), only_findings };
+            let request =
+                wire::FsckRequest { path: path.to_string(), only_findings, check_placement };
             // Its deadline is that of each file, not of the walk.
             let request = self.signed(request, &trace);
             let mut service = service(endpoint);

@@ -526,24 +526,26 @@ async fn a_namenode_that_does_not_lead_or_does_not_answer_is_passed_over() {
 }
 
 #[tokio::test]
-async fn a_node_of_another_cluster_ends_with_a_clear_reason() {
-    let refusal = FsError::WrongCluster { expected: "aa".into(), found: "bb".into() };
-    let namenode = FakeNamenode::start(vec![Err(refusal.into())]).await;
-    let datanode = start(&namenode).await;
-    soon(datanode.tasks.stopping().cancelled()).await;
-    let failure = datanode.handle.failure().unwrap().to_owned();
-    assert!(failure.contains("this is cluster aa, the peer belongs to bb"), "{failure}");
-
-    // And so does one whose namenode was replaced by that of another cluster.
+async fn a_refused_datanode_retries_as_the_same_process_and_keeps_its_cluster() {
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start(&namenode).await;
+    let first = namenode.next_registration().await;
     namenode.next_conversation().await;
     let dir = datanode.stop().await;
-    let other = RegisterResponse { cluster_id: vec![9; 16].into(), ..welcome(1) };
-    namenode.answers.lock().push_back(Ok(other));
+    while namenode.registered.try_recv().is_ok() {}
+    namenode.answers.lock().extend([
+        Err(FsError::WrongCluster { expected: "aa".into(), found: "bb".into() }.into()),
+        Ok(RegisterResponse { cluster_id: vec![9; 16].into(), ..welcome(1) }),
+        Err(FsError::NotAllowed { path: "datanode".into(), why: "a clone".into() }.into()),
+    ]);
     let datanode = start_in(dir, &[&namenode]).await;
-    soon(datanode.tasks.stopping().cancelled()).await;
-    assert!(datanode.handle.failure().unwrap().contains("own cluster"));
+    let refused = namenode.next_registration().await;
+    assert_ne!(refused.incarnation, first.incarnation);
+    for _ in 0..3 {
+        assert_eq!(namenode.next_registration().await, refused);
+    }
+    soon(datanode.handle.registered()).await;
+    assert_eq!((datanode.handle.cluster(), datanode.handle.failure()), (Some(CLUSTER), None));
 }
 
 #[tokio::test]

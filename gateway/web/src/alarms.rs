@@ -1,5 +1,7 @@
 //! What of a cluster's state needs attention, in words, with what to do. Pure.
 
+mod membership;
+
 use doldam_client::{ClusterReport, DatanodeReport, NodeMode, NodeState, RepairReport};
 use serde::Serialize;
 
@@ -11,6 +13,7 @@ const NAMENODE_BYTES_ENOUGH: u64 = 10_000_000_000;
 const JOURNAL_US_MAX: u64 = 100_000;
 /// Names in one text.
 const NAMES_MAX: usize = 5;
+const NO_DATANODES: &str = "no datanode has registered";
 
 /// How bad it is, from worst to mildest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -62,8 +65,9 @@ fn blocks(
         say(Severity::Danger, what, next_step);
     }
     if repair.paused {
-        let next_step = "check the network, and start the datanodes that are gone";
-        say(Severity::Danger, format!("repair holds still: {}", repair.alarm), next_step);
+        let next_step = "check the network and start the missing datanodes; if they will not return, run \
+                         `doldam admin resume-repair`";
+        say(Severity::Danger, format!("repair is paused: {}", repair.alarm), next_step);
     }
     if repair.stuck > 0 {
         let what =
@@ -114,7 +118,7 @@ fn datanodes(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str
     if report.datanodes.is_empty() {
         let next_step =
             "start one with `doldam datanode`; until then only empty files can be stored";
-        say(Severity::Danger, "no datanode has registered".to_owned(), next_step);
+        say(Severity::Danger, NO_DATANODES.to_owned(), next_step);
     }
     // Who was told to go, or may go for a while, is not missed.
     let missed = |node: &&DatanodeReport| match node.mode {
@@ -127,7 +131,8 @@ fn datanodes(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str
         names(nodes.filter(|node| node.node.state == state))
     };
     if let Some(dead) = in_state(NodeState::Dead) {
-        let next_step = "start it again, or leave it: what it held is copied from other datanodes";
+        let next_step = "start it again; if it will not return, run `doldam admin forget` once its replicas are \
+                         re-replicated";
         say(Severity::Warning, format!("dead: {dead}"), next_step);
     }
     if let Some(suspect) = in_state(NodeState::Suspect) {
@@ -179,7 +184,12 @@ fn journal(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str))
 
 /// Some addresses; none if there are no nodes.
 fn names<'a>(nodes: impl Iterator<Item = &'a DatanodeReport>) -> Option<String> {
-    let names: Vec<&str> = nodes.map(|node| node.node.address.as_str()).collect();
+    listed(nodes.map(|node| node.node.address.clone()))
+}
+
+/// The first few items; `None` if there are none.
+fn listed(items: impl Iterator<Item = String>) -> Option<String> {
+    let names: Vec<String> = items.collect();
     let shown = names.get(..NAMES_MAX).unwrap_or(&names).join(", ");
     match names.len() {
         0 => None,

@@ -153,35 +153,6 @@ async fn deleted_and_replaced_files_free_the_disks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_datanode_of_another_cluster_is_refused_and_keeps_its_data() {
-    let mut first = Cluster::start(2).await;
-    let second = Cluster::start(1).await;
-    let client = first.client().await;
-    let content = bytes(5, 300_000);
-    put(&client, "/file", 2, &content).await;
-    first.wait_until_healed("/file").await;
-    first.datanodes[1].server.kill();
-
-    // The same folder, told to join the other cluster.
-    let stray = std::process::Command::new(doldam_integration_tests::cluster::process::binary())
-        .arg("datanode")
-        .arg("--dir")
-        .arg(&first.datanodes[1].dir)
-        .args(["--listen", &first.datanodes[1].address, "--namenode", second.address()])
-        .output()
-        .unwrap();
-    assert_eq!(stray.status.code(), Some(3), "{}", String::from_utf8_lossy(&stray.stderr));
-    let errors = String::from_utf8_lossy(&stray.stderr);
-    assert!(errors.contains("cluster"), "it says why: {errors}");
-    assert_eq!(second.report().await.unwrap().datanodes.len(), 1);
-
-    first.datanodes[1].server.restart();
-    first.wait_until_live(2).await;
-    first.datanodes[0].server.kill();
-    assert!(get(&client, "/file").await == content);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_folder_has_one_server() {
     let cluster = Cluster::start(1).await;
     let command = |kind: &str, dir: &std::path::Path, more: &[&str]| {

@@ -14,6 +14,7 @@ mod examples;
 mod flushed;
 mod full_disk;
 mod http;
+mod identity;
 mod kill_storm;
 mod lost_folder;
 mod monitoring;

@@ -21,6 +21,7 @@ use super::trash::TrashKeeper;
 use crate::config::NamenodeConfig;
 use crate::driver::Driver;
 use crate::engine::cluster::Mode;
+use crate::engine::cluster::admission::Conflict;
 use crate::engine::namespace::view;
 use crate::engine::repair::assess::unsure_blocks;
 use crate::metrics::{Gauges, Metrics};
@@ -170,6 +171,10 @@ impl PeriodicTasks {
             let cluster = cluster_state.cluster();
             set(&gauges.nodes_live, cluster.count(NodeState::Live) as u64);
             set(&gauges.nodes_suspect, cluster.count(NodeState::Suspect) as u64);
+            let refusals = cluster.refused().map(|(_, refusal)| refusal.conflict);
+            let foreign = refusals.filter(|it| matches!(it, Conflict::ForeignCluster(_))).count();
+            set(&gauges.nodes_foreign, foreign as u64);
+            set(&gauges.nodes_conflicting, (cluster.refused().count() - foreign) as u64);
         }
         measure_room(gauges, cluster_state);
         measure_leaving(gauges, driver, cluster_state);

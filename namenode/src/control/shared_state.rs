@@ -7,20 +7,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use doldam_proto::fingerprint::{Fingerprint, ReplicaId};
-use doldam_proto::id::{BlockId, Epoch, InodeId, NodeId};
+use doldam_proto::id::{BlockId, ClusterId, Epoch, InodeId, NodeId};
 use doldam_runtime::clock::{Clock, Uptime};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
+use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::access_times::AccessTimes;
 use super::leases::Leases;
 use super::links::Links;
 use super::repair_queries::{RepairQueries, RepairQuery, RepairView};
+use crate::engine::cluster::admission::{Claim, Conflict, Refusal};
 use crate::engine::cluster::capacity::{Reservations, Reserved};
 use crate::engine::cluster::{
     Cluster, Load, Mode, NodeIdentity, NotRegistered, Session, Transition,
 };
 use crate::engine::lease_recovery::{RecoveredReplica, RecoveryStats};
+use crate::engine::repair::policy::pause::{self, PauseLimits};
 use crate::engine::repair::{Event, RepairStats};
 
 /// A datanode's message, checked, on its way to the control loop.
@@ -51,6 +54,8 @@ pub(crate) struct ClusterState {
     cluster: RwLock<Cluster>,
     transitions: Mutex<Vec<Transition>>,
     has_transitions: Notify,
+    /// Wakes the writes that wait for datanodes.
+    changed: Notify,
     reservations: Mutex<Reservations>,
     leases: Mutex<Leases>,
     doubtful: Mutex<Vec<BlockId>>,
@@ -80,6 +85,7 @@ impl ClusterState {
             cluster: RwLock::new(cluster),
             transitions: Mutex::default(),
             has_transitions: Notify::new(),
+            changed: Notify::new(),
             reservations: Mutex::default(),
             leases: Mutex::new(leases),
             doubtful: Mutex::default(),
@@ -108,10 +114,49 @@ impl ClusterState {
     }
 
     /// A datanode registered; the command that says so is durable.
-    pub(crate) fn register(&self, identity: NodeIdentity, version: String) {
+    pub(crate) fn register(&self, identity: NodeIdentity, incarnation: u64, version: String) {
+        let (id, uuid, address) = (identity.id, identity.uuid, identity.address.clone());
         let mut cluster = self.cluster.write();
-        let transitions = cluster.register(self.now(), identity, version);
+        let mut transitions = cluster.register(self.now(), identity, version);
+        transitions.extend(cluster.assign(id, &Claim { address, uuid, incarnation }));
         self.note(transitions);
+    }
+
+    /// See [`Cluster::admit`].
+    pub(crate) fn admit(&self, claim: &Claim) -> Result<(), Refusal> {
+        self.cluster.write().admit(self.now(), claim)
+    }
+
+    /// Records the attempt of a datanode that belongs to `cluster`, which is not ours.
+    pub(crate) fn refuse_foreign(&self, claim: &Claim, cluster: ClusterId) -> Refusal {
+        self.cluster.write().refuse(self.now(), claim, Conflict::ForeignCluster(cluster))
+    }
+
+    /// Forgets a datanode; the command that says so is durable.
+    pub(crate) fn forget(&self, node: NodeId) {
+        let mut cluster = self.cluster.write();
+        let transitions = cluster.forget(self.now(), node);
+        self.note(transitions);
+    }
+
+    /// Ends the repair pause, if there is one, and returns the datanodes that caused it.
+    pub(crate) fn end_pause(&self, limits: &PauseLimits) -> Vec<NodeId> {
+        let mut cluster = self.cluster.write();
+        let now = self.now();
+        if !pause::is_paused(&cluster, limits, now) {
+            return Vec::new();
+        }
+        let missing: Vec<NodeId> =
+            pause::vanished(&cluster, limits, now).map(|node| node.identity.id).collect();
+        for node in &missing {
+            cluster.write_off(*node);
+        }
+        missing
+    }
+
+    /// Resolves at the next change of any datanode's state after this call.
+    pub(crate) fn next_change(&self) -> Notified<'_> {
+        self.changed.notified()
     }
 
     /// The first message of a heartbeat stream came.
@@ -169,6 +214,7 @@ impl ClusterState {
         }
         self.transitions.lock().extend(transitions);
         self.has_transitions.notify_one();
+        self.changed.notify_waiters();
     }
 
     /// Waits until there may be transitions. Cancel-safe.
@@ -329,7 +375,11 @@ mod tests {
         let cluster_state = ClusterState::new(clock, cluster, leases, Epoch(1), ways_in, reads);
         let register = || {
             let (uuid, address, rack) = (NodeUuid([1; 16]), "h1:1".to_owned(), "/r".to_owned());
-            cluster_state.register(NodeIdentity { id: NODE, uuid, address, rack }, String::new());
+            cluster_state.register(
+                NodeIdentity { id: NODE, uuid, address, rack },
+                0,
+                String::new(),
+            );
             cluster_state.open_stream(NODE).unwrap()
         };
         let (older, newer) = (register(), register());

@@ -3,11 +3,13 @@
 //! Nothing here is journaled: it is what this run of the namenode has seen. Which nodes exist and what they hold
 //! is durable state; after a restart every known node is *awaited* until it registers again or its time is up.
 
+pub mod admission;
 pub mod block_report;
 pub mod capacity;
 pub mod liveness;
 pub mod mode;
 pub mod node;
+pub mod retirement;
 pub mod topology;
 
 use std::collections::BTreeMap;
@@ -30,6 +32,10 @@ pub struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
     sessions: u64,
     maintenance_live_min: usize,
+    started: Uptime,
+    /// How long after `started` the known datanodes are expected back.
+    rejoin_wait: Duration,
+    refusals: BTreeMap<admission::Claim, admission::Refusal>,
 }
 
 impl Cluster {
@@ -41,7 +47,15 @@ impl Cluster {
     ) -> Self {
         let awaited = |identity: NodeIdentity| (identity.id, Node::awaited(identity, now));
         let nodes = known.into_iter().map(awaited).collect();
-        Self { limits, nodes, sessions: 0, maintenance_live_min: 1 }
+        Self {
+            limits,
+            nodes,
+            sessions: 0,
+            maintenance_live_min: 1,
+            started: now,
+            rejoin_wait: Duration::ZERO,
+            refusals: BTreeMap::new(),
+        }
     }
 
     /// Silence from which on a node is dead, and its stream is closed.
@@ -49,19 +63,19 @@ impl Cluster {
         self.limits.dead_after
     }
 
-    /// The node with this id.
+    /// The node with this id, even if it is forgotten: blocks may still list it.
     pub fn node(&self, id: NodeId) -> Option<&Node> {
         self.nodes.get(&id)
     }
 
     /// The node that calls itself `uuid`.
     pub fn node_of_uuid(&self, uuid: NodeUuid) -> Option<&Node> {
-        self.nodes.values().find(|node| node.identity.uuid == uuid)
+        self.nodes().find(|node| node.identity.uuid == uuid)
     }
 
-    /// All nodes in order of id.
+    /// All nodes except forgotten ones, in order of id.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.values()
+        self.nodes.values().filter(|node| !node.forgotten)
     }
 
     /// What may be done with a node; one that is not known counts as dead.
@@ -76,6 +90,6 @@ impl Cluster {
 
     /// How many nodes are in `state`.
     pub fn count(&self, state: NodeState) -> usize {
-        self.nodes.values().filter(|node| node.standing().state() == state).count()
+        self.nodes().filter(|node| node.standing().state() == state).count()
     }
 }

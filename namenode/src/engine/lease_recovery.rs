@@ -196,6 +196,7 @@ impl LeaseRecoveryPlanner {
             | Event::ModeChanged(_)
             | Event::BalanceStarted { .. }
             | Event::BalanceStopped
+            | Event::RepairResumed
             | Event::Proposed(..) => {}
         }
         Ok(())

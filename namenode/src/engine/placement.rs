@@ -7,6 +7,7 @@
 pub mod explain;
 pub mod policy;
 pub mod rack_aware;
+pub mod rejoin;
 pub mod rng;
 
 use doldam_proto::error::PlacementRejection;
@@ -30,7 +31,7 @@ pub struct PlacementRequest<'a> {
     pub client_host: &'a str,
     /// Nodes that are not to be used.
     pub excluded: &'a [NodeId],
-    /// Nodes that have the block already: not chosen again, and counted when racks are spread.
+    /// Nodes that have the block already: not chosen again, and counted when spreading over racks and hosts.
     pub holders: &'a [NodeId],
 }
 
@@ -52,5 +53,7 @@ pub fn place(
     Ok(policy.choose(cluster, candidates, request, rng))
 }
 
+#[cfg(test)]
+mod hosts_test;
 #[cfg(test)]
 mod tests;

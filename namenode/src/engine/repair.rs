@@ -45,6 +45,7 @@ use self::copy::throttle::RateLimiter;
 use self::policy::maintenance;
 use self::policy::pause;
 use self::policy::pause::PauseLimits;
+use self::policy::rack_repair::TopologyWatch;
 use self::replica_set::deletions::{DELETIONS_PENDING_MAX, Deletions, Verifications};
 use self::replica_set::over_replicated::Removal;
 use self::replica_set::pending_additions::PendingAdditions;
@@ -95,6 +96,8 @@ pub enum Event {
     },
     /// No more moves are to be started.
     BalanceStopped,
+    /// An administrator ended the repair pause.
+    RepairResumed,
     /// It registered: orders it had are void, except that it may still drop what it was told to.
     NodeRegistered(NodeId),
     /// What it holds was compared with the state.
@@ -221,12 +224,9 @@ pub struct RepairPlanner {
     pace: RateLimiter,
     progress: Progress,
     failures: u64,
-    /// Racks of nodes that took replicas when they were last looked at...
-    racks: BTreeSet<String>,
-    /// ... where each of them was ...
-    rack_of: BTreeMap<NodeId, String>,
-    /// ... and whether they may be others now.
-    look_at_racks: bool,
+    topology: TopologyWatch,
+    /// Whether the datanodes that accept replicas may have changed since the last update of `topology`.
+    topology_changed: bool,
     balancing: Option<Balancing>,
     /// Blocks being moved, and those whose move the figures of the nodes may not show yet.
     moves: BTreeMap<BlockId, Move>,
@@ -273,9 +273,8 @@ impl RepairPlanner {
             pace: RateLimiter::new(limits.bytes_per_sec),
             progress: Progress::default(),
             failures: 0,
-            racks: BTreeSet::new(),
-            rack_of: BTreeMap::new(),
-            look_at_racks: true,
+            topology: TopologyWatch::default(),
+            topology_changed: true,
             balancing: None,
             moves: BTreeMap::new(),
         }
@@ -301,8 +300,8 @@ impl RepairPlanner {
         self.queue.unpark_due(now);
         self.update_pause(now, around.cluster);
         self.unblock(now);
-        if std::mem::take(&mut self.look_at_racks) {
-            self.update_racks(around.cluster);
+        if std::mem::take(&mut self.topology_changed) && self.topology.update(around.cluster) {
+            self.scans.start_placement();
         }
         if self.queue.take_overflowed() {
             self.scans.start_debts();
@@ -430,22 +429,6 @@ impl RepairPlanner {
         self.paused = pause::is_paused(cluster, &self.limits.pause, now);
     }
 
-    /// Where a rack appeared, blocks that were written or repaired without it are to be spread; so are those of a node
-    /// that moved to another rack.
-    fn update_racks(&mut self, cluster: &Cluster) {
-        let mut has_moved = false;
-        let mut racks = BTreeSet::new();
-        for node in cluster.takers() {
-            let (id, rack) = (node.identity.id, node.identity.rack.clone());
-            has_moved |= self.rack_of.insert(id, rack.clone()).is_some_and(|old| old != rack);
-            racks.insert(rack);
-        }
-        if racks.len() > 1 && (has_moved || !racks.is_subset(&self.racks)) {
-            self.scans.start_placement();
-        }
-        self.racks = racks;
-    }
-
     /// Looks at blocks of a node that is draining or in maintenance; how many of them still need a copy.
     fn consider_pass(
         &mut self,
@@ -472,6 +455,8 @@ impl RepairPlanner {
 
 #[cfg(test)]
 mod convergence_test;
+#[cfg(test)]
+mod hosts_test;
 #[cfg(test)]
 mod open_part_test;
 #[cfg(test)]

@@ -32,12 +32,12 @@ impl AdminService for AdminApi {
         &self,
         request: Request<wire::FsckRequest>,
     ) -> Result<Response<Self::FsckStream>, Status> {
-        let wire::FsckRequest { path, only_findings } = request.into_inner();
+        let wire::FsckRequest { path, only_findings, check_placement } = request.into_inner();
         let started = self.0.seams.clock.now();
         let path = view::parse_path(&path)?;
         let metrics = Arc::clone(&self.0.metrics);
         let clock = Arc::clone(&self.0.seams.clock);
-        let files = fsck::files(Arc::clone(&self.0), path, only_findings);
+        let files = fsck::files(Arc::clone(&self.0), path, only_findings, check_placement);
         let files = files.map(|file| file.map_err(Status::from));
         let counted = files.chain(futures::stream::poll_fn(move |_| {
             let took = clock.now().saturating_sub(started);
@@ -101,6 +101,30 @@ impl AdminService for AdminApi {
         };
         self.0.answer(Method::DiscardUnknown, answer).await
     }
+
+    async fn forget_node(
+        &self,
+        request: Request<wire::ForgetNodeRequest>,
+    ) -> Result<Response<wire::ForgetNodeResponse>, Status> {
+        let (metadata, _, request) = request.into_parts();
+        let answer = async {
+            self.0.callers.check_superuser(&metadata, "forget datanodes")?;
+            self.0.forget_node(request).await
+        };
+        self.0.answer(Method::ForgetNode, answer).await
+    }
+
+    async fn resume_repair(
+        &self,
+        request: Request<wire::ResumeRepairRequest>,
+    ) -> Result<Response<wire::ResumeRepairResponse>, Status> {
+        let (metadata, ..) = request.into_parts();
+        let answer = async {
+            self.0.callers.check_superuser(&metadata, "end a repair pause")?;
+            self.0.resume_repair().await
+        };
+        self.0.answer(Method::ResumeRepair, answer).await
+    }
 }
 
 impl Context {
@@ -116,6 +140,7 @@ impl Context {
         let now = self.cluster_state.now();
         let datanodes = self.reports_of(|_| true).await?;
         let unknown_replicas = self.unknown_replicas().await?;
+        let replaced = self.replaced_datanodes().await?;
         let disk = self.metrics.seen_disk();
         let sum = |of: fn(&wire::DatanodeReport) -> u64| -> u64 {
             datanodes
@@ -144,6 +169,8 @@ impl Context {
             unknown_replicas,
             namenode_capacity: disk.total,
             namenode_available: disk.available,
+            refused: self.refused_datanodes(),
+            replaced,
             datanodes,
         })
     }

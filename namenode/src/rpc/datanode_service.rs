@@ -22,6 +22,7 @@ use tracing::{info, warn};
 use super::{Context, check_text, heartbeat, wrong_outcome};
 use crate::control::links::LinkEnd;
 use crate::control::shared_state::{ClusterState, NodeMessage};
+use crate::engine::cluster::admission::Claim;
 use crate::engine::cluster::topology::{host_of, normal_rack};
 use crate::engine::cluster::{NodeIdentity, Session};
 use crate::metrics::{CallOutcome, Method};
@@ -67,7 +68,7 @@ impl Context {
             return Err(FsError::WrongVersion { expected, found });
         }
         let cluster = self.driver.cluster_id();
-        check_cluster(cluster, &request.cluster_id)?;
+        let their_cluster = parse_cluster(&request.cluster_id)?;
         let uuid = NodeUuid::from_slice(&request.node_uuid)
             .ok_or_else(|| BadMessage::new("node_uuid", "not 16 bytes"))?;
         check_text("address", &request.address)?;
@@ -77,7 +78,9 @@ impl Context {
             return Err(BadMessage::new("address", why).into());
         }
         let rack = normal_rack(&request.rack).map_err(|why| BadMessage::new("rack", why))?;
-        let address = request.address;
+        let (address, incarnation) = (request.address, request.incarnation);
+        let claim = Claim { address: address.clone(), uuid, incarnation };
+        let _admitted = self.admit(&claim, their_cluster)?;
         let change = Change::RegisterNode(RegisterNodeCommand {
             node_uuid: uuid.to_bytes(),
             address: address.clone(),
@@ -90,7 +93,11 @@ impl Context {
         let id = NodeId(registered.node_id);
         self.heed_newer_blocks(id, BlockId(request.last_block)).await?;
         info!(node = %id, address, rack, %uuid, "a datanode registered");
-        self.cluster_state.register(NodeIdentity { id, uuid, address, rack }, request.version);
+        self.cluster_state.register(
+            NodeIdentity { id, uuid, address, rack },
+            incarnation,
+            request.version,
+        );
         Ok(wire::RegisterResponse {
             cluster_id: cluster.to_bytes(),
             node_id: id.0,
@@ -101,15 +108,13 @@ impl Context {
 }
 
 /// A node that never joined a cluster names none.
-fn check_cluster(expected: ClusterId, found: &[u8]) -> Result<(), FsError> {
-    if found.is_empty() || ClusterId::from_slice(found) == Some(expected) {
-        return Ok(());
+fn parse_cluster(bytes: &[u8]) -> Result<Option<ClusterId>, BadMessage> {
+    match ClusterId::from_slice(bytes) {
+        None if !bytes.is_empty() => {
+            Err(BadMessage::new("cluster_id", "neither empty nor 16 bytes"))
+        }
+        cluster => Ok(cluster),
     }
-    let found = match ClusterId::from_slice(found) {
-        Some(found) => found.to_string(),
-        None => return Err(BadMessage::new("cluster_id", "neither empty nor 16 bytes").into()),
-    };
-    Err(FsError::WrongCluster { expected: expected.to_string(), found })
 }
 
 /// One call of `Heartbeat`.

@@ -13,6 +13,7 @@ use futures::{Stream, stream};
 
 use super::Context;
 use crate::engine::cluster::Cluster;
+use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::namespace::view::{self, Block, WalkCursor};
 use crate::engine::repair::assess::Assessment;
 
@@ -28,6 +29,7 @@ struct Walk {
     context: Arc<Context>,
     path: FsPath,
     only_findings: bool,
+    check_placement: bool,
     ahead: VecDeque<FileStatus>,
     next: Next,
 }
@@ -43,9 +45,10 @@ pub(super) fn files(
     context: Arc<Context>,
     path: FsPath,
     only_findings: bool,
+    check_placement: bool,
 ) -> impl Stream<Item = Result<wire::FsckFile, FsError>> + Send {
     let (ahead, next) = (VecDeque::new(), Next::Start);
-    let walk = Walk { context, path, only_findings, ahead, next };
+    let walk = Walk { context, path, only_findings, check_placement, ahead, next };
     stream::try_unfold(walk, |mut walk| async {
         let file = walk.next_file().await?;
         Ok(file.map(|file| (file, walk)))
@@ -57,7 +60,8 @@ impl Walk {
         loop {
             while let Some(status) = self.ahead.pop_front() {
                 let file = self.check(status).await?;
-                if !self.only_findings || file.health() != BlockHealth::Healthy {
+                let has_finding = file.health() != BlockHealth::Healthy || file.misreplicated > 0;
+                if !self.only_findings || has_finding {
                     return Ok(Some(file));
                 }
             }
@@ -87,6 +91,7 @@ impl Walk {
             health: BlockHealth::Healthy as i32,
             blocks: Vec::new(),
             block_count: 0,
+            misreplicated: 0,
         };
         let mut first = Some(0);
         while let Some(from) = first {
@@ -110,7 +115,9 @@ impl Walk {
         let health = health_of(&assessment, cluster);
         file.block_count += 1;
         file.health = file.health.max(health as i32);
-        let is_listed = !self.only_findings || health != BlockHealth::Healthy;
+        let shared = assessment.crowded_domain(cluster).filter(|_| self.check_placement);
+        file.misreplicated += u32::from(shared.is_some());
+        let is_listed = !self.only_findings || health != BlockHealth::Healthy || shared.is_some();
         if !is_listed || file.blocks.len() >= BLOCKS_LISTED_MAX {
             return;
         }
@@ -126,6 +133,11 @@ impl Walk {
             unconfirmed: assessment.unconfirmed(cluster) as u32,
             replicas: addresses(&block.good),
             bad_replicas: addresses(&block.bad),
+            shared_domain: match shared {
+                Some(SharedDomain::Host(location)) => format!("host {}", location.host),
+                Some(SharedDomain::Rack(rack)) => format!("rack {rack}"),
+                None => String::new(),
+            },
         });
     }
 }

@@ -21,7 +21,7 @@ const SLICE_BLOCKS: usize = 1000;
 /// Known nodes that an error names.
 const NODES_NAMED_MAX: usize = 20;
 /// Unfinished writes looked at for blocks that are being written to a node.
-const WRITES_MAX: usize = 10_000;
+pub(super) const WRITES_MAX: usize = 10_000;
 
 impl Context {
     /// Does what an administrator decided about a node, and answers how it is.
@@ -34,8 +34,8 @@ impl Context {
             field: "mode".to_owned(),
             why: format!("{} is unknown", request.mode),
         })?;
-        let node = find(&self.cluster_state.cluster(), &request.node)?;
         let _deciding = self.deciding.lock().await;
+        let node = find(&self.cluster_state.cluster(), &request.node)?.identity.id;
         let mut command =
             SetNodeModeCommand { node_id: node.0, mode: mode as i32, ..Default::default() };
         match mode {
@@ -184,30 +184,34 @@ fn check_duration(duration_ms: u64) -> Result<u64, FsError> {
     Err(FsError::InvalidArgument { field: "duration_ms".to_owned(), why })
 }
 
-/// The node that is meant by its id, its address, or the host that it alone runs on.
-fn find(cluster: &Cluster, text: &str) -> Result<NodeId, FsError> {
-    let named = |node: &Node| format!("{} ({})", node.identity.id, node.identity.address);
-    let refuse = |what: &str, nodes: Vec<String>| {
+/// The datanode with this id, this address, or this host if it is the only one there.
+///
+/// An address or host never means a datanode that was replaced. If several datanodes have used an address and none has
+/// registered since the namenode started, it is unknown which one runs there, and the address is refused.
+pub(super) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a Node, FsError> {
+    let refuse = |what: &str, nodes: &[&Node]| {
         let more = if nodes.len() > NODES_NAMED_MAX { ", ..." } else { "" };
-        let nodes: Vec<String> = nodes.into_iter().take(NODES_NAMED_MAX).collect();
+        let named = |node: &&Node| format!("{} ({})", node.identity.id, node.identity.address);
+        let nodes: Vec<String> = nodes.iter().take(NODES_NAMED_MAX).map(named).collect();
         let nodes = if nodes.is_empty() { "none".to_owned() } else { nodes.join(", ") };
         let why = format!("{text:?} {what}: {nodes}{more}");
         Err(FsError::InvalidArgument { field: "node".to_owned(), why })
     };
-    let by_id = text.parse().ok().and_then(|id| cluster.node(NodeId(id)));
-    let by_address = || cluster.nodes().find(|node| node.identity.address == text);
-    if let Some(node) = by_id.or_else(by_address) {
-        return Ok(node.identity.id);
+    if let Some(node) = cluster.nodes().find(|node| text.parse() == Ok(node.identity.id.0)) {
+        return Ok(node);
     }
-    let on_host: Vec<&Node> =
-        cluster.nodes().filter(|node| host_of(&node.identity.address) == Some(text)).collect();
-    match on_host.as_slice() {
-        [node] => Ok(node.identity.id),
-        [] => refuse("is no datanode; there are", cluster.nodes().map(named).collect()),
-        several => refuse(
-            "runs several datanodes; name one",
-            several.iter().map(|node| named(node)).collect(),
-        ),
+    let is_there = |node: &&Node| {
+        let address = &node.identity.address;
+        node.replaced_by().is_none() && (address == text || host_of(address) == Some(text))
+    };
+    let there: Vec<&Node> = cluster.nodes().filter(is_there).collect();
+    match there.as_slice() {
+        [node] => Ok(node),
+        [] => refuse("matches no datanode; known datanodes", &cluster.nodes().collect::<Vec<_>>()),
+        [first, ..] if first.identity.address == text => {
+            refuse("was used by several datanodes, and all are offline; name one by its id", &there)
+        }
+        several => refuse("runs several datanodes; name one", several),
     }
 }
 

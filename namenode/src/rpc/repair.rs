@@ -120,8 +120,8 @@ impl Context {
         let names: Vec<String> =
             view.vanished.iter().take(NODES_NAMED_MAX).map(|id| self.name(*id)).collect();
         format!(
-            "{} datanodes vanished at once, which looks like the network and not the nodes: nothing is copied until \
-             some are back, or until they have been away for {} s. Missing: {}",
+            "{} datanodes went offline together, which suggests a network partition: nothing is re-replicated until \
+             some return, {} s have passed, or you run `doldam admin resume-repair`. Missing: {}",
             view.vanished.len(),
             view.pause_window.as_secs(),
             names.join(", ")

@@ -5,6 +5,7 @@ mod access_test;
 mod client_test;
 mod datanode_test;
 mod fake_datanode;
+mod identity_test;
 mod limits_test;
 mod operations_test;
 mod repair_test;
@@ -57,6 +58,10 @@ impl Server {
     }
 
     async fn start_in(dir: Arc<TempDir>) -> Self {
+        Self::start_waiting(dir, Duration::ZERO).await
+    }
+
+    async fn start_waiting(dir: Arc<TempDir>, rejoin_wait: Duration) -> Self {
         let clock = Arc::new(ManualClock::default());
         let seams = Seams {
             clock: clock.clone(),
@@ -69,6 +74,7 @@ impl Server {
             listen: "127.0.0.1:0".to_owned(),
             http: Some("127.0.0.1:0".to_owned()),
             dead_after: HumanDuration(Duration::from_secs(10)),
+            rejoin_wait: HumanDuration(rejoin_wait),
             // Who does not say who they are, as most clients here.
             superusers: vec![NOBODY.to_owned()],
             audit_log: Some(dir.path().join("audit.log")),
@@ -176,7 +182,8 @@ impl Server {
     }
 
     async fn fsck(&self, only_findings: bool) -> Vec<wire::FsckFile> {
-        let request = wire::FsckRequest { path: "/".to_owned(), only_findings };
+        let request =
+            wire::FsckRequest { path: "/".to_owned(), only_findings, check_placement: false };
         let files = self.admin().fsck(request).await.unwrap().into_inner();
         files.map(Result::unwrap).collect().await
     }

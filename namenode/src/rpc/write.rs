@@ -38,6 +38,7 @@ impl Context {
         };
         let mut nobody = None;
         if command.allocate_first {
+            self.await_returning(&wish).await;
             match self.place(path.as_str(), &wish) {
                 Ok(targets) => command.first_targets = targets,
                 Err(refusal) => nobody = Some(refusal),
@@ -140,7 +141,10 @@ impl Context {
             holders: &[],
         };
         let placed = match request.near_block_id {
-            0 => self.place(&write.path, &wish),
+            0 => {
+                self.await_returning(&wish).await;
+                self.place(&write.path, &wish)
+            }
             near => self.place_near(&write.path, BlockId(near), &wish).await,
         };
         let change = |targets| {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use doldam_client::{Client, DatanodeReport, NodeId, NodeMode};
+use doldam_client::{Client, DatanodeReport, NodeId, NodeMode, NodeState};
 use serde::Serialize;
 
 use crate::args::parse_duration;
@@ -62,11 +62,13 @@ pub(crate) fn progress(node: &DatanodeReport) -> String {
         count => format!(", {} being written", counted(count, "block", "blocks")),
     };
     let left = counted(node.blocks_left, "block", "blocks");
+    // Another datanode may run at the address of an offline one, and must not be stopped in its place.
+    let stop = if node.node.state == NodeState::Live { "may be stopped" } else { "offline" };
     match (node.mode, node.safe_to_stop) {
         (NodeMode::InService, _) => "in service".to_owned(),
-        (NodeMode::Draining, true) => "decommissioned, may be stopped".to_owned(),
+        (NodeMode::Draining, true) => format!("decommissioned, {stop}"),
         (NodeMode::Draining, false) => format!("draining, {left} left{open}"),
-        (NodeMode::Maintenance, true) => "in maintenance, may be stopped".to_owned(),
+        (NodeMode::Maintenance, true) => format!("in maintenance, {stop}"),
         (NodeMode::Maintenance, false) => {
             format!("in maintenance, {left} not yet live elsewhere{open}")
         }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use doldam_client::{ClusterReport, NodeMode, NodeState};
+use doldam_client::{ClusterStatus, NodeMode, NodeState};
 use serde::Serialize;
 
 use crate::command::admin::leaving::progress;
@@ -21,10 +21,10 @@ Examples:
   doldam admin report --json | jq '.datanodes[] | select(.state != \"live\").address'")]
 pub(crate) struct ReportArgs {}
 
-/// The report; with `--json` with the fields of [`ClusterReport`].
+/// The report; with `--json` with the fields of [`ClusterStatus`].
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct ReportRecord(ClusterReport);
+struct ReportRecord(ClusterStatus);
 
 /// Does it.
 ///
@@ -32,7 +32,7 @@ struct ReportRecord(ClusterReport);
 /// If the cluster does not answer or standard output fails.
 pub(crate) async fn run(session: &mut Session, _args: ReportArgs) -> CommandResult {
     let client = session.connect().await?;
-    let report = client.report().await;
+    let report = client.cluster_status().await;
     let report = report.map_err(CommandError::cluster("ask", session.cluster_name()))?;
     session.output.record(&ReportRecord(report))?;
     Ok(ExitCode::Done)
@@ -40,7 +40,7 @@ pub(crate) async fn run(session: &mut Session, _args: ReportArgs) -> CommandResu
 
 impl fmt::Display for ReportRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let report = &self.0;
+        let report = &self.0.report;
         let uptime = human_seconds(report.uptime_ms as f64 / 1000.0);
         writeln!(formatter, "cluster      {}", report.cluster_id)?;
         writeln!(formatter, "namenode     version {}, up {uptime}", report.version)?;
@@ -88,15 +88,22 @@ impl fmt::Display for ReportRecord {
         };
         let all = report.datanodes.len();
         writeln!(formatter, "datanodes    {} live of {all}{leaving}", live.count())?;
+        for node in &self.0.refused_datanodes {
+            writeln!(
+                formatter,
+                "REFUSED      {}: {}; see `doldam doctor`",
+                node.address, node.reason
+            )?;
+        }
         if report.datanodes.is_empty() {
             return write!(formatter, "(none has registered)");
         }
-        write!(formatter, "\n{}", datanodes(report))
+        write!(formatter, "\n{}", datanodes(&self.0))
     }
 }
 
 /// One line per datanode.
-fn datanodes(report: &ClusterReport) -> String {
+fn datanodes(status: &ClusterStatus) -> String {
     let header = [
         "id",
         "address",
@@ -111,7 +118,7 @@ fn datanodes(report: &ClusterReport) -> String {
         "verified",
         "version",
     ];
-    let rows = report.datanodes.iter().map(|node| {
+    let rows = status.report.datanodes.iter().map(|node| {
         let state = match node.node.state {
             NodeState::Live if node.unconfirmed => "live, not confirmed yet",
             NodeState::Live => "live",
@@ -122,6 +129,9 @@ fn datanodes(report: &ClusterReport) -> String {
             NodeMode::InService => String::new(),
             NodeMode::Draining | NodeMode::Maintenance => format!(", {}", progress(node)),
         };
+        let replaced = status.replaced_datanodes.iter().find(|former| former.id == node.node.id);
+        let replaced =
+            replaced.map_or_else(String::new, |it| format!(", replaced by {}", it.replaced_by));
         let failed = match node.failed_volumes.len() {
             0 => String::new(),
             count => format!(" ({count} folders failed)"),
@@ -130,7 +140,7 @@ fn datanodes(report: &ClusterReport) -> String {
             node.node.id.to_string(),
             node.node.address.clone(),
             node.node.rack.clone(),
-            format!("{state}{failed}{mode}"),
+            format!("{state}{replaced}{failed}{mode}"),
             human_seconds(node.silent_ms as f64 / 1000.0),
             human_bytes(node.used),
             human_bytes(node.available),

@@ -1,10 +1,12 @@
 //! What is wrong by what was found out, and what to do about it. Pure.
 
+use std::collections::BTreeMap;
+
 use doldam_client::{
-    ClusterReport, DatanodeReport, NodeMode, NodeState, Probe, ProbeFailure, ProbeStep,
-    RepairReport,
+    ClusterReport, ClusterStatus, DatanodeReport, NodeMode, NodeState, Probe, ProbeFailure,
+    ProbeStep, RepairReport,
 };
-use doldam_web::{Alarm, Severity, alarms};
+use doldam_web::{Alarm, Severity};
 
 use crate::error::CommandError;
 use crate::outliers::{ANSWER_US_FLOOR, SYNC_US_FLOOR, slow_above};
@@ -72,13 +74,21 @@ pub(super) fn no_report(error: &CommandError) -> Alarm {
 
 /// What is to be said about the cluster; `probes` are in the order of the report's datanodes.
 pub(super) fn of_cluster(
-    report: &ClusterReport,
+    status: &ClusterStatus,
     repair: &RepairReport,
     probes: &[Probe],
 ) -> Vec<Alarm> {
-    let mut found = alarms(report, repair);
-    let nodes: Vec<(&DatanodeReport, &Probe)> = report.datanodes.iter().zip(probes).collect();
+    let report = &status.report;
+    let mut found = Alarm::for_cluster(status, repair);
+    let mut nodes: Vec<(&DatanodeReport, &Probe)> = report.datanodes.iter().zip(probes).collect();
+    // The probe of an offline datanode says nothing about it if another process uses its address.
+    nodes.retain(|(node, _)| {
+        let is_replaced = status.replaced_datanodes.iter().any(|former| former.id == node.node.id);
+        let is_contested = status.refused_datanodes.iter().any(|it| it.address == address(node));
+        node.node.state == NodeState::Live || !(is_replaced || is_contested)
+    });
     ways(&nodes, &mut found);
+    shared_addresses(&nodes, &mut found);
     speed(&nodes, &mut found);
     room(report, &mut found);
     let clocks = nodes.iter().filter(|(node, _)| {
@@ -134,6 +144,26 @@ fn ways(nodes: &[(&DatanodeReport, &Probe)], found: &mut Vec<Alarm>) {
         let what = format!("they answer us, and the namenode does not hear them: {names}");
         let next_step = "look at the way from them to the namenode, and at their logs";
         found.push(alarm(Severity::Warning, what, next_step));
+    }
+}
+
+/// Live datanodes whose addresses lead to the same socket. The namenode compares addresses only as text.
+fn shared_addresses(nodes: &[(&DatanodeReport, &Probe)], found: &mut Vec<Alarm>) {
+    let mut at_socket = BTreeMap::<&str, Vec<String>>::new();
+    for (node, probe) in nodes.iter().filter(|(node, _)| node.node.state == NodeState::Live) {
+        for socket in &probe.resolved {
+            let names = at_socket.entry(socket).or_default();
+            names.push(node.node.to_string());
+            names.dedup();
+        }
+    }
+    let shared = at_socket.iter().filter(|(_, names)| names.len() > 1);
+    let shared = shared.map(|(socket, names)| format!("{} at {socket}", names.join(" and ")));
+    if let Some(names) = listed(shared) {
+        let what =
+            format!("datanodes share an address, so clients reach only one of them: {names}");
+        let next_step = "give each datanode an address of its own with --listen or --advertise";
+        found.push(alarm(Severity::Danger, what, next_step));
     }
 }
 

@@ -103,6 +103,20 @@ impl AdminService for FakeAdmin {
         Ok(Response::new(wire::DiscardUnknownResponse { replicas }))
     }
 
+    async fn forget_node(
+        &self,
+        _request: Request<wire::ForgetNodeRequest>,
+    ) -> Result<Response<wire::ForgetNodeResponse>, Status> {
+        Err(Status::unimplemented("tested against a real namenode"))
+    }
+
+    async fn resume_repair(
+        &self,
+        _request: Request<wire::ResumeRepairRequest>,
+    ) -> Result<Response<wire::ResumeRepairResponse>, Status> {
+        Err(Status::unimplemented("tested against a real namenode"))
+    }
+
     type FsckStream = BoxStream<'static, Result<wire::FsckFile, Status>>;
 
     async fn fsck(

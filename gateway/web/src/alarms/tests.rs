@@ -1,6 +1,7 @@
 //! Tests of what is said about a cluster.
 
-use doldam_client::{AtRisk, BalanceReport, NodeAddress, NodeId};
+use doldam_client::{AtRisk, BalanceReport, ClusterStatus, NodeAddress, NodeId};
+use doldam_proto::wire;
 
 use super::*;
 
@@ -170,4 +171,42 @@ fn a_long_list_of_names_is_cut() {
     assert_eq!(said(&well(dead), &idle()), [(Severity::Notice, what.to_owned())]);
     let none = said(&well(Vec::new()), &idle());
     assert_eq!(none, [(Severity::Danger, "no datanode has registered".to_owned())]);
+}
+
+/// The alarms of a cluster with these datanodes and the refused and replaced ones of `response`.
+fn with_membership(response: wire::ReportResponse, nodes: Vec<DatanodeReport>) -> Vec<Alarm> {
+    let response = wire::ReportResponse { cluster_id: vec![1; 16].into(), ..response };
+    let mut status = ClusterStatus::try_from(response).unwrap();
+    status.report = well(nodes);
+    Alarm::for_cluster(&status, &idle())
+}
+
+#[test]
+fn datanodes_of_another_cluster_are_critical_if_they_are_the_majority() {
+    let refused = vec![wire::RefusedDatanode {
+        address: "dn9:8030".to_owned(),
+        node_uuid: vec![9; 16].into(),
+        cause: wire::RefusalCause::ForeignCluster as i32,
+        ..Default::default()
+    }];
+    let response = wire::ReportResponse { refused, ..Default::default() };
+    let [alarm] = &with_membership(response.clone(), Vec::new())[..] else { panic!("one alarm") };
+    assert_eq!(alarm.severity, Severity::Danger);
+    assert!(alarm.what.contains("wrong directory") && alarm.what.contains("dn9:8030"), "{alarm:?}");
+    let stray = with_membership(response, vec![node(1, NodeState::Live)]);
+    assert_eq!(stray.iter().map(|alarm| alarm.severity).collect::<Vec<_>>(), [Severity::Warning]);
+}
+
+#[test]
+fn a_replaced_datanode_is_not_reported_as_dead() {
+    for (replicas, severity) in [(3, Severity::Warning), (0, Severity::Notice)] {
+        let address = "dn2:8030".to_owned();
+        let replaced =
+            vec![wire::ReplacedDatanode { node_id: 1, address, replaced_by: 2, replicas }];
+        let response = wire::ReportResponse { replaced, ..Default::default() };
+        let nodes = vec![node(1, NodeState::Dead), node(2, NodeState::Live)];
+        let [alarm] = &with_membership(response, nodes)[..] else { panic!("one alarm") };
+        assert_eq!(alarm.severity, severity);
+        assert!(alarm.what.ends_with("datanode 1 (by datanode 2 at dn2:8030)"), "{alarm:?}");
+    }
 }

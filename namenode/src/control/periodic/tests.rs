@@ -203,7 +203,7 @@ async fn a_datanode_that_was_let_go_does_not_count_as_dead() {
     for id in 1..=3_u8 {
         let (address, rack) = (format!("dn{id}:1"), "/r".to_owned());
         let (id, uuid) = (NodeId(u32::from(id)), NodeUuid([id; 16]));
-        world.cluster_state.register(NodeIdentity { id, uuid, address, rack }, String::new());
+        world.cluster_state.register(NodeIdentity { id, uuid, address, rack }, 0, String::new());
     }
     world.cluster_state.set_mode(NodeId(2), Mode::Draining { accept_fewer: false });
     let until = Duration::from_hours(1);

@@ -2,8 +2,8 @@
 //!
 //! A closed stream makes a node suspect at once, so a killed process is noticed in milliseconds; silence does the
 //! same after `suspect_after`. Silence of `dead_after` makes it dead, whatever came before. Each registration
-//! admits exactly one heartbeat stream: so of two processes that claim one identity the newer wins, and the older
-//! cannot come back without registering.
+//! admits exactly one heartbeat stream and closes the previous one. [`admission`](super::admission) decides who may
+//! register.
 
 use std::time::Duration;
 
@@ -64,6 +64,8 @@ impl Cluster {
         node.identity = identity;
         node.version = version;
         node.confirmed = false;
+        node.forgotten = false;
+        node.replaced_by = None;
         node.heard_at = now;
         node.standing = Liveness::Joining;
         node.session = Session(self.sessions);
@@ -100,6 +102,7 @@ impl Cluster {
         node.heard_at = now;
         node.load = load;
         node.lost_at = None;
+        node.written_off = false;
         let before = std::mem::replace(&mut node.standing, Liveness::Live);
         Ok((before != Liveness::Live).then_some(Transition::Live(id)))
     }
@@ -138,13 +141,14 @@ impl Cluster {
             }
         }
         self.end_maintenances(now, &mut transitions);
+        self.expire_refusals(now);
         transitions
     }
 }
 
 impl Node {
     fn lose(&mut self, now: Uptime) -> Option<Transition> {
-        if !matches!(self.standing, Liveness::Live | Liveness::Joining) {
+        if !self.is_connected() {
             return None;
         }
         self.standing = Liveness::Suspect;
@@ -152,7 +156,7 @@ impl Node {
         Some(Transition::Suspect(self.identity.id))
     }
 
-    fn die(&mut self, now: Uptime, transitions: &mut Vec<Transition>) {
+    pub(super) fn die(&mut self, now: Uptime, transitions: &mut Vec<Transition>) {
         if self.standing == Liveness::Dead {
             return;
         }

@@ -136,6 +136,14 @@ pub struct Node {
     pub(super) lost_at: Option<Uptime>,
     pub(super) session: Session,
     pub(super) stream: Stream,
+    /// Identifies the process of its latest registration; 0 if that did not send one.
+    pub(super) incarnation: u64,
+    /// Until when writes wait for it after a namenode restart.
+    pub(super) expected_until: Uptime,
+    pub(super) replaced_by: Option<NodeId>,
+    /// Its absence does not pause repair. The next heartbeat clears this.
+    pub(super) written_off: bool,
+    pub(super) forgotten: bool,
 }
 
 /// Where a session stands with its heartbeat stream.
@@ -163,6 +171,11 @@ impl Node {
             lost_at: None,
             session: Session(0),
             stream: Stream::Closed,
+            incarnation: 0,
+            expected_until: Uptime::ZERO,
+            replaced_by: None,
+            written_off: false,
+            forgotten: false,
         }
     }
 
@@ -189,6 +202,16 @@ impl Node {
     /// Whether orders reach it.
     pub fn has_stream(&self) -> bool {
         self.stream == Stream::Open
+    }
+
+    /// Whether a process has registered as this node and is not yet suspected to be gone.
+    pub fn is_connected(&self) -> bool {
+        matches!(self.standing, Liveness::Joining | Liveness::Live)
+    }
+
+    /// The datanode that registered at its address since it was last connected.
+    pub fn replaced_by(&self) -> Option<NodeId> {
+        self.replaced_by
     }
 
     /// As a peer needs it.

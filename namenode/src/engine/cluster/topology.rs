@@ -1,4 +1,7 @@
-//! Racks and hosts: what fails together, and what is near.
+//! Racks and hosts: the failure domains of a cluster, and locality.
+//!
+//! A host is the host part of a datanode's advertised address. It lies within a rack: datanodes in different racks are
+//! on different hosts, whatever their addresses say. So spreading over hosts never works against spreading over racks.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +9,7 @@ use doldam_proto::id::NodeId;
 pub use doldam_proto::node::host_of;
 use doldam_proto::node::is_on_host;
 
-use super::{Cluster, Node};
+use super::{Cluster, Node, NodeIdentity};
 
 /// Rack of a node that names none.
 pub const DEFAULT_RACK: &str = "/default";
@@ -32,7 +35,67 @@ pub fn normal_rack(text: &str) -> Result<String, &'static str> {
     }
 }
 
+/// The rack and host of a datanode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Location<'a> {
+    /// Such as `/r1`.
+    pub rack: &'a str,
+    /// The advertised address without its port.
+    pub host: &'a str,
+}
+
+/// The smallest failure domain that contains all datanodes of a set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SharedDomain<'a> {
+    /// They are all on this host.
+    Host(Location<'a>),
+    /// They are on several hosts of this rack.
+    Rack(&'a str),
+}
+
+impl SharedDomain<'_> {
+    /// Whether a datanode at `location` fails together with this domain.
+    pub fn contains(self, location: Location<'_>) -> bool {
+        match self {
+            Self::Host(host) => host == location,
+            Self::Rack(rack) => rack == location.rack,
+        }
+    }
+}
+
+impl NodeIdentity {
+    /// Its rack and host.
+    pub fn location(&self) -> Location<'_> {
+        let host = self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host);
+        Location { rack: &self.rack, host }
+    }
+}
+
 impl Cluster {
+    /// The rack and host of a node. An unknown node is on a nameless host in the default rack.
+    pub fn location(&self, id: NodeId) -> Location<'_> {
+        let unknown = Location { rack: DEFAULT_RACK, host: "" };
+        self.node(id).map_or(unknown, |node| node.identity.location())
+    }
+
+    /// The distinct hosts of these nodes.
+    pub fn hosts<'a>(
+        &'a self,
+        nodes: impl IntoIterator<Item = &'a NodeId>,
+    ) -> BTreeSet<Location<'a>> {
+        nodes.into_iter().map(|id| self.location(*id)).collect()
+    }
+
+    /// The host or rack whose failure takes all of `nodes` offline; `None` if there are none or they span racks.
+    pub fn shared_domain(&self, nodes: &[NodeId]) -> Option<SharedDomain<'_>> {
+        let mut locations = nodes.iter().map(|id| self.location(*id));
+        let first = locations.next()?;
+        if locations.clone().all(|other| other == first) {
+            return Some(SharedDomain::Host(first));
+        }
+        locations.all(|other| other.rack == first.rack).then_some(SharedDomain::Rack(first.rack))
+    }
+
     /// The rack of a node; the default one if it is not known.
     pub fn rack(&self, id: NodeId) -> &str {
         self.node(id).map_or(DEFAULT_RACK, |node| &node.identity.rack)

@@ -105,7 +105,7 @@ pub(super) fn candidates<'a>(
         let free_bytes = judge(node, reserved, request).ok()?;
         Some(Candidate {
             node: node.identity.id,
-            rack: &node.identity.rack,
+            location: node.identity.location(),
             free_bytes,
             active_streams: node.load.active_streams,
         })

@@ -4,14 +4,15 @@ use doldam_proto::id::NodeId;
 
 use super::{PlacementRequest, SeededRng};
 use crate::engine::cluster::Cluster;
+use crate::engine::cluster::topology::Location;
 
 /// A node that could take the block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Candidate<'a> {
     /// Which.
     pub node: NodeId,
-    /// Its rack.
-    pub rack: &'a str,
+    /// Its rack and host.
+    pub location: Location<'a>,
     /// Bytes it could still take after all that is promised.
     pub free_bytes: u64,
     /// Block streams open on it.

@@ -1,16 +1,18 @@
 //! HDFS's rule: the first replica near the writer, the second on another rack, the third on the rack of the second,
 //! the rest spread. One rack can fail without loss, and a write crosses between racks only once.
-
-use std::collections::BTreeMap;
+//!
+//! Hosts come before that rule: a host gets a second replica only when every candidate's host has one.
 
 use doldam_proto::id::NodeId;
 
 use super::{Candidate, PlacementPolicy, PlacementRequest, SeededRng};
 use crate::engine::cluster::Cluster;
+use crate::engine::cluster::topology::Location;
 
-/// The rule for people.
+/// The rule, as `doldam explain` prints it.
 pub const RULE: &str = "the first replica goes to the writer's own datanode if it is one, the second to another rack, \
-                        the third beside the second, the others where the fewest are; among equals free room counts";
+                        the third to the rack of the second, and the others to the racks with the fewest; replicas \
+                        share a host only if no other host can take one; free space decides among equals";
 
 /// The policy of this module.
 #[derive(Debug, Clone, Copy, Default)]
@@ -24,19 +26,27 @@ impl PlacementPolicy for RackAware {
         request: &PlacementRequest<'_>,
         rng: &mut SeededRng,
     ) -> Vec<NodeId> {
-        let mut racks: Vec<&str> = request.holders.iter().map(|id| cluster.rack(*id)).collect();
-        let is_new_block = racks.is_empty();
+        // A replica on a dead or draining datanode is about to be replaced, so its rack and host are free again.
+        let stays = |id: &&NodeId| {
+            let mode = cluster.mode(**id);
+            !mode.is_draining() && (cluster.standing(**id).is_present() || mode.is_maintenance())
+        };
+        let mut taken: Vec<Location<'_>> =
+            request.holders.iter().filter(stays).map(|id| cluster.location(*id)).collect();
+        let is_new_block = request.holders.is_empty();
         let mut chosen = Vec::new();
         while chosen.len() < request.replicas {
-            let wish = match racks.as_slice() {
+            let wish = match taken.as_slice() {
                 [] => NodePreference::Host(request.client_host),
-                [first] => NodePreference::NotRack(first),
-                [first, second] if is_new_block && first != second => NodePreference::Rack(second),
+                [first] => NodePreference::NotRack(first.rack),
+                [first, second] if is_new_block && first.rack != second.rack => {
+                    NodePreference::Rack(second.rack)
+                }
                 _ => NodePreference::Spread,
             };
-            let Some(index) = pick(cluster, &candidates, &racks, wish, rng) else { break };
+            let Some(index) = pick(cluster, &candidates, &taken, wish, rng) else { break };
             let candidate = candidates.swap_remove(index);
-            racks.push(candidate.rack);
+            taken.push(candidate.location);
             chosen.push(candidate.node);
         }
         chosen
@@ -53,34 +63,28 @@ enum NodePreference<'a> {
     Spread,
 }
 
+/// The index of the next target: on a host with the fewest replicas, and there as `wish` says if possible.
 fn pick(
     cluster: &Cluster,
     candidates: &[Candidate<'_>],
-    racks: &[&str],
+    taken: &[Location<'_>],
     wish: NodePreference<'_>,
     rng: &mut SeededRng,
 ) -> Option<usize> {
-    let fewest = match wish {
-        NodePreference::Spread => fewest_on_a_rack(candidates, racks),
-        NodePreference::Host(_) | NodePreference::NotRack(_) | NodePreference::Rack(_) => 0,
-    };
+    let on_host = |each: &Candidate<'_>| taken.iter().filter(|at| **at == each.location).count();
+    let on_rack =
+        |each: &Candidate<'_>| taken.iter().filter(|at| at.rack == each.location.rack).count();
+    let (fewest_on_host, fewest_on_rack) =
+        candidates.iter().map(|each| (on_host(each), on_rack(each))).min()?;
     let suits = |candidate: &Candidate<'_>| match wish {
         NodePreference::Host(host) => cluster.is_on_host(candidate.node, host),
-        NodePreference::NotRack(rack) => candidate.rack != rack,
-        NodePreference::Rack(rack) => candidate.rack == rack,
-        NodePreference::Spread => on_rack(racks, candidate.rack) == fewest,
+        NodePreference::NotRack(rack) => candidate.location.rack != rack,
+        NodePreference::Rack(rack) => candidate.location.rack == rack,
+        NodePreference::Spread => on_rack(candidate) == fewest_on_rack,
     };
-    let weight = |candidate: &Candidate<'_>| if suits(candidate) { candidate.weight() } else { 0 };
-    let drawn = rng.weighted(candidates.iter().map(weight));
-    drawn.or_else(|| rng.weighted(candidates.iter().map(Candidate::weight)))
-}
-
-fn on_rack(racks: &[&str], rack: &str) -> usize {
-    racks.iter().filter(|other| **other == rack).count()
-}
-
-fn fewest_on_a_rack(candidates: &[Candidate<'_>], racks: &[&str]) -> usize {
-    let per_rack: BTreeMap<&str, usize> =
-        candidates.iter().map(|each| (each.rack, on_rack(racks, each.rack))).collect();
-    per_rack.into_values().min().unwrap_or(0)
+    let eligible =
+        |each: &Candidate<'_>| if on_host(each) == fewest_on_host { each.weight() } else { 0 };
+    let preferred = |each: &Candidate<'_>| if suits(each) { eligible(each) } else { 0 };
+    let drawn = rng.weighted(candidates.iter().map(preferred));
+    drawn.or_else(|| rng.weighted(candidates.iter().map(eligible)))
 }

@@ -8,6 +8,7 @@ use doldam_proto::id::NodeId;
 
 use super::copy::task::CopyReason;
 use super::policy::{decommission, maintenance, rack_repair};
+use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::cluster::{Cluster, Liveness, Mode, Node};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::tables::{StoreError, Tables};
@@ -37,7 +38,7 @@ pub struct Assessment {
     pub leaving: Vec<NodeId>,
     /// Holders of replicas that are known to be bad.
     pub bad: Vec<NodeId>,
-    /// The replicas that stay are all on one rack, and another could take one.
+    /// The replicas that stay are all in one rack or on one host, and a datanode elsewhere could take one.
     pub needs_spreading: bool,
     /// Live replicas there must be elsewhere while a holder is in maintenance.
     pub maintenance_live_min: usize,
@@ -93,13 +94,20 @@ impl Assessment {
             assessment.sort_in(node, cluster);
         }
         assessment.goal = decommission::goal(wanted, &assessment.draining, cluster);
-        let staying = [&assessment.live, &assessment.awaited, &assessment.suspect];
-        let staying = staying.into_iter().flatten().chain(&assessment.excused).copied();
-        let staying: Vec<NodeId> =
-            staying.filter(|node| !assessment.draining.contains(node)).collect();
         assessment.needs_spreading =
-            assessment.goal > 1 && rack_repair::needs_spreading(&staying, cluster);
+            assessment.goal > 1 && rack_repair::needs_spreading(&assessment.staying(), cluster);
         assessment
+    }
+
+    /// The datanodes with a good replica that are neither lost nor draining.
+    fn staying(&self) -> Vec<NodeId> {
+        let present = [&self.live, &self.awaited, &self.suspect, &self.excused];
+        present.into_iter().flatten().copied().filter(|id| !self.draining.contains(id)).collect()
+    }
+
+    /// The host or rack that has all replicas of a mis-replicated block.
+    pub fn crowded_domain<'a>(&self, cluster: &'a Cluster) -> Option<SharedDomain<'a>> {
+        self.needs_spreading.then(|| cluster.shared_domain(&self.staying())).flatten()
     }
 
     fn sort_in(&mut self, node: NodeId, cluster: &Cluster) {

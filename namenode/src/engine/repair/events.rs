@@ -33,7 +33,7 @@ impl RepairPlanner {
     ) -> Result<(), StoreError> {
         match event {
             Event::NodeLive(node) => {
-                self.look_at_racks = true;
+                self.topology_changed = true;
                 self.scans.stop_node(node);
                 self.scans.start_tracked();
             }
@@ -43,10 +43,12 @@ impl RepairPlanner {
             }
             Event::BalanceStopped => self.stop_balance(now),
             Event::NodeSuspect(node) => {
+                self.topology_changed = true;
                 self.end_tasks_of(node, around)?;
                 self.scans.start_node(node);
             }
             Event::NodeDead(node) => {
+                self.topology_changed = true;
                 self.drops.forget_waiting(node);
                 self.end_tasks_of(node, around)?;
                 self.scans.start_node(node);
@@ -56,7 +58,7 @@ impl RepairPlanner {
                 self.drops.registered(now, node, now + SHORT_ORDER_TIMEOUT);
                 self.end_tasks_of(node, around)?;
             }
-            Event::NodeConfirmed(_) => self.scans.start_tracked(),
+            Event::NodeConfirmed(_) | Event::RepairResumed => self.scans.start_tracked(),
             Event::BlockReportConfirmed { node, at } => self.pending_removals.shown(node, at),
             Event::BlocksChanged(blocks) => {
                 for block in blocks {
@@ -91,7 +93,7 @@ impl RepairPlanner {
 
     /// A node is to be emptied, may be away, or is in service again: all its blocks are looked at.
     fn mode_changed(&mut self, now: Uptime, node: NodeId, around: &PlannerContext<'_>) {
-        self.look_at_racks = true;
+        self.topology_changed = true;
         match around.cluster.mode(node) {
             Mode::InService => {
                 self.scans.stop_passes(node);

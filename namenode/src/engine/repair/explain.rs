@@ -7,10 +7,10 @@ use doldam_proto::id::{BlockId, NodeId};
 
 use super::assess::Assessment;
 use super::copy::budget::Resource;
-use super::policy::rack_repair;
 use super::replica_set::over_replicated;
 use super::under_replicated::Place;
 use super::{PlannerContext, RepairPlanner};
+use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::cluster::{Node, Uptime};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::PlacementRequest;
@@ -220,7 +220,8 @@ impl RepairPlanner {
         let (failed_source, failed_target) = self.failed.get(&block.id).copied().unzip();
         let request =
             PlacementRequest { bytes: block.length, holders: &block.good, ..Default::default() };
-        let only_spread = assessment.only_spreads();
+        let avoided =
+            assessment.crowded_domain(around.cluster).filter(|_| assessment.only_spreads());
         let reason = |node: &Node| -> Option<Cow<'static, str>> {
             let id = node.identity.id;
             if assessment.live.contains(&id) {
@@ -235,11 +236,13 @@ impl RepairPlanner {
             }
             match judge(node, around.reserved, &request) {
                 Err(reason) => Some(reason.to_string().into()),
-                Ok(_)
-                    if only_spread
-                        && rack_repair::is_on_rack_of(id, &block.good, around.cluster) =>
-                {
-                    Some("stands in the rack that has all replicas".into())
+                Ok(_) if avoided.is_some_and(|it| it.contains(node.identity.location())) => {
+                    Some(match avoided {
+                        Some(SharedDomain::Host(_)) => {
+                            "is on the host that has all replicas".into()
+                        }
+                        _ => "is in the rack that has all replicas".into(),
+                    })
                 }
                 Ok(_) if self.drops.is_ordered(id, block.id) => {
                     Some("is about to drop an older replica of it".into())

@@ -9,7 +9,7 @@ use doldam_proto::wire::{CopyOrder, DropOrder, RemoveReplicaCommand, order};
 use super::assess::Assessment;
 use super::copy::budget::Resource;
 use super::copy::task::{CopyReason, CopyTask};
-use super::policy::{decommission, rack_repair};
+use super::policy::decommission;
 use super::replica_set::deletions::{Deletion, DeletionReason};
 use super::replica_set::over_replicated;
 use super::replica_set::over_replicated::Removal;
@@ -17,6 +17,7 @@ use super::replica_set::pending_removals::PendingRemoval;
 use super::{
     Action, DROPS_AT_ONCE, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT, SuspectedFault,
 };
+use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::cluster::{Cluster, Node, Uptime};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::{PlacementRequest, RackAware, SeededRng, place};
@@ -190,8 +191,9 @@ impl RepairPlanner {
         rng: &mut SeededRng,
     ) -> Pair {
         let (failed_source, failed_target) = self.failed.get(&block.id).copied().unzip();
-        let only_spreads = assessment.only_spreads();
-        let target = self.choose_target(block, only_spreads, failed_target, around, rng);
+        let avoided =
+            assessment.crowded_domain(around.cluster).filter(|_| assessment.only_spreads());
+        let target = self.choose_target(block, avoided, failed_target, around, rng);
         let Some(target) = target else {
             return Pair::None;
         };
@@ -216,7 +218,7 @@ impl RepairPlanner {
     fn choose_target(
         &self,
         block: &Block,
-        only_spreads: bool,
+        avoided: Option<SharedDomain<'_>>,
         failed: Option<NodeId>,
         around: &PlannerContext<'_>,
         rng: &mut SeededRng,
@@ -226,7 +228,7 @@ impl RepairPlanner {
         let dropping = |node: &&Node| {
             let id = node.identity.id;
             self.drops.is_ordered(id, block.id)
-                || (only_spreads && rack_repair::is_on_rack_of(id, &block.good, around.cluster))
+                || avoided.is_some_and(|domain| domain.contains(node.identity.location()))
         };
         let mut unfit: Vec<NodeId> =
             around.cluster.nodes().filter(dropping).map(|node| node.identity.id).collect();

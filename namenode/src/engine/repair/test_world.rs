@@ -87,10 +87,17 @@ impl World {
 
     /// One more node, live and confirmed.
     pub(super) fn join(&mut self, rack: &str) -> NodeId {
+        self.join_on(rack, &format!("h{}", self.sessions.len() + 1))
+    }
+
+    /// One more node, live and confirmed, on a host that may run others.
+    pub(super) fn join_on(&mut self, rack: &str, host: &str) -> NodeId {
         let number = self.sessions.len() as u8 + 1;
+        let neighbors = self.cluster.nodes().filter(|node| node.identity.location().host == host);
+        let address = format!("{host}:{}", neighbors.count() + 1);
         let change = Change::RegisterNode(wire::RegisterNodeCommand {
             node_uuid: vec![number; 16].into(),
-            address: format!("h{number}:1"),
+            address: address.clone(),
             rack: rack.to_owned(),
         });
         let Some(outcome::Kind::RegisterNode(registered)) = self.apply(change).kind else {
@@ -98,8 +105,7 @@ impl World {
         };
         let id = NodeId(registered.node_id);
         let uuid = NodeUuid([number; 16]);
-        let identity =
-            NodeIdentity { id, uuid, address: format!("h{number}:1"), rack: rack.to_owned() };
+        let identity = NodeIdentity { id, uuid, address, rack: rack.to_owned() };
         self.register(identity);
         self.confirm(id);
         id

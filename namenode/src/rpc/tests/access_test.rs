@@ -35,6 +35,12 @@ async fn a_call_is_its_users_and_the_audit_log_tells_of_it() {
     let drain = wire::SetNodeModeRequest { node: "1".to_owned(), ..Default::default() };
     let refusal = answer(server.admin().set_node_mode(of("ann", drain)).await).unwrap_err();
     assert!(matches!(refusal, FsError::SuperuserOnly { user, .. } if user == "ann"));
+    let forget = wire::ForgetNodeRequest { node: "1".to_owned(), force: true };
+    let refusal = answer(server.admin().forget_node(of("ann", forget)).await).unwrap_err();
+    assert!(matches!(refusal, FsError::SuperuserOnly { .. }));
+    let resume = of("ann", wire::ResumeRepairRequest {});
+    let refusal = answer(server.admin().resume_repair(resume).await).unwrap_err();
+    assert!(matches!(refusal, FsError::SuperuserOnly { .. }));
 
     let dir = std::sync::Arc::clone(&server.dir);
     server.stop().await;

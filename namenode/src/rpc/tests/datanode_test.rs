@@ -15,6 +15,11 @@ async fn a_node_keeps_its_id_and_may_change_its_address_and_rack() {
     assert_ne!(first.node_id, other.node_id);
     assert_eq!(first.cluster_id, server.handle.cluster_id().to_bytes());
     assert_eq!((first.epoch, first.heartbeat_ms), (other.epoch, 1000));
+    drop(FakeDatanode::join(&server, 1).await);
+    let is_offline = |report: &wire::ReportResponse| {
+        report_of(report, first.node_id).node.as_ref().unwrap().state() != wire::NodeState::Live
+    };
+    server.until("it has stopped", is_offline).await;
     let moved = wire::RegisterRequest {
         address: "new-host:9001".to_owned(),
         rack: "/far/".to_owned(),
@@ -133,7 +138,7 @@ async fn the_room_of_each_working_folder_and_of_the_namenodes_own_disk_is_told()
 }
 
 #[tokio::test]
-async fn of_two_nodes_with_one_identity_the_newer_wins() {
+async fn a_process_that_reconnects_supersedes_its_old_stream() {
     let server = Server::start().await;
     let mut older = FakeDatanode::join(&server, 1).await;
     let mut newer = FakeDatanode::join(&server, 1).await;

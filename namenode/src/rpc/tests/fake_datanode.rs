@@ -42,6 +42,7 @@ pub(super) fn registration(number: u8) -> wire::RegisterRequest {
         rack: format!("/r{number}"),
         version: "test".to_owned(),
         last_block: 0,
+        incarnation: 0,
     }
 }
 

@@ -12,7 +12,11 @@ use super::fake_datanode::{FakeDatanode, LENGTH};
 use super::{Server, answer, report_of};
 
 impl Server {
-    async fn decide(&self, node: &str, mode: NodeMode) -> Result<wire::DatanodeReport, FsError> {
+    pub(super) async fn decide(
+        &self,
+        node: &str,
+        mode: NodeMode,
+    ) -> Result<wire::DatanodeReport, FsError> {
         let duration_ms = if mode == NodeMode::Maintenance { 60_000 } else { 0 };
         let (node, mode, force) = (node.to_owned(), mode as i32, false);
         let request = wire::SetNodeModeRequest { node, mode, duration_ms, force };
@@ -25,7 +29,7 @@ impl Server {
     }
 
     /// A file of one block with this many replicas, all there.
-    async fn file(&self, path: &str, nodes: &mut [&mut FakeDatanode]) -> u64 {
+    pub(super) async fn file(&self, path: &str, nodes: &mut [&mut FakeDatanode]) -> u64 {
         let mut request = self.create_request(1, path);
         request.replication = nodes.len() as u32;
         let created = answer(self.client().create(request).await).unwrap();
@@ -367,7 +371,9 @@ async fn when_repair_holds_still_report_health_page_and_metric_say_so() {
     nodes.truncate(1);
     server.until("repair holds still", |report| report.repair_paused).await;
     let alarm = server.repair().await.alarm;
-    for part in ["3 datanodes vanished", "600 s", "datanode 2 (h2:9000)", "datanode 4 (h4:9000)"] {
+    for part in
+        ["3 datanodes went offline", "600 s", "datanode 2 (h2:9000)", "datanode 4 (h4:9000)"]
+    {
         assert!(alarm.contains(part), "no {part} in {alarm}");
     }
     let health = server.page("/health").await;

@@ -36,7 +36,7 @@ impl Context {
                 view::tail(tables, &path, cut)
             });
             let tail = tail.await?;
-            let command = self.append_command(&request, &path, &tail)?;
+            let command = self.append_command(&request, &path, &tail).await?;
             let propose =
                 |take_over| Change::Append(AppendCommand { take_over, ..command.clone() });
             let tried = self.propose_or_take_over(asked.clone(), client, &path, propose).await;
@@ -54,7 +54,7 @@ impl Context {
     }
 
     /// The command with the nodes for the block that is written on: who has it, and others.
-    fn append_command(
+    async fn append_command(
         &self,
         request: &wire::AppendRequest,
         path: &FsPath,
@@ -70,18 +70,20 @@ impl Context {
             ..AppendCommand::default()
         };
         if let Some(block) = &tail.block {
-            let mut holders = self.usable(&block.good, &request.excluded_nodes);
-            holders.truncate(tail.replication as usize);
-            if holders.is_empty() {
-                return Err(self.no_holder(path.as_str(), &block.good, &request.excluded_nodes));
-            }
             let wish = BlockToPlace {
                 replicas: tail.replication as usize,
                 block_bytes: tail.block_bytes,
                 client_host: &request.client_host,
                 excluded: &request.excluded_nodes,
-                holders: &holders,
+                holders: &block.good,
             };
+            self.await_returning(&wish).await;
+            let mut holders = self.usable(&block.good, &request.excluded_nodes);
+            holders.truncate(tail.replication as usize);
+            if holders.is_empty() {
+                return Err(self.no_holder(path.as_str(), &block.good, &request.excluded_nodes));
+            }
+            let wish = BlockToPlace { holders: &holders, ..wish };
             command.tail_block_id = block.id.0;
             command.tail_generation = block.generation.0;
             command.tail_targets = self.place_behind(tail.replication, &wish);

@@ -31,7 +31,7 @@ impl Context {
         let (write, writing) = read.await?;
         let write = write.ok_or(FsError::LeaseLost { inode: inode.0 })?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
-        let command = self.recovery_of(&request, &write, writing.as_ref())?;
+        let command = self.recovery_of(&request, &write, writing.as_ref()).await?;
         let outcome = self.driver.propose(Some(asked), Change::RecoverBlock(command)).await?;
         let Some(outcome::Kind::RecoverBlock(recovered)) = outcome.kind else {
             return Err(wrong_outcome());
@@ -48,7 +48,7 @@ impl Context {
 
     /// Where the block is gone on with: behind what all survivors have, or behind what is never given up, with who
     /// has that.
-    fn recovery_of(
+    async fn recovery_of(
         &self,
         request: &wire::RecoverBlockRequest,
         write: &WriteView,
@@ -57,6 +57,14 @@ impl Context {
         let excluded = &request.excluded_nodes;
         let survivors: Vec<NodeId> = request.survivors.iter().copied().map(NodeId).collect();
         let (floor, known) = writing.map_or((0, &[][..]), |it| (it.floor, it.holders.as_slice()));
+        let wish = BlockToPlace {
+            replicas: write.replication as usize,
+            block_bytes: write.block_bytes,
+            client_host: &request.client_host,
+            excluded,
+            holders: known,
+        };
+        self.await_returning(&wish).await;
         let (length, holders) = if !survivors.is_empty() && request.acknowledged >= floor.max(1) {
             (request.acknowledged, survivors)
         } else {
@@ -70,13 +78,7 @@ impl Context {
             }
             (floor, usable)
         };
-        let wish = BlockToPlace {
-            replicas: write.replication as usize,
-            block_bytes: write.block_bytes,
-            client_host: &request.client_host,
-            excluded,
-            holders: &holders,
-        };
+        let wish = BlockToPlace { holders: &holders, ..wish };
         let targets = if holders.is_empty() {
             self.place(&write.path, &wish)?
         } else {

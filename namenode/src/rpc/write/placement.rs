@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::wire;
+use tokio::time::timeout;
 
 use crate::engine::namespace::view;
+use crate::engine::placement::rejoin::time_to_wait;
 use crate::engine::placement::{PlacementRequest, RackAware, place};
 use crate::rpc::{Context, check_text};
 
@@ -24,17 +26,49 @@ pub(super) struct BlockToPlace<'a> {
     pub(super) holders: &'a [NodeId],
 }
 
+impl<'a> BlockToPlace<'a> {
+    fn request(&self, excluded: &'a [NodeId]) -> PlacementRequest<'a> {
+        PlacementRequest {
+            replicas: self.replicas,
+            bytes: self.block_bytes,
+            client_host: self.client_host,
+            excluded,
+            holders: self.holders,
+        }
+    }
+}
+
 impl Context {
+    /// Waits for the datanodes that this block needs and that are about to return after a namenode restart.
+    ///
+    /// `wish.replicas` includes the holders. Returns immediately once the namenode has been up for a few seconds.
+    pub(super) async fn await_returning(&self, wish: &BlockToPlace<'_>) {
+        let state = &self.cluster_state;
+        if state.cluster().returning(state.now()).next().is_none() {
+            return;
+        }
+        let excluded: Vec<NodeId> = wish.excluded.iter().copied().map(NodeId).collect();
+        let request = wish.request(&excluded);
+        let waiting = async {
+            loop {
+                let changed = state.next_change();
+                let left = {
+                    let (cluster, now) = (state.cluster(), state.now());
+                    state.with_reserved(|reserved| time_to_wait(&cluster, reserved, &request, now))
+                };
+                let Some(left) = left else { return };
+                // Either way the decision is made again.
+                _ = timeout(left, changed).await;
+            }
+        };
+        let limit = self.config.rejoin_wait.0.saturating_mul(2);
+        _ = self.stopping.run_until_cancelled(timeout(limit, waiting)).await;
+    }
+
     /// Chooses nodes.
     pub(super) fn place(&self, path: &str, wish: &BlockToPlace<'_>) -> Result<Vec<u32>, FsError> {
         let excluded: Vec<NodeId> = wish.excluded.iter().copied().map(NodeId).collect();
-        let request = PlacementRequest {
-            replicas: wish.replicas,
-            bytes: wish.block_bytes,
-            client_host: wish.client_host,
-            excluded: &excluded,
-            holders: wish.holders,
-        };
+        let request = wish.request(&excluded);
         let mut rng = self.rng();
         let cluster = self.cluster_state.cluster();
         let placed = self
@@ -46,8 +80,8 @@ impl Context {
         }
     }
 
-    /// Chooses among the nodes that have the block `near`, whose bytes the new one gets: in as many racks as there are,
-    /// and, if there are any, only such as are to keep what they have.
+    /// Chooses among the nodes that have the block `near`, whose bytes the new one gets: on as many racks and hosts as
+    /// possible and, if there are any, only such as are to keep what they have.
     pub(super) async fn place_near(
         &self,
         path: &str,
@@ -56,6 +90,7 @@ impl Context {
     ) -> Result<Vec<u32>, FsError> {
         let block = self.driver.read(|tables| Ok(view::seen_block(tables, near)?)).await?;
         let holders = block.map(|block| block.good).unwrap_or_default();
+        self.await_returning(&BlockToPlace { replicas: 0, holders: &holders, ..*wish }).await;
         let mut usable = self.usable(&holders, wish.excluded);
         if usable.is_empty() {
             return Err(self.no_holder(path, &holders, wish.excluded));
@@ -65,8 +100,10 @@ impl Context {
         if usable.iter().any(|node| cluster.mode(*node).is_in_service()) {
             usable.retain(|node| cluster.mode(*node).is_in_service());
         }
-        let mut racks = BTreeSet::new();
-        usable.sort_by_cached_key(|node| !racks.insert(cluster.rack(*node)));
+        let (mut racks, mut hosts) = (BTreeSet::new(), BTreeSet::new());
+        usable.sort_by_cached_key(|node| {
+            (!racks.insert(cluster.rack(*node)), !hosts.insert(cluster.location(*node)))
+        });
         usable.truncate(wish.replicas);
         Ok(usable.into_iter().map(|node| node.0).collect())
     }

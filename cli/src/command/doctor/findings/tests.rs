@@ -82,6 +82,23 @@ fn a_datanode_that_is_reached_from_one_side_only_is_named() {
 }
 
 #[test]
+fn two_names_for_one_socket_are_found() {
+    let mut nodes = [datanode(1, &[]), datanode(2, &[])];
+    for node in &mut nodes {
+        node.node.state = NodeState::Live;
+    }
+    let check = |sockets: [&str; 2]| {
+        let (probes, mut found) = (sockets.map(reached), Vec::new());
+        shared_addresses(&nodes.iter().zip(&probes).collect::<Vec<_>>(), &mut found);
+        found
+    };
+    assert_eq!(check(["10.0.0.1:8030", "10.0.0.2:8030"]), []);
+    let found = check(["10.0.0.1:8030"; 2]);
+    let names = "datanode 1 (dn1:8030) and datanode 2 (dn2:8030) at 10.0.0.1:8030";
+    assert!(found[0].what.ends_with(names), "{found:?}");
+}
+
+#[test]
 fn one_slow_disk_among_many_is_named() {
     let nodes = [datanode(1, &[2_000, 900_000, 3_000]), datanode(2, &[1_000, 0])];
     let (probe, mut found) = (Probe::default(), Vec::new());

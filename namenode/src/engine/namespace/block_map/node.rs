@@ -1,5 +1,5 @@
 //! Datanodes get a short id when they first register, and keep it for ever. What an administrator decided about one
-//! stays with it, whatever it registers as.
+//! stays with it, whatever it registers as. The record of a forgotten datanode is kept, because blocks may list it.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{NodeId, NodeUuid};
@@ -34,7 +34,7 @@ pub(crate) fn register(
     if let Some(node) = node_uuids::get(&txn.set, uuid)? {
         let missing = || damaged(Table::Nodes, format!("node {node} is missing"));
         let before = nodes::get(&txn.set, node)?.ok_or_else(missing)?;
-        let record = NodeRecord { address, rack, ..before.clone() };
+        let record = NodeRecord { address, rack, forgotten: false, ..before.clone() };
         if before != record {
             nodes::put(&mut txn.set, node, &record);
         }
@@ -70,6 +70,7 @@ pub(crate) fn set_mode(
         accept_fewer: command.accept_fewer && command.mode() == NodeMode::Draining,
         until_ms: of_maintenance(command.until_ms),
         duration_ms: of_maintenance(command.duration_ms),
+        forgotten: command.forget,
         ..before.clone()
     };
     if before != after {

@@ -21,6 +21,8 @@ pub struct Node {
     pub rack: String,
     /// What an administrator decided about it.
     pub decision: Decision,
+    /// An administrator removed it from the cluster, and it has not registered since.
+    pub forgotten: bool,
 }
 
 /// What an administrator decided about a datanode, as it is stored.
@@ -147,5 +149,6 @@ fn from_record(id: NodeId, record: NodeRecord) -> Result<Node, StoreError> {
             Decision::Maintain { until_ms, duration_ms }
         }
     };
-    Ok(Node { id, uuid, address: record.address, rack: record.rack, decision })
+    let NodeRecord { address, rack, forgotten, .. } = record;
+    Ok(Node { id, uuid, address, rack, decision, forgotten })
 }

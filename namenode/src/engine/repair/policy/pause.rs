@@ -1,6 +1,7 @@
 //! When many nodes vanish at once it is the network, not the nodes: copying would only make it worse.
 //!
-//! Nodes in maintenance may be away: they count neither as vanished nor as there.
+//! Only [expected](Node::is_expected) datanodes count, as missing or as present. Those that are decommissioned,
+//! draining, in maintenance, replaced or written off do not.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ pub struct PauseLimits {
 /// Whether so many of the nodes that were there until lately are missing that repair holds still.
 pub fn is_paused(cluster: &Cluster, limits: &PauseLimits, now: Uptime) -> bool {
     let vanished = vanished(cluster, limits, now).count();
-    let is_there = |node: &&Node| node.lost_at().is_none() && !node.mode.is_maintenance();
+    let is_there = |node: &&Node| node.lost_at().is_none() && node.is_expected();
     let there = cluster.nodes().filter(is_there).count();
     vanished >= limits.nodes_min && vanished * 100 > limits.share_percent * (vanished + there)
 }
@@ -34,7 +35,7 @@ pub fn vanished<'a>(
     let window = limits.window;
     cluster.nodes().filter(move |node| {
         let lately = |lost_at| now.saturating_sub(lost_at) < window;
-        node.lost_at().is_some_and(lately) && !node.mode.is_maintenance()
+        node.lost_at().is_some_and(lately) && node.is_expected()
     })
 }
 
@@ -86,6 +87,21 @@ mod tests {
         assert!(!is_paused(&cluster, &LIMITS, Duration::ZERO), "two of four are missed");
         cluster.set_mode(NodeId(1), Mode::InService);
         assert!(is_paused(&cluster, &LIMITS, Duration::ZERO));
+    }
+
+    #[test]
+    fn retired_nodes_are_not_missed() {
+        let retirements: [fn(&mut Cluster, NodeId); 3] = [
+            |cluster, id| _ = cluster.set_mode(id, Mode::Draining { accept_fewer: false }),
+            |cluster, id| _ = cluster.forget(Duration::ZERO, id),
+            Cluster::write_off,
+        ];
+        for retire in retirements {
+            let mut cluster = cluster(7, 4);
+            assert!(is_paused(&cluster, &LIMITS, Duration::ZERO));
+            (1..=4).for_each(|id| retire(&mut cluster, NodeId(id)));
+            assert!(!is_paused(&cluster, &LIMITS, Duration::ZERO));
+        }
     }
 
     #[test]

@@ -1,46 +1,96 @@
-//! Replicas that all stand in one rack although another could take one: because racks came later, or a rack was down
-//! when they were made. One more is made in another rack, and the surplus is trimmed where the most are.
+//! Mis-replicated blocks: all replicas are in one rack or on one host, although a datanode elsewhere could take one.
+//!
+//! This happens when racks or hosts are added later, or were offline during the write. Repair adds a replica outside
+//! the shared failure domain, and then trims the excess inside it. A cluster with one host has no such blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use doldam_proto::id::NodeId;
 
 use crate::engine::cluster::Cluster;
+use crate::engine::cluster::topology::{Location, SharedDomain};
 
-/// Whether these holders, at least two of them, all stand in one rack, and a live node in service stands in another.
+/// Whether two or more replica locations share a host or rack, and a live datanode in service is outside it.
 pub fn needs_spreading(holders: &[NodeId], cluster: &Cluster) -> bool {
-    let [first, others @ ..] = holders else { return false };
-    let rack = cluster.rack(*first);
-    !others.is_empty()
-        && others.iter().all(|other| cluster.rack(*other) == rack)
-        && cluster.takers().any(|node| node.identity.rack != rack)
+    holders.len() > 1
+        && cluster.shared_domain(holders).is_some_and(|domain| {
+            cluster.takers().any(|node| !domain.contains(node.identity.location()))
+        })
 }
 
-/// Where these holders stand, and whether that is as it should be, for people.
+/// Describes how the replicas are spread, and whether that satisfies the placement policy.
 pub fn in_words(holders: &[NodeId], cluster: &Cluster) -> String {
-    let racks: Vec<&str> = cluster.racks(holders).into_iter().collect();
-    match (holders, racks.as_slice()) {
-        ([], _) | (_, []) => "nowhere".to_owned(),
-        ([_], [rack]) => format!("on one datanode, on rack {rack}"),
-        (_, [rack]) if needs_spreading(holders, cluster) => {
-            format!("all on rack {rack}; one moves as soon as a datanode on another can take it")
+    let is_misplaced = needs_spreading(holders, cluster);
+    let rack = match (holders, cluster.shared_domain(holders)) {
+        ([], _) => return "nowhere".to_owned(),
+        ([only], _) => return format!("on one datanode, on rack {}", cluster.rack(*only)),
+        (_, None) => {
+            let racks = cluster.racks(holders).len();
+            return format!("on {racks} racks, of which any one may fail");
         }
-        (_, [rack]) => format!("all on rack {rack}; no other has a datanode that takes blocks"),
-        (_, racks) => format!("on {} racks, of which any one may fail", racks.len()),
+        (_, Some(SharedDomain::Host(Location { rack, host }))) if is_misplaced => {
+            return format!(
+                "all on host {host} in rack {rack}; one moves as soon as a datanode on another host can take it"
+            );
+        }
+        (_, Some(SharedDomain::Host(Location { rack, .. }) | SharedDomain::Rack(rack))) => rack,
+    };
+    if is_misplaced {
+        return format!(
+            "all on rack {rack}; one moves as soon as a datanode on another can take it"
+        );
     }
+    let hosts = match cluster.hosts(holders).len() {
+        1 => "all on the only host".to_owned(),
+        hosts => format!("on {hosts} hosts, of which any one may fail"),
+    };
+    format!("all on rack {rack}; no other has a datanode that takes blocks; {hosts}")
 }
 
-/// Whether the node stands in a rack that one of the holders which stay is in.
-pub fn is_on_rack_of(node: NodeId, holders: &[NodeId], cluster: &Cluster) -> bool {
-    let rack = cluster.rack(node);
-    let stays = |holder: &&NodeId| !cluster.mode(**holder).is_draining();
-    holders.iter().filter(stays).any(|holder| cluster.rack(*holder) == rack)
-}
-
-/// Whether the holders stand in as many racks as before if one of them is replaced, or at least in two.
+/// Whether the holders keep at least two racks (or the one they had) and as many hosts if one replica moves.
 pub fn keeps_spread(holders: &[NodeId], from: NodeId, to: NodeId, cluster: &Cluster) -> bool {
-    let before = cluster.racks(holders).len();
-    let staying = holders.iter().filter(|node| **node != from).chain([&to]);
-    let after = cluster.racks(staying).len();
-    after >= before.min(2)
+    let after = holders.iter().filter(|node| **node != from).chain([&to]);
+    cluster.racks(after.clone()).len() >= cluster.racks(holders).len().min(2)
+        && cluster.hosts(after).len() >= cluster.hosts(holders).len()
+}
+
+/// Notices the topology changes that can turn well-placed blocks into mis-replicated ones.
+#[derive(Debug, Default)]
+pub struct TopologyWatch {
+    /// Racks that accepted replicas at the last update.
+    racks: BTreeSet<String>,
+    /// Whether several hosts did, while some host ran several datanodes.
+    had_several_hosts: bool,
+    /// The last rack and host of each datanode.
+    locations: BTreeMap<NodeId, (String, String)>,
+}
+
+impl TopologyWatch {
+    /// Records the current topology, and returns whether the placement of all blocks must be checked.
+    pub fn update(&mut self, cluster: &Cluster) -> bool {
+        let mut nodes_on = BTreeMap::<Location<'_>, usize>::new();
+        for node in cluster.nodes() {
+            *nodes_on.entry(node.identity.location()).or_default() += 1;
+        }
+        let (mut changed_rack, mut joined_host) = (false, false);
+        for node in cluster.takers() {
+            let now = node.identity.location();
+            let entry = (now.rack.to_owned(), now.host.to_owned());
+            if let Some((rack, host)) = self.locations.insert(node.identity.id, entry) {
+                changed_rack |= rack != now.rack;
+                joined_host |= host != now.host && nodes_on[&now] > 1;
+            }
+        }
+        let hosts: BTreeSet<Location<'_>> =
+            cluster.takers().map(|node| node.identity.location()).collect();
+        let racks: BTreeSet<String> = hosts.iter().map(|host| host.rack.to_owned()).collect();
+        let by_rack = racks.len() > 1 && (changed_rack || !racks.is_subset(&self.racks));
+        // With one datanode per host, no two replicas can share one.
+        let shares_hosts = nodes_on.values().any(|nodes| *nodes > 1);
+        let by_host = hosts.len() > 1 && shares_hosts && (joined_host || !self.had_several_hosts);
+        (self.racks, self.had_several_hosts) = (racks, hosts.len() > 1 && shares_hosts);
+        by_rack || by_host
+    }
 }
 
 #[cfg(test)]

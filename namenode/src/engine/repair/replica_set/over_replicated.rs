@@ -5,8 +5,6 @@
 //! ([`pending_removals`](super::pending_removals)). A corrupt replica is removed only after enough good ones exist. The
 //! last replica is never removed.
 
-use std::collections::BTreeMap;
-
 use doldam_proto::id::NodeId;
 
 use crate::engine::cluster::{Cluster, Node};
@@ -86,15 +84,16 @@ fn sure(assessment: &Assessment, cluster: &Cluster) -> impl Iterator<Item = Node
     assessment.live.iter().copied().filter(move |id| cluster.node(*id).is_some_and(is_sure))
 }
 
-/// The one whose loss costs least: on the rack with the most of them, there on the node with the least room.
+/// The replica whose loss costs least: by most replicas on its host, then in its rack, then by least free space.
 fn least_missed(holders: &[NodeId], cluster: &Cluster) -> Option<NodeId> {
-    let mut per_rack: BTreeMap<&str, usize> = BTreeMap::new();
-    for holder in holders {
-        *per_rack.entry(cluster.rack(*holder)).or_default() += 1;
-    }
-    let available = |id| cluster.node(id).map_or(0, |node| node.load.available);
-    let on_rack = |id| per_rack.get(cluster.rack(id)).copied().unwrap_or(0);
-    holders.iter().copied().max_by_key(|id| (on_rack(*id), std::cmp::Reverse(available(*id)), *id))
+    let locations: Vec<_> = holders.iter().map(|id| cluster.location(*id)).collect();
+    holders.iter().copied().max_by_key(|id| {
+        let here = cluster.location(*id);
+        let on_host = locations.iter().filter(|other| **other == here).count();
+        let on_rack = locations.iter().filter(|other| other.rack == here.rack).count();
+        let available = cluster.node(*id).map_or(0, |node| node.load.available);
+        (on_host, on_rack, std::cmp::Reverse(available), *id)
+    })
 }
 
 #[cfg(test)]

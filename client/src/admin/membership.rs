@@ -1,0 +1,163 @@
+//! Which datanodes belong to the cluster: refused and replaced datanodes, and those that will not return.
+
+use doldam_proto::id::{NodeId, NodeUuid};
+use doldam_proto::node::NodeAddress;
+use doldam_proto::wire;
+use serde::Serialize;
+
+use super::ClusterReport;
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::metadata::bad_answer;
+
+/// The state of the cluster, including the datanodes that were refused or replaced.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ClusterStatus {
+    /// The registered datanodes and the totals of the cluster.
+    #[serde(flatten)]
+    pub report: ClusterReport,
+    /// Datanode processes that recently tried to register and were refused.
+    pub refused_datanodes: Vec<RefusedDatanode>,
+    /// Offline datanodes whose address another datanode has taken, usually after a disk replacement.
+    pub replaced_datanodes: Vec<ReplacedDatanode>,
+}
+
+/// A datanode process that may not register.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct RefusedDatanode {
+    /// The `HOST:PORT` that it advertises.
+    pub address: String,
+    /// The identity stored in its data directories, in hexadecimal.
+    pub uuid: String,
+    /// Why it is refused: `duplicate_identity`, `address_in_use`, `foreign_cluster` or `other`.
+    pub cause: RefusalCause,
+    /// The cause in words, with the other datanode or cluster.
+    pub reason: String,
+    /// What the administrator should do.
+    pub next_step: String,
+    /// Time since its first refused attempt.
+    pub refused_ms: u64,
+}
+
+/// Why a datanode may not register.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum RefusalCause {
+    /// Another process has the same identity: a data directory was copied.
+    DuplicateIdentity,
+    /// Another datanode has the same address.
+    AddressInUse,
+    /// Its data directories belong to another cluster.
+    ForeignCluster,
+    /// A cause that only a newer namenode knows.
+    Other,
+}
+
+/// An offline datanode whose address another datanode has taken.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ReplacedDatanode {
+    /// The former datanode.
+    pub id: NodeId,
+    /// Its last `HOST:PORT`.
+    pub address: String,
+    /// The datanode that registered at that address.
+    pub replaced_by: NodeId,
+    /// Its replicas that are not yet re-replicated.
+    pub replicas: u64,
+}
+
+/// A datanode that was removed from the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ForgottenDatanode {
+    /// Its id, address, rack and state.
+    #[serde(flatten)]
+    pub node: NodeAddress,
+    /// Its replicas that are not yet re-replicated; 0 unless it was forgotten by force.
+    pub replicas: u64,
+}
+
+impl Client {
+    /// As [`report`](Self::report), with the datanodes that were refused or replaced. Cancel-safe.
+    ///
+    /// # Errors
+    /// If no namenode responds.
+    pub async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
+        self.metadata().cluster_status().await
+    }
+
+    /// Removes an offline datanode, named by id, address or host, from reports, metrics and alarms.
+    ///
+    /// No data is deleted. If the datanode starts again, it rejoins in service with its id and its replicas.
+    /// The call is idempotent: repeat it if the future was dropped.
+    ///
+    /// # Errors
+    /// If the datanode is unknown or connected, if the caller is not a superuser, or, without `force`, if replicas on
+    /// it are not yet re-replicated.
+    pub async fn forget_datanode(
+        &self,
+        node: &str,
+        force: bool,
+    ) -> Result<ForgottenDatanode, ClientError> {
+        let request = wire::ForgetNodeRequest { node: node.to_owned(), force };
+        let response = self.metadata().forget_node(request).await?;
+        let node = response.node.ok_or_else(|| bad_answer("no datanode"))?;
+        Ok(ForgottenDatanode { node: node.try_into()?, replicas: response.replicas })
+    }
+
+    /// Ends a repair pause, and returns the missing datanodes that caused it; none if repair was not paused.
+    ///
+    /// The call is idempotent: repeat it if the future was dropped.
+    ///
+    /// # Errors
+    /// If no namenode responds, or the caller is not a superuser.
+    pub async fn resume_repair(&self) -> Result<Vec<NodeAddress>, ClientError> {
+        let missing = self.metadata().resume_repair().await?.missing;
+        missing.into_iter().map(|node| Ok(node.try_into()?)).collect()
+    }
+}
+
+impl From<ClusterReport> for ClusterStatus {
+    /// The status of a cluster without refused or replaced datanodes.
+    fn from(report: ClusterReport) -> Self {
+        Self { report, refused_datanodes: Vec::new(), replaced_datanodes: Vec::new() }
+    }
+}
+
+impl TryFrom<wire::ReportResponse> for ClusterStatus {
+    type Error = ClientError;
+
+    fn try_from(mut report: wire::ReportResponse) -> Result<Self, ClientError> {
+        let refused = std::mem::take(&mut report.refused).into_iter().map(TryInto::try_into);
+        let replaced = std::mem::take(&mut report.replaced).into_iter().map(|node| {
+            let (id, replaced_by) = (NodeId(node.node_id), NodeId(node.replaced_by));
+            ReplacedDatanode { id, address: node.address, replaced_by, replicas: node.replicas }
+        });
+        Ok(Self {
+            report: report.try_into()?,
+            refused_datanodes: refused.collect::<Result<_, _>>()?,
+            replaced_datanodes: replaced.collect(),
+        })
+    }
+}
+
+impl TryFrom<wire::RefusedDatanode> for RefusedDatanode {
+    type Error = ClientError;
+
+    fn try_from(node: wire::RefusedDatanode) -> Result<Self, ClientError> {
+        let uuid = NodeUuid::from_slice(&node.node_uuid)
+            .ok_or_else(|| bad_answer("a refused datanode without a uuid"))?;
+        let cause = match node.cause() {
+            wire::RefusalCause::DuplicateIdentity => RefusalCause::DuplicateIdentity,
+            wire::RefusalCause::AddressInUse => RefusalCause::AddressInUse,
+            wire::RefusalCause::ForeignCluster => RefusalCause::ForeignCluster,
+            wire::RefusalCause::Unspecified => RefusalCause::Other,
+        };
+        let wire::RefusedDatanode { address, reason, next_step, refused_ms, .. } = node;
+        Ok(Self { address, uuid: uuid.to_string(), cause, reason, next_step, refused_ms })
+    }
+}

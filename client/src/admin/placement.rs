@@ -1,0 +1,64 @@
+//! `fsck` with a check of replica placement.
+
+use doldam_proto::id::BlockId;
+use doldam_proto::wire;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use serde::Serialize;
+
+use super::FsckFile;
+use crate::client::{Client, parse};
+use crate::error::ClientError;
+
+/// The health of one file, and the placement of its replicas.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct CheckedFile {
+    /// Its health, which does not depend on placement.
+    #[serde(flatten)]
+    pub file: FsckFile,
+    /// Number of blocks whose replicas are all on one host or in one rack, although a datanode elsewhere is live.
+    pub misreplicated: u32,
+    /// These blocks, as far as `blocks` lists them.
+    pub misreplicated_blocks: Vec<MisreplicatedBlock>,
+}
+
+/// A block that one host or rack failure would take offline.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct MisreplicatedBlock {
+    /// The block.
+    pub id: BlockId,
+    /// Where all its replicas are: `host NAME` or `rack NAME`.
+    pub shared_domain: String,
+}
+
+impl Client {
+    /// As [`fsck`](Self::fsck), but mis-replicated blocks are findings too. Dropping the stream ends the check.
+    pub fn fsck_with_placement(
+        &self,
+        path: impl AsRef<str>,
+        only_findings: bool,
+    ) -> BoxStream<'static, Result<CheckedFile, ClientError>> {
+        let (client, path) = (self.clone(), parse(path.as_ref()));
+        let start = async move {
+            let files = client.metadata().fsck(&path?, only_findings, true).await?;
+            Ok::<_, ClientError>(files.and_then(|file| async { file.try_into() }))
+        };
+        stream::once(start).try_flatten().boxed()
+    }
+}
+
+impl TryFrom<wire::FsckFile> for CheckedFile {
+    type Error = ClientError;
+
+    fn try_from(file: wire::FsckFile) -> Result<Self, ClientError> {
+        let blocks = file.blocks.iter().filter(|block| !block.shared_domain.is_empty());
+        let blocks = blocks.map(|block| MisreplicatedBlock {
+            id: BlockId(block.block_id),
+            shared_domain: block.shared_domain.clone(),
+        });
+        let (misreplicated, misreplicated_blocks) = (file.misreplicated, blocks.collect());
+        Ok(Self { file: file.try_into()?, misreplicated, misreplicated_blocks })
+    }
+}

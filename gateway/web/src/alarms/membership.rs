@@ -1,0 +1,90 @@
+//! Alarms about datanodes that were refused, replaced or decommissioned.
+
+use doldam_client::{ClusterStatus, NodeMode, NodeState, RefusalCause, RepairReport};
+
+use super::{Alarm, NAMES_MAX, NO_DATANODES, Severity, alarms, listed};
+
+impl Alarm {
+    /// Everything that needs attention, the most severe first: [`alarms`], and refused, replaced and retired datanodes.
+    pub fn for_cluster(status: &ClusterStatus, repair: &RepairReport) -> Vec<Self> {
+        let mut found = foreign(status).into_iter().collect::<Vec<_>>();
+        found.extend(conflicts(status));
+        // A replaced datanode cannot be started again, which is the advice for a dead one.
+        let mut report = status.report.clone();
+        let replaced = &status.replaced_datanodes;
+        report.datanodes.retain(|node| replaced.iter().all(|former| former.id != node.node.id));
+        let are_refused = !status.refused_datanodes.is_empty();
+        let general = alarms(&report, repair).into_iter();
+        found.extend(general.filter(|alarm| !(are_refused && alarm.what == NO_DATANODES)));
+        found.extend(replacements(status));
+        let retired = report.datanodes.iter().filter(|node| {
+            node.mode == NodeMode::Draining
+                && node.safe_to_stop
+                && node.node.state == NodeState::Dead
+        });
+        found.extend(listed(retired.map(|node| node.node.to_string())).map(|names| Self {
+            severity: Severity::Notice,
+            what: format!("decommissioned and stopped: {names}"),
+            next_step: "run `doldam admin forget ID` to remove them from reports".to_owned(),
+        }));
+        found.sort_by_key(|alarm| alarm.severity);
+        found
+    }
+}
+
+/// One alarm for all datanodes of other clusters: usually the namenode started on the wrong directory.
+fn foreign(status: &ClusterStatus) -> Option<Alarm> {
+    let refused = status.refused_datanodes.iter();
+    let foreign = refused.filter(|node| node.cause == RefusalCause::ForeignCluster);
+    let first = foreign.clone().next()?;
+    let is_majority = foreign.clone().count() > status.report.datanodes.len();
+    let names = listed(foreign.map(|node| node.address.clone()))?;
+    let (severity, lead) = if is_majority {
+        (
+            Severity::Danger,
+            "the namenode may have started on an empty or wrong directory: it refuses",
+        )
+    } else {
+        (Severity::Warning, "the namenode refuses")
+    };
+    let what = format!(
+        "{lead} datanodes of another cluster: {names} ({}: {})",
+        first.address, first.reason
+    );
+    Some(Alarm { severity, what, next_step: first.next_step.clone() })
+}
+
+fn conflicts(status: &ClusterStatus) -> impl Iterator<Item = Alarm> {
+    let refused = status.refused_datanodes.iter();
+    let conflicting = refused.filter(|node| node.cause != RefusalCause::ForeignCluster);
+    conflicting.take(NAMES_MAX).map(|node| Alarm {
+        severity: Severity::Warning,
+        what: format!("the namenode refuses the datanode at {}: {}", node.address, node.reason),
+        next_step: node.next_step.clone(),
+    })
+}
+
+fn replacements(status: &ClusterStatus) -> impl Iterator<Item = Alarm> {
+    let groups = [
+        (
+            true,
+            Severity::Warning,
+            "replaced, with replicas that are not yet re-replicated",
+            "keep their disks until repair has finished (see `doldam admin repair`), then run `doldam admin forget ID`",
+        ),
+        (
+            false,
+            Severity::Notice,
+            "replaced",
+            "run `doldam admin forget ID` to remove them from reports",
+        ),
+    ];
+    groups.into_iter().filter_map(|(has_replicas, severity, lead, next_step)| {
+        let nodes = status.replaced_datanodes.iter();
+        let names = nodes.filter(|node| (node.replicas > 0) == has_replicas).map(|node| {
+            format!("datanode {} (by datanode {} at {})", node.id, node.replaced_by, node.address)
+        });
+        let what = format!("{lead}: {}", listed(names)?);
+        Some(Alarm { severity, what, next_step: next_step.to_owned() })
+    })
+}

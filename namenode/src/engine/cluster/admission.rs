@@ -1,0 +1,205 @@
+//! Decides which datanode process may register, and remembers those that were refused.
+//!
+//! Each identity and each address belongs to one process at a time. A [`Claim`] on one that is in use is a
+//! [`Conflict`], and the newcomer is refused. The newcomer retries, so a conflict with a process that is already gone
+//! ends by itself: immediately after `kill -9`, which closes the stream, and after `suspect_after` after a power cut.
+//!
+//! A conflict is *confirmed* once the incumbent has sent a heartbeat `suspect_after` later than the newcomer's first
+//! attempt, which proves that both processes run. Only confirmed conflicts are reported. They also outlast a restart of
+//! the incumbent, because the newcomer would otherwise take its place without its recent replicas.
+//!
+//! After a namenode restart there are no incumbents. For `rejoin_wait`, the stored addresses stand in for them.
+
+use std::time::Duration;
+
+use doldam_proto::id::{ClusterId, NodeId, NodeUuid};
+
+use super::node::Stream;
+use super::{Cluster, Liveness, Node, Transition, Uptime};
+
+/// Most refused processes that are remembered. Further ones are refused but not reported.
+const REFUSALS_MAX: usize = 1024;
+/// How long a refusal is remembered after the last attempt. Datanodes retry at least every two seconds.
+const REFUSAL_KEPT: Duration = Duration::from_secs(15);
+/// The same for an older datanode of another cluster, which exits instead of retrying.
+const FINAL_REFUSAL_KEPT: Duration = Duration::from_mins(10);
+
+/// A datanode process that asks to register.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Claim {
+    /// Its advertised `HOST:PORT`.
+    pub address: String,
+    /// The identity stored in its data directories.
+    pub uuid: NodeUuid,
+    /// A random number drawn when the process started; 0 from older datanodes.
+    pub incarnation: u64,
+}
+
+/// Why a process may not register.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Conflict {
+    /// Another process is registered as this datanode.
+    DuplicateIdentity(NodeId),
+    /// This datanode has the same address.
+    AddressInUse(NodeId),
+    /// Its data directories belong to this other cluster.
+    ForeignCluster(ClusterId),
+}
+
+/// The state of a refused [`Claim`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Refusal {
+    /// The cause.
+    pub conflict: Conflict,
+    /// The first refused attempt.
+    pub since: Uptime,
+    /// The latest refused attempt.
+    pub last_at: Uptime,
+    /// The attempt that confirmed the conflict; `None` while the incumbent may already be gone.
+    pub confirmed_at: Option<Uptime>,
+}
+
+impl Cluster {
+    /// Expects the known datanodes back within `wait` of the start.
+    #[must_use]
+    pub fn with_rejoin_wait(mut self, wait: Duration) -> Self {
+        self.rejoin_wait = wait;
+        for node in self.nodes.values_mut() {
+            node.expected_until = self.started.saturating_add(wait);
+        }
+        self
+    }
+
+    /// The datanodes that have not been live since the namenode started and are still expected, with the time left.
+    pub fn returning(&self, now: Uptime) -> impl Iterator<Item = (&Node, Duration)> {
+        let any_expected = now < self.last_expected();
+        self.nodes().take_while(move |_| any_expected).filter_map(move |node| {
+            let is_pending = matches!(node.standing, Liveness::Awaited | Liveness::Joining);
+            let left = node.expected_until.saturating_sub(now);
+            (is_pending && !left.is_zero()).then_some((node, left))
+        })
+    }
+
+    /// A datanode with a new address is held back for one `rejoin_wait`, and then gets another to return.
+    fn last_expected(&self) -> Uptime {
+        self.started.saturating_add(self.rejoin_wait.saturating_mul(2))
+    }
+
+    /// Decides whether a process may register.
+    ///
+    /// # Errors
+    /// If its identity or address is in use. The refusal is remembered.
+    pub fn admit(&mut self, now: Uptime, claim: &Claim) -> Result<(), Refusal> {
+        let earlier = self.refusals.get(claim).copied();
+        let lasting = earlier.filter(|refusal| self.still_applies(claim, refusal));
+        let conflict = lasting.map(|refusal| refusal.conflict);
+        let Some(conflict) = conflict.or_else(|| self.conflict(now, claim)) else {
+            self.refusals.remove(claim);
+            return Ok(());
+        };
+        if let Conflict::DuplicateIdentity(id) = conflict {
+            let until = self.last_expected();
+            self.nodes.entry(id).and_modify(|node| node.expected_until = until);
+        }
+        Err(self.refuse(now, claim, conflict))
+    }
+
+    /// Records a refused attempt.
+    pub fn refuse(&mut self, now: Uptime, claim: &Claim, conflict: Conflict) -> Refusal {
+        let first = Refusal { conflict, since: now, last_at: now, confirmed_at: None };
+        let earlier = self.refusals.get(claim).filter(|earlier| earlier.conflict == conflict);
+        let mut refusal = Refusal { last_at: now, ..earlier.copied().unwrap_or(first) };
+        let is_proven = match conflict {
+            Conflict::ForeignCluster(_) => true,
+            Conflict::DuplicateIdentity(id) | Conflict::AddressInUse(id) => {
+                let proof_from = refusal.since + self.limits.suspect_after;
+                self.node(id).is_some_and(|it| it.standing.is_live() && it.heard_at >= proof_from)
+            }
+        };
+        if is_proven {
+            refusal.confirmed_at.get_or_insert(now);
+        }
+        if self.refusals.len() < REFUSALS_MAX || self.refusals.contains_key(claim) {
+            self.refusals.insert(claim.clone(), refusal);
+        }
+        refusal
+    }
+
+    /// Gives the identity and address of the registered datanode `id` to the admitted process.
+    pub fn assign(&mut self, id: NodeId, claim: &Claim) -> Vec<Transition> {
+        let mut transitions = Vec::new();
+        for node in self.nodes.values_mut() {
+            if node.identity.id == id {
+                node.incarnation = claim.incarnation;
+            } else if node.identity.address == claim.address {
+                // It was unresponsive, and must not become live at this address through a late heartbeat.
+                if node.stream == Stream::Open {
+                    transitions.push(Transition::CloseStream(node.identity.id, node.session));
+                }
+                node.stream = Stream::Closed;
+                node.replaced_by = Some(id);
+                node.expected_until = Uptime::ZERO;
+            }
+        }
+        transitions
+    }
+
+    /// The processes with a confirmed conflict, in order of address.
+    pub fn refused(&self) -> impl Iterator<Item = (&Claim, &Refusal)> {
+        self.refusals.iter().filter(|(_, refusal)| refusal.confirmed_at.is_some())
+    }
+
+    pub(super) fn expire_refusals(&mut self, now: Uptime) {
+        self.refusals.retain(|claim, refusal| {
+            let has_exited =
+                claim.incarnation == 0 && matches!(refusal.conflict, Conflict::ForeignCluster(_));
+            let kept = if has_exited { FINAL_REFUSAL_KEPT } else { REFUSAL_KEPT };
+            now.saturating_sub(refusal.last_at) < kept
+        });
+    }
+
+    fn conflict(&self, now: Uptime, claim: &Claim) -> Option<Conflict> {
+        let is_starting = now < self.started.saturating_add(self.rejoin_wait);
+        let is_awaited = |node: &Node| is_starting && node.standing == Liveness::Awaited;
+        let own = self.node_of_uuid(claim.uuid);
+        let is_at_home = own.is_some_and(|own| own.identity.address == claim.address);
+        if let Some(own) = own {
+            let is_in_use = if is_at_home {
+                own.is_connected() && own.incarnation != claim.incarnation
+            } else {
+                // An unresponsive incumbent with an open stream may only be stalled.
+                own.is_connected() || own.has_stream() || is_awaited(own)
+            };
+            if is_in_use {
+                return Some(Conflict::DuplicateIdentity(own.identity.id));
+            }
+        }
+        let owner = self.nodes().find(|node| {
+            node.identity.uuid != claim.uuid
+                && node.identity.address == claim.address
+                && (node.is_connected() || (!is_at_home && is_awaited(node)))
+        });
+        owner.map(|node| Conflict::AddressInUse(node.identity.id))
+    }
+
+    /// Whether a confirmed conflict holds even while the incumbent is offline.
+    fn still_applies(&self, claim: &Claim, refusal: &Refusal) -> bool {
+        let incumbent = |id| self.node(id).filter(|node| !node.forgotten);
+        refusal.confirmed_at.is_some()
+            && match refusal.conflict {
+                // A copy at another address stays out until its process restarts. Without an incarnation a restart
+                // cannot be seen, and at the same address it may be the incumbent's successor.
+                Conflict::DuplicateIdentity(id) => incumbent(id).is_some_and(|node| {
+                    node.standing.is_present()
+                        || (claim.incarnation != 0 && node.identity.address != claim.address)
+                }),
+                Conflict::AddressInUse(id) => incumbent(id).is_some_and(|node| {
+                    node.standing.is_present() && node.identity.address == claim.address
+                }),
+                Conflict::ForeignCluster(_) => false,
+            }
+    }
+}
+
+#[cfg(test)]
+mod tests;

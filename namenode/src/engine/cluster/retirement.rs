@@ -1,0 +1,39 @@
+//! Datanodes that are not expected back.
+//!
+//! A *written-off* datanode is still listed, but its absence does not pause repair. A *forgotten* one is dead and is no
+//! longer listed. Neither loses data: a datanode that registers again keeps its id, and its replicas count again.
+
+use doldam_proto::id::NodeId;
+
+use super::{Cluster, Mode, Node, Transition, Uptime};
+
+impl Node {
+    /// Whether its presence or absence says something about the network, and so counts for the repair pause.
+    pub fn is_expected(&self) -> bool {
+        self.mode.is_in_service() && !self.written_off && self.replaced_by.is_none()
+    }
+}
+
+impl Cluster {
+    /// Stops expecting a datanode until its next heartbeat.
+    pub fn write_off(&mut self, id: NodeId) {
+        self.nodes.entry(id).and_modify(|node| node.written_off = true);
+    }
+
+    /// Declares a datanode dead and removes it from [`nodes`](Self::nodes) until it registers again.
+    pub fn forget(&mut self, now: Uptime, id: NodeId) -> Vec<Transition> {
+        let mut transitions = Vec::new();
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.forgotten = true;
+            node.mode = Mode::InService;
+            transitions.push(Transition::ModeChanged(id));
+            node.die(now, &mut transitions);
+        }
+        transitions
+    }
+
+    /// The forgotten datanodes, in order of id.
+    pub fn forgotten(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.values().filter(|node| node.forgotten)
+    }
+}

@@ -1,0 +1,73 @@
+//! Tests of hosts as failure domains in repair, trimming and balancing.
+
+use std::collections::BTreeSet;
+
+use doldam_proto::id::{BlockId, NodeId};
+
+use super::Event;
+use super::test_world::World;
+
+/// Datanodes 1, 2, ... on these hosts of one rack.
+fn world(hosts: &[&str]) -> World {
+    let mut world = World::new(&[]);
+    for host in hosts {
+        world.join_on("/r", host);
+    }
+    world.poll();
+    world
+}
+
+/// The number of replicas of a block, and of their hosts.
+fn spread(world: &World, block: BlockId) -> (usize, usize) {
+    let good: Vec<NodeId> = world.good(block).into_iter().map(NodeId).collect();
+    (good.len(), world.cluster.hosts(&good).len())
+}
+
+#[test]
+fn one_host_needs_no_repair_until_a_second_joins() {
+    let mut world = world(&["a", "a", "a"]);
+    let block = world.file("/f", 2, &[1, 2]);
+    world.event(Event::BlocksChanged(vec![block]));
+    assert_eq!(world.poll(), []);
+    assert_eq!(world.planner.stats().waiting, 0);
+    world.join_on("/r", "b");
+    world.settle();
+    assert_eq!(spread(&world, block), (2, 2));
+}
+
+#[test]
+fn a_block_written_while_the_other_host_was_offline_is_spread_when_it_returns() {
+    let mut world = world(&["a", "a", "b"]);
+    world.lose(3);
+    world.poll();
+    let block = world.file("/f", 2, &[1, 2]);
+    assert_eq!(world.poll(), []);
+    world.come_back(3);
+    world.confirm(NodeId(3));
+    world.settle();
+    assert_eq!(spread(&world, block), (2, 2));
+}
+
+#[test]
+fn trimming_keeps_the_only_replica_of_a_host_even_on_the_fullest_datanode() {
+    let mut world = world(&["a", "a", "b"]);
+    let block = world.file("/f", 2, &[1, 3]);
+    world.set_room(3, 1);
+    world.store(block, 2);
+    world.settle();
+    assert_eq!(spread(&world, block), (2, 2));
+}
+
+#[test]
+fn balancing_does_not_move_two_replicas_onto_one_host() {
+    let mut world = world(&["a", "b", "b"]);
+    let blocks: Vec<BlockId> =
+        (0..30).map(|file| world.file(&format!("/f{file}"), 2, &[1, 2])).collect();
+    world.measure_disks();
+    world.event(Event::BalanceStarted { threshold_ppm: 10_000, bytes_per_sec: 0 });
+    world.settle();
+    assert!(world.replicas_on(3) > 0, "replicas move within host b");
+    assert_eq!(world.replicas_on(1), 30);
+    let spreads: BTreeSet<_> = blocks.iter().map(|block| spread(&world, *block)).collect();
+    assert_eq!(spreads, [(2, 2)].into());
+}

@@ -1,0 +1,151 @@
+//! Applies [`crate::engine::cluster::admission`] to registrations, and words its refusals for logs and reports.
+
+use doldam_proto::FsError;
+use doldam_proto::id::{ClusterId, NodeUuid};
+use doldam_proto::wire::{self, RefusalCause};
+use parking_lot::Mutex;
+use tracing::error;
+
+use super::Context;
+use crate::engine::cluster::Cluster;
+use crate::engine::cluster::admission::{Claim, Conflict, Refusal};
+
+/// The identities and addresses whose stored records are being changed.
+///
+/// Admission is checked before the journal write and takes effect after it. Without this lock, two conflicting
+/// processes could both pass the check. Unrelated registrations still share a journal sync.
+#[derive(Default)]
+pub(super) struct PendingClaims(Mutex<Vec<(NodeUuid, String)>>);
+
+/// Holds an entry of [`PendingClaims`] until it is dropped.
+pub(super) struct ClaimGuard<'a> {
+    claims: &'a PendingClaims,
+    uuid: NodeUuid,
+}
+
+impl PendingClaims {
+    /// Locks an identity and an address. If either is locked, fails with an error that callers retry.
+    pub(super) fn lock(&self, uuid: NodeUuid, address: &str) -> Result<ClaimGuard<'_>, FsError> {
+        let mut pending = self.0.lock();
+        if pending.iter().any(|(other, at)| *other == uuid || at == address) {
+            let why = format!("another request for the datanode at {address} is in progress");
+            return Err(FsError::Unavailable { why });
+        }
+        pending.push((uuid, address.to_owned()));
+        Ok(ClaimGuard { claims: self, uuid })
+    }
+}
+
+impl Drop for ClaimGuard<'_> {
+    fn drop(&mut self) {
+        self.claims.0.lock().retain(|(uuid, _)| *uuid != self.uuid);
+    }
+}
+
+impl Context {
+    /// Admits a process whose data directories belong to `cluster`, or to none yet.
+    pub(super) fn admit(
+        &self,
+        claim: &Claim,
+        cluster: Option<ClusterId>,
+    ) -> Result<ClaimGuard<'_>, FsError> {
+        let ours = self.driver.cluster_id();
+        if let Some(theirs) = cluster.filter(|theirs| *theirs != ours) {
+            self.log_refusal(claim, &self.cluster_state.refuse_foreign(claim, theirs));
+            let (expected, found) = (ours.to_string(), theirs.to_string());
+            return Err(FsError::WrongCluster { expected, found });
+        }
+        let guard = self.claims.lock(claim.uuid, &claim.address)?;
+        let Err(refusal) = self.cluster_state.admit(claim) else { return Ok(guard) };
+        let described = self.log_refusal(claim, &refusal);
+        let (path, reason) = (format!("datanode at {}", claim.address), described.reason);
+        Err(match refusal.confirmed_at {
+            Some(_) => {
+                FsError::NotAllowed { path, why: format!("{reason}; {}", described.next_step) }
+            }
+            None => FsError::Unavailable {
+                why: format!("the {path} is refused until the other process is gone: {reason}"),
+            },
+        })
+    }
+
+    /// Describes a refusal, and logs it if this attempt confirmed it.
+    fn log_refusal(&self, claim: &Claim, refusal: &Refusal) -> wire::RefusedDatanode {
+        let described = self.describe(&self.cluster_state.cluster(), claim, refusal);
+        if refusal.confirmed_at == Some(refusal.last_at) {
+            let wire::RefusedDatanode { address, reason, next_step, .. } = &described;
+            error!(address, uuid = %claim.uuid, "refused a datanode: {reason}; {next_step}");
+        }
+        described
+    }
+
+    /// The refused datanodes, for the report.
+    pub(super) fn refused_datanodes(&self) -> Vec<wire::RefusedDatanode> {
+        let cluster = self.cluster_state.cluster();
+        let mut refused: Vec<_> = cluster.refused().collect();
+        // A datanode that restarted has an entry for each incarnation.
+        refused.dedup_by_key(|(claim, _)| (claim.uuid, claim.address.clone()));
+        refused.into_iter().map(|(claim, it)| self.describe(&cluster, claim, it)).collect()
+    }
+
+    fn describe(
+        &self,
+        cluster: &Cluster,
+        claim: &Claim,
+        refusal: &Refusal,
+    ) -> wire::RefusedDatanode {
+        let name =
+            |id| cluster.address(id).map_or_else(|| format!("datanode {id}"), |it| it.to_string());
+        let (cause, reason, next_step) = match refusal.conflict {
+            Conflict::DuplicateIdentity(id) => (
+                RefusalCause::DuplicateIdentity,
+                format!(
+                    "it has the same identity as {}, which happens when a data directory is copied or cloned",
+                    name(id)
+                ),
+                "stop the datanode that runs on the copy, and give it a new data directory of its own; if the refused \
+                 datanode is the original, restart it after stopping the other",
+            ),
+            Conflict::AddressInUse(id) => (
+                RefusalCause::AddressInUse,
+                format!("{} already uses the same address", name(id)),
+                "give each datanode an address of its own with --listen or --advertise",
+            ),
+            Conflict::ForeignCluster(theirs) => (
+                RefusalCause::ForeignCluster,
+                format!(
+                    "it belongs to another cluster ({theirs}); this namenode serves cluster {} from {}",
+                    self.driver.cluster_id(),
+                    self.config.dir.display()
+                ),
+                "check that the namenode's --dir is the right directory and is mounted, and that the datanode's \
+                 --namenode is right; keep the datanode's data directories unchanged",
+            ),
+        };
+        wire::RefusedDatanode {
+            address: claim.address.clone(),
+            node_uuid: claim.uuid.to_bytes(),
+            cause: cause as i32,
+            reason,
+            next_step: next_step.to_owned(),
+            refused_ms: self.cluster_state.now().saturating_sub(refusal.since).as_millis() as u64,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_one_request_at_a_time_holds_an_identity_or_an_address() {
+        let (claims, first, second) =
+            (PendingClaims::default(), NodeUuid([1; 16]), NodeUuid([2; 16]));
+        let held = claims.lock(first, "a:1").unwrap();
+        assert!(claims.lock(first, "b:1").is_err());
+        assert!(claims.lock(second, "a:1").is_err());
+        assert!(claims.lock(second, "b:1").is_ok());
+        drop(held);
+        assert!(claims.lock(second, "a:1").is_ok());
+    }
+}

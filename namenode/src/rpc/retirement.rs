@@ -1,0 +1,108 @@
+//! Datanodes that will not return: forgetting them, ending the repair pause they cause, and reporting replaced ones.
+
+use doldam_proto::FsError;
+use doldam_proto::id::NodeId;
+use doldam_proto::wire::{self, SetNodeModeCommand, command::Change};
+use tracing::info;
+
+use super::node_mode::{WRITES_MAX, find};
+use super::{Context, check_text};
+use crate::engine::cluster::{Cluster, Node};
+use crate::engine::namespace::view;
+use crate::engine::repair::Event;
+
+impl Context {
+    /// Removes an offline datanode from the cluster until it registers again.
+    pub(super) async fn forget_node(
+        &self,
+        request: wire::ForgetNodeRequest,
+    ) -> Result<wire::ForgetNodeResponse, FsError> {
+        check_text("node", &request.node)?;
+        let _deciding = self.deciding.lock().await;
+        let (node, is_forgotten) = find_to_forget(&self.cluster_state.cluster(), &request.node)?;
+        let (id, address) = (node.identity.id, node.to_address());
+        // From here on it cannot register, so the check that it is offline stays true.
+        let _claim = self.claims.lock(node.identity.uuid, &node.identity.address)?;
+        let refuse = |why| FsError::NotAllowed { path: address.to_string(), why };
+        check_offline(&self.cluster_state.cluster(), id).map_err(refuse)?;
+        let read = self.driver.read(|tables| {
+            let open = view::open_blocks_on(tables, id, WRITES_MAX)?;
+            Ok(view::replica_sum(tables, id)?.count + open)
+        });
+        let replicas = read.await?;
+        if replicas > 0 && !request.force && !is_forgotten {
+            return Err(refuse(format!(
+                "replicas on it are not yet re-replicated ({replicas} left); wait for repair (see `doldam admin \
+                 repair`), start the datanode again, or use --force if it will not return"
+            )));
+        }
+        let command = SetNodeModeCommand { node_id: id.0, forget: true, ..Default::default() };
+        self.driver.propose(None, Change::SetNodeMode(command)).await?;
+        self.cluster_state.forget(id);
+        info!(node = %id, replicas, "an administrator removed a datanode from the cluster");
+        let node = self.cluster_state.cluster().address(id).map(Into::into);
+        Ok(wire::ForgetNodeResponse { node, replicas })
+    }
+
+    /// Ends the repair pause, and returns once reports show that.
+    pub(super) async fn resume_repair(&self) -> Result<wire::ResumeRepairResponse, FsError> {
+        let missing = self.cluster_state.end_pause(&self.config.repair().pause);
+        if !missing.is_empty() {
+            info!(missing = missing.len(), "an administrator ended the repair pause");
+        }
+        if !self.cluster_state.tell(Event::RepairResumed).await {
+            return Err(FsError::Unavailable { why: "the namenode is stopping".to_owned() });
+        }
+        // The control loop handles events before queries.
+        self.repair_view(0, 0, Vec::new()).await?;
+        let missing: Vec<u32> = missing.iter().map(|node| node.0).collect();
+        Ok(wire::ResumeRepairResponse { missing: self.addresses(&missing) })
+    }
+
+    /// The offline datanodes whose address another one has taken, for the report.
+    pub(super) async fn replaced_datanodes(&self) -> Result<Vec<wire::ReplacedDatanode>, FsError> {
+        let read = self.driver.read(|tables| {
+            let mut replaced = Vec::new();
+            for node in self.cluster_state.cluster().nodes() {
+                let Some(successor) = node.replaced_by() else { continue };
+                replaced.push(wire::ReplacedDatanode {
+                    node_id: node.identity.id.0,
+                    address: node.identity.address.clone(),
+                    replaced_by: successor.0,
+                    replicas: view::replica_sum(tables, node.identity.id)?.count,
+                });
+            }
+            Ok(replaced)
+        });
+        read.await
+    }
+}
+
+/// As [`find`], but also finds a datanode that is already forgotten, so that the request can be repeated.
+fn find_to_forget(cluster: &Cluster, text: &str) -> Result<(Node, bool), FsError> {
+    match find(cluster, text) {
+        Ok(node) => Ok((node.clone(), false)),
+        Err(unknown) => {
+            let is_named = |node: &&Node| text.parse() == Ok(node.identity.id.0);
+            // An address of datanodes that are still listed is ambiguous, not forgotten.
+            let is_listed = cluster.nodes().any(|node| node.identity.address == text);
+            let is_there = |node: &&Node| !is_listed && node.identity.address == text;
+            let found = cluster.forgotten().filter(|node| is_named(node) || is_there(node)).last();
+            found.map(|node| (node.clone(), true)).ok_or(unknown)
+        }
+    }
+}
+
+/// Fails with the reason if a process is registered as this datanode.
+fn check_offline(cluster: &Cluster, id: NodeId) -> Result<(), String> {
+    if !cluster.node(id).is_some_and(|node| node.is_connected() || node.has_stream()) {
+        return Ok(());
+    }
+    Err(match cluster.nodes().find(|node| node.replaced_by() == Some(id)) {
+        Some(former) => format!(
+            "it is running; to forget the former datanode at this address, run `doldam admin forget {}`",
+            former.identity.id
+        ),
+        None => "it is still connected; decommission it and stop it first".to_owned(),
+    })
+}
