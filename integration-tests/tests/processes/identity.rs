@@ -131,3 +131,25 @@ async fn datanodes_outlast_a_namenode_on_an_empty_directory() {
     assert_eq!(written.blocks[0].replicas.len(), 3);
     assert_eq!(cluster.doldam_ok(&["cat", "/before"]), "/before");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fsck_reports_blocks_on_one_host_once_there_is_a_second() {
+    // Repair is throttled so that most blocks stay where they are.
+    let mut cluster =
+        Cluster::start_as(Layout::new(2).settings("repair_bytes_per_sec = \"1B\"")).await;
+    for file in 0..5 {
+        put(&cluster, &format!("/{file}-{}", "long-name".repeat(20)), "2");
+    }
+    cluster.wait_until_fsck("/", 0).await;
+    let namenode = cluster.address().to_owned();
+    let mut other_host = |listen: &str| listen.replace("127.0.0.1", "localhost");
+    cluster.add_datanode_with("/r1", &namenode, Some(&mut other_host));
+    let is_reported = || async {
+        let output = cluster.doldam(&["fsck"]);
+        let printed = String::from_utf8(output.stdout).unwrap();
+        printed.contains(": mis-replicated (").then_some((output.status.code(), printed))
+    };
+    let (code, printed) = cluster.until("fsck finds mis-replicated blocks", is_reported).await;
+    assert_eq!(code, Some(1), "{printed}");
+    assert!(printed.contains("all replicas on host 127.0.0.1; "), "{printed}");
+}
