@@ -125,20 +125,34 @@ impl BlockConnection {
         cluster: ClusterId,
         deadlines: Deadlines,
     ) -> Result<Self, StreamError> {
-        Self::silent_over(stream, peer.into(), cluster, deadlines).check_greeting().await
+        Self::greeted(stream, peer, cluster, deadlines).check_greeting().await
+    }
+
+    /// As [`accept_greeted`](Self::accept_greeted), for a caller that may have to respond before the greeting arrives.
+    /// It calls [`recv_greeting`](Self::recv_greeting), and [`reject`](Self::reject) if that fails.
+    pub fn greeted(
+        stream: BoxStream,
+        peer: &str,
+        cluster: ClusterId,
+        deadlines: Deadlines,
+    ) -> Self {
+        Self::silent_over(stream, peer.into(), cluster, deadlines)
+    }
+
+    /// Closes a connection whose greeting failed with `refusal`. A peer that speaks this protocol can still read ours.
+    pub async fn reject(self, refusal: &StreamError) {
+        let foreign =
+            matches!(refusal, StreamError::Protocol { source: FrameError::BadMagic { .. }, .. });
+        if refusal.is_protocol() && !foreign {
+            self.linger().await;
+        }
     }
 
     async fn check_greeting(mut self) -> Result<Self, StreamError> {
         match self.reader.recv_handshake().await {
             Ok(()) => Ok(self),
             Err(refusal) => {
-                let foreign = matches!(
-                    &refusal,
-                    StreamError::Protocol { source: FrameError::BadMagic { .. }, .. }
-                );
-                if refusal.is_protocol() && !foreign {
-                    self.linger().await;
-                }
+                self.reject(&refusal).await;
                 Err(refusal)
             }
         }

@@ -48,6 +48,26 @@ pub struct Space {
     pub available: u64,
 }
 
+/// Space and inodes of a file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Usage {
+    /// Its size and free space.
+    pub space: Space,
+    /// Bytes in use by all programs, including metadata and partly filled blocks.
+    pub used: u64,
+    /// Its inodes, or `None` if their number is not limited.
+    pub inodes: Option<Inodes>,
+}
+
+/// The inodes of a file system. Every file and directory needs one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Inodes {
+    /// All inodes.
+    pub total: u64,
+    /// Inodes that this process can still use.
+    pub available: u64,
+}
+
 /// Held as long as it lives: see [`Disk::lock_dir`].
 pub type DirLock = Box<dyn Send + Sync>;
 
@@ -88,8 +108,19 @@ pub trait Disk: Send + Sync + 'static {
     /// The names in a folder, in order.
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
 
-    /// Room on the file system that holds `path`.
+    /// Size and free space of the file system that holds `path`. One without free inodes has no free space.
     fn space(&self, path: &Path) -> io::Result<Space>;
+
+    /// Space and inodes of the file system that holds `path`.
+    fn usage(&self, path: &Path) -> io::Result<Usage> {
+        let space = self.space(path)?;
+        Ok(Usage { space, used: space.total.saturating_sub(space.available), inodes: None })
+    }
+
+    /// Identifies the file system that holds `path` among those of this machine, if that is known.
+    fn file_system_id(&self, _path: &Path) -> io::Result<Option<u64>> {
+        Ok(None)
+    }
 
     /// Length of the file at `path`; `None` if nothing is there.
     fn file_bytes(&self, path: &Path) -> io::Result<Option<u64>>;

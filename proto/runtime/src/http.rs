@@ -1,4 +1,4 @@
-//! The pages of a server for people and monitors: `/metrics`, `/health` and `/`.
+//! The pages of a server for people and monitors: `/metrics`, `/health`, `/livez`, `/readyz` and `/`.
 //!
 //! HTTP/1 without keep-alive and a bounded number of connections. A request must arrive in time, and its answer must be
 //! taken at some [pace]; who serves more than these pages, with [`serve_with`], sees to the rest.
@@ -8,24 +8,27 @@ mod process;
 mod write_timeout;
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::registry::Registry;
 use serde_json::{Map, Value};
-use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 pub use self::permit::keep_place;
 use self::write_timeout::WriteTimeout;
+use crate::admission::{Admitted, ConnectionLimit};
+use crate::descriptors::{Budget, HTTP_CONNECTIONS_MAX};
 use crate::net::{Incoming, Listener};
 use crate::tasks::BackgroundTasks;
 
@@ -34,7 +37,7 @@ mod tests;
 
 /// Connections served at a time; later ones wait in the system's queue. Who serves with [`serve_with`] what takes long
 /// leaves some of them to monitors.
-pub const CONNECTIONS_MAX: usize = 64;
+pub const CONNECTIONS_MAX: usize = HTTP_CONNECTIONS_MAX;
 /// Time in which a request must have arrived.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of a request that are kept: the most that its head may have, and what is taken of a body at a time.
@@ -85,7 +88,10 @@ pub struct Router {
     pub registry: Arc<Registry>,
 }
 
-/// Serves `pages` at `listener` until the server stops.
+/// The check behind `/readyz`. It is called for each request and must be quick.
+pub type Readiness = Box<dyn Fn() -> Health + Send + Sync>;
+
+/// Serves `pages` at `listener` until the server stops. The server is ready when it is healthy.
 pub fn serve(listener: Box<dyn Listener>, pages: Pages, tasks: &BackgroundTasks) {
     serve_with(listener, pages, None, tasks);
 }
@@ -98,29 +104,46 @@ pub fn serve_with(
     routes: Option<Router>,
     tasks: &BackgroundTasks,
 ) {
-    let router = router(pages, routes);
+    listen(listener, router(pages, routes, None), tasks.stopping(), tasks);
+}
+
+/// As [`serve`], for a server whose readiness differs from its health. Cancel the returned token to stop serving early.
+pub fn serve_with_readiness(
+    listener: Box<dyn Listener>,
+    pages: Pages,
+    readiness: Readiness,
+    tasks: &BackgroundTasks,
+) -> CancellationToken {
+    let stopping = tasks.stopping().child_token();
+    listen(listener, router(pages, None, Some(readiness)), stopping.clone(), tasks);
+    stopping
+}
+
+fn listen(
+    listener: Box<dyn Listener>,
+    router: axum::Router,
+    stopping: CancellationToken,
+    tasks: &BackgroundTasks,
+) {
+    let limit = ConnectionLimit::new(Budget::of_server().http_connections());
     let connections = tasks.clone();
     tasks.spawn("http", async move {
-        let stopping = connections.stopping();
-        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            let accept = async {
-                let permit = Arc::clone(&permits).acquire_owned().await;
-                (permit, listener.accept().await)
-            };
-            let (permit, accepted) = tokio::select! {
+            let accept =
+                async { Ok::<_, io::Error>((listener.accept().await?, limit.admit().await)) };
+            let accepted = tokio::select! {
                 biased;
                 accepted = accept => accepted,
                 () = stopping.cancelled() => break,
             };
             match accepted {
-                Ok(incoming) => {
+                Ok((incoming, admitted)) => {
                     let (router, stopping) = (router.clone(), stopping.clone());
                     connections.spawn("http connection", async move {
-                        let _permit = permit;
                         tokio::select! {
                             biased;
-                            () = serve_connection(incoming, router) => {}
+                            () = serve_connection(incoming, router, &admitted) => {}
+                            () = evicted_before_request(&admitted) => {}
                             () = stopping.cancelled() => {}
                         }
                     });
@@ -134,7 +157,15 @@ pub fn serve_with(
     });
 }
 
-async fn serve_connection(incoming: Box<dyn Incoming>, router: axum::Router) {
+/// Never resolves if the request arrived in the meantime: a request is not interrupted.
+async fn evicted_before_request(admitted: &Admitted) {
+    admitted.evicted().await;
+    if admitted.activity().was_used() {
+        std::future::pending::<()>().await;
+    }
+}
+
+async fn serve_connection(incoming: Box<dyn Incoming>, router: axum::Router, admitted: &Admitted) {
     let peer = incoming.peer();
     let serve = async {
         let stream = incoming.register()?;
@@ -145,7 +176,12 @@ async fn serve_connection(incoming: Box<dyn Incoming>, router: axum::Router) {
             .header_read_timeout(HEADER_TIMEOUT)
             .keep_alive(false)
             .max_buf_size(REQUEST_BYTES_MAX);
-        let service = TowerToHyperService::new(router);
+        let (router, guard) = (TowerToHyperService::new(router), OnceLock::new());
+        let service = service_fn(|request| {
+            // There is no keep-alive, so the only request lasts until the connection closes.
+            guard.get_or_init(|| admitted.activity().begin_request());
+            router.call(request)
+        });
         let served =
             builder.serve_connection(TokioIo::new(WriteTimeout::new(stream)), service).await;
         served.map_err(io::Error::other)
@@ -155,15 +191,24 @@ async fn serve_connection(incoming: Box<dyn Incoming>, router: axum::Router) {
     }
 }
 
-fn router(pages: Pages, routes: Option<Router>) -> axum::Router {
+fn router(pages: Pages, routes: Option<Router>, readiness: Option<Readiness>) -> axum::Router {
     let mut registries = vec![process::registry(), Arc::clone(&pages.registry)];
-    let own = axum::Router::new().route("/health", get(health)).route("/healthz", get(health));
+    let pages = Arc::new(pages);
+    let readiness = readiness.unwrap_or_else(|| {
+        let pages = Arc::clone(&pages);
+        Box::new(move || (pages.health)())
+    });
+    let own = axum::Router::new()
+        .route("/health", get(health))
+        .route("/healthz", get(health))
+        .route("/livez", get(live))
+        .route("/readyz", get(ready).with_state(Arc::new(readiness)));
     let paths: axum::Router = match routes {
         Some(routes) => {
             registries.push(routes.registry);
-            own.with_state(Arc::new(pages)).merge(routes.paths)
+            own.with_state(pages).merge(routes.paths)
         }
-        None => own.route("/", get(front)).with_state(Arc::new(pages)),
+        None => own.route("/", get(front)).with_state(pages),
     };
     paths.route("/metrics", get(metrics).with_state(registries))
 }
@@ -184,12 +229,21 @@ async fn metrics(State(registries): State<Vec<Arc<Registry>>>) -> Response {
 }
 
 async fn health(State(pages): State<Arc<Pages>>) -> Response {
-    let Health { healthy, details } = (pages.health)();
-    let (status, word) = if healthy {
-        (StatusCode::OK, "ok")
-    } else {
-        (StatusCode::SERVICE_UNAVAILABLE, "unhealthy")
-    };
+    respond((pages.health)(), "unhealthy")
+}
+
+/// A server that cannot continue exits, so one that responds does not need a restart.
+async fn live() -> Response {
+    respond(Health::new(true), "")
+}
+
+async fn ready(State(readiness): State<Arc<Readiness>>) -> Response {
+    respond(readiness(), "not ready")
+}
+
+fn respond(Health { healthy, details }: Health, failure: &str) -> Response {
+    let (status, word) =
+        if healthy { (StatusCode::OK, "ok") } else { (StatusCode::SERVICE_UNAVAILABLE, failure) };
     let mut object = Map::new();
     object.insert("status".to_owned(), word.into());
     object.extend(details);

@@ -4,15 +4,19 @@
 //!   of the system's own; [`seams`] carries all four.
 //! * [`connection`], [`pool`]: one block stream with its deadlines; used by client and datanode.
 //! * [`grpc`], [`http`]: the servers' other two protocols over the same [`net`].
+//! * [`descriptors`], `admission`: the file descriptor budget, and the connection limit of a server.
 //! * [`leader`], [`retry`]: which namenode leads; budget and backoff. Pure.
 //! * [`tasks`], [`config`], [`telemetry`]: life cycle, settings, logs and traces; [`user`]: who runs this.
 //! * [`recent`]: how long something took of late.
 //! * [`planted`]: bugs by which a simulator is tested; not in a production build.
 
+#[cfg(feature = "server")]
+pub mod admission;
 pub mod clock;
 #[cfg(feature = "server")]
 pub mod config;
 pub mod connection;
+pub mod descriptors;
 pub mod disk;
 pub mod grpc;
 #[cfg(feature = "server")]

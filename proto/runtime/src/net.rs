@@ -8,6 +8,7 @@
 pub(crate) mod held_port;
 #[cfg(any(test, feature = "conformance"))]
 pub mod memory;
+mod staggered;
 
 use std::future::Future;
 use std::io::{self, Write};
@@ -149,7 +150,8 @@ fn set_up(stream: &TcpStream) -> io::Result<()> {
 impl Net for RealNet {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
         Box::pin(async move {
-            let stream = TcpStream::connect(address).await?;
+            let addresses = tokio::net::lookup_host(address).await?.collect();
+            let stream = staggered::connect_any(addresses, TcpStream::connect).await?;
             set_up(&stream)?;
             Ok(Box::new(stream) as BoxStream)
         })
@@ -184,8 +186,11 @@ impl Net for RealNet {
 
 /// The address the system would use towards `peer`: connecting a datagram socket chooses it and sends nothing.
 async fn address_towards(peer: &str) -> io::Result<IpAddr> {
-    let mut found = tokio::net::lookup_host(peer).await?;
-    let peer = found.next().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
+    let addresses = tokio::net::lookup_host(peer).await?.collect();
+    staggered::connect_any(addresses, source_address).await
+}
+
+async fn source_address(peer: SocketAddr) -> io::Result<IpAddr> {
     let any: IpAddr = match peer {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),

@@ -37,6 +37,16 @@ impl Random for SystemRandom {
     fn fill(&self, bytes: &mut [u8]) {
         rand::rng().fill_bytes(bytes);
     }
+
+    /// Draws a new seed from the operating system for every id. `fork` copies the generator, so its children would
+    /// otherwise draw the same ids, and then the same trace ids and retry delays.
+    fn next_id(&self) -> [u8; 16] {
+        let mut generator = rand::rng();
+        generator.reseed().expect("the operating system provides random bytes");
+        let mut bytes = [0; 16];
+        generator.fill_bytes(&mut bytes);
+        bytes
+    }
 }
 
 /// The same sequence for the same seed.

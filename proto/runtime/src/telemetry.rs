@@ -6,6 +6,8 @@
 
 #[cfg(feature = "server")]
 mod log;
+#[cfg(feature = "server")]
+mod lossy;
 #[cfg(feature = "otlp")]
 mod traces;
 
@@ -22,6 +24,8 @@ pub use self::{
 use crate::random::Random;
 #[cfg(feature = "server")]
 pub use log::{LOG_VARIABLE, LogError, LogFormat, LogOptions, init_logging};
+#[cfg(feature = "server")]
+pub use lossy::{LossyWriter, dropped_log_lines};
 
 /// Metadata key of a trace id.
 pub const TRACE_KEY: &str = "doldam-trace";

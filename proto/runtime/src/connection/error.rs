@@ -81,6 +81,11 @@ impl StreamError {
         matches!(self, Self::Protocol { .. })
     }
 
+    /// Whether this process had no free file descriptor for the connection. The peer is then not at fault.
+    pub fn is_out_of_descriptors(&self) -> bool {
+        matches!(self, Self::Connect { source, .. } if crate::descriptors::is_exhausted(source))
+    }
+
     /// Whether this is how a connection fails that the peer had closed before we used it.
     pub(crate) fn is_disconnect(&self) -> bool {
         matches!(self, Self::Closed { .. } | Self::Io { .. })

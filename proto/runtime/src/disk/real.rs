@@ -7,7 +7,7 @@ use std::path::Path;
 
 use rustix::fs::statvfs;
 
-use super::{DirEntry, DirLock, Disk, DiskFile, OpenMode, Space};
+use super::{DirEntry, DirLock, Disk, DiskFile, Inodes, OpenMode, Space, Usage};
 
 /// Name of the file in a folder that [`Disk::lock_dir`] locks.
 const LOCK_NAME: &str = "LOCK";
@@ -89,9 +89,25 @@ impl Disk for RealDisk {
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
+        let Usage { space, inodes, .. } = self.usage(path)?;
+        let has_inodes = inodes.is_none_or(|inodes| inodes.available > 0);
+        Ok(if has_inodes { space } else { Space { available: 0, ..space } })
+    }
+
+    fn usage(&self, path: &Path) -> io::Result<Usage> {
         let found = statvfs(path)?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        Ok(Space { total: bytes(found.f_blocks), available: bytes(found.f_bavail) })
+        let inodes = Inodes { total: found.f_files, available: found.f_favail };
+        Ok(Usage {
+            space: Space { total: bytes(found.f_blocks), available: bytes(found.f_bavail) },
+            used: bytes(found.f_blocks.saturating_sub(found.f_bfree)),
+            // A file system that allocates inodes on demand, such as Btrfs, reports a total of 0.
+            inodes: (inodes.total > 0).then_some(inodes),
+        })
+    }
+
+    fn file_system_id(&self, path: &Path) -> io::Result<Option<u64>> {
+        Ok(Some(fs::metadata(path)?.dev()))
     }
 
     fn file_bytes(&self, path: &Path) -> io::Result<Option<u64>> {

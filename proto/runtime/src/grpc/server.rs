@@ -2,17 +2,17 @@
 
 use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use hyper::body::Incoming;
+use bytes::Bytes;
+use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tracing::{Instrument, Span, debug, error, warn};
@@ -22,6 +22,8 @@ use super::{
     CONNECTION_WINDOW_BYTES, HEADERS_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
     STREAM_WINDOW_BYTES,
 };
+use crate::admission::{Admitted, ConnectionLimit, RequestGuard};
+use crate::descriptors::Budget;
 use crate::net::{BoxStream, Listener};
 use crate::tasks::{BackgroundTasks, inline, spawn_detached};
 use crate::telemetry;
@@ -31,8 +33,10 @@ mod tests;
 
 /// Requests in progress on one connection.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
-/// Connections of one server.
+/// Most connections of one server. The descriptor [`Budget`] may allow fewer.
 pub const CONNECTIONS_MAX: usize = 16 << 10;
+/// Time for a new connection to finish its handshake and send its first request.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after the system refused a connection (no file descriptors), which it will do again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -61,8 +65,8 @@ impl<S> Service for S where
 {
 }
 
-/// Serves `service` to the connections that arrive at `listener`, at most [`CONNECTIONS_MAX`] at a time: later ones
-/// wait in the system's queue. With keepalive and limits, and a span `request{trace}` around each request.
+/// Serves `service` to the connections that arrive at `listener`, with keepalive, limits and a span `request{trace}`
+/// around each request. At the connection limit a new connection replaces an idle one, or waits until one is idle.
 ///
 /// When `tasks` are to stop, the port is free at once and each connection has `grace` to finish the requests it is at.
 /// Never fails; a refused connection is logged.
@@ -72,7 +76,8 @@ pub async fn serve(
     grace: Duration,
     tasks: &BackgroundTasks,
 ) {
-    serve_bounded(service, listener, CONNECTIONS_MAX, grace, tasks).await;
+    let connections_max = Budget::of_server().grpc_connections().min(CONNECTIONS_MAX);
+    serve_bounded(service, listener, connections_max, grace, tasks).await;
 }
 
 /// [`serve`] with another bound.
@@ -83,8 +88,8 @@ async fn serve_bounded(
     grace: Duration,
     tasks: &BackgroundTasks,
 ) {
-    let (stopping, permits) = (tasks.stopping(), Arc::new(Semaphore::new(connections_max)));
-    while let Some(accepted) = stopping.run_until_cancelled(accept(&*listener, &permits)).await {
+    let (stopping, limit) = (tasks.stopping(), ConnectionLimit::new(connections_max));
+    while let Some(accepted) = stopping.run_until_cancelled(accept(&*listener, &limit)).await {
         let served = serve_connection(service.clone(), accepted, grace, stopping.clone());
         tasks.spawn("grpc connection", served);
     }
@@ -94,7 +99,7 @@ async fn serve_bounded(
 /// again.
 async fn serve_connection(
     service: impl Service,
-    Accepted { stream, peer, _permit }: Accepted,
+    Accepted { stream, peer, admitted }: Accepted,
     grace: Duration,
     stopping: CancellationToken,
 ) {
@@ -108,25 +113,82 @@ async fn serve_connection(
         .max_header_list_size(HEADERS_BYTES_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    let asked = peer.clone();
+    let (asked, activity) = (peer.clone(), Arc::clone(admitted.activity()));
     let service = service_fn(move |mut request: http::Request<_>| {
         let span = request_span(&request);
         request.extensions_mut().insert(asked.clone());
         let mut service = service.clone();
-        async move { service.call(request).await.map(noted).map(stamp) }.instrument(span)
+        let guard = activity.begin_request();
+        let respond = async move {
+            let response = stamp(noted(service.call(request).await?));
+            Ok::<_, Infallible>(response.map(|body| GuardedBody { body, _guard: guard }))
+        };
+        respond.instrument(span)
     });
     let mut serving =
         pin!(builder.serve_connection(TokioIo::new(CoalescingStream::new(stream)), service));
-    let ended = tokio::select! {
-        biased;
-        ended = serving.as_mut() => ended,
-        () = stopping.cancelled() => {
-            serving.as_mut().graceful_shutdown();
-            tokio::time::timeout(grace, serving).await.unwrap_or(Ok(()))
+    let serve = async {
+        tokio::select! {
+            biased;
+            ended = serving.as_mut() => return ended,
+            () = unwanted(&admitted) => {}
         }
+        if !admitted.activity().was_used() {
+            // A graceful shutdown would wait for a handshake that may never come.
+            debug!(peer = &*peer.0, "closed a connection that sent no request");
+            return Ok(());
+        }
+        // Requests in transit are still served. The keepalive ends the connection if the peer does not respond.
+        serving.as_mut().graceful_shutdown();
+        serving.as_mut().await
+    };
+    let served = tokio::select! {
+        biased;
+        ended = serve => Some(ended),
+        () = stopping.cancelled() => None,
+    };
+    let ended = if let Some(ended) = served {
+        ended
+    } else {
+        serving.as_mut().graceful_shutdown();
+        tokio::time::timeout(grace, serving).await.unwrap_or(Ok(()))
     };
     if let Err(cause) = ended {
         debug!(peer = &*peer.0, %cause, "a connection ended");
+    }
+}
+
+/// Resolves when the connection is evicted, or has sent no request within [`HANDSHAKE_TIMEOUT`].
+async fn unwanted(admitted: &Admitted) {
+    let evicted = tokio::time::timeout(HANDSHAKE_TIMEOUT, admitted.evicted()).await.is_ok();
+    if !evicted && admitted.activity().was_used() {
+        admitted.evicted().await;
+    }
+}
+
+/// A response body that keeps its request in progress, so that a connection with a streaming call is never idle.
+struct GuardedBody {
+    body: Body,
+    _guard: RequestGuard,
+}
+
+impl hyper::body::Body for GuardedBody {
+    type Data = Bytes;
+    type Error = tonic::Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }
 
@@ -178,14 +240,11 @@ fn request_span<B>(request: &http::Request<B>) -> Span {
 struct Accepted {
     stream: BoxStream,
     peer: Peer,
-    _permit: OwnedSemaphorePermit,
+    admitted: Admitted,
 }
 
-async fn accept(listener: &dyn Listener, permits: &Arc<Semaphore>) -> Accepted {
+async fn accept(listener: &dyn Listener, limit: &ConnectionLimit) -> Accepted {
     loop {
-        let Ok(permit) = Arc::clone(permits).acquire_owned().await else {
-            return std::future::pending().await; // Never closed.
-        };
         let accepted = listener.accept().await;
         let registered = accepted.and_then(|incoming| {
             let peer = incoming.peer();
@@ -193,7 +252,7 @@ async fn accept(listener: &dyn Listener, permits: &Arc<Semaphore>) -> Accepted {
         });
         match registered {
             Ok((stream, peer)) => {
-                return Accepted { stream, peer: Peer(peer.into()), _permit: permit };
+                return Accepted { stream, peer: Peer(peer.into()), admitted: limit.admit().await };
             }
             Err(cause) => {
                 warn!(%cause, "cannot accept a connection");

@@ -14,6 +14,9 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
+use crate::descriptors;
+use crate::telemetry::dropped_log_lines;
+
 /// The unit of times in `/proc`: a part of the kernel's interface, however fine its own clock is.
 const TICKS_PER_SEC: f64 = 100.0;
 /// Places of times in `/proc/self/stat`, counted from 0 behind the process's name.
@@ -47,6 +50,11 @@ impl Collector for Process {
         show(&mut encoder, "process_cpu", help, Some(Unit::Seconds), cpu)?;
         let files = open_files().map(ConstGauge::new);
         show(&mut encoder, "process_open_fds", "Open file descriptors.", None, files)?;
+        let limit = Some(ConstGauge::new(descriptors::limit()));
+        show(&mut encoder, "process_max_fds", "Limit on open file descriptors.", None, limit)?;
+        let dropped = Some(ConstCounter::new(dropped_log_lines()));
+        let help = "Log lines that were dropped because they could not be written.";
+        show(&mut encoder, "doldam_log_dropped_lines", help, None, dropped)?;
         let started = self.started_secs.map(ConstGauge::new);
         let help = "Start of the process since 1970.";
         show(&mut encoder, "process_start_time", help, Some(Unit::Seconds), started)

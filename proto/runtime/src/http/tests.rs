@@ -45,7 +45,10 @@ async fn metrics_health_and_front_page_are_served_until_the_server_stops() {
     let health = get(&address, "/health").await;
     assert!(health.starts_with("HTTP/1.1 200 OK"), "{health}");
     assert!(health.ends_with("{\"blocks\":7,\"status\":\"ok\"}"), "{health}");
+    assert!(get(&address, "/readyz").await.starts_with("HTTP/1.1 200 OK"));
     well.store(false, Ordering::Relaxed);
+    assert!(get(&address, "/readyz").await.starts_with("HTTP/1.1 503 "));
+    assert!(get(&address, "/livez").await.starts_with("HTTP/1.1 200 OK"));
     let health = get(&address, "/healthz").await;
     assert!(health.starts_with("HTTP/1.1 503 "), "{health}");
     let front = get(&address, "/").await;
@@ -81,5 +84,25 @@ async fn who_connects_and_says_nothing_is_hung_up_on() {
     let answer =
         tokio::time::timeout(2 * HEADER_TIMEOUT, ask(&net, "server:1", "GET / HTTP/1.1\r\n")).await;
     assert!(!answer.expect("it would wait for ever").contains("200 OK"));
+    assert_eq!(tasks.shutdown(Duration::from_secs(5)).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_connections_do_not_lock_out_a_monitor() {
+    let health = Box::new(|| Health::new(true));
+    let pages = Pages { title: String::new(), registry: Arc::default(), health, page: None };
+    let (tasks, net) = (BackgroundTasks::default(), MemoryNet::default());
+    serve(net.bind("server:1").await.unwrap(), pages, &tasks);
+    let mut silent = Vec::new();
+    for _ in 0..CONNECTIONS_MAX + 10 {
+        silent.push(net.connect("server:1").await.unwrap());
+    }
+    let asked = ask(&net, "server:1", "GET /livez HTTP/1.1\r\n\r\n");
+    let answer = tokio::time::timeout(HEADER_TIMEOUT / 2, asked).await;
+    assert!(answer.expect("the monitor waits for a timeout").starts_with("HTTP/1.1 200 OK"));
+    // The newest was not evicted, and times out although it never sent a byte.
+    let (mut newest, mut received) = (silent.pop().unwrap(), Vec::new());
+    let closed = tokio::time::timeout(2 * HEADER_TIMEOUT, newest.read_to_end(&mut received));
+    closed.await.expect("the connection stays open").unwrap();
     assert_eq!(tasks.shutdown(Duration::from_secs(5)).await, Ok(()));
 }

@@ -7,6 +7,8 @@ use std::str::FromStr;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::time::SystemTime;
 
+use super::LossyWriter;
+
 /// Variable that overrides the level: a level, or directives such as `info,doldam_datanode=debug`.
 pub const LOG_VARIABLE: &str = "DOLDAM_LOG";
 
@@ -90,7 +92,7 @@ pub fn init_logging(options: &LogOptions, overriding: Option<&str>) -> Result<()
     let filter = parse_filter(filter)?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(io::stderr)
+        .with_writer(stderr)
         .with_timer(SystemTime);
     let set = match options.format {
         LogFormat::Text => builder.with_ansi(false).try_init(),
@@ -113,7 +115,7 @@ pub fn init_logging_with_traces(
 
     let filter = overriding.filter(|text| !text.is_empty()).unwrap_or(&options.filter);
     let filter = parse_filter(filter)?;
-    let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr).with_timer(SystemTime);
+    let lines = tracing_subscriber::fmt::layer().with_writer(stderr).with_timer(SystemTime);
     let lines = match options.format {
         LogFormat::Text => lines.with_ansi(false).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
@@ -122,6 +124,11 @@ pub fn init_logging_with_traces(
     let subscriber = tracing_subscriber::registry().with(lines.with_filter(filter)).with(layer);
     subscriber.try_init().map_err(|_| LogError::AlreadySet)?;
     Ok(traces)
+}
+
+/// The subscriber must never see a write error: it reports one with `eprintln!`, which panics if that fails too.
+fn stderr() -> LossyWriter<io::Stderr> {
+    LossyWriter::new(io::stderr())
 }
 
 fn parse_filter(filter: &str) -> Result<EnvFilter, LogError> {

@@ -6,6 +6,7 @@ use axum::Router;
 use axum::extract::Extension;
 use axum::routing::get;
 use http::{HeaderMap, Request, StatusCode};
+use tokio::io::AsyncReadExt;
 use tonic::Status;
 use tonic::service::Routes;
 use tower::ServiceExt;
@@ -36,7 +37,10 @@ impl TestServer {
             let trace = telemetry::trace_of_headers(&headers);
             ([(TRACE_KEY, trace.to_string())], peer.to_string())
         });
-        let routes = Routes::from(Router::new().route("/echo", echo));
+        let endless = get(|| async {
+            axum::body::Body::from_stream(tokio_stream::pending::<Result<Bytes, Infallible>>())
+        });
+        let routes = Routes::from(Router::new().route("/echo", echo).route("/stream", endless));
         let tasks = BackgroundTasks::default();
         let connections = tasks.clone();
         tasks.spawn_critical("grpc", async move {
@@ -98,14 +102,15 @@ async fn a_channel_outlives_its_server_and_finds_the_next_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_beyond_the_bound_waits_until_another_is_closed() {
+async fn a_connection_beyond_the_limit_waits_while_a_call_is_streaming() {
     let server = TestServer::start(Arc::new(MemoryNet::default()), "server:1", 1).await;
     let (first, second) = (server.channel(), server.channel());
     let trace = TraceId::default();
-    echo(&first, &trace).await.unwrap();
+    let request = Request::get("/stream").body(Body::empty()).unwrap();
+    let stream = first.clone().oneshot(request).await.unwrap();
     let waiting = tokio::time::timeout(Duration::from_secs(1), echo(&second, &trace)).await;
     assert!(waiting.is_err(), "there was room for one");
-    drop(first);
+    drop((stream, first));
     let answer = echo(&second, &trace).await.unwrap();
     assert_eq!(answer.status(), StatusCode::OK);
     drop(second);
@@ -134,4 +139,28 @@ async fn a_server_that_fell_silent_is_noticed_by_its_missing_pongs() {
     let trace = TraceId::default();
     let call = tokio::time::timeout(noticed_after, echo(&silent, &trace)).await;
     assert!(call.expect("it would wait for ever").is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_connection_is_evicted_and_its_channel_reconnects() {
+    let server = TestServer::start(Arc::new(MemoryNet::default()), "server:1", 1).await;
+    let (first, second, trace) = (server.channel(), server.channel(), TraceId::default());
+    for channel in [&first, &second, &first, &second] {
+        let answer = tokio::time::timeout(TIMEOUT, echo(channel, &trace)).await;
+        assert_eq!(answer.expect("an idle connection is in the way").unwrap().status(), 200);
+        // Lets the client see that its other connection was closed.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    drop((first, second));
+    server.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_without_a_handshake_is_closed() {
+    let server = TestServer::start(Arc::new(MemoryNet::default()), "server:1", 8).await;
+    let mut silent = server.net.connect("server:1").await.unwrap();
+    let mut received = Vec::new();
+    let closed = tokio::time::timeout(2 * HANDSHAKE_TIMEOUT, silent.read_to_end(&mut received));
+    closed.await.expect("the connection stays open").unwrap();
+    server.stop().await;
 }

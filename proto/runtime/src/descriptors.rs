@@ -1,0 +1,126 @@
+//! The file descriptor budget of a process.
+//!
+//! Connections and files draw on one limit, `RLIMIT_NOFILE`. A server that accepts connections up to that limit can no
+//! longer open its own files. Each server therefore derives its connection and cache limits from a [`Budget`], which
+//! keeps a reserve for files.
+
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use rustix::io::Errno;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::tasks::inline;
+
+/// Highest soft limit that [`raise_limit`] sets. It is the default of Linux's `fs.nr_open`.
+const LIMIT_MAX: u64 = 1 << 20;
+/// Smallest reserve: standard streams, event loops, listeners, journal segments, directories being synced.
+const RESERVE_MIN: usize = 64;
+/// Fewest connections that a server accepts, however low the limit is.
+const CONNECTIONS_MIN: usize = 8;
+/// Most HTTP connections of one server.
+pub(crate) const HTTP_CONNECTIONS_MAX: usize = 64;
+
+/// Servers that run in this process.
+static SERVERS: AtomicUsize = AtomicUsize::new(1);
+
+/// Raises the soft limit on open files to the hard limit. Call it before any server starts.
+///
+/// # Errors
+/// If the system refuses. The limit is then unchanged, and budgets follow it.
+pub fn raise_limit() -> io::Result<()> {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let wanted = maximum.unwrap_or(LIMIT_MAX).min(LIMIT_MAX);
+    if current.is_some_and(|current| current < wanted) {
+        setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum })?;
+    }
+    Ok(())
+}
+
+/// The soft limit on open files. It is constant in the simulator, so that a seed replays on any machine.
+pub fn limit() -> u64 {
+    if inline::is_entered() {
+        return LIMIT_MAX;
+    }
+    getrlimit(Resource::Nofile).current.unwrap_or(LIMIT_MAX)
+}
+
+/// Divides the limit equally between `servers` servers. Call it before the first of them starts.
+pub fn share_between(servers: usize) {
+    SERVERS.store(servers.max(1), Ordering::Relaxed);
+}
+
+/// Whether `error` means that this process or the system has no free descriptor. That is no fault of a peer or a disk.
+pub fn is_exhausted(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
+/// The descriptors that one server may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Budget {
+    total: usize,
+}
+
+impl Budget {
+    /// A budget of `total` descriptors.
+    pub fn new(total: usize) -> Self {
+        Self { total }
+    }
+
+    /// The budget of each server in this process.
+    pub fn of_server() -> Self {
+        Self::new(limit().min(LIMIT_MAX) as usize / SERVERS.load(Ordering::Relaxed))
+    }
+
+    /// All descriptors in the budget.
+    pub fn total(self) -> usize {
+        self.total
+    }
+
+    /// Descriptors that remain after the reserve for files.
+    pub fn usable(self) -> usize {
+        self.total.saturating_sub((self.total / 8).max(RESERVE_MIN))
+    }
+
+    /// Connection limit of the HTTP server.
+    pub fn http_connections(self) -> usize {
+        (self.total / 4).clamp(CONNECTIONS_MIN, HTTP_CONNECTIONS_MAX)
+    }
+
+    /// Connection limit of the gRPC server. Each HTTP connection counts twice, because it may open one to a datanode.
+    pub fn grpc_connections(self) -> usize {
+        self.connections(2 * self.http_connections(), 1)
+    }
+
+    /// How many connections fit after `fixed` descriptors are set aside, if each needs `each` descriptors.
+    pub fn connections(self, fixed: usize, each: usize) -> usize {
+        (self.usable().saturating_sub(fixed) / each).max(CONNECTIONS_MIN)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_leave_the_reserve_for_files() {
+        for total in [256, 1024, 4096, 65_536] {
+            let budget = Budget::new(total);
+            let connections = budget.grpc_connections() + 2 * budget.http_connections();
+            assert!(connections + RESERVE_MIN <= total, "{connections} of {total}");
+        }
+        assert_eq!(Budget::new(1024).grpc_connections(), 768);
+    }
+
+    #[test]
+    fn a_tiny_budget_still_admits_connections() {
+        let budget = Budget::new(10);
+        assert_eq!((budget.grpc_connections(), budget.http_connections()), (8, 8));
+    }
+
+    #[test]
+    fn only_emfile_and_enfile_mean_exhaustion() {
+        let exhausted = [Errno::MFILE, Errno::NFILE, Errno::IO].map(|it| is_exhausted(&it.into()));
+        assert_eq!(exhausted, [true, true, false]);
+    }
+}
