@@ -16,8 +16,12 @@ use doldam_proto::id::NodeId;
 use doldam_proto::wire::{self, block_failure::Code};
 use doldam_runtime::connection::StreamError;
 use doldam_runtime::pool::ConnectionPool;
+use tokio::time::Instant;
 
 use crate::engine::slow_node::SlowNodeLimits;
+
+/// First and longest pause before a request to a busy datanode is repeated.
+const BUSY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// What every exchange needs.
 #[derive(Debug, Clone)]
@@ -41,6 +45,7 @@ pub(crate) struct Streams {
 
 /// Why an exchange failed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent properties of one failure")]
 pub(crate) struct StreamFailure {
     /// The node at fault, if it is another than the one that was talked to.
     pub(crate) node: Option<NodeId>,
@@ -52,6 +57,8 @@ pub(crate) struct StreamFailure {
     pub(crate) missing: bool,
     /// Whether the node does not answer at all.
     pub(crate) stuck: bool,
+    /// Whether the node, or this process, is at a limit. The same request may succeed after a pause.
+    pub(crate) busy: bool,
 }
 
 impl StreamFailure {
@@ -74,7 +81,7 @@ impl StreamFailure {
 
 impl From<StreamError> for StreamFailure {
     fn from(error: StreamError) -> Self {
-        Self { cause: with_causes(&error), ..Self::default() }
+        Self { cause: with_causes(&error), busy: error.is_out_of_descriptors(), ..Self::default() }
     }
 }
 
@@ -104,7 +111,26 @@ impl From<wire::BlockFailure> for StreamFailure {
             _ = write!(cause, " ({name})"); // Writing to a string cannot fail.
         }
         let missing = code == Code::NotFound;
-        Self { node, cause, bad_data, missing, stuck: false }
+        // A datanode without an id has not registered, and may never do so.
+        let busy = code == Code::Busy && node.is_some();
+        Self { node, cause, bad_data, missing, stuck: false, busy }
+    }
+}
+
+/// Repeats `request` while it fails because the datanode is busy, for at most `timeout`.
+async fn retry_while_busy<T, F: Future<Output = Result<T, StreamFailure>>>(
+    timeout: Duration,
+    request: impl Fn() -> F,
+) -> Result<T, StreamFailure> {
+    let (started, mut pause) = (Instant::now(), BUSY_PAUSE.0);
+    loop {
+        match request().await {
+            Err(failure) if failure.busy && started.elapsed() + pause < timeout => {
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(BUSY_PAUSE.1);
+            }
+            outcome => return outcome,
+        }
     }
 }
 
@@ -129,4 +155,30 @@ pub(crate) fn with_causes(error: &dyn Error) -> String {
 /// Whether a connection that had been idle turned out to be closed, which says nothing about the node.
 fn is_disconnect(error: &StreamError) -> bool {
     matches!(error, StreamError::Closed { .. } | StreamError::Io { .. })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// Sends a request that is refused `refusals` times. Returns whether it succeeded.
+    async fn succeeds(refusals: u32, code: Code, node_id: u32) -> bool {
+        let left = Cell::new(refusals);
+        let request = || async {
+            let Some(fewer) = left.get().checked_sub(1) else { return Ok(()) };
+            left.set(fewer);
+            Err(wire::BlockFailure { code: code.into(), node_id, ..Default::default() }.into())
+        };
+        retry_while_busy(Duration::from_secs(5), request).await.is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_registered_busy_datanode_is_retried_and_only_until_the_timeout() {
+        assert!(succeeds(5, Code::Busy, 1).await);
+        assert!(!succeeds(100, Code::Busy, 1).await);
+        assert!(!succeeds(1, Code::Busy, 0).await);
+        assert!(!succeeds(1, Code::Disk, 1).await);
+    }
 }

@@ -27,7 +27,7 @@ use std::time::Duration;
 use doldam_proto::FsError;
 use doldam_proto::account::USER_KEY;
 use doldam_proto::block::BlockBytes;
-use doldam_proto::id::{ClientId, ClusterId};
+use doldam_proto::id::ClusterId;
 use doldam_proto::limits::{GRPC_MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
 use doldam_proto::node::{Locality, NodeAddress};
 use doldam_proto::wire::{self, client_service_client::ClientServiceClient};
@@ -139,7 +139,7 @@ impl Metadata {
             why: none.to_string(),
         })?;
         let user = config.user_name()?;
-        let requests = RequestIds::new(ClientId(seams.random.next_id()));
+        let requests = RequestIds::new(Arc::clone(&seams.random));
         Ok(Self {
             holder: config.holder.clone().unwrap_or_else(default_holder),
             user,

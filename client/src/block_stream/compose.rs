@@ -9,7 +9,8 @@ use doldam_proto::limits::BLOCK_PIECES_MAX;
 use doldam_proto::node::NodeAddress;
 use doldam_proto::wire::{self, block_response::Kind};
 
-use super::{StreamFailure, Streams};
+use super::{StreamFailure, Streams, retry_while_busy};
+use crate::engine::write_pipeline::BUSY_TIMEOUT;
 use crate::write::driver::OpenWrite;
 
 /// A block to be made.
@@ -22,6 +23,16 @@ pub(crate) struct NewBlock {
 
 /// Lets `node` make `block` of `pieces`; what it says of it is what the namenode is to be told.
 pub(crate) async fn compose_block(
+    streams: &Streams,
+    write: &OpenWrite,
+    node: &NodeAddress,
+    block: NewBlock,
+    pieces: &[BlockPiece],
+) -> Result<BlockCommit, StreamFailure> {
+    retry_while_busy(BUSY_TIMEOUT, || try_compose(streams, write, node, block, pieces)).await
+}
+
+async fn try_compose(
     streams: &Streams,
     write: &OpenWrite,
     node: &NodeAddress,

@@ -49,6 +49,8 @@ fn stuck(node: &NodeAddress, cause: String) -> StreamFailure {
 async fn probe(streams: &Streams, node: &NodeAddress) -> Result<(), String> {
     let asked = async { streams.pool.get_fresh(&node.address).await?.recv_greeting().await };
     match asked.await {
+        // That says nothing about the datanode.
+        Err(error) if error.is_out_of_descriptors() => Ok(()),
         Err(error @ (StreamError::Connect { .. } | StreamError::TimedOut { .. })) => {
             Err(with_causes(&error))
         }

@@ -18,7 +18,7 @@ use doldam_proto::limits::GROUP_BYTES;
 use doldam_proto::wire::{self, block_response::Kind};
 use doldam_runtime::pool::PooledConnection;
 
-use super::{StreamFailure, Streams};
+use super::{StreamFailure, Streams, retry_while_busy};
 
 /// The verified values of some groups of a block.
 #[derive(Debug, Default)]
@@ -159,8 +159,17 @@ async fn request(
         values_only,
     });
     let request: wire::BlockRequest = BlockRequest { trace: trace.to_owned(), operation }.into();
-    let (mut connection, response) =
-        streams.pool.request::<wire::BlockResponse>(address, &request).await?;
+    let send = || async {
+        match streams.pool.request(address, &request).await? {
+            (connection, wire::BlockResponse { kind: Some(Kind::Failure(failure)) }) => {
+                connection.put_back();
+                Err(failure.into())
+            }
+            responded => Ok(responded),
+        }
+    };
+    // Meanwhile a hedged read tries another replica.
+    let (mut connection, response) = retry_while_busy(streams.read_timeout, send).await?;
     // It may have served a write before, with other deadlines.
     connection.halves().0.set_progress_deadline(streams.read_timeout);
     match response.kind {
@@ -169,11 +178,7 @@ async fn request(
             check_start(&read, block, start..end).map_err(|failure| failure.unless(foreign))?;
             Ok((connection, foreign))
         }
-        Some(Kind::Failure(failure)) => {
-            connection.put_back();
-            Err(failure.into())
-        }
-        Some(Kind::Progress(_) | Kind::Done(_)) | None => {
+        Some(Kind::Progress(_) | Kind::Done(_) | Kind::Failure(_)) | None => {
             Err(StreamFailure::protocol("answered a read with something else"))
         }
     }

@@ -13,6 +13,8 @@
 //!   is left. The block is gone on with, before any new block, under a new generation: behind what all others have
 //!   acknowledged. If nothing is acknowledged, or nobody who has it is left, it is allocated anew and sent from its
 //!   start; unless a part of it was flushed or there before, which the namenode then goes back to.
+//! * A busy datanode has not failed. The block is retried after a growing pause without excluding it. Only after
+//!   [`BUSY_TIMEOUT`] without progress does the datanode count as failed.
 //! * Only who acknowledged has what is acknowledged. A replacement counts when something beyond what it was to be
 //!   given is acknowledged, since that comes from all of the pipeline.
 //! * A pipeline whose source has nothing to send (an application that pauses) is closed without blame, and gone on
@@ -52,6 +54,8 @@ const EXCLUSION_BLOCKS: usize = 16;
 /// none that it has not heard of for 3 s, so this is for those that only this writer finds wanting. If it were longer,
 /// a node that was restarted would still be missing when the next one is.
 const EXCLUSION_MAX: Duration = Duration::from_secs(30);
+/// How long a block waits for busy datanodes without making progress.
+pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Request {
@@ -189,6 +193,11 @@ impl WritePipeline {
             WriteEvent::Done { index, commit } => self.done(index, commit),
             WriteEvent::Failed { index, node, cause, acknowledged } => {
                 self.failed(now, index, node, cause, acknowledged);
+            }
+            WriteEvent::Busy { index, node, cause, acknowledged } => {
+                if self.streaming(index).is_some_and(|block| !block.wait(now, acknowledged)) {
+                    self.failed(now, index, node, cause, acknowledged);
+                }
             }
             WriteEvent::Stalled { index, acknowledged } => {
                 if let Some(block) = self.streaming(index) {

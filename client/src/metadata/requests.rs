@@ -1,42 +1,66 @@
 //! Numbers the changing requests of this client, so that none is ever applied twice.
 
 use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
 
 use doldam_proto::id::ClientId;
 use doldam_proto::wire;
-use parking_lot::Mutex;
+use doldam_runtime::random::Random;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Hands out request ids, and knows which are still waited for.
-#[derive(Debug)]
 pub(super) struct RequestIds {
-    client: ClientId,
+    random: Arc<dyn Random>,
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
+    client: ClientId,
+    /// The process that drew `client`.
+    process: u32,
     next: u64,
     waiting: BTreeSet<u64>,
 }
 
 impl RequestIds {
-    pub(super) fn new(client: ClientId) -> Self {
-        Self { client, state: Mutex::new(State { next: 1, waiting: BTreeSet::new() }) }
+    pub(super) fn new(random: Arc<dyn Random>) -> Self {
+        let (client, process) = (ClientId(random.next_id()), std::process::id());
+        let state = State { client, process, next: 1, waiting: BTreeSet::new() };
+        Self { random, state: Mutex::new(state) }
     }
 
     /// Who sends these requests.
     pub(super) fn client(&self) -> ClientId {
-        self.client
+        self.state().client
     }
 
     /// A new request, which counts as waited for until the guard is dropped.
     pub(super) fn begin(&self) -> RequestGuard<'_> {
-        let mut state = self.state.lock();
+        let mut state = self.state();
         let sequence = state.next;
         state.next += 1;
         state.waiting.insert(sequence);
         let answered_below = state.waiting.first().copied().unwrap_or(sequence);
-        RequestGuard { ids: self, sequence, answered_below }
+        RequestGuard { ids: self, client: state.client, sequence, answered_below }
+    }
+
+    /// A client that was copied by `fork` takes a new id. With the old one, the namenode would take its requests for
+    /// retries of another process's requests, and return their stored outcomes.
+    fn state(&self) -> MutexGuard<'_, State> {
+        let (mut state, process) = (self.state.lock(), std::process::id());
+        if state.process != process {
+            (state.client, state.process) = (ClientId(self.random.next_id()), process);
+            state.waiting.clear();
+        }
+        state
+    }
+}
+
+impl fmt::Debug for RequestIds {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("RequestIds").field("state", &self.state).finish_non_exhaustive()
     }
 }
 
@@ -44,6 +68,7 @@ impl RequestIds {
 #[derive(Debug)]
 pub(super) struct RequestGuard<'a> {
     ids: &'a RequestIds,
+    client: ClientId,
     sequence: u64,
     answered_below: u64,
 }
@@ -54,7 +79,7 @@ impl RequestGuard<'_> {
     #[expect(clippy::unnecessary_wraps, reason = "the shape of the field it fills")]
     pub(super) fn id(&self) -> Option<wire::RequestId> {
         Some(wire::RequestId {
-            client_id: self.ids.client.to_bytes(),
+            client_id: self.client.to_bytes(),
             sequence: self.sequence,
             answered_below: self.answered_below,
         })
@@ -69,11 +94,13 @@ impl Drop for RequestGuard<'_> {
 
 #[cfg(test)]
 mod tests {
+    use doldam_runtime::random::SeededRandom;
+
     use super::*;
 
     #[test]
     fn what_is_still_waited_for_is_never_called_answered() {
-        let ids = RequestIds::new(ClientId([7; 16]));
+        let ids = RequestIds::new(Arc::new(SeededRandom::new(1)));
         let numbers = |guard: &RequestGuard<'_>| {
             let id = guard.id().unwrap();
             (id.sequence, id.answered_below)
@@ -87,6 +114,16 @@ mod tests {
         let fourth = ids.begin();
         assert_eq!(numbers(&fourth), (4, 4));
         assert_eq!(numbers(&fourth), (4, 4), "a retry is the same request");
-        assert_eq!(fourth.id().unwrap().client_id[..], [7; 16]);
+        assert_eq!(fourth.id().unwrap().client_id, ids.client().to_bytes());
+    }
+
+    #[test]
+    fn a_client_that_finds_itself_in_another_process_takes_a_new_id() {
+        let ids = RequestIds::new(Arc::new(SeededRandom::new(1)));
+        let in_parent = ids.begin().id().unwrap().client_id;
+        ids.state.lock().process += 1;
+        let in_child = ids.begin().id().unwrap().client_id;
+        assert_ne!(in_child, in_parent);
+        assert_eq!(ids.client().to_bytes(), in_child);
     }
 }

@@ -309,7 +309,8 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
                 self.blocks.remove(index);
                 self.supply.release(*index);
             }
-            WriteEvent::Failed { index, node, cause, acknowledged } => {
+            WriteEvent::Failed { index, node, cause, acknowledged }
+            | WriteEvent::Busy { index, node, cause, acknowledged } => {
                 let path = &self.write.path;
                 tracing::debug!(%path, index, ?node, %cause, acknowledged, "a pipeline failed");
                 self.senders.remove(index);
@@ -417,6 +418,9 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
             *watch.tracked.tree.lock() = Some(tree);
             let event = match outcome {
                 Ok(commit) => WriteEvent::Done { index, commit },
+                Err(SendFailure::Pipeline(StreamFailure { node, cause, busy: true, .. })) => {
+                    WriteEvent::Busy { index, node, cause, acknowledged }
+                }
                 Err(SendFailure::Pipeline(StreamFailure { node, cause, stuck, .. })) => {
                     if let Some(node) = node.filter(|_| stuck) {
                         inner.choice.stuck(node);

@@ -7,6 +7,7 @@ use doldam_proto::id::NodeId;
 use doldam_proto::node::NodeAddress;
 use doldam_runtime::clock::Uptime;
 
+use super::BUSY_TIMEOUT;
 use super::messages::{Allocation, OpenTail, Recovery, ResumeAt, WriteAction};
 use super::replace_datanode::DatanodeReplacement;
 use crate::error::NodeFailure;
@@ -57,6 +58,8 @@ pub(super) struct Block {
     began: Uptime,
     /// Pipelines that broke at once, in a row, whatever they got done.
     hasty: u32,
+    /// When a datanode was first busy since the last progress, and how many pipelines were refused since.
+    busy: Option<(Uptime, u32)>,
     pub(super) renewal: DatanodeReplacement,
     /// Whether it went on behind what survivors had, and whether it started again.
     pub(super) recovered: bool,
@@ -77,6 +80,7 @@ impl Block {
             rounds: 0,
             began: Uptime::ZERO,
             hasty: 0,
+            busy: None,
             renewal: DatanodeReplacement::new(),
             recovered: false,
             resent: false,
@@ -127,7 +131,8 @@ impl Block {
     /// For how many rounds to wait before the next pipeline. One that gets a little further each time before it breaks
     /// may be tried without end, but not without a pause.
     pub(super) fn pause_rounds(&self, attempts_max: u32) -> u32 {
-        self.rounds.max((self.hasty + 1).saturating_sub(attempts_max))
+        let refused = self.busy.map_or(0, |(_, refused)| refused);
+        self.rounds.max(refused).max((self.hasty + 1).saturating_sub(attempts_max))
     }
 
     /// A new generation and pipeline if anybody, or the namenode, knows of a part of it; `None`: it starts (again).
@@ -211,7 +216,7 @@ impl Block {
         // It got on, so what failed before is not in a row with what comes. That can be said once for each byte.
         if acknowledged > self.furthest {
             self.furthest = acknowledged;
-            (self.rounds, self.tried) = (0, Vec::new());
+            (self.rounds, self.tried, self.busy) = (0, Vec::new(), None);
         }
         self.reached = None;
     }
@@ -219,8 +224,20 @@ impl Block {
     /// The pipeline was left, without blame.
     pub(super) fn stalled(&mut self, acknowledged: u64) {
         self.ended(acknowledged);
-        self.hasty = 0;
+        (self.hasty, self.busy) = (0, None);
         self.stage = Stage::Waiting { stalled: true };
+    }
+
+    /// A datanode of the pipeline is busy. Returns whether the block waits for it; if not, the pipeline has failed.
+    pub(super) fn wait(&mut self, now: Uptime, acknowledged: u64) -> bool {
+        self.ended(acknowledged);
+        let (since, refused) = self.busy.take().unwrap_or((now, 0));
+        let waits = now.saturating_sub(since) < BUSY_TIMEOUT;
+        if waits {
+            self.busy = Some((since, refused + 1));
+            self.stage = Stage::Waiting { stalled: false };
+        }
+        waits
     }
 
     /// The pipeline failed; returns who is to blame.

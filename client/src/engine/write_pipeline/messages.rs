@@ -72,6 +72,8 @@ pub(crate) enum WriteEvent {
     /// The pipeline of a block failed at `node`, or at its first if that is not known. All of it had `acknowledged`
     /// bytes, or what it went on behind if that is more.
     Failed { index: u32, node: Option<NodeId>, cause: String, acknowledged: u64 },
+    /// As [`Failed`](Self::Failed), but `node` is only busy.
+    Busy { index: u32, node: Option<NodeId>, cause: String, acknowledged: u64 },
     /// The pipeline was left, without blame: the source had nothing to send for too long, or [`WriteAction::Leave`]
     /// asked for it. Everything that was sent was acknowledged.
     Stalled { index: u32, acknowledged: u64 },
@@ -110,7 +112,7 @@ pub(crate) struct Allocation {
     pub(crate) replaces: Option<BlockId>,
     /// Nodes that failed.
     pub(crate) excluded: Vec<NodeId>,
-    /// Grows while all nodes fail, or all pipelines break at once: the shell waits the longer before it asks.
+    /// Grows while all nodes fail, a node is busy, or all pipelines break at once: the shell waits the longer before it asks.
     pub(crate) rounds: u32,
 }
 

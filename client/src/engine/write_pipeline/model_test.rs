@@ -179,7 +179,11 @@ impl Model {
             let node = (step.is_multiple_of(2)).then_some(some_target);
             let cause = "broke".to_owned();
             self.pipes.remove(&index);
-            self.handle(WriteEvent::Failed { index, node, cause, acknowledged });
+            self.handle(if step.is_multiple_of(5) {
+                WriteEvent::Busy { index, node, cause, acknowledged }
+            } else {
+                WriteEvent::Failed { index, node, cause, acknowledged }
+            });
         } else if pipe.left {
             self.pipes.remove(&index);
             self.handle(WriteEvent::Stalled { index, acknowledged });

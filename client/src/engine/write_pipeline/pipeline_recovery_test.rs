@@ -415,3 +415,30 @@ fn late_events_of_a_block_that_waits_change_nothing() {
     let events = [recovered(2, &[2], 50, &[2])];
     assert_eq!(after(&mut pipeline, events), [go_on(2, &[2], 50, &[2])]);
 }
+
+fn busy(node: u32, acknowledged: u64) -> WriteEvent {
+    let (node, cause) = (Some(NodeId(node)), "busy".to_owned());
+    WriteEvent::Busy { index: 0, node, cause, acknowledged }
+}
+
+#[test]
+fn a_busy_datanode_is_waited_for_and_not_excluded() {
+    let mut pipeline = new_file(LIMITS, &[1, 2, 3]);
+    after(&mut pipeline, [whole(1)]);
+    // More refusals than `attempts_max` do not fail the write.
+    for rounds in 1..=2 * LIMITS.attempts_max {
+        let again = Allocation { replaces: Some(BlockId(7)), rounds, ..allocation(0) };
+        assert_eq!(after(&mut pipeline, [busy(2, 0)]), [WriteAction::Allocate(again)]);
+        after(&mut pipeline, [allocated(0, 7, &[1, 2, 3])]);
+    }
+    let resume = Recovery { rounds: 1, ..recovery(1, 50, &[1, 2, 3], &[]) };
+    assert_eq!(after(&mut pipeline, [busy(2, 50)]), [WriteAction::Recover(resume)]);
+}
+
+#[test]
+fn a_datanode_that_stays_busy_is_excluded_after_the_timeout() {
+    let mut pipeline = new_file(LIMITS, &[1, 2, 3]);
+    after(&mut pipeline, [whole(1), busy(2, 50), recovered(2, &[1, 2, 3], 50, &[1, 2, 3])]);
+    pipeline.handle(BUSY_TIMEOUT, busy(2, 50));
+    assert_eq!(pipeline.poll(BUSY_TIMEOUT), Some(recover(2, 50, &[1, 3], &[2])));
+}
