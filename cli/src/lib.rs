@@ -19,6 +19,7 @@ mod transfer;
 mod tree;
 
 use clap::CommandFactory;
+use doldam_runtime::descriptors;
 use doldam_runtime::telemetry::{LOG_VARIABLE, LogFormat, LogOptions};
 
 use self::args::GlobalArgs;
@@ -49,6 +50,9 @@ pub fn main() -> std::process::ExitCode {
     let progress = Progress::new(draw);
     let messages = Messages::new(command.name(), &global, progress.clone());
     let result = init_logging(&global, &command).and_then(|tracing| {
+        if let Err(cause) = descriptors::raise_limit() {
+            messages.warn(&format!("cannot raise the limit on open files: {cause}"));
+        }
         // Not dropped by a panic either: that would wait for the thread that listens for signals.
         let runtime = std::mem::ManuallyDrop::new(runtime(&command, &global)?);
         let result = runtime.block_on(tracing.during(&messages, run(command, &global, &progress)));
@@ -108,6 +112,7 @@ fn exit(messages: &Messages, result: CommandResult) -> ExitCode {
 async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> CommandResult {
     let mut session = Session::open(command.name(), global, progress)?;
     if command.is_server() {
+        session.output.treat_as_log()?;
         return Box::pin(command.run(&mut session, Cli::command)).await;
     }
     let mut signals = Signals::listen()?;

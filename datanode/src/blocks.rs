@@ -5,6 +5,7 @@
 //!
 //! * [`store`]: the replicas of all data directories, and what may be read, written and deleted.
 //! * [`volume`]: one data directory: its identity, free space and health.
+//! * [`directories`]: tells a new disk from one that failed to mount.
 //! * [`startup`]: builds the inventory from the files on disk.
 //! * [`format`](mod@format): file names and formats.
 //! * [`write`](mod@write): replicas being written, their publication, and recovery.
@@ -15,6 +16,7 @@
 //! Everything here blocks. Block streams call operations that touch only the page cache inline. Syncs and verification
 //! run on blocking threads.
 
+pub(crate) mod directories;
 pub(crate) mod format;
 pub(crate) mod read;
 pub(crate) mod removal;
@@ -110,6 +112,12 @@ pub(crate) enum StoreError {
         /// What the emptiest folder could give.
         available: u64,
     },
+    /// The only data directories with free space have no free inodes.
+    #[error("the file system of {} has no free inodes", path.display())]
+    NoInodes {
+        /// One of those directories.
+        path: PathBuf,
+    },
     /// Every data folder has failed.
     #[error("every data folder has failed")]
     NoFolder,
@@ -147,7 +155,7 @@ impl StoreError {
     /// Whether the disk is full, rather than broken.
     pub(crate) fn is_full(&self) -> bool {
         match self {
-            Self::NoSpace { .. } => true,
+            Self::NoSpace { .. } | Self::NoInodes { .. } => true,
             Self::Disk { source, .. } => is_full(source),
             _ => false,
         }

@@ -26,8 +26,11 @@ const LATE_SYNC_PAUSE_MIN: Duration = Duration::from_millis(10);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct DatanodeConfig {
-    /// Data folders; created if missing. Best one per disk.
+    /// Data directories, ideally one per disk. A directory that was in use and is now empty is reported as failed.
     pub dirs: Vec<PathBuf>,
+    /// Create and format new data directories automatically. If false, prepare each with `doldam datanode
+    /// --prepare-dir`. Turn it off in production: a datanode with none of its disks mounted then refuses to start.
+    pub auto_format: bool,
     /// `HOST:PORT` of the block stream server; port 0 takes any free one.
     pub listen: String,
     /// `HOST:PORT` under which clients and other datanodes reach it. By default `listen`, with this
@@ -55,10 +58,11 @@ pub struct DatanodeConfig {
     pub disk_timeout: HumanDuration,
     /// Threads that serve block streams; 0 means one per processor.
     pub data_threads: usize,
-    /// Blocks that are written, read or copied at once; more requests are refused as busy. Each
-    /// takes up to about 1.2 MiB of memory.
+    /// Block streams that move data concurrently, each with up to about 1.2 MiB of memory. Idle writers do not count.
+    /// Beyond the limit, writers wait and readers receive smaller frames.
     pub streams_max: usize,
-    /// Connections at once, busy or not; more are closed.
+    /// Most open connections. A low limit on open files reduces it. At the limit a new connection replaces an idle one,
+    /// or its client waits.
     pub connections_max: usize,
     /// Repair copies that are sent at once.
     pub copies_max: usize,
@@ -89,6 +93,7 @@ impl Default for DatanodeConfig {
         let secs = |secs| HumanDuration(Duration::from_secs(secs));
         Self {
             dirs: Vec::new(),
+            auto_format: true,
             listen: LISTEN_DEFAULT.to_owned(),
             advertise: None,
             namenodes: vec!["127.0.0.1:8020".to_owned()],
@@ -180,6 +185,14 @@ impl DatanodeConfig {
     /// Time between two looks at what waits for its sync. Never 0: what waits for a busy disk is met again each time.
     pub(crate) fn late_sync_pause(&self) -> Duration {
         self.late_sync_after.0.max(LATE_SYNC_PAUSE_MIN)
+    }
+
+    /// Number of threads that serve block streams.
+    pub(crate) fn thread_count(&self) -> usize {
+        match self.data_threads {
+            0 => std::thread::available_parallelism().map_or(1, usize::from),
+            threads => threads,
+        }
     }
 
     /// What repair copies may take.

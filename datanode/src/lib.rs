@@ -26,6 +26,7 @@
 
 mod blocks;
 mod config;
+mod descriptor_limits;
 mod driver;
 mod engine;
 mod incremental_block_report;
@@ -43,6 +44,7 @@ mod volume_checker;
 #[cfg(test)]
 mod testing;
 
+pub use blocks::directories::prepare_directory;
 pub use blocks::format::version_file::VersionFileError;
 pub use blocks::volume::FolderError;
 pub use config::{BadSetting, DatanodeConfig, LISTEN_DEFAULT};

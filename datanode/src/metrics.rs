@@ -78,6 +78,8 @@ pub(crate) struct Metrics {
     registered: Gauge,
     available_bytes: Family<FolderLabels, Gauge>,
     stored_bytes: Family<FolderLabels, Gauge>,
+    disk_used_bytes: Family<FolderLabels, Gauge>,
+    free_inodes: Family<FolderLabels, Gauge>,
     sync_seconds: Family<FolderLabels, Gauge<f64, AtomicU64>>,
     failed_folders: Gauge,
     folder_failed: Family<FolderLabels, Gauge>,
@@ -101,6 +103,8 @@ pub(crate) struct FolderGauges {
     pub(crate) path: String,
     pub(crate) available: u64,
     pub(crate) stored: u64,
+    pub(crate) disk_used: u64,
+    pub(crate) free_inodes: Option<u64>,
     pub(crate) sync_us: u64,
     pub(crate) failed: bool,
 }
@@ -131,6 +135,8 @@ impl Metrics {
             registered: Gauge::default(),
             available_bytes: Family::default(),
             stored_bytes: Family::default(),
+            disk_used_bytes: Family::default(),
+            free_inodes: Family::default(),
             sync_seconds: Family::default(),
             failed_folders: Gauge::default(),
             folder_failed: Family::default(),
@@ -175,6 +181,10 @@ impl Metrics {
         registry.register_with_unit("available", help, Unit::Bytes, self.available_bytes.clone());
         let help = "Bytes of blocks held";
         registry.register_with_unit("stored", help, Unit::Bytes, self.stored_bytes.clone());
+        let help = "Bytes in use on the file system of a data directory, including overhead and other programs";
+        registry.register_with_unit("disk_used", help, Unit::Bytes, self.disk_used_bytes.clone());
+        let help = "Free inodes on the file system of a data directory, if it limits them";
+        registry.register("free_inodes", help, self.free_inodes.clone());
         let help = "Time that it took of late to sync and publish a block, 0 before the first";
         registry.register_with_unit("sync", help, Unit::Seconds, self.sync_seconds.clone());
         let help = "Data folders that returned errors and take no blocks";
@@ -301,6 +311,10 @@ impl Metrics {
             self.folder_failed.get_or_create(&labels).set(i64::from(folder.failed));
             self.available_bytes.get_or_create(&labels).set(number(folder.available));
             self.stored_bytes.get_or_create(&labels).set(number(folder.stored));
+            self.disk_used_bytes.get_or_create(&labels).set(number(folder.disk_used));
+            if let Some(inodes) = folder.free_inodes {
+                self.free_inodes.get_or_create(&labels).set(number(inodes));
+            }
             let sync = Duration::from_micros(folder.sync_us);
             self.sync_seconds.get_or_create(&labels).set(sync.as_secs_f64());
         }

@@ -6,14 +6,17 @@ use std::sync::{Arc, OnceLock};
 use doldam_proto::id::{ClusterId, NodeId, NodeUuid};
 use doldam_runtime::Seams;
 use doldam_runtime::connection::Deadlines;
-use doldam_runtime::pool::{ConnectionPool, PoolLimits};
-use tokio::sync::{Notify, Semaphore};
+use doldam_runtime::descriptors::Budget;
+use doldam_runtime::pool::ConnectionPool;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::blocks::store::BlockStore;
 use crate::config::DatanodeConfig;
+use crate::descriptor_limits::{DescriptorLimits, pool_limits};
 use crate::metrics::Metrics;
 use crate::stream::buffers::BufferPool;
+use crate::stream::slots::StreamSlots;
 
 /// How long a client counts as being at work after its last request, in milliseconds. One that reads small pieces, or
 /// one block here and the next elsewhere, is between two requests most of the time.
@@ -31,8 +34,10 @@ pub(crate) struct Node {
     pub(crate) metrics: Metrics,
     /// Memory for block streams.
     pub(crate) buffers: BufferPool,
-    /// One permit for each block that may be written, read or copied at once.
-    pub(crate) streams: Arc<Semaphore>,
+    /// Limits that follow from the limit on open files.
+    pub(crate) limits: DescriptorLimits,
+    /// Its block streams.
+    pub(crate) streams: StreamSlots,
     /// Repair copies among them.
     pub(crate) repairs: Repairs,
     /// The uptime until which the last client counts as being at work, in milliseconds.
@@ -46,7 +51,7 @@ pub(crate) struct Node {
 impl Node {
     /// Blocks that are being written, read or copied.
     pub(crate) fn active_streams(&self) -> usize {
-        self.config.streams_max - self.streams.available_permits().min(self.config.streams_max)
+        self.streams.active()
     }
 
     /// Of those, the ones that clients wait for.
@@ -153,7 +158,7 @@ impl Membership {
     /// The node belongs to `cluster`, once and for ever.
     pub(crate) fn join(&self, cluster: ClusterId, seams: &Seams, deadlines: Deadlines) {
         self.joined.get_or_init(|| {
-            let (net, limits) = (Arc::clone(&seams.net), PoolLimits::default());
+            let (net, limits) = (Arc::clone(&seams.net), pool_limits(Budget::of_server()));
             Joined { cluster, pool: ConnectionPool::new(net, cluster, deadlines, limits) }
         });
         self.changed.notify_waiters();

@@ -1,25 +1,42 @@
 //! The pages of a datanode for people and monitors.
 
 use std::fmt::Write as _;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use doldam_proto::id::{ClusterId, NodeId};
-use doldam_runtime::http::{Health, Pages, escape_html};
+use doldam_runtime::http::{Health, Pages, Readiness, escape_html};
 use prometheus_client::registry::Registry;
 
 use crate::blocks::volume::Volume;
 use crate::engine::scrub_plan::ScrubPosition;
 use crate::node::Node;
 
-/// What the pages of `node` show.
-pub(crate) fn pages(node: &Arc<Node>, registry: Arc<Registry>) -> Pages {
-    let (healthy, shown) = (Arc::clone(node), Arc::clone(node));
-    Pages {
-        title: format!("Doldam datanode {}", node.membership.address),
-        registry,
-        health: Box::new(move || health(&healthy)),
-        page: Some(Box::new(move || page(&shown))),
-    }
+/// The datanode, once it has read its data directories. The pages are served earlier, so that a liveness probe does
+/// not restart a datanode that takes long to start.
+pub(crate) type Started = Arc<OnceLock<Arc<Node>>>;
+
+/// The pages and the readiness check of the datanode at `address`.
+pub(crate) fn pages(address: &str, node: &Started, registry: Arc<Registry>) -> (Pages, Readiness) {
+    let once_started = |check: fn(&Node) -> Health| {
+        let node = Arc::clone(node);
+        let starting = || Health::new(false).with("state", "starting");
+        Box::new(move || node.get().map_or_else(starting, |node| check(node)))
+    };
+    let shown = Arc::clone(node);
+    let page = move || shown.get().map_or_else(|| "<p>starting</p>".to_owned(), |node| page(node));
+    let title = format!("Doldam datanode {address}");
+    let pages = Pages { title, registry, health: once_started(health), page: Some(Box::new(page)) };
+    (pages, once_started(readiness))
+}
+
+/// A datanode is ready once it has registered, as long as a data directory works. It stays ready while the namenode is
+/// down, because it still serves clients that know its replicas.
+fn readiness(node: &Node) -> Health {
+    let registered = node.membership.node_id().is_some();
+    let working = node.store.volumes().iter().filter(|volume| !volume.has_failed()).count();
+    Health::new(registered && working > 0)
+        .with("registered", registered)
+        .with("working_directories", working)
 }
 
 /// A datanode is well while the namenode hears from it and it can take and serve blocks.
@@ -69,15 +86,17 @@ fn hex(bytes: &[u8]) -> String {
 fn page(node: &Node) -> String {
     let mut rows = String::new();
     for volume in node.store.volumes() {
-        let space = volume.seen_space();
+        let (space, usage) = (volume.seen_space(), volume.seen_usage());
+        let inodes = usage.inodes.map_or("unlimited".to_owned(), |it| it.available.to_string());
         let folder = escape_html(&volume.layout().root().display().to_string());
         let state = volume.failure().map_or("ok".to_owned(), |why| escape_html(&why));
         let stored = node.store.state().inventory.stored_bytes(volume.index());
         _ = writeln!(
             rows,
-            "<tr><td>{folder}</td><td>{}</td><td>{stored}</td><td>{}</td><td>{state}</td>\
-             <td>{}</td></tr>",
+            "<tr><td>{folder}</td><td>{}</td><td>{stored}</td><td>{}</td><td>{}</td>\
+             <td>{inodes}</td><td>{state}</td><td>{}</td></tr>",
             space.total,
+            usage.used,
             space.available,
             scrubbed(&volume.scrub(), node.seams.clock.wall_ms())
         );
@@ -86,8 +105,8 @@ fn page(node: &Node) -> String {
     let replicas = node.store.state().inventory.len();
     format!(
         "<p>node {}, rack {rack}, {replicas} replicas, {} streams</p>\n\
-         <table><tr><th>folder</th><th>bytes</th><th>stored</th>\
-         <th>available</th><th>state</th><th>verified</th></tr>\n\
+         <table><tr><th>folder</th><th>bytes</th><th>stored</th><th>disk used</th>\
+         <th>available</th><th>free inodes</th><th>state</th><th>verified</th></tr>\n\
          {rows}</table>",
         node.membership.uuid,
         node.active_streams()
@@ -113,6 +132,17 @@ mod tests {
         assert_eq!(health.details["failed_folders"][0], format!("{folder}: no answer for 30s"));
         let page = page(&node.node);
         assert!(page.contains(&folder) && page.contains("no answer for 30s"), "{page}");
+    }
+
+    #[tokio::test]
+    async fn readiness_needs_a_finished_start_and_a_directory_but_no_namenode() {
+        let (node, started) = (TestNode::start(1).await, Started::default());
+        let (pages, ready) = pages("a:1", &started, Arc::default());
+        assert!(!ready().healthy);
+        assert!(started.set(Arc::clone(&node.node)).is_ok());
+        assert_eq!((ready().healthy, (pages.health)().healthy), (true, false));
+        node.store.volumes()[0].give_up_silent(Duration::from_secs(30));
+        assert!(!ready().healthy);
     }
 
     #[test]

@@ -7,20 +7,22 @@ use std::sync::{Arc, OnceLock};
 
 use doldam_proto::id::{ClusterId, NodeId, NodeUuid};
 use doldam_runtime::Seams;
+use doldam_runtime::descriptors::{self, Budget};
 use doldam_runtime::http;
 use doldam_runtime::net::Listener;
 use doldam_runtime::planted::{Bug, is_planted};
 use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes, run_blocking};
-use tokio::sync::Semaphore;
 use tracing::{info, warn};
 
+use crate::blocks::format::layout::Layout;
 use crate::blocks::format::version_file::FolderIdentity;
 use crate::blocks::startup::{
-    Duplicate, Scan, judge_duplicate, open_folders, remove_duplicate, require_one, scan,
+    Duplicate, Scan, judge_duplicate, open_layouts, remove_duplicate, require_one, scan,
 };
 use crate::blocks::store::BlockStore;
 use crate::blocks::volume::{FolderError, Volume};
 use crate::config::{BadSetting, DatanodeConfig};
+use crate::descriptor_limits::DescriptorLimits;
 use crate::driver::Driver;
 use crate::engine::inventory::Inventory;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
@@ -28,11 +30,12 @@ use crate::incremental_block_report::PendingReports;
 use crate::metrics::Metrics;
 use crate::namenode_link::{LinkError, keep_link};
 use crate::node::{Membership, Node, Repairs};
-use crate::pages::pages;
+use crate::pages::{Started, pages};
 use crate::scrubber::scrub_folders;
 use crate::stream::buffers::BufferPool;
 use crate::stream::failure::chain;
 use crate::stream::listener::listen;
+use crate::stream::slots::StreamSlots;
 use crate::sync_worker::sync_late;
 use crate::volume_checker::watch_folders;
 
@@ -143,21 +146,33 @@ pub async fn run(
         Some(address) => Some(bind(&seams, address).await?),
         None => None,
     };
-    let (store, identity) = open_store(&config, &seams).await?;
     let (metrics, registry) = Metrics::new();
     let address = config.advertise.clone().unwrap_or_else(|| reachable(&local_addr));
+    let (started, http_addr) = (Started::default(), http.as_ref().map(|(_, bound)| bound.clone()));
+    // If the start fails, dropping the guard frees the port.
+    let http_guard = http.map(|(listener, _)| {
+        let (pages, readiness) = pages(&address, &started, registry);
+        http::serve_with_readiness(listener, pages, readiness, tasks).drop_guard()
+    });
+    let (store, identity) = open_store(&config, &seams).await?;
     let membership = Membership::new(identity.node, address);
     if let Some(cluster) = identity.cluster {
         membership.join(cluster, &seams, config.forwarding_deadlines());
     }
-    let threads = match config.data_threads {
-        0 => std::thread::available_parallelism().map_or(1, usize::from),
-        threads => threads,
-    };
-    let runtimes = DataRuntimes::start(tasks, "data", threads, BLOCKING_THREADS)
+    let limits = DescriptorLimits::new(&config, Budget::of_server());
+    store.limit_handle_cache(limits.cached_replicas);
+    if limits.connections < config.connections_max {
+        let open_files_max = descriptors::limit();
+        info!(
+            open_files_max,
+            limits.connections, "the limit on open files reduces connections_max"
+        );
+    }
+    let runtimes = DataRuntimes::start(tasks, "data", config.thread_count(), BLOCKING_THREADS)
         .map_err(|source| DatanodeError::Threads { source })?;
     let node = Arc::new(Node {
-        streams: Arc::new(Semaphore::new(config.streams_max)),
+        limits,
+        streams: StreamSlots::new(&config),
         config,
         seams,
         store,
@@ -172,11 +187,12 @@ pub async fn run(
     let handle = DatanodeHandle {
         node: Arc::clone(&node),
         local_addr,
-        http_addr: http.as_ref().map(|(_, address)| address.clone()),
+        http_addr,
         failure: Arc::clone(&failure),
     };
-    if let Some((listener, _)) = http {
-        http::serve(listener, pages(&node, registry), tasks);
+    started.get_or_init(|| Arc::clone(&node));
+    if let Some(guard) = http_guard {
+        guard.disarm();
     }
     start_tasks(&node, listener, Arc::new(runtimes), tasks, failure);
     Ok(handle)
@@ -226,8 +242,10 @@ async fn open_store(
     seams: &Seams,
 ) -> Result<(Arc<BlockStore>, FolderIdentity), DatanodeError> {
     let failed = |(path, source)| DatanodeError::Folder { path, source };
-    let (dirs, reserve, opening) = (config.dirs.clone(), config.reserve_bytes.0, seams.clone());
-    let opened = in_thread(move || open_folders(&opening, &dirs, reserve)).await?;
+    let layouts: Vec<Layout> = config.dirs.iter().cloned().map(Layout::new).collect();
+    let (reserve, auto_format, opening) =
+        (config.reserve_bytes.0, config.auto_format, seams.clone());
+    let opened = in_thread(move || open_layouts(&opening, layouts, reserve, auto_format)).await?;
     let (volumes, identity) = opened.map_err(failed)?;
     for volume in &volumes {
         volume.small_log().set_segment_bytes(config.small_log_bytes.0 / 2);

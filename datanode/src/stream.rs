@@ -8,9 +8,10 @@
 //! * [`copy`]: sends a replica to other datanodes for re-replication.
 //! * [`failure`]: converts errors to what the peer is told.
 //! * [`buffers`]: reusable memory for all of these.
+//! * [`slots`]: limits that memory.
 //!
 //! One thread takes a frame from the socket to the next node, the hash and the page cache. Only the sync at the end of
-//! a block runs on another thread. No frame is queued, so memory is bounded by the number of streams.
+//! a block runs on another thread. No frame is queued, so memory is bounded by the number of slots.
 
 pub(crate) mod buffers;
 pub(crate) mod compose;
@@ -19,4 +20,5 @@ pub(crate) mod failure;
 pub(crate) mod listener;
 pub(crate) mod read;
 pub(crate) mod serve;
+pub(crate) mod slots;
 pub(crate) mod write;

@@ -16,7 +16,9 @@ use doldam_proto::digest::BlockTree;
 use doldam_proto::digest::block::BlockDigest;
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_runtime::Seams;
-use doldam_runtime::disk::{DirEntry, DirLock, Disk, DiskFile, OpenMode, RealDisk, Space};
+use doldam_runtime::disk::{
+    DirEntry, DirLock, Disk, DiskFile, Inodes, OpenMode, RealDisk, Space, Usage,
+};
 use parking_lot::{Condvar, Mutex};
 use tempfile::TempDir;
 
@@ -63,7 +65,7 @@ pub(crate) fn open_store(disk: Arc<dyn Disk>, dirs: &[&Path]) -> Arc<BlockStore>
 }
 
 fn store_over(disk: Arc<dyn Disk>, layouts: impl IntoIterator<Item = Layout>) -> Arc<BlockStore> {
-    let (volumes, _) = open_layouts(&Seams { disk, ..Seams::system() }, layouts, 0).unwrap();
+    let (volumes, _) = open_layouts(&Seams { disk, ..Seams::system() }, layouts, 0, true).unwrap();
     let (mut inventory, mut open) = (Inventory::new(), Vec::new());
     for volume in &volumes {
         let found = scan(volume).unwrap();
@@ -111,7 +113,10 @@ pub(crate) fn files(root: &Path) -> BTreeSet<String> {
             }
         }
     }
-    found.into_iter().filter(|name| !["VERSION", "LOCK"].contains(&name.as_str())).collect()
+    found
+        .into_iter()
+        .filter(|name| !["VERSION", "LOCK", "DIRECTORIES"].contains(&name.as_str()))
+        .collect()
 }
 
 /// Copies a folder as it is, files of two names as one file, like a disk that is looked at after a crash.
@@ -180,6 +185,8 @@ struct Shared {
     faults: Mutex<Vec<Fault>>,
     /// Bytes left on the disk, if it is bounded: shown as its space, and enforced.
     available: Mutex<Option<u64>>,
+    inodes: Mutex<Option<Inodes>>,
+    file_system_id: Mutex<Option<u64>>,
     syncs: AtomicU64,
     /// Where syncs wait.
     held: Mutex<Option<PathBuf>>,
@@ -201,6 +208,16 @@ impl FaultyDisk {
     /// Leaves `bytes` on the disk.
     pub(crate) fn set_available(&self, bytes: u64) {
         *self.shared.available.lock() = Some(bytes);
+    }
+
+    /// Leaves `available` of a million inodes on the disk.
+    pub(crate) fn set_free_inodes(&self, available: u64) {
+        *self.shared.inodes.lock() = Some(Inodes { total: 1_000_000, available });
+    }
+
+    /// Puts all directories on one file system.
+    pub(crate) fn set_file_system_id(&self, id: u64) {
+        *self.shared.file_system_id.lock() = Some(id);
     }
 
     /// Lets every sync of a file wait until [`release_syncs`](Self::release_syncs).
@@ -293,6 +310,15 @@ impl Disk for FaultyDisk {
             Some(available) => Ok(Space { total: 1 << 40, available }),
             None => RealDisk.space(path),
         }
+    }
+
+    fn usage(&self, path: &Path) -> io::Result<Usage> {
+        let (space, inodes) = (self.space(path)?, *self.shared.inodes.lock());
+        Ok(Usage { space, used: space.total - space.available, inodes })
+    }
+
+    fn file_system_id(&self, _path: &Path) -> io::Result<Option<u64>> {
+        Ok(*self.shared.file_system_id.lock())
     }
 
     fn file_bytes(&self, path: &Path) -> io::Result<Option<u64>> {

@@ -1,12 +1,13 @@
 //! `datanode`: runs a server that keeps blocks.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use doldam_datanode::DatanodeConfig;
+use doldam_datanode::{DatanodeConfig, prepare_directory};
 use doldam_runtime::tasks::BackgroundTasks;
 
 use crate::args::parse_address;
 use crate::error::{CommandError, CommandResult};
+use crate::exit_code::ExitCode;
 use crate::server::ready::ReadyRecord;
 use crate::server::{self, ServerArgs};
 use crate::session::Session;
@@ -20,11 +21,17 @@ use crate::signals::Signals;
 #[command(after_help = "\
 Examples:
   doldam datanode --dir /disk1 --dir /disk2 --listen 10.0.0.7:8030 --namenode 10.0.0.1:8020
-  doldam datanode --dir dn1 --listen 127.0.0.1:0 --namenode 127.0.0.1:8020 --rack /r1")]
+  doldam datanode --dir dn1 --listen 127.0.0.1:0 --namenode 127.0.0.1:8020 --rack /r1
+  doldam datanode --prepare-dir /disk2")]
 pub(crate) struct DatanodeArgs {
     /// Data folder, best one per disk; may be given several times.
     #[arg(long = "dir", env = "DOLDAM_DATANODE_DIRS", value_name = "DIR", value_delimiter = ',')]
     dirs: Vec<PathBuf>,
+
+    /// Mark an empty directory as a new or replacement disk, then exit. The datanode formats it at
+    /// its next start. Run this as the datanode's user, with the disk mounted.
+    #[arg(long, value_name = "DIR")]
+    prepare_dir: Option<PathBuf>,
 
     /// Where it serves blocks; port 0 takes any free one [default: 127.0.0.1:8030].
     #[arg(long, env = "DOLDAM_DATANODE_LISTEN", value_name = "HOST:PORT")]
@@ -54,6 +61,9 @@ pub(crate) struct DatanodeArgs {
 /// # Errors
 /// If it cannot start or had to stop.
 pub(crate) async fn run(session: &mut Session, args: DatanodeArgs) -> CommandResult {
+    if let Some(dir) = &args.prepare_dir {
+        return prepare(session, dir);
+    }
     let mut signals = Signals::listen()?;
     let config = configured(session, &args)?;
     let tasks = BackgroundTasks::default();
@@ -72,6 +82,22 @@ pub(crate) async fn run(session: &mut Session, args: DatanodeArgs) -> CommandRes
     })?;
     session.output.flush()?;
     server::serve(session, "datanode", &tasks, &mut signals).await
+}
+
+fn prepare(session: &Session, dir: &Path) -> CommandResult {
+    let is_prepared =
+        prepare_directory(&*session.seams.disk, dir).map_err(|cause| CommandError::Server {
+            what: format!("cannot prepare {}", dir.display()),
+            next_step: "check that the right disk is mounted and that this user can write to it"
+                .to_owned(),
+            source: Some(Box::new(cause)),
+        })?;
+    session.messages.note(&if is_prepared {
+        format!("{} will be formatted when its datanode starts", dir.display())
+    } else {
+        format!("{} is already a data directory; nothing was changed", dir.display())
+    });
+    Ok(ExitCode::Done)
 }
 
 fn configured(session: &Session, args: &DatanodeArgs) -> Result<DatanodeConfig, CommandError> {

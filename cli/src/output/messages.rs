@@ -4,11 +4,13 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use doldam_runtime::telemetry::LossyWriter;
 use serde::Serialize;
 
 use crate::args::{ColorChoice, GlobalArgs};
 use crate::error::{CommandError, ErrorRecord};
 use crate::output::progress::Progress;
+use crate::output::{Output, raw_stdout};
 
 /// Failures shown one by one; more are only counted, lest a cluster that is down fills the screen.
 const FAILURES_SHOWN_MAX: u64 = 50;
@@ -111,8 +113,7 @@ impl Messages {
     }
 
     fn line(&self, text: &str) {
-        // Nowhere to complain about a standard error that is closed.
-        self.progress.around(|| drop(writeln!(io::stderr(), "{text}")));
+        self.progress.around(|| drop(writeln!(LossyWriter::new(io::stderr()), "{text}")));
     }
 
     fn prefix(&self) -> String {
@@ -121,6 +122,19 @@ impl Messages {
 
     fn colors(&self) -> (&'static str, &'static str, &'static str) {
         if self.color { ("\u{1b}[1;31m", "\u{1b}[36m", "\u{1b}[0m") } else { ("", "", "") }
+    }
+}
+
+impl Output {
+    /// Drops and counts lines that cannot be written, as on standard error. A server's standard output often goes to
+    /// its log file, and a full log disk must not prevent a start.
+    ///
+    /// # Errors
+    /// If standard output is closed.
+    pub(crate) fn treat_as_log(&mut self) -> Result<(), CommandError> {
+        let stdout = raw_stdout().map_err(CommandError::Output)?;
+        self.writer = Box::new(io::BufWriter::new(LossyWriter::new(stdout)));
+        Ok(())
     }
 }
 

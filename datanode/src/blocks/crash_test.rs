@@ -321,7 +321,7 @@ fn layouts(root: &Path) -> Vec<Layout> {
 
 /// As a node starts, in one thread.
 fn start(disk: Arc<dyn Disk>, root: &Path) -> Result<Arc<BlockStore>, Refused> {
-    let (volumes, _) = open_layouts(&Seams { disk, ..Seams::system() }, layouts(root), 0)?;
+    let (volumes, _) = open_layouts(&Seams { disk, ..Seams::system() }, layouts(root), 0, true)?;
     let mut found = Vec::new();
     for volume in &volumes {
         if !volume.has_failed() {

@@ -15,6 +15,7 @@ use doldam_proto::limits::{BLOCK_BYTES_MAX, GROUP_BYTES};
 use doldam_runtime::Seams;
 use tracing::{info, warn};
 
+use super::directories::KnownDirectories;
 use super::format::layout::{FileKind, Layout, ReplicaName};
 use super::format::sidecar::sidecar_bytes;
 use super::format::version_file::FolderIdentity;
@@ -68,34 +69,39 @@ struct Entry {
 /// A data folder, and why it cannot be served.
 pub(crate) type Refused = (PathBuf, FolderError);
 
-/// Opens the data folders and makes them one node's, a new node's if all are empty.
-///
-/// A folder whose disk is broken is passed over and reported as failed; the others are served.
-///
-/// # Errors
-/// Names the first folder that cannot be served for another reason, or belongs to another node or
-/// cluster than those before it, or the first of all if all are broken.
+/// As [`open_layouts`], with the usual layout and automatic formatting.
+#[cfg(test)]
 pub(crate) fn open_folders(
     seams: &Seams,
     dirs: &[PathBuf],
     reserve_bytes: u64,
 ) -> Result<(Vec<Arc<Volume>>, FolderIdentity), Refused> {
-    open_layouts(seams, dirs.iter().cloned().map(Layout::new), reserve_bytes)
+    open_layouts(seams, dirs.iter().cloned().map(Layout::new), reserve_bytes, true)
 }
 
-/// As [`open_folders`], with the names in each folder given.
+/// Opens the data directories and assigns them to one datanode, a new one if all are empty.
+///
+/// A directory whose disk is broken or [missing](super::directories) is skipped and reported as failed.
 ///
 /// # Errors
-/// The same.
+/// Names the first directory that cannot be served for another reason or belongs to another datanode or cluster, or
+/// the first directory if all have failed.
 pub(crate) fn open_layouts(
     seams: &Seams,
     layouts: impl IntoIterator<Item = Layout>,
     reserve_bytes: u64,
+    auto_format: bool,
 ) -> Result<(Vec<Arc<Volume>>, FolderIdentity), Refused> {
+    let layouts: Vec<Layout> = layouts.into_iter().collect();
+    let known = KnownDirectories::read(&*seams.disk, &layouts);
     let mut opened = Vec::new();
     for (layout, index) in layouts.into_iter().zip(0..) {
         let disk = Arc::clone(&seams.disk);
         let (index, stand_in) = (VolumeIndex(index), Arc::clone(&disk));
+        if let Some(why) = known.why_missing(&*disk, &layout, auto_format) {
+            opened.push((Volume::missing(disk, layout, index, why), None));
+            continue;
+        }
         opened.push(match Volume::open(disk, layout.clone(), index, reserve_bytes) {
             Ok(volume) => volume,
             Err(cause) if cause.is_broken_disk() => {
@@ -136,6 +142,7 @@ pub(crate) fn open_layouts(
         }
         volumes.push(Arc::new(volume));
     }
+    known.record(&volumes);
     require_one(&volumes)?;
     Ok((volumes, identity))
 }

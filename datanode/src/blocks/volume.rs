@@ -1,6 +1,7 @@
 //! One data folder: its identity, its space, its health.
 
 pub(crate) mod failure;
+mod file_system;
 
 use std::io;
 use std::path::Path;
@@ -10,12 +11,14 @@ use std::time::Duration;
 
 use doldam_proto::id::{ClusterId, NodeUuid};
 use doldam_runtime::disk::{
-    DirLock, Disk, OpenMode, Space, create_dir_durably, read_file_bounded, write_file_durably,
+    DirLock, Disk, OpenMode, Space, Usage, create_dir_durably, read_file_bounded,
+    write_file_durably,
 };
 use doldam_runtime::recent::RecentTime;
 use parking_lot::Mutex;
 use tracing::error;
 
+use self::file_system::fits_replica;
 use super::format::layout::Layout;
 use super::format::sidecar::sidecar_bytes;
 use super::format::version_file::{FolderIdentity, VERSION_FILE_BYTES, VersionFileError};
@@ -48,7 +51,10 @@ pub enum FolderError {
     #[error(transparent)]
     Version(#[from] VersionFileError),
     /// It holds replicas of nobody knows whom.
-    #[error("the folder holds replicas but no VERSION file; restore that file or empty the folder")]
+    #[error(
+        "the directory has replicas but no VERSION file; copy that file from another data directory of this \
+         datanode, or start the datanode without this directory"
+    )]
     NoVersion,
     /// It is another node's.
     #[error("the folder belongs to datanode {found}, the others to {expected}")]
@@ -107,6 +113,7 @@ pub(crate) struct Volume {
     layout: Layout,
     disk: Arc<dyn Disk>,
     reserve_bytes: u64,
+    file_system_id: Option<u64>,
     /// Promised to writers and not written yet.
     promised_bytes: Mutex<u64>,
     writers: AtomicU64,
@@ -116,7 +123,7 @@ pub(crate) struct Volume {
     /// Times it was looked at without traffic.
     checks: AtomicU64,
     /// Of its disk, as seen last.
-    seen_space: Mutex<Space>,
+    seen_usage: Mutex<Usage>,
     small_log: Wal,
     /// Held while a large file is removed.
     removing: Mutex<()>,
@@ -143,7 +150,13 @@ impl Volume {
             _ => FolderError::Io { during: "locking the folder", source },
         })?;
         let identity = read_identity(&*disk, &layout)?;
-        let volume = Self { _lock: Some(lock), ..Self::of(disk, layout, index, reserve_bytes) };
+        let file_system_id =
+            disk.file_system_id(root).map_err(FolderError::io("identifying its file system"))?;
+        let volume = Self {
+            file_system_id,
+            _lock: Some(lock),
+            ..Self::of(disk, layout, index, reserve_bytes)
+        };
         volume.space(); // So that it is known before anybody looks again.
         Ok((volume, identity))
     }
@@ -161,18 +174,33 @@ impl Volume {
         volume
     }
 
+    /// As [`broken`](Self::broken), for a directory whose disk is not mounted.
+    pub(crate) fn missing(
+        disk: Arc<dyn Disk>,
+        layout: Layout,
+        index: VolumeIndex,
+        why: String,
+    ) -> Self {
+        error!(folder = %layout.root().display(), why, "skipping a data directory");
+        let volume = Self::of(disk, layout, index, 0);
+        *volume.failure.lock() = Some(Failure { why, silent: false });
+        volume
+    }
+
     fn of(disk: Arc<dyn Disk>, layout: Layout, index: VolumeIndex, reserve_bytes: u64) -> Self {
+        let unknown = Usage { space: Space { total: 0, available: 0 }, used: 0, inodes: None };
         Self {
             index,
             layout,
             disk,
             reserve_bytes,
+            file_system_id: None,
             promised_bytes: Mutex::new(0),
             writers: AtomicU64::new(0),
             recent_publish: RecentTime::default(),
             scrub: Mutex::default(),
             checks: AtomicU64::new(0),
-            seen_space: Mutex::new(Space { total: 0, available: 0 }),
+            seen_usage: Mutex::new(unknown),
             small_log: Wal::default(),
             removing: Mutex::default(),
             failure: Mutex::new(None),
@@ -230,8 +258,8 @@ impl Volume {
     /// Size of the disk, and what new blocks may still take of it; nothing of a failed folder. Asks the disk.
     pub(crate) fn space(&self) -> Space {
         if !self.has_failed() {
-            match self.disk.space(self.layout.root()) {
-                Ok(space) => *self.seen_space.lock() = space,
+            match self.disk.usage(self.layout.root()) {
+                Ok(usage) => *self.seen_usage.lock() = usage,
                 Err(cause) => self.fail("asking for its space", &cause),
             }
         }
@@ -241,11 +269,23 @@ impl Volume {
     /// The same as seen last, without asking the disk, which may hang.
     pub(crate) fn seen_space(&self) -> Space {
         let promised = *self.promised_bytes.lock();
-        self.space_beside(promised)
+        let space = self.space_beside(promised);
+        if self.lacks_inodes() { Space { available: 0, ..space } } else { space }
+    }
+
+    /// Usage of the whole file system, as seen last.
+    pub(crate) fn seen_usage(&self) -> Usage {
+        *self.seen_usage.lock()
+    }
+
+    /// Whether the file system has too few free inodes for a new block.
+    pub(crate) fn lacks_inodes(&self) -> bool {
+        let writers = self.writers.load(Ordering::Relaxed);
+        self.seen_usage().inodes.is_some_and(|inodes| !fits_replica(inodes, writers))
     }
 
     fn space_beside(&self, promised: u64) -> Space {
-        let space = *self.seen_space.lock();
+        let space = self.seen_usage().space;
         let reserve = self.reserve_bytes.min(space.total / 100 * RESERVE_PERCENT_MAX);
         let kept = reserve.saturating_add(promised);
         let available = if self.has_failed() { 0 } else { space.available.saturating_sub(kept) };
@@ -436,7 +476,11 @@ impl Drop for Reservation {
     }
 }
 
-fn read_identity(disk: &dyn Disk, layout: &Layout) -> Result<Option<FolderIdentity>, FolderError> {
+/// Reads whose directory it is. Returns `None` if it is empty or does not exist.
+pub(super) fn read_identity(
+    disk: &dyn Disk,
+    layout: &Layout,
+) -> Result<Option<FolderIdentity>, FolderError> {
     match read_file_bounded(disk, &layout.version_file(), 16 * VERSION_FILE_BYTES as u64) {
         Ok(bytes) => Ok(Some(FolderIdentity::decode(&bytes)?)),
         Err(cause) if cause.kind() == io::ErrorKind::InvalidData => {

@@ -229,6 +229,11 @@ impl<F, S> OpenBlocks<F, S> {
         self.open.range(all_of(block)).map(|(key, file)| (*key, file))
     }
 
+    /// Number of open blocks, with or without a writer.
+    pub(crate) fn count(&self) -> usize {
+        self.open.len()
+    }
+
     /// All that is open, in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (ReplicaKey, &F)> {
         self.open.iter().map(|(key, file)| (*key, file))

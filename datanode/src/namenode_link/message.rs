@@ -1,11 +1,14 @@
 //! What a heartbeat says.
 
+use std::sync::Arc;
+
 use doldam_proto::limits::TEXT_BYTES_MAX;
 use doldam_proto::wire;
 use doldam_proto::wire::replica_event::Kind;
 use tracing::trace;
 
 use super::Registration;
+use crate::blocks::volume::Volume;
 use crate::engine::orders::Answer;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::ReplicaKey;
@@ -37,7 +40,7 @@ pub(crate) fn compose(
         quarantined,
         left_open,
         withdrawn,
-        folders: volumes.iter().map(gauges).collect(),
+        folders: volumes.iter().zip(node.store.volumes()).map(gauges).collect(),
     });
     trace!(sequence, replicas, events = bundle.events.len(), "heartbeat");
     // What was ordered by an earlier run ends while there is no stream, too, and the present one has other orders with
@@ -73,8 +76,8 @@ pub(crate) fn compose(
 }
 
 fn volumes(node: &Node) -> Vec<wire::VolumeStatus> {
-    let of = |volume: &std::sync::Arc<crate::blocks::volume::Volume>| {
-        let (space, scrub) = (volume.seen_space(), volume.scrub());
+    let of = |volume: &Arc<Volume>| {
+        let (space, scrub) = (node.store.reported_space(volume), volume.scrub());
         let mut failure = volume.failure().unwrap_or_default();
         failure.truncate(failure.floor_char_boundary(TEXT_BYTES_MAX));
         wire::VolumeStatus {
@@ -92,8 +95,11 @@ fn volumes(node: &Node) -> Vec<wire::VolumeStatus> {
     node.store.volumes().iter().map(of).collect()
 }
 
-fn gauges(volume: &wire::VolumeStatus) -> FolderGauges {
+fn gauges((volume, directory): (&wire::VolumeStatus, &Arc<Volume>)) -> FolderGauges {
+    let usage = directory.seen_usage();
     FolderGauges {
+        disk_used: usage.used,
+        free_inodes: usage.inodes.map(|inodes| inodes.available),
         path: volume.path.clone(),
         available: volume.available,
         stored: volume.used,

@@ -163,7 +163,7 @@ async fn a_pass_takes_as_long_as_its_rate_says_and_its_place_is_saved_once_a_min
 #[tokio::test(start_paused = true)]
 async fn while_a_client_is_served_a_replica_takes_four_times_as_long() {
     let node = slow_node().await;
-    let client = Arc::clone(&node.node.streams).try_acquire_owned().unwrap();
+    let client = node.node.streams.enter();
     let scrubbing = scrub_folders(Arc::clone(&node.node));
     let running = doldam_runtime::tasks::spawn_detached("scrubber", scrubbing);
     let started = tokio::time::Instant::now();

@@ -26,15 +26,15 @@ impl BufferPool {
     /// emptied, so that filling it again up to the same size costs no zeroing.
     pub(crate) fn take(&self) -> PooledBuffer {
         let buffer = self.idle.lock().pop().unwrap_or_default();
-        PooledBuffer { buffer, pool: self.clone() }
+        PooledBuffer { buffer, pool: Some(self.clone()) }
     }
 }
 
-/// A buffer on loan.
-#[derive(Debug)]
+/// A buffer on loan. The default one is empty and belongs to no pool.
+#[derive(Debug, Default)]
 pub(crate) struct PooledBuffer {
     buffer: BytesMut,
-    pool: BufferPool,
+    pool: Option<BufferPool>,
 }
 
 impl Deref for PooledBuffer {
@@ -53,11 +53,12 @@ impl DerefMut for PooledBuffer {
 
 impl Drop for PooledBuffer {
     fn drop(&mut self) {
+        let Some(pool) = &self.pool else { return };
         let buffer = std::mem::take(&mut self.buffer);
         if buffer.capacity() > KEPT_BYTES_MAX {
             return;
         }
-        let mut idle = self.pool.idle.lock();
+        let mut idle = pool.idle.lock();
         if idle.len() < IDLE_MAX {
             // The largest are taken first: they need not grow.
             let place = idle.partition_point(|kept| kept.capacity() < buffer.capacity());

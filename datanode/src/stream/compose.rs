@@ -93,6 +93,7 @@ async fn compose(
     let Some(here) = node.membership.node_id() else {
         return Err(Failure::here(Code::Busy, "not registered with a namenode yet").into());
     };
+    let _slot = node.streams.for_compose().await?;
     tell(connection, 0).await?;
     let made = match clone_replica(node, connection, &request, key).await? {
         Some(made) => made,

@@ -39,13 +39,8 @@ pub(crate) async fn copy_replica(
     trace: &TraceId,
 ) -> Result<(), Failure> {
     let key = ReplicaKey { block: order.block, generation: order.generation };
-    let Ok(_permit) = Arc::clone(&node.streams).try_acquire_owned() else {
-        let limit = node.config.streams_max;
-        return Err(Failure::here(
-            Code::Busy,
-            format!("{limit} blocks are written and read already"),
-        ));
-    };
+    // It needs no slot: `copies_max` bounds the copies, and they must not wait behind clients.
+    let _stream = node.streams.enter();
     let _repair = node.repairs.send();
     let started = node.seams.clock.now();
     let length = order.length;

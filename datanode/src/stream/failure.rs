@@ -8,6 +8,7 @@ use doldam_proto::limits::TEXT_BYTES_MAX;
 use doldam_proto::node::NodeAddress;
 use doldam_proto::wire;
 use doldam_runtime::connection::StreamError;
+use doldam_runtime::descriptors::is_exhausted;
 
 use crate::blocks::StoreError;
 use crate::engine::receive::ReceiveError;
@@ -38,12 +39,25 @@ impl Failure {
         Self { code: Code::Downstream, message: message.into(), elsewhere }
     }
 
+    /// The connection to the next datanode could not be opened.
+    pub(crate) fn cannot_connect(next: &NodeAddress, cause: &StreamError) -> Self {
+        if cause.is_out_of_descriptors() {
+            Self::here(Code::Busy, chain(cause))
+        } else {
+            Self::downstream(next, chain(cause))
+        }
+    }
+
     /// The next datanode says that something failed, there or further down.
     pub(crate) fn reported_by(next: &NodeAddress, failure: wire::BlockFailure) -> Self {
         let elsewhere = match failure.node_id {
             0 => (next.id.0, next.address.clone()),
             id => (id, shortened(failure.address.clone())),
         };
+        // A registered datanode that is busy has not failed: the client waits for it.
+        if failure.code() == Code::Busy && failure.node_id != 0 {
+            return Self { code: Code::Busy, message: failure.message, elsewhere: Some(elsewhere) };
+        }
         let message = match failure.code() {
             // It has the story already.
             Code::Downstream => failure.message,
@@ -87,7 +101,9 @@ impl From<StoreError> for Failure {
             StoreError::OtherBytes { .. } => Code::Checksum,
             StoreError::Exists { .. } => Code::Exists,
             StoreError::BeingWritten { .. } => Code::Busy,
+            StoreError::Disk { source, .. } if is_exhausted(source) => Code::Busy,
             StoreError::Quarantined { .. } | StoreError::Damaged { .. } => Code::Corrupt,
+            StoreError::NoInodes { .. } => Code::NoSpace,
             StoreError::NoSpace { .. } | StoreError::Disk { .. } if error.is_full() => {
                 Code::NoSpace
             }

@@ -7,20 +7,25 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_proto::frame::handshake;
+use bytes::BytesMut;
+use doldam_proto::frame::{codec, handshake};
 use doldam_proto::id::ClusterId;
+use doldam_runtime::admission::{Admitted, ConnectionLimit};
 use doldam_runtime::connection::BlockConnection;
 use doldam_runtime::net::{Incoming, Listener};
 use doldam_runtime::tasks::DataRuntimes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
-use super::failure::chain;
-use super::serve::serve;
+use super::failure::{Code, chain};
+use super::serve::{evict, serve, too_many_connections};
+use crate::metrics::Operation;
 use crate::node::Node;
 
 /// Pause after the system refused a connection (no file handles), which it will do again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Shortest time between two warnings about the connection limit.
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Accepts connections until the server stops, from when the node belongs to a cluster: before,
 /// nobody can be told from a stranger. Callers wait in the system's queue meanwhile.
@@ -36,7 +41,8 @@ pub(crate) async fn listen(
         () = stopping.cancelled() => return Ok(()),
     };
     let greeting = handshake::encode(cluster);
-    let permits = Arc::new(Semaphore::new(node.config.connections_max));
+    let limit = ConnectionLimit::new(node.limits.connections);
+    let mut warned_at: Option<Instant> = None;
     loop {
         let accepted = tokio::select! {
             biased;
@@ -51,24 +57,33 @@ pub(crate) async fn listen(
                 continue;
             }
         };
-        match Arc::clone(&permits).try_acquire_owned() {
-            Ok(permit) => {
-                if let Err(cause) = incoming.greet(&greeting) {
-                    debug!(peer = incoming.peer(), %cause, "who connected is gone");
-                    continue;
-                }
-                let node = Arc::clone(&node);
-                let start = move || start(node, cluster, incoming, permit);
-                runtimes.spawn_on_next("block stream", start);
-            }
-            Err(_none_left) => {
+        let Some(admitted) = limit.try_admit() else {
+            if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+                warned_at = Some(Instant::now());
                 warn!(
-                    peer = incoming.peer(),
-                    limit = node.config.connections_max,
-                    "too many connections; closed one"
+                    limit = node.limits.connections,
+                    "clients are waiting for connections; raise connections_max or the limit on open files"
                 );
             }
+            respond_busy(&node, &greeting, incoming);
+            continue;
+        };
+        if let Err(cause) = incoming.greet(&greeting) {
+            debug!(peer = incoming.peer(), %cause, "who connected is gone");
+            continue;
         }
+        let node = Arc::clone(&node);
+        runtimes.spawn_on_next("block stream", move || start(node, cluster, incoming, admitted));
+    }
+}
+
+/// Closes a connection beyond the limit with "busy", so that its client waits instead of excluding this datanode.
+fn respond_busy(node: &Node, greeting: &[u8], mut incoming: Box<dyn Incoming>) {
+    node.metrics.request(Operation::Unknown, Some(Code::Busy));
+    let mut bytes = BytesMut::from(greeting);
+    if codec::encode_message(&too_many_connections(node), &mut bytes).is_ok() {
+        // The connection is closed whether or not the peer receives this.
+        _ = incoming.greet(&bytes);
     }
 }
 
@@ -76,7 +91,7 @@ async fn start(
     node: Arc<Node>,
     cluster: ClusterId,
     incoming: Box<dyn Incoming>,
-    _permit: OwnedSemaphorePermit,
+    admitted: Admitted,
 ) {
     let peer = incoming.peer();
     let stream = match incoming.register() {
@@ -84,14 +99,21 @@ async fn start(
         Err(cause) => return warn!(peer, %cause, "cannot serve a connection"),
     };
     let deadlines = node.config.serving_deadlines();
-    let accepted = tokio::select! {
+    let mut connection = BlockConnection::greeted(stream, &peer, cluster, deadlines);
+    // A writer sends its handshake with its first frame, so a shorter timeout would close slow writers.
+    let greeted = tokio::select! {
         biased;
         () = node.stopping.cancelled() => return,
-        accepted = BlockConnection::accept_greeted(stream, &peer, cluster, deadlines) => accepted,
+        greeted = timeout(deadlines.progress, connection.recv_greeting()) => greeted,
+        () = admitted.evicted() => return evict(&node, connection).await,
     };
-    match accepted {
-        Ok(connection) => serve(&node, connection).await,
-        Err(refusal) => debug!(peer, refusal = chain(&refusal), "no block stream"),
+    match greeted {
+        Ok(Ok(())) => serve(&node, connection, &admitted).await,
+        Ok(Err(refusal)) => {
+            debug!(peer, refusal = chain(&refusal), "no block stream");
+            connection.reject(&refusal).await;
+        }
+        Err(_elapsed) => debug!(peer, "closed a connection that sent no handshake"),
     }
 }
 

@@ -32,6 +32,8 @@ use doldam_runtime::tasks::run_blocking;
 struct Range {
     start: u64,
     end: u64,
+    /// Most bytes in one frame.
+    frame_bytes: u64,
 }
 
 /// How a read ended after its first byte was sent.
@@ -64,7 +66,8 @@ pub(crate) async fn serve_read(
 ) -> After {
     let key = ReplicaKey { block: request.id, generation: request.generation };
     let started = node.seams.clock.now();
-    let prepared = match prepare_anywhere(node, key, request).await {
+    let slot = node.streams.for_read();
+    let prepared = match prepare_anywhere(node, key, request, slot.is_some()).await {
         Ok(prepared) => prepared,
         Err(failure) => {
             node.metrics.request(Operation::Read, Some(failure.code));
@@ -99,13 +102,14 @@ async fn prepare_anywhere(
     node: &Arc<Node>,
     key: ReplicaKey,
     request: ReadBlock,
+    has_slot: bool,
 ) -> Result<Prepared, Failure> {
     let readable = open(node, key, &request)?;
     if readable.is_known() {
-        return prepare(node, readable, &request);
+        return prepare(node, readable, &request, has_slot);
     }
     let node = Arc::clone(node);
-    let prepared = run_blocking(move || prepare(&node, readable, &request)).await;
+    let prepared = run_blocking(move || prepare(&node, readable, &request, has_slot)).await;
     prepared.map_err(|_panicked| Failure::here(Code::Disk, "reading an open block failed"))?
 }
 
@@ -118,7 +122,12 @@ fn open(node: &Node, key: ReplicaKey, request: &ReadBlock) -> Result<Readable, S
 
 /// Reads the proof and the first bytes. Nothing was sent yet, so whatever is wrong can be said
 /// plainly.
-fn prepare(node: &Node, readable: Readable, request: &ReadBlock) -> Result<Prepared, Failure> {
+fn prepare(
+    node: &Node,
+    readable: Readable,
+    request: &ReadBlock,
+    has_slot: bool,
+) -> Result<Prepared, Failure> {
     let block_length = request.block_length.unwrap_or_else(|| readable.length());
     let asked = request.offset + request.length;
     if asked > block_length {
@@ -127,8 +136,12 @@ fn prepare(node: &Node, readable: Readable, request: &ReadBlock) -> Result<Prepa
     }
     let start = request.offset / GROUP_BYTES * GROUP_BYTES;
     let end = asked.next_multiple_of(GROUP_BYTES).min(block_length);
-    let range = Range { start, end };
-    let mut buffer = node.buffers.take();
+    let (frame_bytes, mut buffer) = if has_slot {
+        (FRAME_PAYLOAD_BYTES as u64, node.buffers.take())
+    } else {
+        (GROUP_BYTES, PooledBuffer::default())
+    };
+    let range = Range { start, end, frame_bytes };
     let groups = (start / GROUP_BYTES) as usize..groups_of(end);
     let read = readable.proof(block_length, groups).and_then(|proof| {
         if request.values_only {
@@ -187,7 +200,7 @@ fn read_frame(
     range: Range,
     buffer: &mut BytesMut,
 ) -> Result<[u8; HEADER_BYTES], StoreError> {
-    let count = (range.end - offset).min(FRAME_PAYLOAD_BYTES as u64) as usize;
+    let count = (range.end - offset).min(range.frame_bytes) as usize;
     // Zeroed only where the buffer grows: what it holds from the frame before is overwritten.
     buffer.resize(count, 0);
     let read = readable.data().read_exact_at(buffer, offset);

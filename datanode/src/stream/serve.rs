@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use doldam_proto::convert::block_stream::{BlockOperation, BlockRequest};
 use doldam_proto::wire;
+use doldam_runtime::admission::Admitted;
 use doldam_runtime::connection::BlockConnection;
 use doldam_runtime::telemetry::{TraceId, request_span};
 use tracing::{Instrument, debug};
@@ -28,13 +29,15 @@ pub(crate) enum After {
 
 /// Serves the requests of one connection. Between two of them it ends at once when the server
 /// stops; one that was begun is finished.
-pub(crate) async fn serve(node: &Arc<Node>, mut connection: BlockConnection) {
+pub(crate) async fn serve(node: &Arc<Node>, mut connection: BlockConnection, admitted: &Admitted) {
     loop {
         let received = tokio::select! {
             biased;
             () = node.stopping.cancelled() => return,
             received = connection.recv_request::<wire::BlockRequest>() => received,
+            () = admitted.evicted() => return evict(node, connection).await,
         };
+        let _request = admitted.activity().begin_request();
         let request = match received {
             Ok(Some(request)) => request,
             Ok(None) => return,
@@ -56,6 +59,20 @@ pub(crate) async fn serve(node: &Arc<Node>, mut connection: BlockConnection) {
             After::Linger => return connection.linger().await,
         }
     }
+}
+
+/// The response to a connection that is closed because of the connection limit.
+pub(crate) fn too_many_connections(node: &Node) -> wire::BlockResponse {
+    let message = format!("{} connections are already open", node.limits.connections);
+    let failure = Failure::here(Code::Busy, message).to_wire(&node.membership);
+    wire::BlockResponse { kind: Some(wire::block_response::Kind::Failure(failure)) }
+}
+
+/// Closes an idle connection to admit another. If a request is in transit, its sender reads "busy" and retries.
+pub(crate) async fn evict(node: &Node, mut connection: BlockConnection) {
+    debug!(peer = connection.peer(), "closing an idle connection to admit another");
+    // The connection is closed whether or not the peer receives this.
+    _ = connection.send_message(&too_many_connections(node)).await;
 }
 
 /// What is asked, for logs and traces.
@@ -86,24 +103,15 @@ async fn serve_request(
         BlockOperation::Read(_) => Operation::Read,
         BlockOperation::Compose(_) => Operation::Compose,
     };
-    let permit = if node.stopping.is_cancelled() {
-        Err(Failure::here(Code::Stopping, "the datanode is stopping"))
-    } else {
-        Arc::clone(&node.streams).try_acquire_owned().map_err(|_none_left| {
-            let limit = node.config.streams_max;
-            Failure::here(Code::Busy, format!("{limit} blocks are written and read already"))
-        })
-    };
-    let _permit = match permit {
-        Ok(permit) => permit,
-        Err(failure) => {
-            node.metrics.request(operation, Some(failure.code));
-            return match operation {
-                Operation::Read => refuse_read(node, connection, &failure).await,
-                _ => refuse(node, connection, &failure).await,
-            };
-        }
-    };
+    if node.stopping.is_cancelled() {
+        let failure = Failure::here(Code::Stopping, "the datanode is stopping");
+        node.metrics.request(operation, Some(failure.code));
+        return match operation {
+            Operation::Read => refuse_read(node, connection, &failure).await,
+            _ => refuse(node, connection, &failure).await,
+        };
+    }
+    let _stream = node.streams.enter();
     let repair = match &request.operation {
         BlockOperation::Write(write) if write.repair.is_some() => Some(node.repairs.receive()),
         _ => None,

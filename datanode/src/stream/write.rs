@@ -30,6 +30,7 @@ use doldam_runtime::pool::PooledConnection;
 use doldam_runtime::tasks::run_blocking;
 use doldam_runtime::telemetry::TraceId;
 use futures::future::try_join;
+use tokio::time::Instant;
 use tracing::{debug, info};
 
 use self::ack::AckTracker;
@@ -38,6 +39,7 @@ use self::forward::Timeouts;
 use self::pipeline_recovery::{Begun, begin, open_next};
 use super::failure::{Code, Failure, chain};
 use super::serve::{After, refuse};
+use super::slots::Slot;
 use crate::blocks::StoreError;
 use crate::blocks::write::open::OpenFile;
 use crate::blocks::write::partial::PartialReplica;
@@ -124,6 +126,10 @@ async fn receive_block(
     let Some(here) = node.membership.node_id() else {
         return Err(Failure::here(Code::Busy, "not registered with a namenode yet").into());
     };
+    if request.resume.is_none() {
+        check_open_files(node)?;
+    }
+    let downstream = request.downstream.len();
     let ordered = request
         .repair
         .map(|expected| Ordered { length: expected.length, value: expected.chaining_value });
@@ -147,7 +153,7 @@ async fn receive_block(
 
     let begun = Begun { partial, receiver };
     let (stored, receipts) =
-        receive_frames(node, connection, begun, next.as_mut(), (here, sync)).await?;
+        receive_frames(node, connection, begun, next.as_mut(), (here, sync, downstream)).await?;
     if let Some(next) = next {
         next.connection.put_back();
     }
@@ -166,6 +172,17 @@ async fn receive_block(
     Ok(stored.length)
 }
 
+/// Refuses a new block while open blocks and streams use all descriptors that are meant for them. Existing blocks can
+/// still be resumed and closed, which frees descriptors.
+fn check_open_files(node: &Node) -> Result<(), Failure> {
+    let (open, limit) = (node.store.state().open.count(), node.limits.open_files);
+    if open + node.active_streams() <= limit {
+        return Ok(());
+    }
+    let message = format!("{open} blocks are open; raise the datanode's limit on open files");
+    Err(Failure::here(Code::Busy, message))
+}
+
 /// The source of a repair copy sends what is behind it.
 async fn say_what_is_here(connection: &mut BlockConnection, here: u64) -> Result<(), StreamError> {
     let progress = wire::WriteProgress { received: here, ..wire::WriteProgress::default() };
@@ -179,7 +196,7 @@ async fn receive_frames(
     connection: &mut BlockConnection,
     Begun { partial, receiver }: Begun,
     next: Option<&mut Next>,
-    (here, sync): (NodeId, bool),
+    (here, sync, downstream): (NodeId, bool, usize),
 ) -> Result<(Stored, Vec<wire::ReplicaReceipt>), Stop> {
     let (key, fenced) = (partial.key(), partial.fenced());
     let tracker = AckTracker::new(receiver.length(), next.as_ref().map(|next| next.has));
@@ -187,11 +204,12 @@ async fn receive_frames(
     let acknowledging = tracker.acknowledge(writer, here.0);
     let storing = async {
         let Some(Next { address, connection, timeouts, has }) = next else {
-            let incoming = Incoming { node, tracker: &tracker, next: None };
+            let incoming = Incoming { node, tracker: &tracker, downstream, next: None };
             return Ok((incoming.store(reader, receiver, partial, sync).await?, Vec::new()));
         };
         let (answers, frames) = connection.halves();
-        let mut incoming = Incoming { node, tracker: &tracker, next: Some((&*address, frames)) };
+        let mut incoming =
+            Incoming { node, tracker: &tracker, downstream, next: Some((&*address, frames)) };
         let storing = async {
             incoming.feed(&partial, &receiver, *has).await?;
             incoming.store(reader, receiver, partial, sync).await
@@ -248,10 +266,20 @@ async fn side_by_side<T>(
 struct Incoming<'a> {
     node: &'a Arc<Node>,
     tracker: &'a AckTracker,
+    /// Datanodes after this one in the pipeline.
+    downstream: usize,
     next: Option<(&'a NodeAddress, &'a mut ConnectionWriter)>,
 }
 
-impl Incoming<'_> {
+impl<'a> Incoming<'a> {
+    /// Waits for the right to hold a frame in memory.
+    async fn slot(&mut self) -> Result<Slot<'a>, Failure> {
+        let started = Instant::now();
+        let slot = self.node.streams.for_write(self.downstream).await;
+        self.tracker.queued(started.elapsed());
+        slot
+    }
+
     /// Sends the next node what is here of the block behind the `has` bytes that are there: all or nothing.
     async fn feed(
         &mut self,
@@ -259,10 +287,11 @@ impl Incoming<'_> {
         receiver: &BlockReceiver,
         has: u64,
     ) -> Result<(), Stop> {
-        let Some((next, writer)) = &mut self.next else { return Ok(()) };
         if has == receiver.length() {
             return Ok(());
         }
+        let _slot = self.slot().await?;
+        let Some((next, writer)) = &mut self.next else { return Ok(()) };
         let source = Source {
             key: partial.key(),
             file: partial.file(),
@@ -280,10 +309,11 @@ impl Incoming<'_> {
         mut partial: PartialReplica,
         sync: bool,
     ) -> Result<Stored, Stop> {
-        let mut buffer = self.node.buffers.take();
         let digest = loop {
             let header = reader.recv_frame_header().await.map_err(Stop::SenderGone)?;
             receiver.check_header(&header)?;
+            let slot = self.slot().await?;
+            let mut buffer = self.node.buffers.take();
             // Header and body stand together in the buffer, as they are forwarded.
             buffer.clear();
             buffer.extend_from_slice(&header.encode());
@@ -304,6 +334,7 @@ impl Incoming<'_> {
                 Ok::<_, Stop>(verified.finished)
             };
             let finished = self.forward_then(&buffer, &header, (before, end), store).await?;
+            drop((buffer, slot)); // Other streams use them while this one syncs or waits for its sender.
             self.node.metrics.received(end - before);
             self.tracker.written(end);
             if header.sync {
@@ -318,7 +349,6 @@ impl Incoming<'_> {
                 throttle_repair(self.node, end - before, took).await;
             }
         };
-        drop(buffer); // It may serve another stream while this block is synced.
         let length = receiver.length();
         let node = Arc::clone(self.node);
         // The one thing that waits for the disk: this thread goes on serving others meanwhile.

@@ -21,21 +21,23 @@ use doldam_proto::wire::block_response::Kind;
 use doldam_runtime::Seams;
 use doldam_runtime::config::HumanDuration;
 use doldam_runtime::connection::{BlockConnection, Deadlines, StreamError};
+use doldam_runtime::descriptors::Budget;
 use doldam_runtime::net::{Net, RealNet};
 use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes};
 use prost::Message;
 use tempfile::TempDir;
-use tokio::sync::Semaphore;
 
 use super::{FaultyDisk, open_store, tree_of};
 use crate::blocks::format::version_file::FolderIdentity;
 use crate::blocks::store::BlockStore;
 use crate::config::DatanodeConfig;
+use crate::descriptor_limits::DescriptorLimits;
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Metrics;
 use crate::node::{Membership, Node, Repairs};
 use crate::stream::buffers::BufferPool;
 use crate::stream::listener::listen;
+use crate::stream::slots::StreamSlots;
 
 /// The cluster of all test nodes.
 pub(crate) const CLUSTER: ClusterId = ClusterId([0xcc; 16]);
@@ -84,7 +86,8 @@ impl TestNode {
         membership.join(CLUSTER, &seams, config.forwarding_deadlines());
         membership.register(NodeId(id));
         let node = Arc::new(Node {
-            streams: Arc::new(Semaphore::new(config.streams_max)),
+            limits: DescriptorLimits::new(&config, Budget::of_server()),
+            streams: StreamSlots::new(&config),
             config,
             seams,
             store: Arc::clone(&store),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use doldam_proto::id::NodeId;
 use doldam_proto::node::{NodeAddress, NodeState};
 use doldam_runtime::Seams;
+use doldam_runtime::admission::ConnectionLimit;
 use doldam_runtime::clock::{Clock, ManualClock, Uptime};
 use doldam_runtime::connection::{BlockConnection, Deadlines};
 use doldam_runtime::net::Net;
@@ -64,7 +65,8 @@ impl VirtualNet {
                 let (stream, deadlines) =
                     (incoming.register().unwrap(), node.config.serving_deadlines());
                 let accepted = BlockConnection::accept(stream, "memory", CLUSTER, deadlines).await;
-                serve(&node, accepted.unwrap()).await;
+                let admitted = ConnectionLimit::new(1).admit().await;
+                serve(&node, accepted.unwrap(), &admitted).await;
             }
         });
         started

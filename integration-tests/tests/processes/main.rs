@@ -20,6 +20,7 @@ mod monitoring;
 mod partition;
 mod power_loss;
 mod readme;
+mod resources;
 mod small_windows;
 mod stalled_node;
 mod stopped;

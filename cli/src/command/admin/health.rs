@@ -24,11 +24,21 @@ const ANSWER_BYTES_MAX: u64 = 64 << 10;
 #[command(after_help = "\
 Examples:
   doldam admin health 127.0.0.1:8021
+  doldam admin health --live 127.0.0.1:8031
   healthcheck: { test: [CMD, /doldam, admin, health, \"127.0.0.1:8021\"] }   (in a compose file)")]
 pub(crate) struct HealthArgs {
     /// What the server was given as --http.
     #[arg(value_name = "HOST:PORT", value_parser = parse_address)]
     http: String,
+
+    /// Check liveness (/livez): whether the server responds, even while it starts or the namenode
+    /// is down.
+    #[arg(long, conflicts_with = "ready")]
+    live: bool,
+
+    /// Check readiness (/readyz): whether the server can serve requests.
+    #[arg(long)]
+    ready: bool,
 }
 
 /// What a server's health page answers.
@@ -55,7 +65,12 @@ impl fmt::Display for HealthRecord {
 /// If the page cannot be reached, or answers something else.
 pub(crate) async fn run(session: &mut Session, args: HealthArgs) -> CommandResult {
     let limit = session.settings.timeout.unwrap_or(TIMEOUT_DEFAULT);
-    let answer = match timeout(limit, ask(session, &args.http)).await {
+    let path = match (args.live, args.ready) {
+        (true, _) => "/livez",
+        (false, true) => "/readyz",
+        (false, false) => "/health",
+    };
+    let answer = match timeout(limit, ask(session, &args.http, path)).await {
         Ok(Ok(answer)) => answer,
         Ok(Err(error)) => return Err(unmet(&args.http, &error.to_string())),
         Err(_elapsed) => return Err(unmet(&args.http, &format!("no answer within {limit:?}"))),
@@ -74,9 +89,9 @@ fn unmet(address: &str, why: &str) -> CommandError {
     }
 }
 
-async fn ask(session: &Session, address: &str) -> io::Result<Vec<u8>> {
+async fn ask(session: &Session, address: &str, path: &str) -> io::Result<Vec<u8>> {
     let mut stream = session.seams.net.connect(address).await?;
-    let request = format!("GET /health HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();
     stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;

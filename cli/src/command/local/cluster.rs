@@ -4,6 +4,7 @@ use std::io;
 
 use doldam_datanode::{DatanodeConfig, DatanodeHandle};
 use doldam_namenode::{NamenodeConfig, NamenodeHandle};
+use doldam_runtime::descriptors;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
 
@@ -45,6 +46,7 @@ impl Cluster {
         web: &Web,
         tasks: &BackgroundTasks,
     ) -> Result<Self, CommandError> {
+        descriptors::share_between(count + 1);
         namenode.dir = folder.namenode();
         if namenode.http.is_none() {
             namenode.http = Some(free_http_address(session, &known, &namenode.listen).await);
@@ -62,6 +64,7 @@ impl Cluster {
                 dirs: vec![folder.datanode(index)],
                 namenodes: vec![address.clone()],
                 data_threads: data_threads(session.file.datanode.data_threads, count),
+                auto_format: true,
                 advertise: None,
                 http: None,
                 ..session.file.datanode.clone()

@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! DIR/VERSION                              identity of the folder
+//! DIR/DIRECTORIES                          all data directories of the datanode, if it has several
+//! DIR/FORMAT                               created by the operator: this empty directory may be formatted
 //! DIR/LOCK                                 held by the process that serves the folder
 //! DIR/SCRUB                                how far the scrubber came
 //! DIR/CHECK                                written now and then, to see whether the disk still works
@@ -152,6 +154,16 @@ impl Layout {
     /// Its identity.
     pub(crate) fn version_file(&self) -> PathBuf {
         self.root.join("VERSION")
+    }
+
+    /// The list of all data directories of the datanode.
+    pub(crate) fn directories_file(&self) -> PathBuf {
+        self.root.join("DIRECTORIES")
+    }
+
+    /// The operator's permission to format this directory. Its content is ignored.
+    pub(crate) fn format_marker(&self) -> PathBuf {
+        self.root.join("FORMAT")
     }
 
     /// How far the scrubber came.

@@ -15,13 +15,19 @@ use crate::blocks::store::{BlockStore, OpenReplica};
 use crate::engine::replica::{Replica, ReplicaKey};
 
 /// Replicas that are kept open, each with two files; of more the one that was read longest ago is closed.
-const KEPT_MAX: usize = 64;
+pub(crate) const KEPT_MAX: usize = 64;
 
 /// The replicas that are kept open.
-#[derive(Default)]
 pub(crate) struct ReplicaHandleCache {
+    capacity: usize,
     replicas: BTreeMap<ReplicaKey, Kept>,
     reads: u64,
+}
+
+impl Default for ReplicaHandleCache {
+    fn default() -> Self {
+        Self { capacity: KEPT_MAX, replicas: BTreeMap::new(), reads: 0 }
+    }
 }
 
 struct Kept {
@@ -45,7 +51,7 @@ impl ReplicaHandleCache {
         if let Some(before) = self.replicas.insert(kept.replica.key, kept) {
             return Some(before.replica);
         }
-        let is_full = self.replicas.len() > KEPT_MAX;
+        let is_full = self.replicas.len() > self.capacity;
         let oldest = self.replicas.iter().min_by_key(|(_, kept)| kept.last_read);
         let oldest = oldest.map(|(key, _)| *key).filter(|_| is_full)?;
         self.forget(oldest)
@@ -62,6 +68,11 @@ fn is_of(open: &OpenReplica, held: Replica) -> bool {
 }
 
 impl BlockStore {
+    /// Sets how many replicas stay open. Call it before the first read.
+    pub(crate) fn limit_handle_cache(&self, replicas: usize) {
+        self.state().handle_cache.capacity = replicas;
+    }
+
     /// As [`open`](Self::open), for a reader: it may be open already, and stays so for the next one.
     ///
     /// # Errors

@@ -1,7 +1,8 @@
 //! Room: what is promised, what is kept, and what comes back.
 
 use super::*;
-use crate::testing::FaultyDisk;
+use crate::testing::cluster::key;
+use crate::testing::{FaultyDisk, bytes, open_store, try_store_block};
 
 const MIB: u64 = 1 << 20;
 const RESERVE: u64 = 10 * MIB;
@@ -61,4 +62,34 @@ fn writers_that_grow_together_are_never_promised_the_reserve() {
     assert_eq!(promised.len(), 63, "of 64 MiB the sidecars take some");
     drop(promised);
     assert_eq!(volume.seen_space().available, 64 * MIB);
+}
+
+#[test]
+fn a_disk_without_free_inodes_is_full_but_lets_open_blocks_finish() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+    disk.set_available(1 << 30);
+    let store = open_store(disk.handle(), &[dir.path()]);
+    let mut open = store.volumes()[0].reserve(MIB).unwrap();
+    disk.set_free_inodes(1000);
+    assert_eq!(store.volumes()[0].space().available, 0);
+    let refusal = try_store_block(&store, key(1), &bytes(10), true).unwrap_err();
+    assert!(refusal.is_full() && refusal.to_string().contains("no free inodes"), "{refusal}");
+    assert!(open.extend(MIB));
+    disk.set_free_inodes(2000);
+    try_store_block(&store, key(1), &bytes(10), true).unwrap();
+}
+
+#[test]
+fn directories_on_one_file_system_share_its_space() {
+    let disk = FaultyDisk::default();
+    disk.set_available(100 * MIB);
+    disk.set_file_system_id(1);
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let store = open_store(disk.handle(), &[dirs[0].path(), dirs[1].path()]);
+    let [first, second] = store.volumes() else { panic!("two directories") };
+    let half = Space { total: 1 << 39, available: 50 * MIB };
+    assert_eq!([store.reported_space(first), store.reported_space(second)], [half, half]);
+
+    first.give_up_silent(Duration::from_secs(30));
+    assert_eq!(store.reported_space(second), Space { total: 1 << 40, available: 100 * MIB });
 }

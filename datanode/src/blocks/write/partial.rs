@@ -189,12 +189,17 @@ impl BlockStore {
         if candidates.iter().all(|candidate| candidate.failed) {
             return Err(StoreError::NoFolder);
         }
-        let full = StoreError::NoSpace { needed, available: best };
-        let Some(index) = volume_choice::choose(&candidates, needed) else { return Err(full) };
+        let full = || match self.volumes().iter().find(|volume| volume.lacks_inodes()) {
+            Some(volume) if best == 0 => {
+                StoreError::NoInodes { path: volume.layout().root().into() }
+            }
+            Some(_) | None => StoreError::NoSpace { needed, available: best },
+        };
+        let Some(index) = volume_choice::choose(&candidates, needed) else { return Err(full()) };
         let volume = Arc::clone(self.volume(index));
         match volume.reserve(needed) {
             Some(reservation) => Ok((volume, reservation)),
-            None => Err(full),
+            None => Err(full()),
         }
     }
 }

@@ -177,14 +177,14 @@ fn assert_gave_way(took: Duration) {
 #[tokio::test(start_paused = true)]
 async fn a_copy_gives_way_to_a_client_of_its_source() {
     let pair = Pair::start().await;
-    let _client = pair.source.node.streams.try_acquire().unwrap();
+    let _client = pair.source.node.streams.enter();
     assert_gave_way(pair.time_of_copy().await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_copy_gives_way_to_a_client_of_its_target() {
     let pair = Pair::start().await;
-    let _client = pair.target.node.streams.try_acquire().unwrap();
+    let _client = pair.target.node.streams.enter();
     assert_gave_way(pair.time_of_copy().await);
 }
 

@@ -7,7 +7,6 @@ use doldam_runtime::Seams;
 use doldam_runtime::connection::Deadlines;
 use doldam_runtime::net::memory::MemoryNet;
 use doldam_runtime::net::{Net, RealNet};
-use tokio::time::Instant;
 
 use super::*;
 use crate::config::DatanodeConfig;
@@ -41,15 +40,44 @@ async fn who_connects_is_greeted_while_the_thread_that_is_to_serve_waits_for_a_d
     assert_eq!(read_verified(&mut connection, key(1), &digest, 0, 100).await.unwrap(), block);
 }
 
+async fn assert_busy(connection: &mut BlockConnection) {
+    let response: wire::BlockResponse = connection.recv_message().await.unwrap();
+    let Some(wire::block_response::Kind::Failure(failure)) = response.kind else {
+        panic!("{response:?}")
+    };
+    assert_eq!((failure.code(), failure.node_id), (Code::Busy, 1));
+}
+
 #[tokio::test]
-async fn connections_beyond_the_limit_are_closed_until_one_ends() {
+async fn a_connection_beyond_the_limit_is_told_to_wait() {
     let node = TestNode::start_with(1, |config| config.connections_max = 1).await;
     let mut first = node.connect().await;
-    first.recv_greeting().await.unwrap();
-    node.connect().await.recv_greeting().await.unwrap_err();
-    drop(first);
-    let next = async { while node.connect().await.recv_greeting().await.is_err() {} };
-    tokio::time::timeout(LONG, next).await.expect("there is room again");
+    let write = write_request(key(1), &[&node], Durability::All);
+    first.send_message(&request(BlockOperation::Write(write))).await.unwrap();
+    node.until(|node| node.node.active_streams() == 1).await;
+    assert_busy(&mut node.connect().await).await;
+}
+
+#[tokio::test]
+async fn an_idle_connection_is_evicted_for_a_new_one() {
+    let block = bytes(100);
+    let digest = tree_of(0, &block).1;
+    for has_served in [false, true] {
+        let node = TestNode::start_with(1, |config| config.connections_max = 1).await;
+        store_block(&node.store, key(1), &block, true);
+        let mut idle = node.connect().await;
+        idle.recv_greeting().await.unwrap();
+        if has_served {
+            read_verified(&mut idle, key(1), &digest, 0, 100).await.unwrap();
+        }
+        let read = async {
+            while read_verified(&mut node.connect().await, key(1), &digest, 0, 100).await.is_err() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(LONG, read).await.expect("an idle connection is in the way");
+        assert_busy(&mut idle).await;
+    }
 }
 
 /// A node and its connection to a client, both in memory and in virtual time.
@@ -63,8 +91,8 @@ async fn connected() -> (TestNode, BlockConnection) {
     incoming.greet(&handshake::encode(CLUSTER)).unwrap();
     let limit = |config: &mut DatanodeConfig| config.client_timeout = short(TIMEOUT);
     let node = TestNode::over(1, Seams::system(), ADDRESS.to_owned(), limit);
-    let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-    node.tasks.spawn("block stream", start(Arc::clone(&node.node), CLUSTER, incoming, permit));
+    let admitted = ConnectionLimit::new(1).admit().await;
+    node.tasks.spawn("block stream", start(Arc::clone(&node.node), CLUSTER, incoming, admitted));
     (node, client)
 }
 

@@ -17,6 +17,9 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// After so many bytes it is told sooner.
 const REPORT_BYTES: u64 = 16 << 20;
 
+/// Time in the queue for slots after which the timings of a stream no longer show which node is slow.
+const QUEUED_MAX: Duration = Duration::from_millis(500);
+
 /// What the parts of one write share.
 #[derive(Debug)]
 pub(crate) struct AckTracker {
@@ -41,6 +44,7 @@ struct Work {
     bytes: AtomicU64,
     store_ns: AtomicU64,
     forward_ns: AtomicU64,
+    queued_us: AtomicU64,
     /// Grows with all that goes on here and behind: bytes stored, bytes fed, bytes acknowledged.
     moved: AtomicU64,
 }
@@ -94,6 +98,11 @@ impl AckTracker {
         self.work.store_ns.fetch_add(nanos(store), Ordering::Relaxed);
         self.work.forward_ns.fetch_add(nanos(forward), Ordering::Relaxed);
         self.work.moved.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// This node waited so long for a slot.
+    pub(crate) fn queued(&self, waited: Duration) {
+        self.work.queued_us.fetch_add(waited.as_micros() as u64, Ordering::Relaxed);
     }
 
     /// This node took so long to hand on bytes of its own.
@@ -212,8 +221,10 @@ impl AckTracker {
 
     fn timings(&self, node_id: u32) -> Vec<wire::NodeTiming> {
         let micros = |nanos: &AtomicU64| nanos.load(Ordering::Relaxed) / 1000;
+        // The previous node counts our queueing as a slow link. Without our id, the client excludes no node for that.
+        let queued = Duration::from_micros(self.work.queued_us.load(Ordering::Relaxed));
         let mut timings = vec![wire::NodeTiming {
-            node_id,
+            node_id: if queued > QUEUED_MAX { 0 } else { node_id },
             bytes: self.work.bytes.load(Ordering::Relaxed),
             store_us: micros(&self.work.store_ns),
             forward_us: micros(&self.work.forward_ns),

@@ -42,7 +42,8 @@ pub(crate) async fn open(
         return Err(Failure::here(Code::Busy, "not registered with a namenode yet"));
     };
     let timeout = Timeouts::of(&node.config, request.downstream.len()).acknowledge;
-    let mut connection = pool.get(&next.address).await.map_err(|cause| failed(&cause))?;
+    let connection = pool.get(&next.address).await;
+    let mut connection = connection.map_err(|cause| Failure::cannot_connect(next, &cause))?;
     let operation = BlockOperation::Write(request);
     let request = BlockRequest { trace: trace.as_str().to_owned(), operation };
     let (reader, writer) = connection.halves();
@@ -126,9 +127,9 @@ pub(crate) async fn watch(
     loop {
         let owed = tracker.is_owed_an_answer();
         silent_since = if owed { silent_since.or_else(|| Some(Instant::now())) } else { None };
-        let finishing = tracker.is_finishing();
         // Bytes that it has not even received are no matter of its disk: the wire to it may be cut.
-        let is_for_a_disk = (finishing || tracker.is_syncing()) && tracker.is_all_received();
+        let is_for_a_disk =
+            (tracker.is_finishing() || tracker.is_syncing()) && tracker.is_all_received();
         let timeouts = if is_for_a_disk { timeouts.finish } else { timeouts.acknowledge };
         let silence = async {
             match silent_since {
@@ -153,7 +154,8 @@ pub(crate) async fn watch(
                 let heard = tracker.heard(progress);
                 heard.map_err(|nonsense| Failure::downstream(next, nonsense.to_string()))?;
             }
-            Some(Kind::Done(done)) if finishing => return Ok(done),
+            // Checked now: the last frame may have been sent, and acknowledged, during the wait above.
+            Some(Kind::Done(done)) if tracker.is_finishing() => return Ok(done),
             Some(Kind::Failure(failure)) => return Err(Failure::reported_by(next, failure)),
             Some(Kind::Done(_) | Kind::Read(_)) | None => {
                 return Err(Failure::downstream(next, "it answered something else than asked"));

@@ -293,17 +293,18 @@ async fn a_writer_that_was_overtaken_cannot_publish() {
 }
 
 #[tokio::test]
-async fn too_many_streams_are_refused_as_busy() {
-    let node = TestNode::start_with(1, |config| config.streams_max = 1).await;
-    let mut first = node.connect().await;
-    let write = write_request(key(1), &[&node], Durability::All);
-    first.send_message(&request(BlockOperation::Write(write))).await.unwrap();
-    node.until(|node| node.node.active_streams() == 1).await;
-    let refused = put(key(2), &bytes(10), &[&node], Durability::All).await.unwrap_err();
-    assert_eq!(refused.code(), Code::Busy);
-    drop(first);
-    node.until(|node| node.node.active_streams() == 0).await;
-    put(key(2), &bytes(10), &[&node], Durability::All).await.unwrap();
+async fn a_datanode_without_free_descriptors_is_busy_and_not_failed() {
+    let node = TestNode::start(1).await;
+    node.disk.fail(Fault {
+        operation: DiskOperation::Create,
+        path: "writing",
+        after: 0,
+        errno: 24,
+    });
+    let refused = put(key(1), &bytes(10), &[&node], Durability::All).await.unwrap_err();
+    assert_eq!((refused.code(), refused.node_id), (Code::Busy, 1));
+    node.disk.heal();
+    put(key(1), &bytes(10), &[&node], Durability::All).await.unwrap();
 }
 
 #[tokio::test]

@@ -85,6 +85,17 @@ async fn a_node_that_owes_nothing_may_be_silent_for_ever() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_done_that_arrives_before_the_watcher_has_seen_the_last_frame_is_accepted() {
+    let (mut ours, mut theirs) = pair().await;
+    let (tracker, next) = (AckTracker::new(0, Some(0)), next());
+    let mut watching = std::pin::pin!(watch(ours.halves().0, &tracker, &next, TIMEOUT));
+    assert!(futures::poll!(&mut watching).is_pending());
+    tracker.forwarding(100, true);
+    answer(&mut theirs, done()).await;
+    assert_eq!(watching.await.unwrap().length, 100);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_that_never_got_the_end_of_a_block_is_not_given_the_time_of_a_disk() {
     let (mut ours, mut theirs) = pair().await;
     let tracker = AckTracker::new(0, Some(0));
@@ -202,6 +213,10 @@ async fn the_sender_is_told_how_long_each_node_worked_as_long_as_something_moves
         let acknowledged = told(&mut theirs).await;
         assert_eq!(acknowledged.received, 17 << 20);
         assert_eq!(acknowledged.timings, [own(17 << 20, 5000, 5000), behind]);
+
+        tracker.queued(Duration::from_secs(1));
+        tracker.fed(1, millis(1));
+        assert_eq!(told(&mut theirs).await.timings[0].node_id, 0, "queueing is not slowness");
         tracker.finish();
     };
     let (acknowledged, ()) = tokio::join!(acknowledging, talking);

@@ -1,0 +1,149 @@
+//! Tells a new disk from the empty mount point of a disk that failed to mount.
+//!
+//! Both are an empty directory. Formatting a mount point would fill the root file system, and its replicas would be
+//! hidden when the disk returns. So every data directory lists all data directories of its datanode, and an empty
+//! directory that is on any of these lists is *missing*: nothing is written to it, and it is reported as failed.
+//!
+//! The operator marks a replacement disk with a `FORMAT` file ([`prepare_directory`]). The marker is on the disk itself
+//! and is deleted when used, so it cannot permit formatting the mount point later.
+//!
+//! If no directory is present, there is no list to consult. The setting `auto_format = false` covers that case by
+//! requiring the marker for every empty directory.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use doldam_runtime::disk::{Disk, create_dir_durably, read_file_bounded, write_file_durably};
+use tracing::warn;
+
+use super::format::directories_file::{FILE_BYTES_MAX, decode, encode};
+use super::format::layout::Layout;
+use super::volume::{FolderError, Volume, read_identity};
+
+/// Marks the empty directory `dir` as a new or replacement disk, creating it if necessary. A datanode formats it at its
+/// next start. Returns `false`, and changes nothing, if it is already a data directory.
+///
+/// # Errors
+/// If it cannot be read or written, or contains replicas of an unknown datanode.
+pub fn prepare_directory(disk: &dyn Disk, dir: &Path) -> Result<bool, FolderError> {
+    let layout = Layout::new(dir.to_owned());
+    if read_identity(disk, &layout)?.is_some() {
+        return Ok(false);
+    }
+    create_dir_durably(disk, dir).map_err(FolderError::io("creating the directory"))?;
+    write_file_durably(disk, &layout.format_marker(), b"")
+        .map_err(FolderError::io("writing the FORMAT file"))?;
+    Ok(true)
+}
+
+/// What the data directories of a datanode remember of each other.
+#[derive(Debug, Default)]
+pub(super) struct KnownDirectories {
+    /// The union of all lists. An outdated list can only make a directory count as missing, which is safe.
+    paths: BTreeSet<PathBuf>,
+    /// Whether a list is damaged or its disk returns errors.
+    has_unreadable_list: bool,
+}
+
+impl KnownDirectories {
+    /// Reads the lists in `layouts`.
+    pub(super) fn read(disk: &dyn Disk, layouts: &[Layout]) -> Self {
+        let mut known = Self::default();
+        for layout in layouts {
+            match read_list(disk, layout) {
+                Ok(paths) => known.paths.extend(paths),
+                Err(cause) if cause.kind() == io::ErrorKind::NotFound => {}
+                Err(_unreadable) => known.has_unreadable_list = true,
+            }
+        }
+        known
+    }
+
+    /// Why the directory must not be used, if it is missing. Writes nothing.
+    pub(super) fn why_missing(
+        &self,
+        disk: &dyn Disk,
+        layout: &Layout,
+        auto_format: bool,
+    ) -> Option<String> {
+        let was_used = self.paths.contains(&absolute(layout.root()));
+        match read_identity(disk, layout) {
+            Ok(None) => {}
+            // Mount points are often made inaccessible, so that nothing is written to them by mistake.
+            Err(FolderError::Io { source, .. }) if was_used => {
+                return Some(format!(
+                    "cannot read the directory: {source}; check its disk and owner"
+                ));
+            }
+            Ok(Some(_)) | Err(_) => return None,
+        }
+        if matches!(disk.file_bytes(&layout.format_marker()), Ok(Some(_))) {
+            return None;
+        }
+        let cause = if was_used {
+            "the directory was in use and is now empty"
+        } else if !auto_format {
+            "the directory is empty and auto_format is off"
+        } else if self.has_unreadable_list && self.paths.is_empty() {
+            "the directory is empty and the list of data directories is unreadable"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "{cause}; mount its disk, or run `doldam datanode --prepare-dir {}` if the disk is new, then restart",
+            layout.root().display()
+        ))
+    }
+
+    /// Records the configured directories in each working one, and deletes the `FORMAT` markers. Call it after all
+    /// directories are formatted: one that is listed first would count as missing after a crash.
+    pub(super) fn record(&self, volumes: &[Arc<Volume>]) {
+        let paths: BTreeSet<_> = volumes.iter().map(|it| absolute(it.layout().root())).collect();
+        for removed in self.paths.difference(&paths) {
+            warn!(directory = %removed.display(), "a data directory is no longer configured; forgetting it");
+        }
+        for volume in volumes.iter().filter(|volume| !volume.has_failed()) {
+            match update(volume.disk(), volume.layout(), &paths) {
+                Ok(()) => {}
+                Err(cause) if cause.is_broken_disk() => volume.give_up(&cause),
+                // A full disk must not prevent a start. The next start tries again.
+                Err(cause) => {
+                    let directory = volume.layout().root().display();
+                    warn!(%directory, ?cause, "cannot update the list of data directories");
+                }
+            }
+        }
+    }
+}
+
+fn update(disk: &dyn Disk, layout: &Layout, paths: &BTreeSet<PathBuf>) -> Result<(), FolderError> {
+    if matches!(disk.file_bytes(&layout.format_marker()), Ok(Some(_))) {
+        disk.remove_file(&layout.format_marker())
+            .map_err(FolderError::io("deleting the FORMAT file"))?;
+    }
+    let is_current = match read_list(disk, layout) {
+        Ok(listed) => listed == *paths,
+        // A single directory has no other directory to remember.
+        Err(cause) => cause.kind() == io::ErrorKind::NotFound && paths.len() == 1,
+    };
+    if is_current {
+        return Ok(());
+    }
+    write_file_durably(disk, &layout.directories_file(), &encode(paths))
+        .map_err(FolderError::io("writing the DIRECTORIES file"))
+}
+
+fn read_list(disk: &dyn Disk, layout: &Layout) -> io::Result<BTreeSet<PathBuf>> {
+    let bytes = read_file_bounded(disk, &layout.directories_file(), FILE_BYTES_MAX)?;
+    decode(&bytes).ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
+/// Symbolic links are not resolved, because a link to a disk that is not mounted leads nowhere.
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+#[cfg(test)]
+mod tests;

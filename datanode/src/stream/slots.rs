@@ -1,0 +1,113 @@
+//! Bounds the memory of block streams. A *slot* is the right to hold one full-size frame buffer.
+//!
+//! There are `streams_max` shared slots, handed out in order of arrival.
+//!
+//! * A write holds a slot for one frame at a time, so an idle writer holds none.
+//! * A write keeps its slot while it forwards the frame, for which the next datanode needs a slot too. Two datanodes
+//!   that forward to each other could therefore deadlock. To prevent that, each number of downstream datanodes has one
+//!   reserved slot. Its holder waits only for a write with fewer downstream datanodes, so the wait always ends.
+//! * A read holds a slot until it ends, even if the reader pauses. So reads get at most half of the shared slots.
+//!   A read without a slot does not wait: it sends small frames.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use doldam_proto::limits::REPLICATION_MAX;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::failure::{Code, Failure};
+use crate::config::DatanodeConfig;
+
+/// Longest wait for a slot. It must end before the sender times out, or the sender would exclude this datanode.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// The streams of a datanode and their slots.
+#[derive(Debug)]
+pub(crate) struct StreamSlots {
+    active: AtomicUsize,
+    shared: Semaphore,
+    reads: Semaphore,
+    /// Indexed by the number of downstream datanodes.
+    reserved: Vec<Semaphore>,
+    limit: usize,
+    wait: Duration,
+}
+
+/// A slot, released when dropped.
+pub(crate) type Slot<'a> = SemaphorePermit<'a>;
+
+impl StreamSlots {
+    /// The slots that `config` allows.
+    pub(crate) fn new(config: &DatanodeConfig) -> Self {
+        let limit = config.streams_max.min(Semaphore::MAX_PERMITS);
+        Self {
+            active: AtomicUsize::new(0),
+            shared: Semaphore::new(limit),
+            reads: Semaphore::new(limit / 2),
+            reserved: (0..=REPLICATION_MAX).map(|_| Semaphore::new(1)).collect(),
+            limit,
+            wait: WAIT_MAX.min(config.downstream_timeout.0 / 4),
+        }
+    }
+
+    /// Counts a stream as active until the guard is dropped, whether or not it holds a slot.
+    pub(crate) fn enter(&self) -> ActiveStream<'_> {
+        self.active.fetch_add(1, Ordering::Relaxed);
+        ActiveStream(self)
+    }
+
+    /// Blocks that are being written, read or copied.
+    pub(crate) fn active(&self) -> usize {
+        self.active.load(Ordering::Relaxed)
+    }
+
+    /// Waits for a slot for one frame of a write that has `downstream` more datanodes. Cancel-safe.
+    ///
+    /// # Errors
+    /// Busy, if none becomes free in time.
+    pub(crate) async fn for_write(&self, downstream: usize) -> Result<Slot<'_>, Failure> {
+        if let Ok(slot) = self.shared.try_acquire() {
+            return Ok(slot);
+        }
+        let reserved = &self.reserved[downstream.min(self.reserved.len() - 1)];
+        tokio::select! {
+            biased;
+            slot = self.wait_for(&self.shared) => slot,
+            Ok(slot) = reserved.acquire() => Ok(slot),
+        }
+    }
+
+    /// Waits for a slot for composing a block. Cancel-safe.
+    ///
+    /// # Errors
+    /// Busy, if none becomes free in time.
+    pub(crate) async fn for_compose(&self) -> Result<Slot<'_>, Failure> {
+        self.wait_for(&self.shared).await
+    }
+
+    /// A slot for a read, if one is free.
+    pub(crate) fn for_read(&self) -> Option<[Slot<'_>; 2]> {
+        Some([self.reads.try_acquire().ok()?, self.shared.try_acquire().ok()?])
+    }
+
+    async fn wait_for<'a>(&self, slots: &'a Semaphore) -> Result<Slot<'a>, Failure> {
+        let acquired = tokio::time::timeout(self.wait, slots.acquire()).await;
+        acquired.ok().and_then(Result::ok).ok_or_else(|| {
+            let message = format!("{} streams are already moving data (streams_max)", self.limit);
+            Failure::here(Code::Busy, message)
+        })
+    }
+}
+
+/// An active stream.
+#[derive(Debug)]
+pub(crate) struct ActiveStream<'a>(&'a StreamSlots);
+
+impl Drop for ActiveStream<'_> {
+    fn drop(&mut self) {
+        self.0.active.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests;
