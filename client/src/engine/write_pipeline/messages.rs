@@ -112,7 +112,8 @@ pub(crate) struct Allocation {
     pub(crate) replaces: Option<BlockId>,
     /// Nodes that failed.
     pub(crate) excluded: Vec<NodeId>,
-    /// Grows while all nodes fail, a node is busy, or all pipelines break at once: the shell waits the longer before it asks.
+    /// Grows while all nodes fail, a node is busy, or all pipelines break at once: the shell waits the longer before it
+    /// asks.
     pub(crate) rounds: u32,
 }
 
