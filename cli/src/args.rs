@@ -205,6 +205,27 @@ pub(crate) fn parse_remote(text: &str) -> Result<String, PathError> {
     FsPath::parse(text).map(|_| text.to_owned())
 }
 
+/// Parses a local path. A URI is refused, because it would create a directory named after its scheme.
+pub(crate) fn parse_local(text: &str) -> Result<PathBuf, String> {
+    local_path(text.into())
+}
+
+/// As [`parse_local`], for an argument that need not be UTF-8.
+pub(crate) fn local_path(path: PathBuf) -> Result<PathBuf, String> {
+    let text = path.to_string_lossy();
+    let is_scheme = |scheme: &str| {
+        scheme.starts_with(|first: char| first.is_ascii_alphabetic())
+            && scheme.chars().all(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter))
+    };
+    let is_uri = |(scheme, rest): (&str, &str)| {
+        is_scheme(scheme) && (rest.starts_with('/') || scheme == "file")
+    };
+    if text.split_once(":/").is_some_and(is_uri) {
+        return Err("a URI is not a local path; give a plain path, or start it with ./".to_owned());
+    }
+    Ok(path)
+}
+
 /// A size with its unit, such as `64KiB`, `128MiB` or `1000`.
 pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
     text.parse::<ByteSize>().map(|size| size.0).map_err(|error| error.to_string())

@@ -202,18 +202,18 @@ impl ClientError {
                 "see `doldam fsck {path}` and start the datanodes that hold its replicas"
             )),
             Self::BlockUnwritable { .. } => Some(
-                "see `doldam admin report` for dead or full datanodes, then try again".to_owned(),
+                "run `doldam doctor` on this machine: it shows datanodes that are dead, full, or unreachable at their \
+                 advertised address"
+                    .to_owned(),
             ),
             Self::DigestMismatch { path, .. } => {
                 Some(format!("keep the original, see `doldam fsck {path}`, and report a bug"))
             }
             Self::SourceChanged { .. } => {
-                Some("try again when nothing writes to it any more".to_owned())
+                Some("try again when no program writes to it, or stream it: `doldam put - PATH < FILE`".to_owned())
             }
             Self::LocalExists { .. } => Some("choose another name or allow overwriting".to_owned()),
-            Self::Local { .. } => {
-                Some("check that the file exists and that you may use it".to_owned())
-            }
+            Self::Local { action, source, .. } => Some(local_next_step(action, source.kind()).to_owned()),
             Self::Earlier(cause) => cause.next_step(),
             Self::InvalidPath { .. } | Self::InvalidOption { .. } | Self::Stopped { .. } => None,
         }
@@ -256,14 +256,33 @@ impl From<ClientError> for io::Error {
     }
 }
 
+fn local_next_step(action: &str, kind: io::ErrorKind) -> &'static str {
+    match kind {
+        io::ErrorKind::NotFound => "check that the path exists",
+        io::ErrorKind::PermissionDenied => "check the permissions of the file and its directory",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            "free some space on the local disk, and try again"
+        }
+        io::ErrorKind::ReadOnlyFilesystem => "choose a path on a writable file system",
+        io::ErrorKind::ResourceBusy => "wait for the other transfer to end",
+        io::ErrorKind::InvalidInput if action == "read" => {
+            "stream it from standard input: `doldam put - PATH < FILE`"
+        }
+        _ => "check the local file and its disk",
+    }
+}
+
 fn refusal_next_step(refusal: &FsError) -> Option<String> {
     let step = match refusal {
-        FsError::NotFound { path } => {
-            format!("see what is there with `doldam ls`, or create missing parents of {path}")
+        FsError::NotFound { path } if !path.is_ascii() => {
+            "check the path with `doldam ls`; names that look equal can differ in Unicode normalization".to_owned()
         }
+        FsError::NotFound { .. } => "check the path with `doldam ls`".to_owned(),
         FsError::AlreadyExists { .. } => "choose another name or allow overwriting".to_owned(),
         FsError::DirectoryNotEmpty { .. } => {
-            "empty it first, or ask for the whole tree (recursive)".to_owned()
+            "empty it first, or delete it recursively; if it lists as empty, it holds an unfinished write, which ends \
+             with its lease"
+                .to_owned()
         }
         FsError::LeaseHeld { ends_in_secs, .. } => {
             format!("wait for the other writer, at most {ends_in_secs} s if it is gone")

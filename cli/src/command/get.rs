@@ -5,6 +5,7 @@ pub(crate) mod tree;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use doldam_client::{Client, GetOptions, ReadReport};
 use doldam_runtime::Seams;
 use serde::Serialize;
@@ -44,7 +45,7 @@ pub(crate) struct GetArgs {
     sources: Vec<String>,
 
     /// Destination: an existing directory, the path of the new file or directory, or `-` for standard output.
-    #[arg(value_name = "LOCAL")]
+    #[arg(value_name = "LOCAL", value_parser = PathBufValueParser::new().try_map(crate::args::local_path))]
     target: PathBuf,
 
     /// Replace existing local files.

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use doldam_client::{Client, is_partial};
 use futures::StreamExt;
 use serde::Serialize;
@@ -36,7 +37,7 @@ pub(crate) struct GetmergeArgs {
     sources: Vec<String>,
 
     /// Local file, or `-` for standard output.
-    #[arg(value_name = "LOCAL")]
+    #[arg(value_name = "LOCAL", value_parser = PathBufValueParser::new().try_map(crate::args::local_path))]
     target: PathBuf,
 
     /// Add a newline after each file.

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use doldam_client::FsPath;
 
-use crate::args::{ParallelArgs, WriteArgs};
+use crate::args::{ParallelArgs, WriteArgs, parse_local};
 use crate::error::{CommandError, CommandResult};
 use crate::output::size::{counted, grouped, human_bytes};
 use crate::output::summary::Summary;
@@ -89,6 +89,8 @@ pub(crate) struct SyncArgs {
 #[derive(Debug, Default)]
 struct Counts {
     up_to_date: AtomicU64,
+    /// Entries that `--delete` kept because a part of the source was unreadable.
+    deletions_skipped: AtomicU64,
 }
 
 /// Does it.
@@ -99,6 +101,11 @@ pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult 
     let start = session.now();
     let filter = Filter::parse(&args.exclude, &args.include)?;
     let (local, remote, towards) = find_ends(&args.source, &args.target)?;
+    let absolute = std::path::absolute(&local).map_err(CommandError::local("read", &local))?;
+    filter::refuse_rooted(
+        args.exclude.iter().chain(&args.include),
+        &[absolute, remote.as_str().into()],
+    )?;
     let settings = session.settings.clone();
     let mut settings = settings.with_write(&args.write).with_parallel(&args.parallel);
     settings.trash &= !args.skip_trash;
@@ -137,6 +144,14 @@ pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult 
     outcomes.add(tally);
     session.progress.finish();
     session.shortfalls.warn(&messages);
+    let skipped = counts.deletions_skipped.load(Ordering::Relaxed);
+    if skipped > 0 {
+        messages.warn(&format!(
+            "--delete stopped because a part of the source could not be read, and kept {} that may exist only in \
+             the target; fix or --exclude the unreadable paths, and run it again",
+            crate::output::size::counted(skipped, "entry", "entries")
+        ));
+    }
     if !session.output.is_json() && !session.global.quiet {
         let up_to_date = totals.up_to_date + up_to_date;
         let (failed, seconds) = (outcomes.tally().failed(), session.seconds_since(start));
@@ -147,6 +162,11 @@ pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult 
 
 /// Which of the two is on this machine, which in the cluster, and which is changed.
 fn find_ends(source: &str, target: &str) -> Result<(PathBuf, FsPath, Towards), CommandError> {
+    for typed in [source, target] {
+        parse_local(typed).map_err(|why| {
+            CommandError::request(format!("{typed}: {why}"), "write a cluster path as :/PATH")
+        })?;
+    }
     match (source.strip_prefix(':'), target.strip_prefix(':')) {
         (None, Some(remote)) => Ok((source.into(), remote_path(remote)?, Towards::Cluster)),
         (Some(remote), None) => Ok((target.into(), remote_path(remote)?, Towards::ThisMachine)),

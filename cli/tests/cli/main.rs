@@ -26,6 +26,7 @@ mod quota;
 mod restart;
 mod resume;
 mod rm;
+mod silent_mistakes;
 mod snapshot;
 mod stat;
 mod support;

@@ -141,6 +141,14 @@ impl LocalFile {
             return Err(failed(what));
         }
         let (bytes, modified) = (metadata.len(), metadata.modified().ok());
+        // The size is read again, because an ordinary empty file may just have been written to.
+        if bytes == 0
+            && file.read_at(&mut [0], 0).map_err(failed)? > 0
+            && file.metadata().map_err(failed)?.len() == 0
+        {
+            let why = "it has content but a size of 0, so its bytes can only be streamed";
+            return Err(failed(io::Error::new(io::ErrorKind::InvalidInput, why)));
+        }
         Ok(Self { path, file, bytes, modified })
     }
 

@@ -1,5 +1,7 @@
 //! What a sync leaves out.
 
+use std::path::{Path, PathBuf};
+
 use crate::error::CommandError;
 use crate::tree::glob::{self, Step};
 
@@ -57,9 +59,47 @@ impl Filter {
     }
 }
 
+/// Refuses a pattern that starts with one of the synchronised directories, such as `/home/ann/src/private` for
+/// `/home/ann/src`. Patterns are relative to that directory, so it would protect nothing.
+pub(super) fn refuse_rooted<'a>(
+    patterns: impl Iterator<Item = &'a String>,
+    roots: &[PathBuf],
+) -> Result<(), CommandError> {
+    for pattern in patterns {
+        let roots = roots.iter().filter(|root| root.file_name().is_some());
+        let mut rests =
+            roots.filter_map(|root| Some((root, Path::new(pattern).strip_prefix(root).ok()?)));
+        if let Some((root, rest)) =
+            rests.find(|(root, rest)| root.is_absolute() && rest.file_name().is_some())
+        {
+            return Err(CommandError::request(
+                format!(
+                    "ambiguous pattern {pattern:?}: patterns are relative to {}",
+                    root.display()
+                ),
+                format!(
+                    "write ./{} instead; to match the whole path below it, write .{pattern}",
+                    rest.display()
+                ),
+            ));
+        }
+    }
+    Ok(())
+}
+
 impl Pattern {
     fn parse(text: &str) -> Result<Self, CommandError> {
-        let steps = glob::parse(text)?;
+        if text.split('/').any(|name| name == "..") {
+            return Err(CommandError::request(
+                format!(
+                    "invalid pattern {text:?}: `..` matches nothing inside the synchronised directory"
+                ),
+                "give a name, or a path relative to that directory, such as build/cache",
+            ));
+        }
+        let mut steps = glob::parse(text)?;
+        // `./private` is a path from the root, like `/private`.
+        steps.retain(|step| !matches!(step, Step::Name(name) if name == "."));
         if steps.is_empty() {
             return Err(CommandError::request(
                 format!("{text:?} is no pattern: there is no name in it"),

@@ -14,11 +14,14 @@ use crate::error::CommandError;
 use crate::output::progress::Progress;
 
 /// A sync under way.
+#[expect(clippy::struct_excessive_bools, reason = "each is independent of the others")]
 pub(super) struct Plan {
     ends: Ends,
     merge: Merge,
     checksum: bool,
     delete: bool,
+    /// Whether `delete` was turned off by an unreadable source.
+    delete_stopped: bool,
     dry_run: bool,
     counts: Arc<Counts>,
     /// On the way down to where the walks are.
@@ -46,6 +49,7 @@ impl Plan {
             merge,
             checksum: args.checksum,
             delete: args.delete,
+            delete_stopped: false,
             dry_run: args.dry_run,
             counts: Arc::clone(counts),
             doomed: Vec::new(),
@@ -91,7 +95,7 @@ impl Plan {
                 }
                 Some(Err(Trouble::Source(error))) => {
                     // What seems to be missing there may be what could not be read.
-                    self.delete = false;
+                    self.delete_stopped |= std::mem::take(&mut self.delete);
                     return Some(Err(error));
                 }
                 None => None,
@@ -119,14 +123,21 @@ impl Plan {
     async fn decide(&mut self, place: Place) -> Next {
         match place {
             Place::Source(source) => self.add(source).await,
-            Place::Target(target) => self.remove(target).await,
+            Place::Target(target) => {
+                self.counts
+                    .deletions_skipped
+                    .fetch_add(u64::from(self.delete_stopped), Ordering::Relaxed);
+                self.remove(target).await
+            }
             Place::Both { source, target } if source.kind == target.kind => {
                 if source.is_dir() {
                     return None;
                 }
                 let is_same =
                     (source.bytes, source.modified_ms) == (target.bytes, target.modified_ms);
-                if is_same && !self.checksum {
+                // A time before 1970 is recorded as 0, and files such as those in /proc have content but no size.
+                let is_conclusive = source.modified_ms != 0 && source.bytes != 0;
+                if is_same && is_conclusive && !self.checksum {
                     self.counts.up_to_date.fetch_add(1, Ordering::Relaxed);
                     return None;
                 }

@@ -1,0 +1,70 @@
+//! Arguments and files that look ordinary but are not: each is honoured or refused, and never ignored.
+
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
+use std::time::{Duration, UNIX_EPOCH};
+
+use crate::support::Cluster;
+
+#[test]
+fn every_spelling_of_an_exclude_protects_its_directory_or_is_refused() {
+    let cluster = Cluster::start();
+    cluster.store("/remote/a", "a");
+    let notes = cluster.home().write("here/private/notes", "mine");
+    let absolute = cluster.home().path("here/private").canonicalize().unwrap();
+    let absolute = absolute.to_str().unwrap();
+    for (pattern, code) in [
+        ("./private", 0),
+        ("./private/.", 0),
+        ("../here/private", 2),
+        (absolute, 2),
+        ("/remote/private", 2),
+        (".", 2),
+    ] {
+        cluster.run(&["sync", "--delete", "--exclude", pattern, ":/remote", "here"]).expect(code);
+        assert!(notes.exists(), "{pattern}");
+    }
+}
+
+#[test]
+fn a_uri_never_becomes_a_local_directory() {
+    let cluster = Cluster::start();
+    cluster.store("/remote/a", "a");
+    for uri in ["hdfs://host:8020/copy", "file:///copy", "file:/copy"] {
+        for [command, source] in [["sync", ":/remote"], ["get", "/remote"], ["getmerge", "/remote"]]
+        {
+            cluster.run(&[command, source, uri]).expect(2).says(&["a URI is not a local path"]);
+        }
+    }
+    assert!(!cluster.home().path("hdfs:").exists() && !cluster.home().path("file:").exists());
+}
+
+#[test]
+fn a_file_with_content_but_no_size_is_not_stored_as_empty() {
+    let cluster = Cluster::start();
+    cluster.run(&["put", "/proc/version", "/version"]).expect(2).says(&["size of 0", "put -"]);
+    cluster.run(&["test", "-e", "/version"]).expect(1);
+}
+
+#[test]
+fn a_time_before_1970_does_not_make_a_changed_file_up_to_date() {
+    let cluster = Cluster::start();
+    for (content, seconds) in [("old", 20), ("new", 10)] {
+        let file = File::open(cluster.home().write("tree/file", content)).unwrap();
+        file.set_modified(UNIX_EPOCH - Duration::from_secs(seconds)).unwrap();
+        cluster.run(&["sync", "tree", ":/tree"]).ok();
+        assert_eq!(cluster.content("/tree/file"), content.as_bytes());
+    }
+}
+
+#[test]
+fn sync_says_when_it_skips_deletions() {
+    let cluster = Cluster::start();
+    cluster.store("/tree/old", "old");
+    fs::create_dir(cluster.home().path("tree")).unwrap();
+    symlink("nowhere", cluster.home().path("tree/.lock")).unwrap();
+    cluster
+        .run(&["sync", "--delete", "tree", ":/tree"])
+        .says(&["--delete stopped", "kept 1 entry"]);
+    assert_eq!(cluster.content("/tree/old"), b"old");
+}
