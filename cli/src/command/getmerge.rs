@@ -99,12 +99,13 @@ pub(crate) async fn run(session: &mut Session, args: GetmergeArgs) -> CommandRes
     }
     let target = resolve(&args.target)?;
     let folder = target.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let replaced = target.metadata().ok();
     let part = tempfile::Builder::new()
         // Should it be left behind, `put` and `sync` pass it over.
         .prefix(".")
         .suffix(".doldam-part")
         // Less what the umask takes, as with any new file.
-        .permissions(Permissions::from_mode(0o666))
+        .permissions(Permissions::from_mode(if replaced.is_some() { 0o600 } else { 0o666 }))
         .tempfile_in(folder.unwrap_or(Path::new(".")))
         .map_err(failed())?;
     let mut sink = Sink::to(part.reopen().map_err(failed())?);
@@ -115,6 +116,10 @@ pub(crate) async fn run(session: &mut Session, args: GetmergeArgs) -> CommandRes
         CommandError::Output(source) => failed()(source),
         other => other,
     })?;
+    if let Some(replaced) = &replaced {
+        doldam_runtime::replacement::inherit_access(part.as_file(), replaced, 0)
+            .map_err(failed())?;
+    }
     let named =
         if args.overwrite { part.persist(&target) } else { part.persist_noclobber(&target) };
     named.map_err(|error| failed()(error.error))?;

@@ -1,10 +1,10 @@
 //! Arguments and files that look ordinary but are not: each is honoured or refused, and never ignored.
 
 use std::fs::{self, File};
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::support::Cluster;
+use crate::support::{Cluster, noise};
 
 #[test]
 fn every_spelling_of_an_exclude_protects_its_directory_or_is_refused() {
@@ -67,4 +67,45 @@ fn sync_says_when_it_skips_deletions() {
         .run(&["sync", "--delete", "tree", ":/tree"])
         .says(&["--delete stopped", "kept 1 entry"]);
     assert_eq!(cluster.content("/tree/old"), b"old");
+}
+
+#[test]
+fn a_replaced_local_file_keeps_its_permissions() {
+    let cluster = Cluster::start();
+    cluster.store("/tree/key", "new secret");
+    for (line, mode) in [
+        ("get -f /tree/key tree/key", 0o600),
+        ("getmerge -f /tree tree/key", 0o640),
+        ("sync :/tree tree", 0o700),
+    ] {
+        let file = cluster.home().write("tree/key", "old");
+        fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
+        cluster.run(&line.split(' ').collect::<Vec<_>>()).ok();
+        assert_eq!(fs::read(&file).unwrap(), b"new secret");
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, mode, "{line}");
+    }
+}
+
+#[test]
+fn a_replaced_cluster_file_keeps_its_group_and_gains_no_readers() {
+    let cluster = Cluster::start();
+    let content = noise(1, 200_000);
+    cluster.home().write("tree/key", &content);
+    cluster.store("/public", &content);
+    let resumable = "put -f --resume --block-size 64KiB tree/key /tree/key";
+    for line in
+        ["put -f tree/key /tree/key", resumable, "sync tree :/tree", "cp -f /public /tree/key"]
+    {
+        cluster.store("/tree/key", "old");
+        cluster.run(&["chmod", "640", "/tree/key"]).ok();
+        cluster.run(&["chgrp", "auditors", "/tree/key"]).ok();
+        cluster.run(&line.split(' ').collect::<Vec<_>>()).ok();
+        assert!(cluster.content("/tree/key") == content, "{line}");
+        assert_eq!(
+            cluster.run(&["--json", "stat", "/tree/key"]).json()[0]["group"],
+            "auditors",
+            "{line}"
+        );
+        cluster.run(&["--user", "stranger", "cat", "/tree/key"]).expect(5);
+    }
 }

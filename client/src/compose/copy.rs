@@ -94,7 +94,9 @@ pub(crate) async fn copy(
         ..WriteOptions::default()
     };
     check_options(&create)?;
-    let (mut write, _) = OpenWrite::create(inner, target, &create, false).await?;
+    let replaced = target.name().filter(|_| options.overwrite).unwrap_or_default().to_owned();
+    let (mut write, _) =
+        OpenWrite::create_replacing(inner, target, (&create, &replaced), false).await?;
     let span = request_span(&write.trace, "copy file");
     let copied = copy_blocks(&mut write, file, &options).instrument(span).await;
     if copied.is_err() {

@@ -97,7 +97,7 @@ impl Metadata {
     pub(crate) async fn create(
         &self,
         path: &FsPath,
-        options: &WriteOptions,
+        (options, replaced_name): (&WriteOptions, &str),
         allocate_first: bool,
         excluded: &[NodeId],
         trace: &TraceId,
@@ -120,6 +120,7 @@ impl Metadata {
                 None => 0o666 & !self.config.umask,
             }),
             shared: options.shared,
+            replaced_name: replaced_name.to_owned(),
             expected_digest: options.replaces.map(FileDigest::to_bytes).unwrap_or_default(),
         };
         let patience = self.excluding_patience(excluded);

@@ -115,11 +115,14 @@ pub(crate) async fn get_file(
         }
     }
     let resume = if file.block_count() > 1 { options.resume } else { Resume::Never };
-    let mode = if options.preserve { 0o600 } else { 0o666 };
+    let replaced = target.metadata().ok().filter(|_| !options.preserve);
+    let mode = if options.preserve || replaced.is_some() { 0o600 } else { 0o666 };
     let part = Arc::new(PartFile::open(inner, &target, file.status.length, resume, mode)?);
     if options.preserve {
         part.protect(&file.status)?;
     }
+    // Its owner keeps read and write access for now, so that a later transfer can resume it.
+    part.inherit(replaced.as_ref(), 0o600)?;
     let kept =
         if resume == Resume::Now { kept_blocks(&file, &part).await? } else { BTreeMap::new() };
     let kept_bytes = kept.keys().map(|index| file.block_length(*index)).sum();
@@ -129,6 +132,7 @@ pub(crate) async fn get_file(
     if options.preserve {
         preserve(&part.path, &file.status)?;
     }
+    part.inherit(replaced.as_ref(), 0)?;
     part.publish(&target, &options).await?;
     Ok(ReadReport { verification: file.verification(), ..fetched })
 }

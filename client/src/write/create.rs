@@ -24,13 +24,21 @@ pub struct WriteOptions {
     pub overwrite: bool,
     /// Create missing directories above it. Default no.
     pub parents: bool,
-    /// Who may do what with it; `None`: 0666 without the client's [`umask`](crate::ClientConfig::umask).
+    /// Who may do what with it; `None`: 0666 without the client's [`umask`](crate::ClientConfig::umask), and
+    /// without what a replaced file denies to its group and to others.
     pub permissions: Option<Permissions>,
     /// Let others write the same path meanwhile: who closes last has it. Default no: a second writer is refused.
     pub shared: bool,
     /// Replace only the file with this digest, and fail with [`FsError::FileChanged`](crate::FsError::FileChanged) if
     /// another is there when this one is complete. Default none.
     pub replaces: Option<FileDigest>,
+}
+
+impl WriteOptions {
+    /// The name of the file whose rights limit those of a new file at `path`; empty if there is none.
+    pub(crate) fn replaced_name<'a>(&self, path: &'a doldam_proto::path::FsPath) -> &'a str {
+        path.name().filter(|_| self.overwrite && self.permissions.is_none()).unwrap_or_default()
+    }
 }
 
 /// A file about to be created: see [`Client::create`].

@@ -84,6 +84,17 @@ impl OpenWrite {
         options: &WriteOptions,
         allocate_first: bool,
     ) -> Result<(Self, Option<AllocatedBlock>), ClientError> {
+        let replaced = options.replaced_name(&path).to_owned();
+        Self::create_replacing(inner, path, (options, &replaced), allocate_first).await
+    }
+
+    /// As [`create`](Self::create). The file gets no more rights than the named file in its directory has.
+    pub(crate) async fn create_replacing(
+        inner: &Arc<Inner>,
+        path: FsPath,
+        options: (&WriteOptions, &str),
+        allocate_first: bool,
+    ) -> Result<(Self, Option<AllocatedBlock>), ClientError> {
         let trace = inner.metadata.new_trace();
         let lease = Lease::hold(&inner.metadata);
         // With a minimum, a node that may not respond is better than a pipeline that is certainly too short.

@@ -77,6 +77,7 @@ impl Context {
         request: &wire::CreateRequest,
     ) -> Result<wire::CreateCommand, FsError> {
         check_text("holder", &request.holder)?;
+        check_text("replaced_name", &request.replaced_name)?;
         check_placement_fields(&request.client_host, &request.excluded_nodes)?;
         let (replication, block_bytes) =
             self.chosen_for(path, request.replication, request.block_bytes)?;
@@ -107,6 +108,7 @@ impl Context {
             permissions: request.permissions,
             shared: request.shared,
             expected_digest: request.expected_digest.clone(),
+            replaced_name: request.replaced_name.clone(),
         })
     }
 

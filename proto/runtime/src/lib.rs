@@ -27,6 +27,7 @@ pub mod planted;
 pub mod pool;
 pub mod random;
 pub mod recent;
+pub mod replacement;
 pub mod retry;
 pub mod seams;
 pub mod tasks;

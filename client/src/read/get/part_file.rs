@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use doldam_proto::file::FileStatus;
+use doldam_runtime::replacement::inherit_access;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::GetOptions;
@@ -102,6 +103,17 @@ impl PartFile {
     pub(super) fn protect(&self, status: &FileStatus) -> Result<(), ClientError> {
         let permissions = Permissions::from_mode((status.permissions.bits() & 0o777) | 0o600);
         self.file.set_permissions(permissions).map_err(|source| self.failed(source))
+    }
+
+    /// Takes over the access rights of the file that it replaces, if there is one.
+    pub(super) fn inherit(
+        &self,
+        replaced: Option<&fs::Metadata>,
+        extra_bits: u32,
+    ) -> Result<(), ClientError> {
+        let inherited =
+            replaced.map_or(Ok(()), |replaced| inherit_access(&self.file, replaced, extra_bits));
+        inherited.map_err(|source| self.failed(source))
     }
 
     pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), ClientError> {

@@ -42,7 +42,7 @@ pub(super) async fn put(
     // tell late, and asks for less: not whether the file that it replaces may be written.
     let (reserved, _) = OpenWrite::create(inner, target.clone(), &options.create, false).await?;
     let replace = options.create.overwrite;
-    let stored = put_beside(inner, file, &partial, options).await;
+    let stored = put_beside(inner, file, (&partial, &target), options).await;
     let report = stored.map_err(|error| as_of_target(error, &partial, &target))?;
     inner.metadata.rename(&partial, &target, replace).await?;
     if let Err(error) = reserved.abandon().await {
@@ -91,16 +91,22 @@ fn nothing_sent(status: FileStatus, file: &LocalFile, options: &PutOptions) -> W
 async fn put_beside(
     inner: &Arc<Inner>,
     file: Arc<LocalFile>,
-    partial: &FsPath,
+    (partial, target): (&FsPath, &FsPath),
     options: PutOptions,
 ) -> Result<WriteReport, ClientError> {
+    let replaced = options.create.replaced_name(target);
     let left = match options.resume {
         Resume::Now => left_over(inner, &file, partial, &options.create).await?,
         Resume::Later | Resume::Never => None,
     };
+    let left = match left {
+        Some(left) if !replaced.is_empty() && is_wider(inner, &left.status, target).await? => None,
+        left => left,
+    };
     let Some(Left { status, proven }) = left else {
         let create = WriteOptions { overwrite: true, ..options.create.clone() };
-        let (write, first) = OpenWrite::create(inner, partial.clone(), &create, true).await?;
+        let (write, first) =
+            OpenWrite::create_replacing(inner, partial.clone(), (&create, replaced), true).await?;
         return go_on(write, WriteStart::New { first }, 0, file, options).await;
     };
     if proven == file.bytes() && proven == status.length {
@@ -116,6 +122,20 @@ async fn put_beside(
         progress(proven);
     }
     go_on(write, WriteStart::Behind { length: proven, tail: None }, proven, file, options).await
+}
+
+/// Whether a partial file gives anyone more than the file at `target` does, as after a `chmod` of that file.
+async fn is_wider(
+    inner: &Inner,
+    partial: &FileStatus,
+    target: &FsPath,
+) -> Result<bool, ClientError> {
+    let target = match inner.metadata.stat(target, None).await {
+        Err(error) if error.is_not_found() => return Ok(false),
+        status => status?,
+    };
+    let added = partial.permissions.bits() & !target.permissions.bits();
+    Ok(added & 0o077 != 0 || partial.group != target.group)
 }
 
 /// Sends what is missing behind `length` bytes.

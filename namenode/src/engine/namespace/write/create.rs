@@ -89,6 +89,7 @@ pub(crate) fn create(
         }),
         ..txn.new_record(place.parent, place.name, permissions)?
     };
+    let record = no_wider_than_replaced(txn, record, &command.replaced_name)?;
     inodes::put(&mut txn.set, inode, &record);
     leases::put(&mut txn.set, client, inode);
     let mut outcome = CreateOutcome { inode_id: inode.0, ..CreateOutcome::default() };
@@ -105,6 +106,27 @@ pub(crate) fn create(
         outcome.targets.clone_from(&command.first_targets);
     }
     Ok(Kind::Create(outcome))
+}
+
+/// Limits the rights on a new file to those on the file `name` in the same directory, if there is one.
+fn no_wider_than_replaced(
+    txn: &Transaction<'_>,
+    record: InodeRecord,
+    name: &str,
+) -> Result<InodeRecord, NamespaceError> {
+    if name.is_empty() {
+        return Ok(record);
+    }
+    let Some(replaced) = children::get(&txn.set, InodeId(record.parent_id), name)? else {
+        return Ok(record);
+    };
+    let replaced = inodes::require(&txn.set, replaced)?;
+    let (Some(bits), Some(allowed), Some(_)) =
+        (record.permissions, replaced.permissions, &replaced.file)
+    else {
+        return Ok(record);
+    };
+    Ok(InodeRecord { permissions: Some(bits & (allowed | 0o700)), group: replaced.group, ..record })
 }
 
 fn no_datanodes(path: &FsPath) -> FsError {
