@@ -1,5 +1,6 @@
 //! `/files/PATH`: files and directories by the methods of HTTP, and by `MKCOL`, which makes directories.
 
+mod conditions;
 mod download;
 mod listing;
 mod upload;
@@ -12,13 +13,14 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use doldam_client::FsPath;
+use doldam_client::{FileStatus, FsPath};
 use doldam_proto::trash::is_in_trash;
 use doldam_runtime::http::keep_place;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use self::conditions::{Conditions, Validators};
 use crate::Web;
 use crate::error::HttpError;
 
@@ -33,15 +35,13 @@ const PROTECTION: [(header::HeaderName, HeaderValue); 3] = [
     ),
 ];
 
-/// What to do when `If-Match` names another file than is there.
-const DECIDE_ANEW: &str = "fetch what is there now, and decide anew";
-
 /// What a request is about.
 struct Target<'a> {
     web: &'a Web,
     parts: &'a Parts,
     /// In the cluster, as typed.
     path: String,
+    conditions: Conditions,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -76,13 +76,15 @@ pub(crate) async fn answer(State(web): State<Web>, request: Request) -> Response
 async fn answer_parts(web: &Web, parts: &Parts, body: Body) -> Result<Response, HttpError> {
     let reads = parts.method == Method::GET || parts.method == Method::HEAD;
     web.shared.names.check(&parts.headers, !reads)?;
-    let target = Target { web, parts, path: cluster_path(parts.uri.path())? };
+    let conditions = Conditions::of(&parts.method, &parts.headers)?;
+    let target = Target { web, parts, path: cluster_path(parts.uri.path())?, conditions };
     match parts.method.as_str() {
         "GET" | "HEAD" => download::answer(&target).await,
         "PUT" => upload::answer(&target, body).await,
         "DELETE" => delete(&target).await,
         "MKCOL" => {
             let options: MkdirOptions = target.options()?;
+            target.check_change().await?;
             let made = web.client().await?.mkdir(&target.path, options.parents).await;
             let made = made.map_err(|error| HttpError::from(error).for_new())?;
             let status = if made { StatusCode::CREATED } else { StatusCode::OK };
@@ -104,17 +106,13 @@ async fn answer_parts(web: &Web, parts: &Parts, body: Body) -> Result<Response, 
 /// Moves to the trash, as `doldam rm` does; what is there already is deleted for good.
 async fn delete(target: &Target<'_>) -> Result<Response, HttpError> {
     let options: DeleteOptions = target.options()?;
-    let known = target.header(header::IF_MATCH)?.map(upload::digest).transpose()?;
-    if target.parts.headers.contains_key(header::IF_NONE_MATCH) {
-        return Err(bad_request("If-None-Match is not possible here; use If-Match"));
-    }
     let client = target.web.client().await?;
     let path = FsPath::parse(&target.path).map_err(bad_request)?;
-    if let Some(known) = known
-        && client.stat(&path).await?.digest != Some(known)
-    {
-        let error = format!("{path}: not the file that If-Match names");
-        return Err(HttpError::new(StatusCode::PRECONDITION_FAILED, error, DECIDE_ANEW));
+    if target.conditions.guard_a_change() {
+        // A missing file is 404, whatever the preconditions are.
+        target
+            .conditions
+            .check(&target.path, Some(&Validators::from(&client.stat(&path).await?)))?;
     }
     if options.skip_trash || is_in_trash(&path) {
         client.delete(&path, options.recursive).await?;
@@ -125,6 +123,16 @@ async fn delete(target: &Target<'_>) -> Result<Response, HttpError> {
 }
 
 impl Target<'_> {
+    /// Evaluates the preconditions of a change. Returns what they were evaluated against, if there are any and it exists.
+    async fn check_change(&self) -> Result<Option<FileStatus>, HttpError> {
+        if !self.conditions.guard_a_change() {
+            return Ok(None);
+        }
+        let current = self.web.client().await?.try_stat(&self.path).await?;
+        self.conditions.check(&self.path, current.as_ref().map(Validators::from).as_ref())?;
+        Ok(current)
+    }
+
     /// The options behind `?`; an unknown one is an error, as a misspelled one would do something else than was meant.
     fn options<T: DeserializeOwned>(&self) -> Result<T, HttpError> {
         serde_urlencoded::from_str(self.parts.uri.query().unwrap_or_default())
@@ -163,12 +171,11 @@ mod tests {
         let web = Web::new(Vec::new(), ClientConfig::default());
         for method in [Method::PUT, Method::DELETE] {
             for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
-                for value in [&b"\"\xff\""[..], &b"\"other\""[..]] {
-                    let request = axum::http::Request::builder().method(&method).uri("/files/a");
-                    let request = request.header(&name, value).body(Body::empty()).unwrap();
-                    let status = answer(State(web.clone()), request).await.status();
-                    assert_eq!(status, StatusCode::BAD_REQUEST, "{method}, {name}: {value:?}");
-                }
+                let value = &b"\"\xff\""[..];
+                let request = axum::http::Request::builder().method(&method).uri("/files/a");
+                let request = request.header(&name, value).body(Body::empty()).unwrap();
+                let status = answer(State(web.clone()), request).await.status();
+                assert_eq!(status, StatusCode::BAD_REQUEST, "{method}, {name}: {value:?}");
             }
         }
     }

@@ -131,6 +131,8 @@ async fn a_file_goes_in_and_out_whole_and_in_parts() {
     assert_eq!(beyond.status, 416);
     let other = "Range: bytes=0-0\r\nIf-Range: \"other\"\r\n";
     assert_eq!(server.ask("GET /files/a%20b/c", other, b"").await.status, 200);
+    let stale = "Range: bytes=0-0\r\nIf-Match: \"other\"\r\n";
+    assert_eq!(server.ask("GET /files/a%20b/c", stale, b"").await.status, 412);
     let known = format!("If-None-Match: \"{digest}\"\r\n");
     let unchanged = server.ask("GET /files/a%20b/c", &known, b"").await;
     assert_eq!((unchanged.status, unchanged.body.len()), (304, 0));

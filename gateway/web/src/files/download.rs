@@ -5,7 +5,6 @@
 //! whole.
 
 use std::ops::Range;
-use std::time::{Duration, SystemTime};
 
 use axum::Json;
 use axum::body::Body;
@@ -21,6 +20,7 @@ use tokio::io::AsyncSeekExt;
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::warn;
 
+use super::conditions::Validators;
 use super::{Target, listing};
 use crate::Web;
 use crate::entry::Entry;
@@ -54,10 +54,27 @@ enum Show {
 /// Answers `GET` and `HEAD`.
 pub(super) async fn answer(target: &Target<'_>) -> Result<Response, HttpError> {
     let options: ReadOptions = target.options()?;
+    let response = match respond(target, options).await? {
+        Found::File(reader) => return send(target, *reader).await,
+        Found::Json(response) => response,
+    };
+    // A listing or a status has no validators, so only `*` can match it.
+    let is_unchanged = target.conditions.check(&target.path, Some(&Validators::default()))?;
+    Ok(if is_unchanged { StatusCode::NOT_MODIFIED.into_response() } else { response })
+}
+
+enum Found {
+    File(Box<FileReader>),
+    Json(Response),
+}
+
+async fn respond(target: &Target<'_>, options: ReadOptions) -> Result<Found, HttpError> {
     let client = target.web.client().await?;
     match options.show {
         Show::Status => {
-            return Ok(Json(Entry::from(client.stat(&target.path).await?)).into_response());
+            return Ok(Found::Json(
+                Json(Entry::from(client.stat(&target.path).await?)).into_response(),
+            ));
         }
         Show::Blocks => {
             if client.stat(&target.path).await?.is_dir() {
@@ -67,14 +84,14 @@ pub(super) async fn answer(target: &Target<'_>) -> Result<Response, HttpError> {
             }
             let file = client.fsck(&target.path, false).try_next().await?;
             let gone = || ClientError::from(FsError::NotFound { path: target.path.clone() });
-            return Ok(Json(file.ok_or_else(gone)?).into_response());
+            return Ok(Found::Json(Json(file.ok_or_else(gone)?).into_response()));
         }
         Show::Content => {}
     }
     match client.open(&target.path).await {
-        Ok(reader) => send(target, reader).await,
+        Ok(reader) => Ok(Found::File(Box::new(reader))),
         Err(error) if matches!(error.refusal(), Some(FsError::IsADirectory { .. })) => {
-            listing::answer(target, &options.after, options.limit).await
+            listing::answer(target, &options.after, options.limit).await.map(Found::Json)
         }
         Err(error) => Err(error.into()),
     }
@@ -84,7 +101,7 @@ async fn send(target: &Target<'_>, reader: FileReader) -> Result<Response, HttpE
     let (length, tag) = (reader.status().length, tag(reader.status()));
     let mut response = Response::default();
     describe(&mut response, reader.status(), &tag);
-    if target.header(header::IF_NONE_MATCH)?.is_some_and(|known| names_tag(known, &tag)) {
+    if target.conditions.check(&target.path, Some(&Validators::from(reader.status())))? {
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         return Ok(response);
     }
@@ -138,20 +155,12 @@ fn tag(status: &FileStatus) -> String {
     format!("\"{}\"", digest.unwrap_or_default())
 }
 
-/// Whether a list of tags, as in `If-None-Match`, has `tag`.
-fn names_tag(list: &str, tag: &str) -> bool {
-    let mut tags = list.split(',').map(|known| known.trim().trim_start_matches("W/"));
-    tags.any(|known| known == tag || known == "*")
-}
-
 fn describe(response: &mut Response, status: &FileStatus, tag: &str) {
     set(response, header::ETAG, tag);
     if let Some(digest) = status.digest {
         set(response, REPR_DIGEST, &format!("blake3=:{}:", BASE64_STANDARD.encode(digest.0)));
     }
-    let modified = SystemTime::UNIX_EPOCH + Duration::from_millis(status.modified_ms);
-    // Four-digit years are all that the format knows.
-    if status.modified_ms < 253_402_300_800_000 {
+    if let Some(modified) = Validators::from(status).modified {
         set(response, header::LAST_MODIFIED, &httpdate::fmt_http_date(modified));
     }
     set(response, header::ACCEPT_RANGES, "bytes");
@@ -234,12 +243,5 @@ mod tests {
         assert_eq!(part("bytes=0-1,4-5", 10), Part::Whole);
         assert_eq!(part("lines=0-1", 10), Part::Whole);
         assert_eq!(part("bytes=5-3", 10), Part::Whole);
-    }
-
-    #[test]
-    fn a_known_tag_is_found_in_a_list() {
-        assert!(names_tag("\"b\", W/\"a\"", "\"a\""));
-        assert!(names_tag("*", "\"a\""));
-        assert!(!names_tag("\"b\",\"aa\"", "\"a\""));
     }
 }

@@ -6,16 +6,15 @@ use axum::Json;
 use axum::body::{Body, BodyDataStream};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use doldam_client::{
-    ClientError, Durability, FileDigest, FileWriter, FsError, WriteOptions, WriteReport,
-};
+use doldam_client::{ClientError, Durability, FileWriter, FsError, WriteOptions, WriteReport};
 use doldam_runtime::config::ByteSize;
 use futures::StreamExt;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use super::{DECIDE_ANEW, Target, bad_request};
+use super::conditions::FETCH_AGAIN;
+use super::{Target, bad_request};
 use crate::entry::Entry;
 use crate::error::HttpError;
 use crate::metrics::Metrics;
@@ -69,12 +68,13 @@ async fn store(target: &Target<'_>, body: &mut BodyDataStream) -> Result<WriteRe
     if target.parts.headers.contains_key(header::CONTENT_RANGE) {
         return Err(bad_request("a part of a file cannot be replaced; send all of it"));
     }
-    let known = target.header(header::IF_MATCH)?.map(digest).transpose()?;
-    let overwrite = options.overwrite || known.is_some();
-    let others = target.header(header::IF_NONE_MATCH)?;
-    if others.is_some_and(|tags| tags.trim() != "*" || overwrite) {
-        return Err(bad_request("If-None-Match: only * is possible, and only without overwriting"));
-    }
+    // The write pins what the preconditions saw: that very file, or none.
+    let current = target.check_change().await?;
+    let may_replace = options.overwrite || target.conditions.require_a_match();
+    let overwrite = may_replace && (current.is_some() || !target.conditions.guard_a_change());
+    let known = current.as_ref().and_then(|current| current.digest).filter(|_| overwrite);
+    let was_absent = target.conditions.guard_a_change() && current.is_none();
+    let refused = |error| refusal(error, was_absent, known.is_some());
     let options = WriteOptions {
         replication: options.replication,
         block_bytes: options.block_size.map(|size| size.0),
@@ -98,18 +98,18 @@ async fn store(target: &Target<'_>, body: &mut BodyDataStream) -> Result<WriteRe
     }
 }
 
-/// The digest that a file's `ETag` holds.
-pub(super) fn digest(tag: &str) -> Result<FileDigest, HttpError> {
-    let digest = FileDigest::from_hex(tag.trim().trim_matches('"'));
-    digest.ok_or_else(|| bad_request(format!("If-Match: {tag} is not the ETag of a file")))
-}
-
-fn refused(error: ClientError) -> HttpError {
-    let is_another = matches!(error.refusal(), Some(FsError::FileChanged { .. }));
+/// Converts the error of a write. It is a failed precondition if the file appeared, changed or vanished meanwhile.
+fn refusal(error: ClientError, was_absent: bool, was_present: bool) -> HttpError {
+    let is_another = match error.refusal() {
+        Some(FsError::FileChanged { .. }) => true,
+        Some(FsError::AlreadyExists { .. }) => was_absent,
+        Some(FsError::NotFound { .. }) => was_present,
+        _ => false,
+    };
     let mut refused = HttpError::from(error).for_new();
     if is_another {
         refused.status = StatusCode::PRECONDITION_FAILED;
-        DECIDE_ANEW.clone_into(&mut refused.next_step);
+        FETCH_AGAIN.clone_into(&mut refused.next_step);
     }
     refused
 }
