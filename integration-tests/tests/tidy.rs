@@ -48,7 +48,7 @@ const PACKAGES: &[(&str, &str, &[&str])] = &[
     (
         "client/object-store",
         "doldam-object-store",
-        &["doldam-runtime", "doldam-client", "doldam-integration-tests"],
+        &["doldam-proto", "doldam-runtime", "doldam-client", "doldam-integration-tests"],
     ),
     (
         "client/object-store/datafusion",

@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use doldam_client::{Client, ClientError, WalkStream};
+use doldam_client::{Client, ClientError, WalkStream, is_partial};
+use doldam_proto::trash::TRASH_NAME;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
@@ -44,6 +45,12 @@ impl Listing {
                 Err(error) if was_removed(&error) => continue,
                 Err(error) => return Some(Err(of_reading(&self.prefix, error))),
             };
+            if is_hidden(&status.path, &self.prefix) {
+                if status.is_dir() {
+                    self.walk.skip_directory();
+                }
+                continue;
+            }
             let object = match object_at(&status.path, &status) {
                 Ok(object) => object,
                 Err(error) => return Some(Err(error)),
@@ -57,6 +64,12 @@ impl Listing {
             }
         }
     }
+}
+
+/// Whether a listing of `prefix` omits `path`: a partial upload, or the trash unless the prefix lies in it.
+fn is_hidden(path: &str, prefix: &Path) -> bool {
+    let is_trash = prefix.as_ref().is_empty() && path.trim_start_matches('/') == TRASH_NAME;
+    is_trash || path.rsplit('/').next().is_some_and(is_partial)
 }
 
 /// Whether all that can be below `directory` comes before `offset`.
@@ -90,7 +103,11 @@ pub(crate) async fn list_with_delimiter(
             Err(error) if was_removed(&error) => break,
             Err(error) => return Err(of_reading(&prefix, error)),
         };
-        let object = object_at(&format!("{prefix}/{}", status.path), &status)?;
+        let path = format!("{prefix}/{}", status.path);
+        if is_hidden(&path, &prefix) {
+            continue;
+        }
+        let object = object_at(&path, &status)?;
         if status.is_dir() {
             directories.push_back(object.location);
         } else {

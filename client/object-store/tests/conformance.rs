@@ -133,3 +133,18 @@ async fn an_upload_that_is_dropped_or_aborted_leaves_nothing() {
         })
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listings_omit_the_trash_and_partial_uploads() {
+    let cluster = Cluster::start(1).await;
+    let store = store(&cluster).await;
+    let trashed = Path::from(format!("{}/old", doldam_proto::trash::TRASH_NAME));
+    for path in [&Path::from("data/kept"), &Path::from("data/.upload.doldam-part"), &trashed] {
+        store.put(path, PutPayload::default()).await.unwrap();
+    }
+    let listed: Vec<_> =
+        store.list(None).map_ok(|object| object.location).try_collect().await.unwrap();
+    assert_eq!(listed, [Path::from("data/kept")]);
+    let top = store.list_with_delimiter(None).await.unwrap();
+    assert_eq!(top.common_prefixes, [Path::from("data")]);
+}

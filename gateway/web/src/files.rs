@@ -123,7 +123,8 @@ async fn delete(target: &Target<'_>) -> Result<Response, HttpError> {
 }
 
 impl Target<'_> {
-    /// Evaluates the preconditions of a change. Returns what they were evaluated against, if there are any and it exists.
+    /// Evaluates the preconditions of a change. Returns what they were evaluated against, if there are any and it
+    /// exists.
     async fn check_change(&self) -> Result<Option<FileStatus>, HttpError> {
         if !self.conditions.guard_a_change() {
             return Ok(None);
