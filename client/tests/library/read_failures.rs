@@ -61,14 +61,14 @@ async fn a_replica_that_fails_verification_is_reported_with_what_was_seen() {
 }
 
 #[tokio::test]
-async fn a_datanode_that_says_its_replica_is_bad_or_gone_is_reported_and_one_that_is_busy_is_not() {
+async fn a_datanode_that_says_its_replica_is_bad_or_gone_is_reported_and_one_that_stops_is_not() {
     for code in [Code::Corrupt, Code::NotFound, Code::Checksum] {
         for frame in [0, 2] {
             assert_eq!(survives(Fault::Fail { frame, code, node: 0 }).await.1, [1], "{code:?}");
         }
     }
     // One of another generation is only newer than what the reader knows.
-    for code in [Code::Busy, Code::Stopping, Code::Disk, Code::StaleGeneration] {
+    for code in [Code::Stopping, Code::Disk, Code::StaleGeneration] {
         assert_eq!(survives(Fault::Fail { frame: 0, code, node: 0 }).await.1, [0; 0], "{code:?}");
     }
 }
@@ -146,7 +146,7 @@ async fn a_block_that_nobody_can_send_names_every_node_with_its_cause() {
     cluster.datanode(1).kill();
     cluster.datanode(2).rot();
     for _ in 0..2 {
-        let fault = Fault::Fail { frame: 0, code: Code::Busy, node: 0 };
+        let fault = Fault::Fail { frame: 0, code: Code::Stopping, node: 0 };
         cluster.datanode(3).next_fails(fault);
     }
     let file = client.open("/f").await.unwrap();

@@ -62,7 +62,7 @@ async fn a_failure_in_the_pipeline_excludes_the_node_it_names() {
         let fault = Fault::Fail { frame, code: Code::Downstream, node: 3 };
         assert_eq!(survives(fault).await, [3]);
     }
-    for code in [Code::NoSpace, Code::Disk, Code::Checksum, Code::Busy, Code::Stopping] {
+    for code in [Code::NoSpace, Code::Disk, Code::Checksum, Code::Stopping] {
         assert_eq!(survives(Fault::Fail { frame: 1, code, node: 0 }).await, [1]);
     }
 }

@@ -56,7 +56,7 @@ async fn a_block_survives_one_failure_after_another() {
     let client = cluster.client().await;
     let content = bytes(BLOCK_BYTES as usize);
     for id in 1..=5 {
-        let code = if id % 2 == 0 { Code::Disk } else { Code::Busy };
+        let code = if id % 2 == 0 { Code::Disk } else { Code::NoSpace };
         cluster.datanode(id).next_fails(Fault::Fail { frame: 1, code, node: 0 });
     }
     let report = write(&client, 3, &content).await.unwrap();
