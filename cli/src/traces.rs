@@ -27,7 +27,7 @@ struct Sending {
     traces: doldam_runtime::telemetry::Traces,
     endpoint: String,
     service: String,
-    patience: Duration,
+    flush_timeout: Duration,
 }
 
 #[cfg(feature = "otlp")]
@@ -50,8 +50,8 @@ impl Tracing {
         };
         let traces = init_logging_with_traces(options, overriding)?;
         let service = format!("doldam {command}");
-        let patience = if is_server { SERVER_FLUSH_TIMEOUT } else { CLIENT_FLUSH_TIMEOUT };
-        Ok(Self(Some(Sending { traces, endpoint, service, patience })))
+        let flush_timeout = if is_server { SERVER_FLUSH_TIMEOUT } else { CLIENT_FLUSH_TIMEOUT };
+        Ok(Self(Some(Sending { traces, endpoint, service, flush_timeout })))
     }
 
     /// Does `work` while traces are sent, and then sends the last ones.
@@ -66,7 +66,7 @@ impl Tracing {
         messages: &Messages,
         work: impl Future<Output = Result<T, CommandError>>,
     ) -> Result<T, CommandError> {
-        let Some(Sending { traces, endpoint, service, patience }) = self.0 else {
+        let Some(Sending { traces, endpoint, service, flush_timeout }) = self.0 else {
             return work.await;
         };
         let collector = match traces.send_to(&endpoint, service) {
@@ -86,7 +86,7 @@ impl Tracing {
         };
         let result = work.await;
         if let Some(collector) = collector {
-            collector.finish(patience).await;
+            collector.finish(flush_timeout).await;
         }
         result
     }

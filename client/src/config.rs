@@ -26,7 +26,7 @@ pub struct ClientConfig {
     /// How long a datanode that owes bytes may be silent before the read goes on from another. Default 5 s.
     pub read_timeout: Duration,
     /// How long a pipeline that owes acknowledgements may be silent, for each of its datanodes: one that waits for
-    /// another behind it loses patience before we do, and says which. Default 10 s.
+    /// another behind it times out before we do, and says which. Default 10 s.
     pub write_timeout: Duration,
     /// How long a pipeline may take to put a block on stable storage after its last byte was sent, for each of its
     /// datanodes. Default 60 s.

@@ -165,7 +165,7 @@ impl Metadata {
         TraceId::new(&*self.seams.random)
     }
 
-    fn patience(&self) -> Timeouts {
+    fn timeouts(&self) -> Timeouts {
         Timeouts { total: self.config.operation_timeout, placement: Duration::ZERO }
     }
 
@@ -192,9 +192,9 @@ impl Metadata {
     }
 
     async fn first_hello(&self) -> Result<Hello, ClientError> {
-        let patience = Timeouts { total: self.config.connect_timeout, placement: Duration::ZERO };
+        let timeouts = Timeouts { total: self.config.connect_timeout, placement: Duration::ZERO };
         let trace = self.new_trace();
-        let mut retry = Retry::new(self, "connect", patience);
+        let mut retry = Retry::new(self, "connect", timeouts);
         loop {
             let (endpoint, within) = retry.next().await?;
             match self.greet(endpoint, within, &trace).await {

@@ -166,7 +166,7 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
         options: put_options(&settings, &args),
         preserve: args.preserve,
         resumes: args.resume,
-        patience: LeaseWait::new(&session.messages, &session.seams),
+        lease_wait: LeaseWait::new(&session.messages, &session.seams),
         progress: session.progress.clone(),
         clock: session.seams.clone(),
     };
@@ -320,7 +320,7 @@ struct Store {
     options: PutOptions,
     preserve: bool,
     resumes: bool,
-    patience: LeaseWait,
+    lease_wait: LeaseWait,
     progress: Progress,
     clock: doldam_runtime::Seams,
 }
@@ -338,7 +338,8 @@ impl Store {
         let report = if let LocalKind::File(bytes) = job.kind {
             options.resume = resume::choose(self.resumes, bytes);
             let put = || self.client.put_file(&job.source, &job.target, options.clone());
-            let stored = if self.resumes { self.patience.outlast(put).await } else { put().await };
+            let stored =
+                if self.resumes { self.lease_wait.outlast(put).await } else { put().await };
             stored.map_err(CommandError::cluster("store", &job.target))?
         } else {
             self.stream(&job, &options).await?

@@ -137,8 +137,8 @@ fn remote_paths(current: &OsStr) -> Vec<CompletionCandidate> {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return Vec::new() };
-    let patience = patience(std::env::var(TIMEOUT_VARIABLE).ok().as_deref());
-    let listing = async { tokio::time::timeout(patience, list(current, patience)).await };
+    let timeout = parse_timeout(std::env::var(TIMEOUT_VARIABLE).ok().as_deref());
+    let listing = async { tokio::time::timeout(timeout, list(current, timeout)).await };
     let found = runtime.block_on(listing);
     runtime.shutdown_background();
     let found = found.unwrap_or(Ok(Vec::new())).unwrap_or_default();
@@ -146,13 +146,13 @@ fn remote_paths(current: &OsStr) -> Vec<CompletionCandidate> {
 }
 
 /// How long the cluster may take, given what the environment says; what cannot be read counts as nothing.
-fn patience(set: Option<&str>) -> Duration {
+fn parse_timeout(set: Option<&str>) -> Duration {
     set.and_then(|text| parse_duration(text).ok()).unwrap_or(TIMEOUT)
 }
 
-async fn list(current: &str, patience: Duration) -> Result<Vec<String>, ClientError> {
+async fn list(current: &str, timeout: Duration) -> Result<Vec<String>, ClientError> {
     let (folder, start) = current.rsplit_once('/').unwrap_or_default();
-    let config = ClientConfig { connect_timeout: patience, ..ClientConfig::default() };
+    let config = ClientConfig { connect_timeout: timeout, ..ClientConfig::default() };
     let client = Client::builder().namenodes(namenodes()).config(config).connect().await?;
     let mut entries = client.list(if folder.is_empty() { "/" } else { folder });
     let mut found = Vec::new();
@@ -198,9 +198,9 @@ mod tests {
 
     #[test]
     fn a_cluster_that_is_far_away_may_be_given_more_time() {
-        assert_eq!(patience(Some("5s")), Duration::from_secs(5));
+        assert_eq!(parse_timeout(Some("5s")), Duration::from_secs(5));
         for none in [None, Some(""), Some("long"), Some("0s")] {
-            assert_eq!(patience(none), TIMEOUT, "{none:?}");
+            assert_eq!(parse_timeout(none), TIMEOUT, "{none:?}");
         }
     }
 

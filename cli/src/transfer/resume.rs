@@ -95,7 +95,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_writer_that_is_gone_is_outlasted_and_other_errors_are_not_waited_for() {
-        let patience = LeaseWait::new(&silent(), &Seams::system());
+        let lease_wait = LeaseWait::new(&silent(), &Seams::system());
         let attempts = AtomicU32::new(0);
         let held = |ends_in_secs| FsError::LeaseHeld {
             path: "/a".to_owned(),
@@ -106,9 +106,9 @@ mod tests {
             0 => Err(ClientError::from(held(0))),
             _ => Ok(7),
         };
-        assert_eq!(patience.outlast(attempt).await.unwrap(), 7);
+        assert_eq!(lease_wait.outlast(attempt).await.unwrap(), 7);
         assert_eq!(attempts.load(Ordering::Relaxed), 2);
         let missing = async || Err::<(), _>(FsError::NotFound { path: "/a".to_owned() }.into());
-        assert!(patience.outlast(missing).await.unwrap_err().is_not_found());
+        assert!(lease_wait.outlast(missing).await.unwrap_err().is_not_found());
     }
 }

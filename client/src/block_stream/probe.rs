@@ -21,8 +21,8 @@ pub(super) async fn find_stuck(streams: &Streams, block: &AllocatedBlock) -> Opt
     let asking = |node| async move { (node, probe(streams, node).await) };
     let mut probes: FuturesUnordered<_> = block.targets.iter().map(asking).collect();
     loop {
-        let patience = answers.patience();
-        match timeout_at(asked_at + patience, probes.next()).await {
+        let limit = answers.limit();
+        match timeout_at(asked_at + limit, probes.next()).await {
             Ok(None) => return None,
             Ok(Some((node, Ok(())))) => {
                 answers.answered(asked_at.elapsed());
@@ -32,7 +32,7 @@ pub(super) async fn find_stuck(streams: &Streams, block: &AllocatedBlock) -> Opt
             Err(_elapsed) if !answers.is_proof(asked_at.elapsed()) => return None,
             Err(_elapsed) => {
                 let node = *waiting.first()?;
-                return Some(stuck(node, format!("{node} does not answer within {patience:?}")));
+                return Some(stuck(node, format!("{node} does not answer within {limit:?}")));
             }
         }
     }

@@ -59,16 +59,16 @@ impl Answers {
     }
 
     /// How long after they were asked the others count as stuck.
-    pub(crate) fn patience(&self) -> Duration {
-        let patience = self.slowest.map_or(TIMEOUT_MAX, |slowest| slowest.saturating_mul(FACTOR));
-        patience.clamp(TIMEOUT_MIN, TIMEOUT_MAX)
+    pub(crate) fn limit(&self) -> Duration {
+        let limit = self.slowest.map_or(TIMEOUT_MAX, |slowest| slowest.saturating_mul(FACTOR));
+        limit.clamp(TIMEOUT_MIN, TIMEOUT_MAX)
     }
 
     /// Whether waiting until then proves anything: who notices much later that time is up was kept from running itself,
     /// and the answers may lie there.
     pub(crate) fn is_proof(&self, waited: Duration) -> bool {
-        let patience = self.patience();
-        (patience..=patience + patience / 4).contains(&waited)
+        let limit = self.limit();
+        (limit..=limit + limit / 4).contains(&waited)
     }
 }
 
@@ -111,14 +111,14 @@ mod tests {
     #[test]
     fn a_node_is_stuck_beside_others_that_answer_and_not_where_all_are_slow() {
         let mut answers = Answers::default();
-        assert_eq!(answers.patience(), ms(3000), "nobody answers: it may be us");
+        assert_eq!(answers.limit(), ms(3000), "nobody answers: it may be us");
         answers.answered(ms(5));
-        assert_eq!(answers.patience(), ms(1000));
+        assert_eq!(answers.limit(), ms(1000));
         answers.answered(ms(200));
         answers.answered(ms(100));
-        assert_eq!(answers.patience(), ms(1600), "the slowest counts");
+        assert_eq!(answers.limit(), ms(1600), "the slowest counts");
         answers.answered(ms(900));
-        assert_eq!(answers.patience(), ms(3000));
+        assert_eq!(answers.limit(), ms(3000));
     }
 
     #[test]

@@ -117,7 +117,7 @@ impl Metadata {
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let trace = self.new_trace();
-        let mut retry = Retry::new(self, operation, self.patience());
+        let mut retry = Retry::new(self, operation, self.timeouts());
         loop {
             let (endpoint, within) = retry.next().await?;
             let request = self.signed(question.clone(), &trace);
@@ -163,7 +163,7 @@ impl Metadata {
         call: fn(&Endpoint, Request<Q>) -> StreamCall<A>,
     ) -> Result<BoxStream<'static, Result<A, ClientError>>, ClientError> {
         let trace = self.new_trace();
-        let mut retry = Retry::new(self, operation, self.patience());
+        let mut retry = Retry::new(self, operation, self.timeouts());
         let (endpoint, messages) = loop {
             let (endpoint, within) = retry.next().await?;
             let request = self.signed(question.clone(), &trace);

@@ -52,9 +52,9 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Makes one call of `ClientService` that changes no file or directory.
 macro_rules! call {
-    ($self:ident.$method:ident($operation:literal, $patience:expr, $trace:expr, $request:expr)) => {
+    ($self:ident.$method:ident($operation:literal, $timeouts:expr, $trace:expr, $request:expr)) => {
         $self.call(
-            $crate::metadata::retry::Retry::new($self, $operation, $patience),
+            $crate::metadata::retry::Retry::new($self, $operation, $timeouts),
             $trace,
             $request,
             |mut service, request| async move { service.$method(request).await },
@@ -64,9 +64,9 @@ macro_rules! call {
 
 /// Makes one call of `ClientService` that changes some: its request has an id.
 macro_rules! change {
-    ($self:ident.$method:ident($operation:literal, $patience:expr, $trace:expr, $request:expr)) => {
+    ($self:ident.$method:ident($operation:literal, $timeouts:expr, $trace:expr, $request:expr)) => {
         $self.call(
-            $crate::metadata::retry::Retry::for_change($self, $operation, $patience),
+            $crate::metadata::retry::Retry::for_change($self, $operation, $timeouts),
             $trace,
             $request,
             |mut service, request| async move { service.$method(request).await },
@@ -123,8 +123,8 @@ impl Metadata {
             replaced_name: replaced_name.to_owned(),
             expected_digest: options.replaces.map(FileDigest::to_bytes).unwrap_or_default(),
         };
-        let patience = self.excluding_patience(excluded);
-        let answer = change!(self.create("create", patience, trace, request)).await?;
+        let timeouts = self.timeouts_excluding(excluded);
+        let answer = change!(self.create("create", timeouts, trace, request)).await?;
         let block_bytes = BlockBytes::new(answer.block_bytes)
             .ok_or_else(|| bad_answer(format!("block size {}", answer.block_bytes)))?;
         let durability = answer.durability().into();
@@ -163,11 +163,11 @@ impl Metadata {
             client_host: self.client_host(),
             near_block_id: near.map_or(0, |block| block.0),
         };
-        let patience = match near {
-            Some(_) => self.patience(),
-            None => self.excluding_patience(&allocation.excluded),
+        let timeouts = match near {
+            Some(_) => self.timeouts(),
+            None => self.timeouts_excluding(&allocation.excluded),
         };
-        let answer = change!(self.allocate_block("allocate", patience, trace, request)).await?;
+        let answer = change!(self.allocate_block("allocate", timeouts, trace, request)).await?;
         let block = answer.block.ok_or_else(|| bad_answer("an allocation without a block"))?;
         let block: AllocatedBlock = block.try_into()?;
         if block.index != allocation.index {
@@ -186,7 +186,7 @@ impl Metadata {
         let guard = self.requests.begin();
         let commits = commits.into_iter().map(Into::into).collect();
         let request = wire::CommitBlocksRequest { request: guard.id(), inode_id: inode.0, commits };
-        change!(self.commit_blocks("commit blocks", self.patience(), trace, request)).await?;
+        change!(self.commit_blocks("commit blocks", self.timeouts(), trace, request)).await?;
         Ok(())
     }
 
@@ -204,15 +204,15 @@ impl Metadata {
             length,
             commits: commits.into_iter().map(Into::into).collect(),
         };
-        let answer = change!(self.complete("complete", self.patience(), trace, request)).await?;
+        let answer = change!(self.complete("complete", self.timeouts(), trace, request)).await?;
         Ok((status(answer.status)?, answer.under_replicated_blocks))
     }
 
     pub(crate) async fn abandon(&self, inode: InodeId, trace: &TraceId) -> Result<(), ClientError> {
         let guard = self.requests.begin();
         let request = wire::AbandonRequest { request: guard.id(), inode_id: inode.0 };
-        let patience = Timeouts { total: ABANDON_TIMEOUT, placement: Duration::ZERO };
-        change!(self.abandon("abandon", patience, trace, request)).await?;
+        let timeouts = Timeouts { total: ABANDON_TIMEOUT, placement: Duration::ZERO };
+        change!(self.abandon("abandon", timeouts, trace, request)).await?;
         Ok(())
     }
 
@@ -232,7 +232,7 @@ impl Metadata {
             client_host: self.client_host(),
             client_rack: self.config.client_rack.clone().unwrap_or_default(),
         };
-        let answer = call!(self.locate("locate", self.patience(), trace, request)).await?;
+        let answer = call!(self.locate("locate", self.timeouts(), trace, request)).await?;
         if *self.rack.lock() != answer.client_rack {
             self.rack.lock().clone_from(&answer.client_rack);
         }
@@ -255,8 +255,8 @@ impl Metadata {
             node_id: node.0,
             what: what[..end.unwrap_or(0)].to_owned(),
         };
-        let patience = Timeouts { total: REPORT_TIMEOUT, placement: Duration::ZERO };
-        call!(self.report_bad_replica("report bad replica", patience, trace, request)).await?;
+        let timeouts = Timeouts { total: REPORT_TIMEOUT, placement: Duration::ZERO };
+        call!(self.report_bad_replica("report bad replica", timeouts, trace, request)).await?;
         Ok(())
     }
 
@@ -271,7 +271,7 @@ impl Metadata {
             to_write: wanted == Some(Access::Write),
         };
         let trace = self.new_trace();
-        status(call!(self.stat("stat", self.patience(), &trace, request)).await?.status)
+        status(call!(self.stat("stat", self.timeouts(), &trace, request)).await?.status)
     }
 
     pub(crate) async fn stat_many(
@@ -283,7 +283,7 @@ impl Metadata {
             let paths = batch.iter().map(ToString::to_string).collect();
             let request = wire::StatBatchRequest { paths };
             let trace = self.new_trace();
-            let answer = call!(self.stat_batch("stat", self.patience(), &trace, request)).await?;
+            let answer = call!(self.stat_batch("stat", self.timeouts(), &trace, request)).await?;
             if answer.entries.len() != batch.len() {
                 return Err(bad_answer("another number of entries than were asked for"));
             }
@@ -302,7 +302,7 @@ impl Metadata {
         trace: &TraceId,
     ) -> Result<Page, ClientError> {
         let request = wire::ListRequest { path: path.to_string(), start_after, max_entries };
-        let answer = call!(self.list("list", self.patience(), trace, request)).await?;
+        let answer = call!(self.list("list", self.timeouts(), trace, request)).await?;
         let entries: Vec<FileStatus> =
             answer.entries.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
         if answer.more && entries.is_empty() {
@@ -320,7 +320,7 @@ impl Metadata {
             permissions: Some(0o777 & !self.config.umask),
         };
         let trace = self.new_trace();
-        Ok(change!(self.mkdir("mkdir", self.patience(), &trace, request)).await?.created)
+        Ok(change!(self.mkdir("mkdir", self.timeouts(), &trace, request)).await?.created)
     }
 
     pub(crate) async fn rename(
@@ -337,7 +337,7 @@ impl Metadata {
             replace,
         };
         let trace = self.new_trace();
-        change!(self.rename("rename", self.patience(), &trace, request)).await?;
+        change!(self.rename("rename", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 
@@ -346,7 +346,7 @@ impl Metadata {
         let request =
             wire::DeleteRequest { request: guard.id(), path: path.to_string(), recursive };
         let trace = self.new_trace();
-        change!(self.delete("delete", self.patience(), &trace, request)).await?;
+        change!(self.delete("delete", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 
@@ -359,7 +359,7 @@ impl Metadata {
         let guard = self.requests.begin();
         let request = wire::TrashRequest { request: guard.id(), path: path.to_string(), recursive };
         let trace = self.new_trace();
-        Ok(change!(self.trash("trash", self.patience(), &trace, request)).await?.path)
+        Ok(change!(self.trash("trash", self.timeouts(), &trace, request)).await?.path)
     }
 
     pub(crate) async fn list_trash(
@@ -368,7 +368,7 @@ impl Metadata {
     ) -> Result<wire::ListTrashResponse, ClientError> {
         let request = wire::ListTrashRequest { from, max_entries: 0 };
         let trace = self.new_trace();
-        call!(self.list_trash("list trash", self.patience(), &trace, request)).await
+        call!(self.list_trash("list trash", self.timeouts(), &trace, request)).await
     }
 
     pub(crate) async fn set_replication(
@@ -384,7 +384,7 @@ impl Metadata {
         };
         let trace = self.new_trace();
         let answer =
-            change!(self.set_replication("set replication", self.patience(), &trace, request));
+            change!(self.set_replication("set replication", self.timeouts(), &trace, request));
         Ok(answer.await?.previous)
     }
 
@@ -397,7 +397,7 @@ impl Metadata {
         let request =
             wire::SetTimesRequest { request: guard.id(), path: path.to_string(), modified_ms };
         let trace = self.new_trace();
-        change!(self.set_times("set times", self.patience(), &trace, request)).await?;
+        change!(self.set_times("set times", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 
@@ -417,7 +417,7 @@ impl Metadata {
             block_bytes,
         };
         let trace = self.new_trace();
-        change!(self.set_policy("set policy", self.patience(), &trace, request)).await?;
+        change!(self.set_policy("set policy", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 
@@ -430,7 +430,7 @@ impl Metadata {
         let (path, name) = (path.to_string(), name.to_owned());
         let request = wire::CreateSnapshotRequest { request: guard.id(), path, name };
         let trace = self.new_trace();
-        change!(self.create_snapshot("create snapshot", self.patience(), &trace, request)).await?;
+        change!(self.create_snapshot("create snapshot", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 
@@ -443,17 +443,17 @@ impl Metadata {
         let (path, name) = (path.to_string(), name.to_owned());
         let request = wire::DeleteSnapshotRequest { request: guard.id(), path, name };
         let trace = self.new_trace();
-        change!(self.delete_snapshot("delete snapshot", self.patience(), &trace, request)).await?;
+        change!(self.delete_snapshot("delete snapshot", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 
     /// With nodes excluded, having none left is an answer: the caller then does with less.
-    pub(super) fn excluding_patience(&self, excluded: &[NodeId]) -> Timeouts {
-        if excluded.is_empty() { self.placement_patience() } else { self.patience() }
+    pub(super) fn timeouts_excluding(&self, excluded: &[NodeId]) -> Timeouts {
+        if excluded.is_empty() { self.placement_timeouts() } else { self.timeouts() }
     }
 
     /// A block needs datanodes: right after a start they may take a moment to register.
-    fn placement_patience(&self) -> Timeouts {
-        Timeouts { placement: self.config.placement_timeout, ..self.patience() }
+    fn placement_timeouts(&self) -> Timeouts {
+        Timeouts { placement: self.config.placement_timeout, ..self.timeouts() }
     }
 }

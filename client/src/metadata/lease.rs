@@ -63,13 +63,13 @@ async fn renew(metadata: Arc<Metadata>) {
     let metadata = &*metadata;
     let Some(hello) = metadata.hello.get() else { return };
     let interval = (hello.lease_soft / 3).max(INTERVAL_MIN);
-    let patience = Timeouts { total: interval, placement: Duration::ZERO };
+    let timeouts = Timeouts { total: interval, placement: Duration::ZERO };
     let client_id = metadata.requests.client().to_bytes();
     loop {
         tokio::time::sleep(interval).await;
         let request = wire::RenewLeaseRequest { client_id: client_id.clone() };
         let trace = metadata.new_trace();
-        let renewed = call!(metadata.renew_lease("renew lease", patience, &trace, request)).await;
+        let renewed = call!(metadata.renew_lease("renew lease", timeouts, &trace, request)).await;
         if let Err(error) = renewed {
             // The writes themselves learn of it from the namenode if the lease is lost.
             tracing::warn!(%error, "the lease could not be renewed");

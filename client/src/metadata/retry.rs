@@ -98,7 +98,7 @@ impl From<Tried> for NamenodeFailure {
 pub(super) struct Retry<'a> {
     metadata: &'a Metadata,
     operation: &'static str,
-    patience: Timeouts,
+    timeouts: Timeouts,
     started: Uptime,
     backoff: Backoff,
     tries: usize,
@@ -112,11 +112,11 @@ pub(super) struct Retry<'a> {
 }
 
 impl<'a> Retry<'a> {
-    pub(super) fn new(metadata: &'a Metadata, operation: &'static str, patience: Timeouts) -> Self {
+    pub(super) fn new(metadata: &'a Metadata, operation: &'static str, timeouts: Timeouts) -> Self {
         Self {
             metadata,
             operation,
-            patience,
+            timeouts,
             started: metadata.seams.clock.now(),
             backoff: Backoff::new(PAUSE_FIRST, PAUSE_MAX),
             tries: 0,
@@ -131,9 +131,9 @@ impl<'a> Retry<'a> {
     pub(super) fn for_change(
         metadata: &'a Metadata,
         operation: &'static str,
-        patience: Timeouts,
+        timeouts: Timeouts,
     ) -> Self {
-        Self { is_change: true, ..Self::new(metadata, operation, patience) }
+        Self { is_change: true, ..Self::new(metadata, operation, timeouts) }
     }
 
     /// Whom to ask next and how long to wait for the answer; pauses when everybody was asked once more.
@@ -141,7 +141,7 @@ impl<'a> Retry<'a> {
     /// # Errors
     /// If the time is up: what the tries came to.
     pub(super) async fn next(&mut self) -> Result<(&'a Endpoint, Duration), ClientError> {
-        let left = self.patience.total.saturating_sub(self.waited());
+        let left = self.timeouts.total.saturating_sub(self.waited());
         let namenodes = self.metadata.endpoints.len();
         if self.tries > 0 && self.tries.is_multiple_of(namenodes) {
             let pause = self.backoff.next_pause(&*self.metadata.seams.random);
@@ -150,7 +150,7 @@ impl<'a> Retry<'a> {
             }
             tokio::time::sleep(pause).await;
         }
-        let left = self.patience.total.saturating_sub(self.waited());
+        let left = self.timeouts.total.saturating_sub(self.waited());
         if left.is_zero() {
             return Err(self.give_up());
         }
@@ -215,7 +215,7 @@ impl<'a> Retry<'a> {
             }
             Verdict::Later(refusal) => {
                 let placement = matches!(refusal, FsError::NoDatanodes { .. });
-                if placement && self.waited() >= self.patience.placement {
+                if placement && self.waited() >= self.timeouts.placement {
                     return Err(refusal.into());
                 }
                 if !placement {
@@ -291,8 +291,8 @@ mod tests {
     fn a_refusal_that_does_not_say_what_became_of_a_lost_try_leaves_it_open() {
         let metadata = metadata();
         let long = Duration::from_secs(1000);
-        let patience = Timeouts { total: long, placement: long };
-        let change = || Retry::for_change(&metadata, "complete", patience);
+        let timeouts = Timeouts { total: long, placement: long };
+        let change = || Retry::for_change(&metadata, "complete", timeouts);
         let busy = FsError::Unavailable { why: "full".into() };
         let refuse = |refusal: &FsError| Status::from(refusal.clone());
         let [reset, late] = [Status::unavailable("reset"), Status::deadline_exceeded("late")];
@@ -304,7 +304,7 @@ mod tests {
             let open = end(change(), &[lost.clone(), refuse(&busy), refuse(&follower)]);
             assert!(matches!(open, ClientError::Unreachable { .. }), "{open:?}");
             // Nothing is open where nothing was to be changed, ...
-            let read = Retry::new(&metadata, "stat", patience);
+            let read = Retry::new(&metadata, "stat", timeouts);
             assert_eq!(end(read, &[lost.clone(), refuse(&busy)]).refusal(), Some(&busy));
             // ... nor after an answer.
             let nobody = FsError::NoDatanodes { path: "/a".into(), refusals: Vec::new() };
@@ -318,7 +318,7 @@ mod tests {
     fn a_namenode_that_failed_with_a_change_is_told_of_though_it_is_gone_by_then() {
         let metadata = metadata();
         let failed = Status::from(FsError::AnswerLost);
-        let change = Retry::for_change(&metadata, "complete", metadata.patience());
+        let change = Retry::for_change(&metadata, "complete", metadata.timeouts());
         let open = end(change, &[failed, Status::unavailable("connection refused")]);
         let ClientError::Unreachable { tried, .. } = open else { panic!("{open:?}") };
         assert_eq!(tried[0].cause, format!("{}, then connection refused", FsError::AnswerLost));
@@ -329,7 +329,7 @@ mod tests {
         let metadata = metadata();
         let endpoint = &metadata.endpoints["a:1"];
         let other = FsError::WrongVersion { expected: 2, found: 1 };
-        let mut retry = Retry::for_change(&metadata, "complete", metadata.patience());
+        let mut retry = Retry::for_change(&metadata, "complete", metadata.timeouts());
         let refused = retry.greeting_failed(endpoint, &other.clone().into()).unwrap_err();
         assert_eq!(refused.refusal(), Some(&other));
         retry.failed(endpoint, &Status::unavailable("reset")).unwrap();

@@ -56,8 +56,8 @@ impl Metadata {
             excluded_nodes: recovery.excluded.iter().map(|node| node.0).collect(),
             client_host: self.client_host(),
         };
-        let patience = self.excluding_patience(&recovery.excluded);
-        let answer = change!(self.recover_block("recover block", patience, trace, request)).await?;
+        let timeouts = self.timeouts_excluding(&recovery.excluded);
+        let answer = change!(self.recover_block("recover block", timeouts, trace, request)).await?;
         let block = answer.block.ok_or_else(|| bad_answer("a recovery without a block"))?;
         let block: AllocatedBlock = block.try_into()?;
         let holders: Vec<NodeId> = answer.holders.into_iter().map(NodeId).collect();
@@ -97,7 +97,7 @@ impl Metadata {
             synced: flush.sync,
             ask_for_nodes: flush.ask_for_nodes,
         };
-        let answer = change!(self.flush("flush", self.patience(), trace, request)).await?;
+        let answer = change!(self.flush("flush", self.timeouts(), trace, request)).await?;
         let status = status(answer.status)?;
         if status.length != length {
             let what = format!("{} bytes visible where {length} were flushed", status.length);
@@ -124,7 +124,7 @@ impl Metadata {
             length,
             commits: commits.into_iter().map(Into::into).collect(),
         };
-        let answer = change!(self.concat("concat", self.patience(), trace, request)).await?;
+        let answer = change!(self.concat("concat", self.timeouts(), trace, request)).await?;
         Ok((status(answer.status)?, answer.under_replicated_blocks))
     }
 
@@ -147,7 +147,7 @@ impl Metadata {
             expected_inode_id: 0,
         };
         let answer =
-            change!(self.append("append", self.excluding_patience(&[]), trace, request)).await?;
+            change!(self.append("append", self.timeouts_excluding(&[]), trace, request)).await?;
         let (length, again, status) = (answer.length, answer.again, status(answer.status)?);
         let block_bytes = BlockBytes::new(status.block_bytes)
             .ok_or_else(|| bad_answer(format!("block size {}", status.block_bytes)))?;

@@ -12,7 +12,7 @@ const PIECE_BYTES: usize = 64 << 10;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TooSlow;
 
-/// What is left of the patience with one sender.
+/// The time that one sender has left.
 #[derive(Debug)]
 pub(crate) struct UploadTimeout {
     left: Duration,

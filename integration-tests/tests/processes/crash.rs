@@ -108,11 +108,11 @@ async fn a_datanode_killed_during_a_get_is_not_noticed() {
 }
 
 #[expect(clippy::field_reassign_with_default, reason = "the struct is non-exhaustive")]
-/// A client that retries for `patience`: long enough to sit out a restart, or short enough to notice a death.
-async fn client_with_patience(cluster: &Cluster, patience: Duration) -> Client {
+/// A client that retries for `timeout`: long enough to sit out a restart, or short enough to notice a death.
+async fn client_with_timeout(cluster: &Cluster, timeout: Duration) -> Client {
     let mut config = ClientConfig::default();
-    config.operation_timeout = patience;
-    config.placement_timeout = patience;
+    config.operation_timeout = timeout;
+    config.placement_timeout = timeout;
     config.attempt_timeout = Duration::from_secs(3);
     Client::builder().namenodes([cluster.address()]).config(config).connect().await.unwrap()
 }
@@ -135,7 +135,7 @@ async fn create_one(client: &Client, index: usize, done: &AtomicU64) -> String {
 async fn a_namenode_killed_amid_a_thousand_creates_forgets_none_and_repeats_none() {
     const FILES: usize = 1000;
     let mut cluster = Cluster::start(2).await;
-    let client = client_with_patience(&cluster, Duration::from_mins(1)).await;
+    let client = client_with_timeout(&cluster, Duration::from_mins(1)).await;
     client.mkdir("/creates", false).await.unwrap();
 
     let done = AtomicU64::new(0);
@@ -170,7 +170,7 @@ async fn all_servers_killed_at_once_come_back_with_every_acknowledged_file() {
     let mut cluster = Cluster::start(3).await;
     let mut acknowledged = Vec::new();
     for round in 0..3_u64 {
-        let client = client_with_patience(&cluster, Duration::from_secs(5)).await;
+        let client = client_with_timeout(&cluster, Duration::from_secs(5)).await;
         let (done, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
         let puts = async {
             // Ends with the first error once the servers are dead; before that a busy disk may be the cause of one.
@@ -221,7 +221,7 @@ async fn a_file_that_stays_open_outlives_every_restart_of_its_datanodes() {
     const ROUNDS: usize = 12;
     const PIECE_BYTES: usize = 100_000;
     let mut cluster = Cluster::start(3).await;
-    let client = client_with_patience(&cluster, Duration::from_mins(1)).await;
+    let client = client_with_timeout(&cluster, Duration::from_mins(1)).await;
     let content = bytes(9, ROUNDS * PIECE_BYTES);
     let mut file = client.create("/log").open().await.unwrap();
     for (round, piece) in content.chunks(PIECE_BYTES).enumerate() {
@@ -351,7 +351,7 @@ async fn assert_small(client: &Client, path: &str, seed: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_copy_of_the_namenode_takes_no_block_for_another_and_keeps_what_is_newer() {
     let mut cluster = Cluster::start(3).await;
-    let client = client_with_patience(&cluster, Duration::from_mins(1)).await;
+    let client = client_with_timeout(&cluster, Duration::from_mins(1)).await;
     put_small(&client, "/before", 1).await.unwrap();
     put_small(&client, "/deleted", 2).await.unwrap();
     let deleted = blocks_below(&cluster, "/deleted").await;

@@ -78,9 +78,9 @@ impl ProposalQueue {
         Ok(())
     }
 
-    /// All that waits; comes back after `patience` if nothing does.
-    pub(super) async fn take(&self, patience: Duration) -> Taken {
-        let taken = self.arrived.wait_for(&self.inner, patience, |inner| {
+    /// All that waits; comes back after `timeout` if nothing does.
+    pub(super) async fn take(&self, timeout: Duration) -> Taken {
+        let taken = self.arrived.wait_for(&self.inner, timeout, |inner| {
             if inner.waiting.is_empty() {
                 return inner.closed.then_some(Taken::Closed);
             }

@@ -41,7 +41,7 @@ pub(super) struct Ends {
     trash: bool,
     put: PutOptions,
     get: GetOptions,
-    patience: Arc<LeaseWait>,
+    lease_wait: Arc<LeaseWait>,
     progress: Progress,
     shortfalls: Shortfalls,
 }
@@ -62,10 +62,10 @@ impl Ends {
         if let Some(parallel) = settings.parallel {
             (put.parallel, get.parallel) = (parallel, parallel);
         }
-        let patience = Arc::new(LeaseWait::new(&session.messages, &session.seams));
+        let lease_wait = Arc::new(LeaseWait::new(&session.messages, &session.seams));
         let progress = session.progress.clone();
         let (trash, shortfalls) = (settings.trash, session.shortfalls.clone());
-        Self { client, local, remote, towards, trash, put, get, patience, progress, shortfalls }
+        Self { client, local, remote, towards, trash, put, get, lease_wait, progress, shortfalls }
     }
 
     /// Source and target. A target that is missing is made, unless this is a `dry_run`.
@@ -260,7 +260,7 @@ impl Ends {
             Towards::Cluster => {
                 let options = PutOptions { resume, progress: Some(advance), ..self.put.clone() };
                 let put = || self.client.put_file(&local, &remote, options.clone());
-                let report = self.patience.outlast(put).await;
+                let report = self.lease_wait.outlast(put).await;
                 let report = report.map_err(CommandError::cluster("store", &remote))?;
                 self.shortfalls.note(&self.client, remote.as_str(), &report).await;
                 report.status.length - report.bytes

@@ -71,7 +71,7 @@ impl Wired {
     pub(crate) fn begin(&self, arguments: &[&str], bytes: usize) -> Child {
         self.set_room(bytes);
         let mut command = self.command();
-        // It is not to lose patience before it is ended.
+        // It must not time out before it is ended.
         command.args(["--timeout", "1h"]).args(arguments);
         let process = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let held = async { timeout(Duration::from_mins(1), self.until_held()).await };

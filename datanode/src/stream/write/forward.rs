@@ -102,7 +102,7 @@ pub(crate) struct Timeouts {
 
 impl Timeouts {
     /// With the next node and `behind` more behind it: one deadline for each, so that of two nodes
-    /// who wait for a third the nearer one loses patience first, and the right one is blamed.
+    /// who wait for a third the nearer one times out first, and the right one is blamed.
     pub(crate) fn of(config: &DatanodeConfig, behind: usize) -> Self {
         let nodes = behind as u32 + 1;
         Self {

@@ -219,7 +219,7 @@ async fn a_node_that_dies_in_mid_block_is_named_and_the_others_keep_what_they_ha
     two.until_left(key(1), MIB as u64).await;
 }
 
-// In virtual time the first node loses patience exactly as much later as it should.
+// In virtual time the first node times out exactly as much later as it should.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_falls_silent_is_named_by_the_one_before_it() {
     let net = VirtualNet::default();

@@ -260,9 +260,9 @@ fn a_full_queue_refuses_and_a_closed_one_gives_out_what_it_has() {
     assert_eq!(queue.push(proposal()), Err(Refused::Full));
     queue.close();
     assert_eq!(queue.push(proposal()), Err(Refused::Closed));
-    let patience = std::time::Duration::ZERO;
+    let timeout = std::time::Duration::ZERO;
     assert!(
-        matches!(block_on(queue.take(patience)), super::super::queue::Taken::Proposals(two) if two.len() == 2)
+        matches!(block_on(queue.take(timeout)), super::super::queue::Taken::Proposals(two) if two.len() == 2)
     );
-    assert!(matches!(block_on(queue.take(patience)), super::super::queue::Taken::Closed));
+    assert!(matches!(block_on(queue.take(timeout)), super::super::queue::Taken::Closed));
 }

@@ -112,7 +112,7 @@ mod tests {
         let (ours, mut theirs) = tokio::io::duplex(1024);
         let mut paced = WriteTimeout::new(ours);
         let read = async {
-            // Half the patience for each piece: an hour in all.
+            // Half the timeout for each piece: an hour in all.
             for _ in 0..240 {
                 tokio::time::sleep(TIMEOUT / 2).await;
                 theirs.read_exact(&mut vec![0; PIECE_BYTES]).await.unwrap();

@@ -53,22 +53,22 @@ impl Signal {
         }
     }
 
-    /// As [`wait`](Self::wait); `None` if nothing changed for `patience`.
+    /// As [`wait`](Self::wait); `None` if nothing changed for `timeout`.
     pub async fn wait_for<T, R>(
         &self,
         state: &Mutex<T>,
-        patience: Duration,
+        timeout: Duration,
         mut take: impl FnMut(&mut T) -> Option<R>,
     ) -> Option<R> {
         if !inline::is_entered() {
-            return self.block_for(state, patience, take);
+            return self.block_for(state, timeout, take);
         }
         loop {
             let changed = self.changed_inline.notified();
             if let Some(found) = take(&mut state.lock()) {
                 return Some(found);
             }
-            if tokio::time::timeout(patience, changed).await.is_err() {
+            if tokio::time::timeout(timeout, changed).await.is_err() {
                 return take(&mut state.lock());
             }
         }
@@ -96,7 +96,7 @@ impl Signal {
     fn block_for<T, R>(
         &self,
         state: &Mutex<T>,
-        patience: Duration,
+        timeout: Duration,
         mut take: impl FnMut(&mut T) -> Option<R>,
     ) -> Option<R> {
         let mut guard = state.lock();
@@ -104,7 +104,7 @@ impl Signal {
             if let Some(found) = take(&mut guard) {
                 return Some(found);
             }
-            if self.changed.wait_for(&mut guard, patience).timed_out() {
+            if self.changed.wait_for(&mut guard, timeout).timed_out() {
                 return take(&mut guard);
             }
         }

@@ -119,7 +119,7 @@ async fn a_node_that_owes_an_acknowledgement_is_given_up_after_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_answer_starts_the_patience_anew_but_more_frames_do_not() {
+async fn each_answer_restarts_the_timeout_but_more_frames_do_not() {
     let (mut ours, mut theirs) = pair().await;
     let tracker = AckTracker::new(0, Some(0));
     tracker.forwarding(50, false);
@@ -239,10 +239,10 @@ fn a_node_that_stored_something_else_is_not_believed() {
     assert!(check_done(wire::WriteDone { replicas: vec![], ..good }, 100, value, &next()).is_err());
 }
 
-/// Of two nodes that wait for a third, the nearer one must lose patience first, or the wrong one is
+/// Of two nodes that wait for a third, the nearer one must time out first, or the wrong one is
 /// blamed.
 #[test]
-fn patience_grows_with_the_number_of_nodes_behind() {
+fn the_timeout_grows_with_the_number_of_nodes_behind() {
     let config = DatanodeConfig::default();
     let [near, far] = [0, 1].map(|behind| Timeouts::of(&config, behind));
     assert!(near.acknowledge + near.acknowledge <= far.acknowledge);
