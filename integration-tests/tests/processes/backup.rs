@@ -33,10 +33,9 @@ fn expect(cluster: &Cluster, arguments: &[&str], code: i32, words: &str) {
     assert!(found == Some(code) && printed.contains(words), "{arguments:?}: {found:?}: {printed}");
 }
 
-/// Replaces the namenode's directory by `backup`.
+/// Replaces the stopped namenode's directory by `backup`, and starts it.
 async fn restore(cluster: &mut Cluster, backup: &Path) {
     let dir = cluster.folder().join("namenode");
-    cluster.namenode.kill();
     fs::remove_dir_all(&dir).unwrap();
     expect(cluster, &["admin", "restore", text(backup), "--dir", text(&dir)], 0, "restored");
     expect(cluster, &["admin", "verify", text(&dir)], 0, "checksums and invariants verified");
@@ -76,6 +75,7 @@ async fn a_backup_under_write_load_restores_every_file_acknowledged_before_it() 
     let ((), before) = tokio::join!(writing, saving);
     expect(&cluster, &["admin", "verify", text(&backup)], 0, "checksums and invariants verified");
 
+    cluster.namenode.kill();
     restore(&mut cluster, &backup).await;
     let client = cluster.client().await;
     for number in 0..before {
@@ -192,6 +192,7 @@ async fn replicas_that_disagree_with_the_metadata_are_kept_and_return_after_a_re
     let alarm = || async { cluster.namenode.log().contains("agree with each other").then_some(()) };
     cluster.until("the namenode raises the alarm", alarm).await;
 
+    cluster.namenode.kill();
     restore(&mut cluster, &backup).await;
     let quarantined = || {
         cluster.datanodes.iter().flat_map(|node| files_below(&node.dir.join("quarantine"))).count()
