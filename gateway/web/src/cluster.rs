@@ -6,12 +6,12 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use doldam_client::{ClusterReport, RepairReport};
+use doldam_client::{ClusterStatus, RepairReport};
 use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::Web;
-use crate::alarms::{Alarm, alarms};
+use crate::alarms::Alarm;
 use crate::error::HttpError;
 
 /// How long an answer is given again: many viewers cost the namenode no more than one.
@@ -23,7 +23,7 @@ const ITEMS_MAX: u32 = 100;
 #[derive(Debug, Serialize)]
 struct ClusterState {
     /// As `doldam admin report --json`.
-    report: ClusterReport,
+    report: ClusterStatus,
     /// As `doldam admin repair --json`.
     repair: RepairReport,
     /// What needs attention, the worst first.
@@ -57,8 +57,9 @@ pub(crate) async fn answer(
 
 async fn state(web: &Web) -> Result<Bytes, HttpError> {
     let client = web.client().await?;
-    let (report, repair) = tokio::try_join!(client.report(), client.repair(ITEMS_MAX, ITEMS_MAX))?;
-    let alarms = alarms(&report, &repair);
+    let (report, repair) =
+        tokio::try_join!(client.cluster_status(), client.repair(ITEMS_MAX, ITEMS_MAX))?;
+    let alarms = Alarm::for_cluster(&report, &repair);
     let json = serde_json::to_vec(&ClusterState { report, repair, alarms });
     let json = json.map_err(|why| {
         let next_step = "see the server's log, and report a bug";
