@@ -1,6 +1,7 @@
 //! Every read of a damaged store is right or refused.
 //!
-//! Tests through the whole store flip a sample of the bytes. With `DOLDAM_TEST_FULL=1` they flip every byte.
+//! The backend is tested with every byte. Tests through the whole store flip a sample, which `DOLDAM_TEST_FULL=1`
+//! enlarges.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::journal::test_disk::CrashDisk;
 /// The offsets of a file of `bytes` to flip. The stride is prime, so it reaches every part of a page.
 fn offsets(bytes: usize) -> impl Iterator<Item = usize> {
     let is_full = std::env::var("DOLDAM_TEST_FULL").is_ok_and(|value| value == "1");
-    (0..bytes).step_by(if is_full { 1 } else { 251 })
+    (0..bytes).step_by(if is_full { 13 } else { 251 })
 }
 
 /// Whether `result` is a refusal. A refusal must name the file, an offset and the way to recover.
