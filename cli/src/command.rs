@@ -255,7 +255,7 @@ impl Command {
             Self::Namenode(args) => namenode::run(session, args).await,
             Self::Datanode(args) => datanode::run(session, args).await,
             Self::Web(args) => web::run(session, args).await,
-            Self::Bench(command) => bench::run(session, command).await,
+            Self::Bench(command) => Box::pin(bench::run(session, command)).await,
             Self::Completions(args) => completions::run(session, args),
             Self::Man(args) => man::run(session, args, syntax()),
         }

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. What each means and what to do stands in docs/operations.md.
+# Alert rules for Prometheus. docs/operations.md explains how to respond to each.
 groups:
   - name: doldam
     rules:
@@ -7,8 +7,8 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: The namenode does not answer. Clients wait for it.
-          action: Start it again on the same folder. If it refuses, it names file and offset.
+          summary: The namenode is not responding. Clients are waiting for it.
+          action: Restart it on the same directory. If it refuses to start, its error names the cause.
       - alert: DoldamBlocksMissing
         expr: doldam_namenode_missing_blocks > 0
         for: 1m
@@ -20,14 +20,14 @@ groups:
         expr: increase(doldam_namenode_recoveries_shortened_total[1h]) > 0
         labels: { severity: critical }
         annotations:
-          summary: Files that were being written lost with the power what readers had seen of their ends.
-          action: The namenode's log names each as an ERROR. Write again what is missing there.
+          summary: A power failure lost flushed data at the end of files that were being written.
+          action: The namenode's log names each file at ERROR level. Write the missing data again.
       - alert: DoldamRepairHoldsStill
         expr: doldam_namenode_repair_paused == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: So many datanodes vanished at once that it may be the network; nothing is repaired.
+          summary: Re-replication is paused because many datanodes disappeared at once.
           action: Check the network and start the missing datanodes. If they will not return, run `doldam admin resume-repair`.
       - alert: DoldamForeignDatanodes
         expr: doldam_namenode_nodes_foreign > 0
@@ -47,14 +47,14 @@ groups:
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} blocks lack replicas for half an hour."
+          summary: "{{ $value }} blocks have been under-replicated for half an hour."
           action: "`doldam admin repair` says why they wait."
       - alert: DoldamDatanodeDead
         expr: doldam_namenode_nodes_dead > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} datanodes are dead. What they held is made again elsewhere."
+          summary: "{{ $value }} datanodes are dead. Their replicas are being re-replicated."
           action: Start them again. If one will not return, run `doldam admin forget` once its replicas are re-replicated.
       - alert: DoldamDatanodeUnregistered
         # A namenode that is down has an alert of its own.
@@ -62,16 +62,16 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} runs and has no connection to the namenode: what it holds does not count."
-          action: Its log says why; `doldam doctor` on its machine tries the way to the namenode.
+          summary: "{{ $labels.instance }} is running but not registered with the namenode. Its replicas do not count."
+          action: Check its log, and run `doldam doctor` on its machine to test the connection.
       - alert: DoldamDataFolderFailed
         expr: doldam_datanode_folder_failed == 1
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} gave up the data folder {{ $labels.folder }}."
+          summary: "{{ $labels.instance }} stopped using the failed data directory {{ $labels.folder }}."
           action: "Mount or replace its disk, then restart the datanode."
       - alert: DoldamDatanodeFull
-        # A folder that failed has no room either, and an alert of its own.
+        # A failed directory also has no space, but has its own alert.
         expr: doldam_datanode_available_bytes < 10e9 unless on (instance, folder) doldam_datanode_folder_failed == 1
         for: 10m
         labels: { severity: warning }
@@ -79,26 +79,26 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left for new blocks in {{ $labels.folder }}."
           action: Add a datanode and run `doldam admin balance`, or delete files.
       - alert: DoldamNamenodeDiskFull
-        # Less than a tenth is left, and that is little.
+        # Less than 10% and less than 10 GB are free.
         expr: doldam_namenode_disk_available_bytes < clamp_max(0.1 * doldam_namenode_disk_capacity_bytes, 10e9)
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanize1024 }}B are left on the namenode's disk. When it is full, the namenode stops."
-          action: Delete what else is on that disk, or move the namenode's folder to a larger one.
+          action: Delete other files on that disk, or move the namenode's directory to a larger one.
       - alert: DoldamJournalSlow
         expr: histogram_quantile(0.99, sum by (le, instance) (rate(doldam_namenode_journal_sync_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "One in a hundred journal syncs takes {{ $value | humanizeDuration }}: every change waits for one."
-          action: Give the namenode's folder a disk of its own, best an SSD.
+          summary: "The 99th percentile of journal syncs is {{ $value | humanizeDuration }}. Every change waits for a sync."
+          action: Put the namenode's directory on a dedicated disk, preferably an SSD.
       - alert: DoldamAuditLinesDropped
         expr: increase(doldam_namenode_audit_lines_dropped_total[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanize }} lines of the audit log were not written within 15 minutes."
-          action: See in the namenode's log why. Its user must be able to write to the folder of `audit_log`.
+          action: The namenode's log gives the cause. Its user needs write access to the directory of `audit_log`.
       - alert: DoldamFileStuck
         expr: doldam_namenode_recoveries_stuck > 0
         for: 30m

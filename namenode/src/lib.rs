@@ -173,10 +173,9 @@ pub async fn run_with(
     tasks.spawn("room", async move { _ = stopping.run_until_cancelled(watching).await });
     if let Some(schedule) = Schedule::new(&config, &driver, &seams, backup_metrics) {
         let stopping = tasks.stopping();
-        tasks.spawn(
-            "backups",
-            async move { _ = stopping.run_until_cancelled(schedule.run()).await },
-        );
+        tasks.spawn("backups", async move {
+            _ = stopping.run_until_cancelled(Box::pin(schedule.run())).await
+        });
     }
     let cluster_state = start_control(&config, &seams, &driver, &metrics, tasks).await?;
     status.serve(driver.clone(), Arc::clone(&cluster_state));

@@ -265,15 +265,23 @@ impl Gauges {
 
     fn register(&self, registry: &mut Registry) {
         let gauges: [(&str, &str, &Gauge); _] = [
-            ("nodes_live", "Datanodes heard of lately", &self.nodes_live),
+            ("nodes_live", "Datanodes with a recent heartbeat", &self.nodes_live),
             (
                 "nodes_suspect",
-                "Datanodes that closed their connection or fell silent, or are awaited",
+                "Datanodes that are disconnected, late with a heartbeat, or not yet registered",
                 &self.nodes_suspect,
             ),
-            ("nodes_dead", "Datanodes silent for long that are in service", &self.nodes_dead),
-            ("capacity_bytes", "Size of the disks of datanodes not dead", &self.capacity_bytes),
-            ("available_bytes", "Bytes that new blocks may take on them", &self.available_bytes),
+            ("nodes_dead", "In-service datanodes that are dead", &self.nodes_dead),
+            (
+                "capacity_bytes",
+                "Disk capacity of the datanodes that are not dead",
+                &self.capacity_bytes,
+            ),
+            (
+                "available_bytes",
+                "Space for new blocks on the datanodes that are not dead",
+                &self.available_bytes,
+            ),
             (
                 "under_replicated_blocks",
                 "Blocks with fewer live good replicas than wanted",
@@ -286,53 +294,65 @@ impl Gauges {
                 "Blocks whose replicas all agree with each other and disagree with the metadata",
                 &self.disputed,
             ),
-            ("repairs_running", "Copies under way", &self.repairs_running),
+            ("repairs_running", "Re-replications in progress", &self.repairs_running),
             ("repairs_waiting", "Blocks waiting for a copy or a removal", &self.repairs_waiting),
             (
                 "repair_paused",
-                "1 while so many datanodes are missing that repair holds still",
+                "1 while re-replication is paused because too many datanodes are missing",
                 &self.repair_paused,
             ),
-            (
-                "drops_waiting",
-                "Replicas that datanodes are yet to be told to drop",
-                &self.drops_waiting,
-            ),
+            ("drops_waiting", "Replica deletions not yet sent to datanodes", &self.drops_waiting),
             ("recoveries_running", "Abandoned files being closed", &self.recoveries_running),
             ("recoveries_waiting", "Abandoned files to be closed", &self.recoveries_waiting),
             (
                 "recoveries_stuck",
-                "Abandoned files of which no datanode has what readers see",
+                "Abandoned files whose flushed data is on no live datanode",
                 &self.recoveries_stuck,
             ),
             ("files", "Files", &self.files),
             ("directories", "Directories", &self.directories),
             ("blocks", "Committed blocks", &self.blocks),
-            ("garbage", "Unlinked files and directories yet to be collected", &self.garbage),
-            ("proposals_waiting", "Changes waiting to be decided", &self.proposals_waiting),
-            ("nodes_draining", "Datanodes that are to be emptied", &self.nodes_draining),
-            ("nodes_in_maintenance", "Datanodes that may be away", &self.nodes_in_maintenance),
+            (
+                "garbage",
+                "Deleted files and directories that await garbage collection",
+                &self.garbage,
+            ),
+            ("proposals_waiting", "Changes waiting to be applied", &self.proposals_waiting),
+            ("nodes_draining", "Datanodes that are being decommissioned", &self.nodes_draining),
+            ("nodes_in_maintenance", "Datanodes in maintenance mode", &self.nodes_in_maintenance),
             (
                 "drain_replicas_left",
-                "Replicas in the sets of their blocks on draining datanodes",
+                "Replicas left on datanodes that are being decommissioned",
                 &self.drain_replicas_left,
             ),
-            ("repair_todo_bytes", "Bytes of copies that wait or run", &self.repair_todo_bytes),
-            ("balance_moves_running", "Copies under way to balance", &self.balance_moves_running),
+            (
+                "repair_todo_bytes",
+                "Bytes of pending and running re-replications",
+                &self.repair_todo_bytes,
+            ),
+            ("balance_moves_running", "Balancer moves in progress", &self.balance_moves_running),
         ];
         for (name, help, gauge) in gauges {
             registry.register(name, help, gauge.clone());
         }
+        self.register_counters(registry);
+    }
+
+    fn register_counters(&self, registry: &mut Registry) {
         let counters: [(&str, &str, &Counter); 6] = [
             ("repair_copies", "Replicas that were copied and confirmed", &self.repair_copies),
-            ("repair_copied_bytes", "Their bytes", &self.repair_copied_bytes),
+            ("repair_copied_bytes", "Bytes of confirmed replica copies", &self.repair_copied_bytes),
             ("repair_failures", "Copies that failed or were overdue", &self.repair_failures),
             (
                 "recoveries_shortened",
                 "Abandoned files that were closed without bytes that readers had seen, lost in a power loss",
                 &self.recoveries_shortened,
             ),
-            ("recoveries_lost_bytes", "These bytes", &self.recoveries_lost_bytes),
+            (
+                "recoveries_lost_bytes",
+                "Bytes that readers had seen and that lease recovery could not keep",
+                &self.recoveries_lost_bytes,
+            ),
             ("audit_lines_dropped", "Audit lines that were not written", &self.audit_lines_dropped),
         ];
         for (name, help, counter) in counters {

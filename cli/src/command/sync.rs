@@ -149,7 +149,7 @@ pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult 
         messages.warn(&format!(
             "--delete stopped because a part of the source could not be read, and kept {} that may exist only in \
              the target; fix or --exclude the unreadable paths, and run it again",
-            crate::output::size::counted(skipped, "entry", "entries")
+            counted(skipped, "entry", "entries")
         ));
     }
     if !session.output.is_json() && !session.global.quiet {

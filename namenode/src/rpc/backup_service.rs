@@ -47,7 +47,7 @@ impl BackupApi {
         let stopping = stopping.clone();
         self.tasks.spawn("backup", async move {
             let _permit = permit;
-            stopping.run_until_cancelled(send(backup, sender)).await;
+            stopping.run_until_cancelled(Box::pin(send(backup, sender))).await;
         });
         Ok(Box::pin(futures::stream::poll_fn(move |context| receiver.poll_recv(context))))
     }

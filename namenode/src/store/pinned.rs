@@ -18,6 +18,9 @@ impl Store {
     ///
     /// # Errors
     /// If the database cannot be read.
+    ///
+    /// # Panics
+    /// If the database is ahead of the applied state.
     pub fn pin(&self) -> Result<PinnedState, StoreError> {
         // The database may already contain the frozen overlay. Reading both gives the same values.
         let snapshot = self.database.snapshot()?;

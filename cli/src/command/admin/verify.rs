@@ -76,23 +76,18 @@ impl fmt::Display for VerifiedRecord {
             }
         }
         let path = &self.path;
-        match (self.intact, &self.cluster_id, self.journal_index) {
-            (true, Some(cluster), Some(index)) => {
-                let checked =
-                    if self.invariants_checked { "checksums and invariants" } else { "checksums" };
-                write!(
-                    formatter,
-                    "{path} is intact: {checked} verified, cluster {cluster}, journal index {index}"
-                )
-            }
-            _ => {
-                let problems = counted(self.problems.len() as u64, "problem", "problems");
-                write!(
-                    formatter,
-                    "{path} is DAMAGED: {problems} listed; restore from an intact backup"
-                )
-            }
+        if let (true, Some(cluster), Some(index)) =
+            (self.intact, &self.cluster_id, self.journal_index)
+        {
+            let checked =
+                if self.invariants_checked { "checksums and invariants" } else { "checksums" };
+            return write!(
+                formatter,
+                "{path} is intact: {checked} verified, cluster {cluster}, journal index {index}"
+            );
         }
+        let problems = counted(self.problems.len() as u64, "problem", "problems");
+        write!(formatter, "{path} is DAMAGED: {problems} listed; restore from an intact backup")
     }
 }
 

@@ -123,7 +123,7 @@ async fn released_exit_codes_and_error_records_are_unchanged() {
         let output = command.output().unwrap();
         let errors = String::from_utf8_lossy(&output.stderr);
         let records = errors.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let keys = records.flat_map(|record| record.as_object().cloned()).flatten();
+        let keys = records.filter_map(|record| record.as_object().cloned()).flatten();
         keys.map(|(key, _)| key).chain(output.status.code().map(|code| code.to_string())).collect()
     });
 }
