@@ -174,7 +174,7 @@ pub async fn run_with(
     if let Some(schedule) = Schedule::new(&config, &driver, &seams, backup_metrics) {
         let stopping = tasks.stopping();
         tasks.spawn("backups", async move {
-            _ = stopping.run_until_cancelled(Box::pin(schedule.run())).await
+            _ = stopping.run_until_cancelled(Box::pin(schedule.run())).await;
         });
     }
     let cluster_state = start_control(&config, &seams, &driver, &metrics, tasks).await?;

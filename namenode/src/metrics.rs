@@ -185,7 +185,6 @@ impl Metrics {
         };
         metrics.register_store(registry);
         metrics.gauges.register(registry);
-        metrics.gauges.register_refusals(registry);
         metrics
     }
 
@@ -256,14 +255,7 @@ impl Metrics {
 }
 
 impl Gauges {
-    fn register_refusals(&self, registry: &mut Registry) {
-        let help = "Datanodes refused because their identity or address is in use";
-        registry.register("nodes_conflicting", help, self.nodes_conflicting.clone());
-        let help = "Datanodes refused because they belong to another cluster";
-        registry.register("nodes_foreign", help, self.nodes_foreign.clone());
-    }
-
-    fn register(&self, registry: &mut Registry) {
+    fn register_datanodes(&self, registry: &mut Registry) {
         let gauges: [(&str, &str, &Gauge); _] = [
             ("nodes_live", "Datanodes with a recent heartbeat", &self.nodes_live),
             (
@@ -272,6 +264,24 @@ impl Gauges {
                 &self.nodes_suspect,
             ),
             ("nodes_dead", "In-service datanodes that are dead", &self.nodes_dead),
+            (
+                "nodes_conflicting",
+                "Datanodes refused because their identity or address is in use",
+                &self.nodes_conflicting,
+            ),
+            (
+                "nodes_foreign",
+                "Datanodes refused because they belong to another cluster",
+                &self.nodes_foreign,
+            ),
+        ];
+        for (name, help, gauge) in gauges {
+            registry.register(name, help, gauge.clone());
+        }
+    }
+
+    fn register(&self, registry: &mut Registry) {
+        let gauges: [(&str, &str, &Gauge); _] = [
             (
                 "capacity_bytes",
                 "Disk capacity of the datanodes that are not dead",
@@ -335,6 +345,7 @@ impl Gauges {
         for (name, help, gauge) in gauges {
             registry.register(name, help, gauge.clone());
         }
+        self.register_datanodes(registry);
         self.register_counters(registry);
     }
 

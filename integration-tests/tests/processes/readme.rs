@@ -421,13 +421,11 @@ fn add_names(names: &mut BTreeSet<String>, value: &Value) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_commands_that_start_an_old_copy_of_the_namespace_bring_it_back() {
+async fn the_commands_that_restore_a_backup_bring_back_the_namespace() {
     let mut stage = Stage { cluster: Cluster::start(3).await };
     stage.prepare("", true);
-    assert!(stage.cluster.namenode.stop());
-    let (is_copied, said) = stage.run("mkdir ../backup && cp -a ../namenode ../backup/");
-    assert!(is_copied, "{said}");
-    stage.cluster.namenode.restart();
+    let (is_saved, said) = stage.run("doldam admin backup metadata.backup");
+    assert!(is_saved, "{said}");
     let (is_moved, said) = stage.run("doldam mv /a.csv /later");
     assert!(is_moved, "{said}");
     let blocks = code(&document("docs/operations.md"), "sh");
@@ -440,8 +438,9 @@ async fn the_commands_that_start_an_old_copy_of_the_namespace_bring_it_back() {
                 stage.cluster.wait_until_healed("/").await;
             }
             line => {
-                // Its folders are those of this cluster.
-                let line = line.replace("/var/lib/", "../").replace("/backup/", "../backup/");
+                // Use the directory and the user of this cluster.
+                let line = line.replace("/var/lib/", "../").replace("-o doldam -g doldam ", "");
+                let line = line.replace("runuser -u doldam -- ", "");
                 let (is_done, said) = stage.run(&line.replace("doldam-namenode", "namenode"));
                 assert!(is_done, "{line}: {said}");
             }

@@ -136,10 +136,15 @@ impl CrashDisk {
         for change in &state.unsynced_names[..kept] {
             change.apply(&mut names);
         }
+        // All files lose power at the same moment, also while other threads are writing.
+        let mut frozen = BTreeMap::new();
+        for content in names.values() {
+            frozen.entry(Arc::as_ptr(content)).or_insert_with(|| content.lock());
+        }
         let names: BTreeMap<_, _> = names
             .iter()
             .map(|(path, content)| {
-                let content = content.lock().after_crash(chaos);
+                let content = frozen[&Arc::as_ptr(content)].after_crash(chaos);
                 (path.clone(), Arc::new(Mutex::new(content)))
             })
             .collect();

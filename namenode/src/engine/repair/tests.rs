@@ -376,33 +376,48 @@ fn a_bad_replica_beside_the_set_is_kept_until_a_good_one_is_surely_there() {
 }
 
 #[test]
-fn a_bad_replica_that_its_node_does_not_list_is_dropped_whichever_is_heard_first() {
-    for listing_first in [true, false] {
-        let mut world = World::new(&["/a", "/a", "/a"]);
-        let block = world.file("/f", 2, &[1, 2]);
-        let listed = Event::Found(NodeId(2), Finding::Missing(block, Generation(1)));
-        let told = Event::Bad(NodeId(2), block, Generation(1));
-        let (first, second) = if listing_first { (listed, told) } else { (told, listed) };
-        world.event(first);
-        world.event(second);
-        let proposed = proposals(&world.poll());
-        assert_eq!(proposed.len(), 2);
-        for change in proposed {
-            world.carry_out(change);
-        }
-        assert_eq!(world.block(block).good, [NodeId(1)]);
-        assert_eq!(world.block(block).bad, []);
-        let actions = world.poll();
-        assert_eq!(drops(&actions), [(block.0, 2)]);
-        let only_bad = |action: &Action| match action {
-            Action::Order(_, order) => match &order.kind {
-                Some(order::Kind::Drop(drop)) => drop.only_bad,
-                _ => true,
-            },
-            Action::Propose(_) => true,
-        };
-        assert!(actions.iter().all(only_bad), "it may have a good one by now");
+fn a_replica_that_is_first_missing_and_then_reported_bad_is_dropped() {
+    let mut world = World::new(&["/a", "/a", "/a"]);
+    let block = world.file("/f", 2, &[1, 2]);
+    let listed = Event::Found(NodeId(2), Finding::Missing(block, Generation(1)));
+    let told = Event::Bad(NodeId(2), block, Generation(1));
+    world.event(listed);
+    world.event(told);
+    let proposed = proposals(&world.poll());
+    assert_eq!(proposed.len(), 2);
+    for change in proposed {
+        world.carry_out(change);
     }
+    assert_eq!(world.block(block).good, [NodeId(1)]);
+    assert_eq!(world.block(block).bad, []);
+    let actions = world.poll();
+    assert_eq!(drops(&actions), [(block.0, 2)]);
+    let only_bad = |action: &Action| match action {
+        Action::Order(_, order) => match &order.kind {
+            Some(order::Kind::Drop(drop)) => drop.only_bad,
+            _ => true,
+        },
+        Action::Propose(_) => true,
+    };
+    assert!(actions.iter().all(only_bad), "it may have a good one by now");
+}
+
+#[test]
+fn a_quarantined_replica_that_a_block_report_omits_is_kept_until_it_is_replaced() {
+    let mut world = World::new(&["/a", "/a", "/a"]);
+    let block = world.file("/f", 2, &[1, 2]);
+    world.event(Event::Bad(NodeId(2), block, Generation(1)));
+    world.event(Event::Found(NodeId(2), Finding::Missing(block, Generation(1))));
+    for change in proposals(&world.poll()) {
+        world.carry_out(change);
+    }
+    assert_eq!(world.block(block).bad, [NodeId(2)]);
+    let actions = world.poll();
+    assert_eq!((drops(&actions), copies(&actions)), (vec![], vec![(block.0, 1, 3)]));
+    world.store(block, 3);
+    world.settle();
+    let healed = world.block(block);
+    assert_eq!((healed.good.len(), healed.bad.len()), (2, 0));
 }
 
 #[test]
