@@ -1,7 +1,7 @@
 //! The pages of a server for people and monitors: `/metrics`, `/health`, `/livez`, `/readyz` and `/`.
 //!
-//! HTTP/1 without keep-alive and a bounded number of connections. A request must arrive in time, and its answer must be
-//! taken at some [pace]; who serves more than these pages, with [`serve_with`], sees to the rest.
+//! It serves HTTP/1 without keep-alive on a bounded number of connections. A request must arrive within a timeout, and
+//! the client must read the response at a minimum rate. Routes added with [`serve_with`] set their own body timeouts.
 
 mod permit;
 mod process;
