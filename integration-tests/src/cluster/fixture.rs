@@ -25,6 +25,11 @@ impl Fixture {
         Self { archive: stem.with_extension("tar.gz"), expectations: stem.with_extension("json") }
     }
 
+    /// The metadata backup that was taken with the fixture, if its release had backups.
+    pub fn backup(&self) -> Option<PathBuf> {
+        Some(self.expectations.with_extension("backup")).filter(|path| path.exists())
+    }
+
     /// The fixture of every release in `state`, sorted by name.
     pub fn all(state: &str) -> Vec<Self> {
         let entries = fs::read_dir(directory()).unwrap().map(|entry| entry.unwrap());

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::process::Command;
 
 use doldam_client::{BlockHealth, Client};
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::fixture::Fixture;
+use doldam_integration_tests::cluster::process::{binary, clean_environment};
 use doldam_integration_tests::cluster::{Cluster, is_whole};
 use serde::Deserialize;
 use serde_json::Value;
@@ -121,6 +123,8 @@ async fn open_and_use(fixture: &Fixture) {
     let directory = tempfile::tempdir().unwrap();
     let layout = fixture.unpack(directory.path()).settings("lease_soft = \"1s\"");
     let mut cluster = Cluster::start_as(layout).await;
+    let datanodes = cluster.report().await.unwrap().datanodes;
+    assert_eq!(datanodes.len(), 3, "a forgotten datanode has returned");
     verify(&cluster, &expectations.before_writes).await;
     verify(&cluster, &expectations.always).await;
 
@@ -166,4 +170,26 @@ async fn killed_clusters_of_all_releases_open() {
     for fixture in Fixture::all("killed") {
         open_and_use(&fixture).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_of_all_releases_restore() {
+    let mut restored = 0;
+    for fixture in Fixture::all("clean") {
+        let Some(backup) = fixture.backup() else { continue };
+        let directory = tempfile::tempdir().unwrap();
+        let (layout, dir) = (fixture.unpack(directory.path()), directory.path().join("namenode"));
+        fs::remove_dir_all(&dir).unwrap();
+        let mut restore = Command::new(binary());
+        clean_environment(&mut restore)
+            .args(["admin", "restore"])
+            .arg(backup)
+            .arg("--dir")
+            .arg(dir);
+        let output = restore.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        verify(&Cluster::start_as(layout).await, &Expectations::of(&fixture).always).await;
+        restored += 1;
+    }
+    assert!(restored > 0, "no fixture has a backup");
 }
