@@ -81,6 +81,9 @@ pub struct ClientConfig {
     /// Fewest replicas that each block written by this client must reach, 1 to 16. A write that reaches fewer fails
     /// with [`ClientError::BlockUnwritable`]. The cluster's own minimum applies too. Default 1.
     pub min_replication: u32,
+    /// Smallest file, in bytes, that [`get_file`](crate::Client::get_file) writes with direct I/O, as long as the local
+    /// disk is fast. `None` always uses the page cache. Default 256 MiB.
+    pub direct_io_from: Option<u64>,
 }
 
 impl Default for ClientConfig {
@@ -111,6 +114,7 @@ impl Default for ClientConfig {
             client_host: None,
             client_rack: None,
             min_replication: 1,
+            direct_io_from: Some(256 << 20),
         }
     }
 }

@@ -13,8 +13,8 @@
 //! * [`sync`]: deferred syncs and the write-ahead log.
 //! * [`removal`]: quarantine and deletion.
 //!
-//! Everything here blocks. Block streams call operations that touch only the page cache inline. Syncs and verification
-//! run on blocking threads.
+//! Everything here blocks. Block streams call operations that touch only the page cache inline. Bulk writes, uncached
+//! reads, syncs and verification run on blocking threads.
 
 pub(crate) mod directories;
 pub(crate) mod format;

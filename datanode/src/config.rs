@@ -47,6 +47,12 @@ pub struct DatanodeConfig {
     /// For the log of each data folder, in which small blocks are durable before their files are; 0 for none. It is
     /// made when it is first needed, if the disk has sixteen times as much free.
     pub small_log_bytes: ByteSize,
+    /// Bypass the page cache for large writes, re-replication and the scrubber. A file system without direct I/O falls
+    /// back to the page cache automatically.
+    pub direct_io: bool,
+    /// Bytes at the start of each file, and after each flush or append, that are written through the page cache. Small
+    /// files therefore stay cached.
+    pub direct_io_after: ByteSize,
     /// How fast the scrubber of each data folder reads, per second; a quarter of it while blocks are written, read or
     /// copied.
     pub scrub_bytes_per_sec: ByteSize,
@@ -101,6 +107,8 @@ impl Default for DatanodeConfig {
             http: None,
             reserve_bytes: ByteSize(1 << 30),
             small_log_bytes: ByteSize(32 << 20),
+            direct_io: true,
+            direct_io_after: ByteSize(4 << 20),
             scrub_bytes_per_sec: ByteSize(20_000_000),
             scrub_interval: HumanDuration(Duration::from_hours(24)),
             disk_check_interval: secs(10),

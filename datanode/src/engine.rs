@@ -5,16 +5,17 @@
 //!
 //! * [`replica`]: what a replica is and the states it goes through.
 //! * [`inventory`]: all replicas of the node, with their running fingerprints.
-//! * [`let_go`]: how long the replicas of a failed folder are left alone.
-//! * [`log_segments`]: which part of the small-block log is filled, and which may be used again.
+//! * [`failed_volume_grace`]: how long the replicas of a failed folder are left alone.
+//! * [`wal_segments`]: which part of the small-block log is filled, and which may be used again.
 //! * [`receive`]: one block as it comes in: order, limits, verification, acknowledgement.
 //! * [`open_blocks`]: blocks that are no replicas yet: who writes them, and who may go on with them.
 //! * [`startup_plan`]: what to make of the files a crash left behind.
 //! * [`orders`]: the namenode's orders, each carried out once, in time, and not too many at once.
 //! * [`outbox`]: what the namenode has to be told, until it surely was.
-//! * [`repair_share`]: how far repair copies yield to everybody else.
+//! * [`repair_throttle`]: how far repair copies yield to everybody else.
 //! * [`scrub_plan`]: what to verify next, and how fast.
 //! * [`volume_choice`]: which data folder takes a new block.
+//! * [`write_route`]: which frames are written with direct I/O.
 
 #![cfg_attr(not(test), deny(clippy::wildcard_enum_match_arm))]
 
@@ -30,3 +31,4 @@ pub(crate) mod scrub_plan;
 pub(crate) mod startup_plan;
 pub(crate) mod volume_choice;
 pub(crate) mod wal_segments;
+pub(crate) mod write_route;

@@ -111,7 +111,8 @@ impl Scrubber {
     /// Verifies one replica at the configured rate.
     async fn verify_slowly(&self, key: ReplicaKey) -> Verified {
         let store = Arc::clone(&self.node.store);
-        let begin = move || Verification::begin(store.open(key)?, None);
+        let is_direct = self.node.config.direct_io && store.is_synced(key);
+        let begin = move || Ok(Verification::begin(store.open(key)?, None)?.direct(is_direct));
         // A disk that does not answer must not keep the server from stopping.
         let stopping = || self.node.stopping.cancelled();
         let begun = tokio::select! {

@@ -40,8 +40,8 @@ use crate::stream::slots::StreamSlots;
 use crate::sync_worker::sync_late;
 use crate::volume_checker::watch_folders;
 
-/// Blocking threads of each data runtime: syncs that may run at the same time.
-const BLOCKING_THREADS: usize = 16;
+/// Blocking threads of each data runtime: syncs, bulk writes and uncached reads that may run concurrently.
+const BLOCKING_THREADS: usize = 32;
 
 /// Why a datanode does not start.
 #[derive(Debug, thiserror::Error)]

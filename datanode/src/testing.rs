@@ -9,13 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::DirEntryExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use doldam_proto::digest::BlockTree;
 use doldam_proto::digest::block::BlockDigest;
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_runtime::Seams;
+use doldam_runtime::disk::direct::{ALIGNMENT, is_aligned};
 use doldam_runtime::disk::{
     DirEntry, DirLock, Disk, DiskFile, Inodes, OpenMode, RealDisk, Space, Usage,
 };
@@ -191,6 +192,12 @@ struct Shared {
     /// Where syncs wait.
     held: Mutex<Option<PathBuf>>,
     released: Condvar,
+    /// Direct writes wait while this is true.
+    holds_direct_writes: Mutex<bool>,
+    direct_writes_released: Condvar,
+    direct_written: AtomicU64,
+    direct_read: AtomicU64,
+    is_uncached: AtomicBool,
 }
 
 impl FaultyDisk {
@@ -234,6 +241,29 @@ impl FaultyDisk {
     pub(crate) fn release_syncs(&self) {
         *self.shared.held.lock() = None;
         self.shared.released.notify_all();
+    }
+
+    /// Makes every direct write wait until [`release_direct_writes`](Self::release_direct_writes).
+    pub(crate) fn hold_direct_writes(&self) {
+        *self.shared.holds_direct_writes.lock() = true;
+    }
+
+    /// Lets direct writes continue.
+    pub(crate) fn release_direct_writes(&self) {
+        *self.shared.holds_direct_writes.lock() = false;
+        self.shared.direct_writes_released.notify_all();
+    }
+
+    /// Bytes of the direct writes, or else of the direct reads, that were started so far.
+    pub(crate) fn direct_bytes(&self, operation: Operation) -> u64 {
+        let Shared { direct_written, direct_read, .. } = &*self.shared;
+        if operation == Operation::Write { direct_written } else { direct_read }
+            .load(Ordering::Relaxed)
+    }
+
+    /// Makes every read miss the page cache.
+    pub(crate) fn drop_cache(&self) {
+        self.shared.is_uncached.store(true, Ordering::Relaxed);
     }
 
     /// Syncs of files and folders so far.
@@ -350,6 +380,33 @@ impl DiskFile for FaultyFile {
                 .ok_or_else(|| io::Error::from_raw_os_error(28))?;
         }
         self.file.write_all_at(bytes, offset)
+    }
+
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        if self.shared.is_uncached.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
+        self.read_exact_at(buffer, offset).map(|()| true)
+    }
+
+    fn read_direct_at(&self, buffer: &mut [u8], count: usize, offset: u64) -> io::Result<()> {
+        assert!(is_aligned(&buffer[..count.next_multiple_of(ALIGNMENT)], offset));
+        self.shared.direct_read.fetch_add(count as u64, Ordering::Relaxed);
+        self.shared.check(Operation::Read, &self.path)?;
+        self.file.read_direct_at(buffer, count, offset)
+    }
+
+    fn write_direct_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
+        let count: usize = parts.iter().map(|part| part.len()).sum();
+        self.shared.direct_written.fetch_add(count as u64, Ordering::Relaxed);
+        let mut held = self.shared.holds_direct_writes.lock();
+        self.shared.direct_writes_released.wait_while(&mut held, |held| *held);
+        drop(held);
+        for part in parts {
+            assert!(is_aligned(part, offset));
+            self.shared.check(Operation::Write, &self.path)?;
+        }
+        self.file.write_direct_at(parts, offset)
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {

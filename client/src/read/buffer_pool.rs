@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
+use doldam_runtime::disk::direct::ALIGNMENT;
 
 /// Most buffers that are kept: more than a consumer holds that writes one piece while the next ones come.
 const ROOMS_MAX: usize = 6;
@@ -15,7 +16,11 @@ pub(crate) struct BufferPool(VecDeque<BytesMut>);
 impl BufferPool {
     /// A buffer that nobody uses, or a new one.
     pub(crate) fn take(&mut self) -> BytesMut {
-        let free = self.0.iter_mut().position(|room| room.try_reclaim(1));
+        // Alignment leaves a few spare bytes after a piece that may still be in use.
+        let is_free = |room: &mut BytesMut| {
+            room.capacity() > ALIGNMENT || room.try_reclaim(room.capacity() + 1)
+        };
+        let free = self.0.iter_mut().position(is_free);
         free.and_then(|index| self.0.remove(index)).unwrap_or_default()
     }
 
@@ -39,7 +44,7 @@ mod tests {
         let mut room = buffer_pool.take();
         room.clear();
         room.reserve(1024);
-        let length = room.capacity();
+        let length = room.capacity() - 10;
         room.resize(length, 7);
         let piece = room.split().freeze();
         buffer_pool.put_back(room);

@@ -1,6 +1,7 @@
 //! `get_file`: fetches a file of the cluster into a local one.
 
 mod part_file;
+mod write_behind;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use bytes::BytesMut;
 use doldam_proto::FsError;
 use doldam_proto::digest::file::file_digest;
 use doldam_proto::digest::group::group_value;
@@ -20,7 +20,7 @@ use doldam_proto::path::FsPath;
 use doldam_runtime::tasks::spawn_detached;
 use doldam_runtime::telemetry::request_span;
 use futures::stream::{FuturesUnordered, StreamExt};
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tracing::Instrument;
 
 use crate::Progress;
@@ -28,17 +28,20 @@ use crate::client::Inner;
 use crate::error::ClientError;
 use crate::metadata::bad_answer;
 use crate::read::block_reader::BlockReader;
+use crate::read::buffer_pool::BufferPool;
 use crate::read::open_file::OpenFile;
 use crate::read::reader::Verification;
 use crate::resume::{Resume, common_blocks, has_same_content};
 use crate::write::put::check_parallel;
 use crate::write::source::LocalFile;
 use part_file::{PartFile, preserve};
+use write_behind::WriteBehind;
 
 /// How a file is fetched.
 #[derive(Clone)]
 pub struct GetOptions {
-    /// Blocks fetched at the same time, 1 to 64. Default 2.
+    /// Blocks fetched at the same time, 1 to 64. Each is verified by its own task. Default: one per processor, at least
+    /// 2 and at most 4.
     pub parallel: usize,
     /// Replace the local file if it exists. Default no.
     pub overwrite: bool,
@@ -55,7 +58,7 @@ pub struct GetOptions {
 impl Default for GetOptions {
     fn default() -> Self {
         Self {
-            parallel: 2,
+            parallel: std::thread::available_parallelism().map_or(2, usize::from).clamp(2, 4),
             overwrite: false,
             sync: false,
             preserve: false,
@@ -168,6 +171,12 @@ async fn fetch_blocks(
     kept: BTreeMap<u32, BlockDigest>,
     options: &GetOptions,
 ) -> Result<BTreeMap<u32, BlockDigest>, ClientError> {
+    let (count, writes) = (options.parallel.min(file.block_count() as usize), TaskTracker::new());
+    let is_large = file.inner.config.direct_io_from.is_some_and(|from| file.status.length >= from);
+    let writer = || {
+        let clock = Arc::clone(&file.inner.metadata.seams.clock);
+        WriteBehind::new(Arc::clone(part), clock, writes.clone(), is_large.then_some(count))
+    };
     let fetch = Arc::new(Fetch {
         file: Arc::clone(file),
         part: Arc::clone(part),
@@ -175,8 +184,10 @@ async fn fetch_blocks(
         next: AtomicU32::new(0),
         progress: options.progress.clone(),
     });
-    let mut workers: FuturesUnordered<_> = (0..options.parallel.min(file.block_count() as usize))
-        .map(|_| Arc::clone(&fetch).run().instrument(request_span(&file.trace, "read blocks")))
+    let mut workers: FuturesUnordered<_> = (0..count)
+        .map(|_| {
+            Arc::clone(&fetch).run(writer()).instrument(request_span(&file.trace, "read blocks"))
+        })
         .map(|worker| AbortOnDropHandle::new(spawn_detached("get", worker)))
         .collect();
     drop(fetch);
@@ -188,6 +199,8 @@ async fn fetch_blocks(
                 // When this returns nobody writes any more.
                 workers.iter().for_each(AbortOnDropHandle::abort);
                 while workers.next().await.is_some() {}
+                writes.close();
+                writes.wait().await;
                 return Err(error);
             }
         }
@@ -238,41 +251,51 @@ struct Fetch {
 
 impl Fetch {
     /// Takes one block after the other until none is left.
-    async fn run(self: Arc<Self>) -> Result<BTreeMap<u32, BlockDigest>, ClientError> {
-        let (mut buffer, mut values) = (BytesMut::new(), BTreeMap::new());
+    async fn run(
+        self: Arc<Self>,
+        mut writer: WriteBehind,
+    ) -> Result<BTreeMap<u32, BlockDigest>, ClientError> {
+        let (mut buffers, mut values) = (BufferPool::default(), BTreeMap::new());
         loop {
             let index = self.next.fetch_add(1, Ordering::Relaxed);
             if index >= self.file.block_count() {
                 return Ok(values);
             }
             if !self.kept.contains(&index) {
-                values.insert(index, self.block(index, &mut buffer).await?);
+                values.insert(index, self.block(index, &mut buffers, &mut writer).await?);
                 self.part.has_block();
             }
         }
     }
 
-    /// Each piece is written right here: from the cache of the processor to the page cache takes less time than
-    /// handing it to another thread would.
-    async fn block(&self, index: u32, buffer: &mut BytesMut) -> Result<BlockDigest, ClientError> {
+    /// Fetches and writes one block.
+    async fn block(
+        &self,
+        index: u32,
+        buffers: &mut BufferPool,
+        writer: &mut WriteBehind,
+    ) -> Result<BlockDigest, ClientError> {
         let length = self.file.block_length(index);
         let offset = u64::from(index) * self.file.status.block_bytes;
         let alone = self.file.block_count() == 1;
         let (mut groups, mut root_value) = (Vec::new(), None);
         let mut reader = BlockReader::open(&self.file, index, 0..length).await?;
-        while let Some(bytes) = reader.next(buffer).await? {
-            let start = reader.position() - bytes.len() as u64;
+        writer.expect(offset, length);
+        while let Some(bytes) = reader.next_in(buffers).await? {
+            let count = bytes.len() as u64;
+            let start = reader.position() - count;
             if alone {
                 groups.extend_from_slice(reader.group_values(start));
             }
             if alone && length <= GROUP_BYTES {
                 root_value = group_value(0, &bytes).root_value;
             }
-            self.part.write(offset + start, &bytes)?;
+            writer.write(offset + start, bytes).await?;
             if let Some(progress) = &self.progress {
-                progress(bytes.len() as u64);
+                progress(count);
             }
         }
+        writer.drain().await?;
         if let Some((&chaining_value, rest)) = groups.split_first() {
             // The tree of a file of one block is the tree of its groups.
             root_value = file_digest(Some(&BlockDigest { chaining_value, root_value }), rest);

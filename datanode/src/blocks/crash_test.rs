@@ -14,6 +14,7 @@ use doldam_runtime::disk::Disk;
 use doldam_runtime::disk::unreliable::{EIO, ENOSPC, Fault, UnreliableDisk};
 use tempfile::TempDir;
 
+use self::direct_test::DIRECT_WRITE;
 use super::StoreError;
 use super::format::layout::{FileKind, Layout, ReplicaName};
 use super::format::scrub_file::{load_position, save_position};
@@ -538,6 +539,7 @@ macro_rules! everywhere {
 
 everywhere! {
     anywhere_in_a_synced_write_keeps_every_promise: SYNCED_WRITE;
+    anywhere_in_a_direct_write_keeps_every_promise: DIRECT_WRITE;
     anywhere_in_an_unsynced_write_keeps_every_promise: UNSYNCED_WRITE;
     anywhere_in_the_replacement_of_a_bad_replica_keeps_every_promise: REPLACEMENT;
     anywhere_in_a_repair_copy_keeps_every_promise: REPAIR_COPY;
@@ -554,4 +556,5 @@ everywhere! {
     anywhere_in_saving_the_place_of_the_scrubber_keeps_every_promise: SCRUB_SAVE;
 }
 
+mod direct_test;
 mod start_test;

@@ -179,3 +179,13 @@ async fn while_a_client_is_served_a_replica_takes_four_times_as_long() {
     node.tasks.stop();
     tokio::time::timeout(LONG, running).await.unwrap().unwrap().unwrap();
 }
+
+#[tokio::test]
+async fn synced_replicas_are_read_past_the_page_cache() {
+    let node = node().await;
+    store_block(&node.store, key(1), &bytes(1_500_000), true);
+    store_block(&node.store, key(2), &bytes(200_000), false);
+    one_pass(&node).await;
+    assert_eq!(node.disk.direct_bytes(crate::testing::Operation::Read), 1_500_000);
+    assert!(bad_blocks(&node).is_empty());
+}

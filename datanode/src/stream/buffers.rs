@@ -2,15 +2,16 @@
 //! back to the system is dear to touch again, and a server whose buffers come and go has no bound
 //! one could name.
 
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, Range};
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use doldam_proto::limits::FRAME_PAYLOAD_BYTES;
+use doldam_runtime::disk::direct::{ALIGNMENT, padding};
 use parking_lot::Mutex;
 
 /// Buffers kept for the next stream. More exist only while more streams run.
-const IDLE_MAX: usize = 16;
+const IDLE_MAX: usize = 32;
 /// Largest buffer that is kept: a frame of the usual size with its header and values. A peer that
 /// sends larger ones has its buffer given back to the system.
 const KEPT_BYTES_MAX: usize = FRAME_PAYLOAD_BYTES + (64 << 10);
@@ -35,6 +36,38 @@ impl BufferPool {
 pub(crate) struct PooledBuffer {
     buffer: BytesMut,
     pool: Option<BufferPool>,
+}
+
+impl PooledBuffer {
+    /// A range of `count` bytes with any content that starts at an aligned address. The buffer reaches at least the
+    /// next aligned address after it.
+    pub(crate) fn aligned(&mut self, count: usize) -> Range<usize> {
+        let needed = count.next_multiple_of(ALIGNMENT) + ALIGNMENT;
+        if self.buffer.len() < needed {
+            self.ensure_capacity(needed);
+            self.buffer.resize(needed, 0);
+        }
+        let start = padding(&self.buffer, 0);
+        start..start + count
+    }
+
+    /// Prepares for `count` bytes to be appended, so that the address `lead` bytes into them is aligned. Returns where
+    /// they will start.
+    pub(crate) fn prepare_append(&mut self, count: usize, lead: usize) -> usize {
+        self.ensure_capacity(count + ALIGNMENT);
+        let start = padding(&self.buffer, lead);
+        self.buffer.resize(start, 0);
+        start
+    }
+
+    /// Discards the content if the buffer is too small. Growing it would double it, and the pool would not keep it.
+    fn ensure_capacity(&mut self, needed: usize) {
+        if self.buffer.capacity() < needed {
+            let is_large = needed > FRAME_PAYLOAD_BYTES / 2;
+            let capacity = if is_large { needed.max(KEPT_BYTES_MAX) } else { needed };
+            self.buffer = BytesMut::with_capacity(capacity);
+        }
+    }
 }
 
 impl Deref for PooledBuffer {

@@ -12,7 +12,7 @@ use doldam_proto::convert::datanode::CopyOrder;
 use doldam_proto::digest::VALUE_BYTES;
 use doldam_proto::digest::group::group_chaining_value;
 use doldam_proto::file::Durability;
-use doldam_proto::frame::header::{FrameHeader, HEADER_BYTES};
+use doldam_proto::frame::header::FrameHeader;
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use doldam_proto::node::NodeAddress;
 use doldam_runtime::connection::ConnectionWriter;
@@ -20,11 +20,14 @@ use doldam_runtime::telemetry::TraceId;
 use tracing::info;
 
 use super::failure::{Code, Failure};
+use super::read_ahead::{Caching, ReadAhead};
 use super::write::ack::AckTracker;
 use super::write::forward::{self, Timeouts};
 use crate::blocks::StoreError;
+use crate::blocks::read::readable::Readable;
 use crate::blocks::store::OpenReplica;
 use crate::engine::replica::ReplicaKey;
+use crate::engine::write_route::LARGE_FRAME_BYTES;
 use crate::metrics::Operation;
 use crate::node::Node;
 
@@ -64,7 +67,7 @@ async fn send_copy(
     order: CopyOrder,
     trace: &TraceId,
 ) -> Result<(), Failure> {
-    let replica = node.store.open(key)?;
+    let replica = Arc::new(node.store.open(key)?);
     check_against_order(&replica, &order).map_err(|bad| node.store.note_read_error(key, bad))?;
     let mut targets = order.targets.iter().cloned();
     let Some(next) = targets.next() else {
@@ -119,7 +122,7 @@ fn check_against_order(replica: &OpenReplica, order: &CopyOrder) -> Result<(), S
 /// Sends all behind the first `from` bytes, which the target has of an attempt before.
 async fn send_frames(
     node: &Arc<Node>,
-    replica: &OpenReplica,
+    replica: &Arc<OpenReplica>,
     from: u64,
     writer: &mut ConnectionWriter,
     exchange: &AckTracker,
@@ -129,36 +132,36 @@ async fn send_frames(
     let bad = |failure| Failure::from(node.store.note_read_error(key, failure));
     let nodes = replica.sidecar.read_all_nodes().map_err(bad)?;
     let header = *replica.sidecar.header();
-    let mut buffer = node.buffers.take();
+    // Small replicas are not worth another thread if they are cached.
+    let is_large = replica.length >= LARGE_FRAME_BYTES.min(node.config.direct_io_after.0);
+    let is_direct = node.config.direct_io && is_large && node.store.is_synced(key);
+    let caching = if is_direct { Caching::Direct } else { Caching::Cached };
+    let (readable, memory) =
+        (Readable::Whole(Arc::clone(replica)), (FRAME_PAYLOAD_BYTES as u64, node.buffers.take()));
+    let mut frames = ReadAhead::new(node, readable, from..replica.length, memory, caching);
+    let mut front = Vec::new();
     let mut offset = from;
     let share = node.config.repair_share();
     while offset < replica.length {
         let began = node.seams.clock.now();
-        let count = (replica.length - offset).min(FRAME_PAYLOAD_BYTES as u64);
+        let payload = frames.next().await?;
+        let count = payload.len() as u64;
         let (end, last) = (offset + count, offset + count == replica.length);
-        let frame = FrameHeader::data(offset, count as usize, last);
-        let values_end = HEADER_BYTES + frame.groups() * VALUE_BYTES;
-        buffer.resize(values_end + count as usize, 0);
-        let (front, payload) = buffer.split_at_mut(values_end);
-        let read = replica.data.read_exact_at(payload, offset);
-        read.map_err(StoreError::disk(&replica.data_path, "reading a block")).map_err(bad)?;
-        front[..HEADER_BYTES].copy_from_slice(&frame.encode());
-        let values = front[HEADER_BYTES..].chunks_exact_mut(VALUE_BYTES);
+        front.clear();
+        front.extend_from_slice(&FrameHeader::data(offset, payload.len(), last).encode());
         let mut at = offset;
-        for (group, value) in payload.chunks(GROUP_BYTES as usize).zip(values) {
-            let place = 2 * (at / GROUP_BYTES) as usize * VALUE_BYTES;
-            value.copy_from_slice(&nodes[place..place + VALUE_BYTES]);
+        for group in payload.chunks(GROUP_BYTES as usize) {
+            let value = &nodes[2 * (at / GROUP_BYTES) as usize * VALUE_BYTES..][..VALUE_BYTES];
             if group_chaining_value(header.file_offset + at, group).0 != *value {
                 let what = format!("its bytes at offset {at} do not match their value");
                 return Err(bad(StoreError::Damaged { key, what }));
             }
+            front.extend_from_slice(value);
             at += group.len() as u64;
         }
-        if last {
-            buffer.extend_from_slice(&header.value.0);
-        }
+        let block_value: &[u8] = if last { &header.value.0 } else { &[] };
         exchange.forwarding(end, last);
-        if let Err(cause) = writer.write_all_vectored(&[&buffer]).await {
+        if let Err(cause) = writer.write_all_vectored(&[&front, payload, block_value]).await {
             return Err(forward::cannot_send(next, &cause).await);
         }
         node.metrics.sent(count);

@@ -4,12 +4,13 @@
 //! The bytes are not verified here: the reader does it against the namenode's value, and no check
 //! of ours could stand in for that. What this node cannot read is quarantined and reported.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use doldam_proto::convert::block_stream::ReadBlock;
-use doldam_proto::frame::header::{FrameHeader, FrameKind, HEADER_BYTES};
+use doldam_proto::frame::header::{FrameHeader, FrameKind};
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use doldam_proto::wire;
 use doldam_runtime::connection::{BlockConnection, StreamError};
@@ -18,6 +19,7 @@ use tracing::{debug, info};
 
 use super::buffers::PooledBuffer;
 use super::failure::{Code, Failure, chain};
+use super::read_ahead::{Caching, ReadAhead};
 use super::serve::{After, refuse_read};
 use crate::blocks::StoreError;
 use crate::blocks::format::sidecar::groups_of;
@@ -27,35 +29,23 @@ use crate::metrics::Operation;
 use crate::node::Node;
 use doldam_runtime::tasks::run_blocking;
 
-/// A range of a replica, in whole groups.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Range {
-    start: u64,
-    end: u64,
-    /// Most bytes in one frame.
-    frame_bytes: u64,
-}
-
-/// How a read ended after its first byte was sent.
+/// Why a read did not finish.
 enum Cut {
-    /// The replica cannot be read.
+    /// It failed before anything was sent, so the connection stays usable.
+    Refused(Failure),
+    /// The rest of the replica cannot be read.
     Failed(StoreError),
     /// The reader is gone, which it may at any time.
     ReaderGone(StreamError),
 }
 
-/// A range whose proof and first bytes were read: what can be sent is sent with one call.
+/// A range of a replica in whole groups, with its proof.
 struct Prepared {
     readable: Readable,
     /// The proof is for a tree over so many bytes.
     block_length: u64,
-    range: Range,
+    range: Range<u64>,
     proof: BytesMut,
-    /// No bytes are asked for.
-    values_only: bool,
-    /// Header of the frame in `buffer`.
-    frame: [u8; HEADER_BYTES],
-    buffer: PooledBuffer,
 }
 
 /// Sends one range.
@@ -67,20 +57,20 @@ pub(crate) async fn serve_read(
     let key = ReplicaKey { block: request.id, generation: request.generation };
     let started = node.seams.clock.now();
     let slot = node.streams.for_read();
-    let prepared = match prepare_anywhere(node, key, request, slot.is_some()).await {
-        Ok(prepared) => prepared,
-        Err(failure) => {
-            node.metrics.request(Operation::Read, Some(failure.code));
-            return refuse_read(node, connection, &failure).await;
-        }
+    let sent = match prepare_anywhere(node, key, request).await {
+        Ok(prepared) => send(node, connection, prepared, request.values_only, slot.is_some()).await,
+        Err(failure) => Err(Cut::Refused(failure)),
     };
-    let sent = send(node, connection, prepared).await;
     match sent {
         Ok(()) => {
             let took: Duration = node.seams.clock.now().saturating_sub(started);
             node.metrics.request(Operation::Read, None);
             node.metrics.served(Operation::Read, took);
             After::Next
+        }
+        Err(Cut::Refused(failure)) => {
+            node.metrics.request(Operation::Read, Some(failure.code));
+            refuse_read(node, connection, &failure).await
         }
         Err(Cut::ReaderGone(cause)) => {
             node.metrics.request(Operation::Read, Some(Code::Unspecified));
@@ -102,14 +92,13 @@ async fn prepare_anywhere(
     node: &Arc<Node>,
     key: ReplicaKey,
     request: ReadBlock,
-    has_slot: bool,
 ) -> Result<Prepared, Failure> {
     let readable = open(node, key, &request)?;
     if readable.is_known() {
-        return prepare(node, readable, &request, has_slot);
+        return prepare(node, readable, &request);
     }
     let node = Arc::clone(node);
-    let prepared = run_blocking(move || prepare(&node, readable, &request, has_slot)).await;
+    let prepared = run_blocking(move || prepare(&node, readable, &request)).await;
     prepared.map_err(|_panicked| Failure::here(Code::Disk, "reading an open block failed"))?
 }
 
@@ -120,14 +109,8 @@ fn open(node: &Node, key: ReplicaKey, request: &ReadBlock) -> Result<Readable, S
     }
 }
 
-/// Reads the proof and the first bytes. Nothing was sent yet, so whatever is wrong can be said
-/// plainly.
-fn prepare(
-    node: &Node,
-    readable: Readable,
-    request: &ReadBlock,
-    has_slot: bool,
-) -> Result<Prepared, Failure> {
+/// Checks the range and reads its proof.
+fn prepare(node: &Node, readable: Readable, request: &ReadBlock) -> Result<Prepared, Failure> {
     let block_length = request.block_length.unwrap_or_else(|| readable.length());
     let asked = request.offset + request.length;
     if asked > block_length {
@@ -136,76 +119,59 @@ fn prepare(
     }
     let start = request.offset / GROUP_BYTES * GROUP_BYTES;
     let end = asked.next_multiple_of(GROUP_BYTES).min(block_length);
-    let (frame_bytes, mut buffer) = if has_slot {
-        (FRAME_PAYLOAD_BYTES as u64, node.buffers.take())
-    } else {
-        (GROUP_BYTES, PooledBuffer::default())
-    };
-    let range = Range { start, end, frame_bytes };
-    let groups = (start / GROUP_BYTES) as usize..groups_of(end);
-    let read = readable.proof(block_length, groups).and_then(|proof| {
-        if request.values_only {
-            buffer.clear();
-            return Ok((proof, [0; HEADER_BYTES]));
-        }
-        Ok((proof, read_frame(&readable, start, range, &mut buffer)?))
-    });
-    let (proof, frame) = read.map_err(|failure| node.store.judge(&readable, failure))?;
-    let values_only = request.values_only;
-    Ok(Prepared { readable, block_length, range, proof, values_only, frame, buffer })
+    let proof = readable.proof(block_length, (start / GROUP_BYTES) as usize..groups_of(end));
+    let proof = proof.map_err(|failure| node.store.judge(&readable, failure))?;
+    Ok(Prepared { readable, block_length, range: start..end, proof })
 }
 
-/// Sends the start, the proof and the first bytes with one call to the system, then frame after
-/// frame from one buffer.
+/// Sends the start, the proof and the first frame with one system call, then the other frames.
 async fn send(
     node: &Node,
     connection: &mut BlockConnection,
-    prepared: Prepared,
+    Prepared { readable, block_length, range, proof }: Prepared,
+    values_only: bool,
+    has_slot: bool,
 ) -> Result<(), Cut> {
-    let Prepared { readable, block_length, range, proof, values_only, mut frame, mut buffer } =
-        prepared;
     let proof_header = FrameHeader::plain(FrameKind::Proof, proof.len()).encode();
-    let start = wire::ReadStart {
+    let kind = Some(wire::block_response::Kind::Read(wire::ReadStart {
         offset: range.start,
         byte_count: range.end - range.start,
         block_length,
         file_offset: readable.file_offset(),
         generation: readable.generation().0,
-    };
-    let kind = wire::block_response::Kind::Read(start);
-    let (_, writer) = connection.halves();
-    writer.queue_message(&wire::BlockResponse { kind: Some(kind) }).map_err(Cut::ReaderGone)?;
-    let parts: [&[u8]; 4] = [&proof_header, &proof, &frame, &buffer];
-    let parts = if values_only { &parts[..2] } else { &parts[..] };
-    writer.write_all_vectored(parts).await.map_err(Cut::ReaderGone)?;
+    }));
+    let (start, (_, writer)) = (wire::BlockResponse { kind }, connection.halves());
     if values_only {
-        return Ok(());
+        writer.queue_message(&start).map_err(Cut::ReaderGone)?;
+        return writer.write_all_vectored(&[&proof_header, &proof]).await.map_err(Cut::ReaderGone);
     }
-    let mut offset = range.start + buffer.len() as u64;
-    node.metrics.sent(buffer.len() as u64);
+    let memory = if has_slot {
+        (FRAME_PAYLOAD_BYTES as u64, node.buffers.take())
+    } else {
+        (GROUP_BYTES, PooledBuffer::default())
+    };
+    let caching =
+        if std::env::var_os("EXPERIMENT_DIRECT").is_some() && range.end - range.start > 4 << 20 {
+            Caching::Direct
+        } else {
+            Caching::Cached
+        };
+    let mut frames = ReadAhead::new(node, readable, range.clone(), memory, caching);
+    let first = frames.next().await.map_err(|failure| Cut::Refused(failure.into()))?;
+    let header = FrameHeader::data(range.start, first.len(), false).encode();
+    writer.queue_message(&start).map_err(Cut::ReaderGone)?;
+    let parts: [&[u8]; 4] = [&proof_header, &proof, &header, first];
+    writer.write_all_vectored(&parts).await.map_err(Cut::ReaderGone)?;
+    node.metrics.sent(first.len() as u64);
+    let mut offset = range.start + first.len() as u64;
     while offset < range.end {
-        frame = read_frame(&readable, offset, range, &mut buffer)
-            .map_err(|failure| Cut::Failed(node.store.judge(&readable, failure)))?;
-        writer.write_all_vectored(&[&frame, &buffer]).await.map_err(Cut::ReaderGone)?;
-        offset += buffer.len() as u64;
-        node.metrics.sent(buffer.len() as u64);
+        let frame = frames.next().await.map_err(Cut::Failed)?;
+        let header = FrameHeader::data(offset, frame.len(), false).encode();
+        writer.write_all_vectored(&[&header, frame]).await.map_err(Cut::ReaderGone)?;
+        offset += frame.len() as u64;
+        node.metrics.sent(frame.len() as u64);
     }
     Ok(())
-}
-
-/// Fills `buffer` with the next frame's bytes; returns its header.
-fn read_frame(
-    readable: &Readable,
-    offset: u64,
-    range: Range,
-    buffer: &mut BytesMut,
-) -> Result<[u8; HEADER_BYTES], StoreError> {
-    let count = (range.end - offset).min(range.frame_bytes) as usize;
-    // Zeroed only where the buffer grows: what it holds from the frame before is overwritten.
-    buffer.resize(count, 0);
-    let read = readable.data().read_exact_at(buffer, offset);
-    read.map_err(|cause| readable.failed("reading a block", cause))?;
-    Ok(FrameHeader::data(offset, count, false).encode())
 }
 
 /// Ends a read that was begun: nothing else can follow on this connection.

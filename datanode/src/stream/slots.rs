@@ -2,7 +2,8 @@
 //!
 //! There are `streams_max` shared slots, handed out in order of arrival.
 //!
-//! * A write holds a slot for one frame at a time, so an idle writer holds none.
+//! * A write holds a slot for each frame until it is written, so an idle writer holds none.
+//! * A stream holds more than one frame only while most slots are free.
 //! * A write keeps its slot while it forwards the frame, for which the next datanode needs a slot too. Two datanodes
 //!   that forward to each other could therefore deadlock. To prevent that, each number of downstream datanodes has one
 //!   reserved slot. Its holder waits only for a write with fewer downstream datanodes, so the wait always ends.
@@ -88,6 +89,16 @@ impl StreamSlots {
     /// A slot for a read, if one is free.
     pub(crate) fn for_read(&self) -> Option<[Slot<'_>; 2]> {
         Some([self.reads.try_acquire().ok()?, self.shared.try_acquire().ok()?])
+    }
+
+    /// Whether streams may hold more than one frame: at most a quarter of the slots is in use.
+    pub(crate) fn has_spare(&self) -> bool {
+        self.shared.available_permits() > self.limit - self.limit / 4
+    }
+
+    /// A slot for a frame that is read ahead, if there are spare ones.
+    pub(crate) fn for_read_ahead(&self) -> Option<[Slot<'_>; 2]> {
+        self.has_spare().then(|| self.for_read())?
     }
 
     async fn wait_for<'a>(&self, slots: &'a Semaphore) -> Result<Slot<'a>, Failure> {

@@ -3,12 +3,13 @@
 //!
 //! Three things go on side by side within the task, none of which ever waits for another's slow
 //! path: frames come in (and go out to the next node), the next node's acknowledgements come in,
-//! and acknowledgements go out. What has reached both this node's page cache and every node behind
-//! it is acknowledged; the block itself only once it is published here and there. If anything
+//! and acknowledgements go out. A frame is acknowledged when it is written here ([`disk_queue`]) and on
+//! every later node; the block itself only once it is published here and there. If anything
 //! fails, what is verified of it stays, for a writer of a newer generation to go on with.
 
 pub(crate) mod ack;
 pub(crate) mod catch_up;
+mod disk_queue;
 pub(crate) mod forward;
 pub(crate) mod pipeline_recovery;
 
@@ -17,8 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::convert::block_stream::WriteBlock;
-use doldam_proto::digest::ChainingValue;
-use doldam_proto::frame::header::FrameHeader;
+use doldam_proto::digest::block::BlockDigest;
+use doldam_proto::digest::{ChainingValue, VALUE_BYTES};
+use doldam_proto::frame::header::{FrameHeader, HEADER_BYTES};
 use doldam_proto::id::NodeId;
 use doldam_proto::node::NodeAddress;
 use doldam_proto::wire;
@@ -35,6 +37,7 @@ use tracing::{debug, info};
 
 use self::ack::AckTracker;
 use self::catch_up::{Source, feed};
+use self::disk_queue::{DiskQueue, Payload};
 use self::forward::Timeouts;
 use self::pipeline_recovery::{Begun, begin, open_next};
 use super::failure::{Code, Failure, chain};
@@ -222,7 +225,7 @@ async fn receive_frames(
         let receipts = forward::check_done(done, stored.length, stored.value, address)?;
         Ok::<_, Stop>((stored, receipts))
     };
-    // Dropped at a wait, so no byte is being written: the block is free for who overtakes.
+    // Dropping this frees the block for the new writer, after a write in progress has ended.
     let storing = async {
         tokio::select! {
             biased;
@@ -306,52 +309,25 @@ impl<'a> Incoming<'a> {
         mut self,
         reader: &mut ConnectionReader,
         mut receiver: BlockReceiver,
-        mut partial: PartialReplica,
+        partial: PartialReplica,
         sync: bool,
     ) -> Result<Stored, Stop> {
+        let mut queue = DiskQueue::new(self.node, self.tracker, partial);
         let digest = loop {
-            let header = reader.recv_frame_header().await.map_err(Stop::SenderGone)?;
-            receiver.check_header(&header)?;
-            let slot = self.slot().await?;
-            let mut buffer = self.node.buffers.take();
-            // Header and body stand together in the buffer, as they are forwarded.
-            buffer.clear();
-            buffer.extend_from_slice(&header.encode());
-            let start = buffer.len();
-            let body_bytes = header.write_body_bytes();
-            reader.read_exact_into(&mut buffer, body_bytes).await.map_err(Stop::SenderGone)?;
-
-            let begun = self.node.seams.clock.now();
-            let before = receiver.length();
-            let end = before.max(header.offset + u64::from(header.payload_bytes));
-            let store = || {
-                let verified = receiver.verify(&header, &buffer[start..]);
-                let verified = verified.inspect_err(|_| partial.spoil())?;
-                if !verified.payload.is_empty() {
-                    partial.write(verified.offset, verified.payload)?;
-                    partial.advance(receiver.tree(), before);
+            match self.store_frame(reader, &mut receiver, &mut queue).await {
+                Ok(None) => {}
+                Ok(Some(digest)) => break digest,
+                Err(stop) => {
+                    // The verified frames are kept for the next writer. The first failure is the one to report.
+                    _ = queue.drain().await;
+                    return Err(stop);
                 }
-                Ok::<_, Stop>(verified.finished)
-            };
-            let finished = self.forward_then(&buffer, &header, (before, end), store).await?;
-            drop((buffer, slot)); // Other streams use them while this one syncs or waits for its sender.
-            self.node.metrics.received(end - before);
-            self.tracker.written(end);
-            if header.sync {
-                sync_open(Arc::clone(partial.file())).await?;
-                self.tracker.synced(end);
-            }
-            if let Some(digest) = finished {
-                break digest;
-            }
-            if receiver.is_ordered() {
-                let took = self.node.seams.clock.now().saturating_sub(begun);
-                throttle_repair(self.node, end - before, took).await;
             }
         };
+        let partial = queue.finish().await?;
         let length = receiver.length();
         let node = Arc::clone(self.node);
-        // The one thing that waits for the disk: this thread goes on serving others meanwhile.
+        // This thread serves other streams meanwhile.
         let published = run_blocking(move || {
             let started = node.seams.clock.now();
             let (key, volume) = (partial.key(), Arc::clone(&partial.file().volume));
@@ -373,8 +349,57 @@ impl<'a> Incoming<'a> {
         Ok(Stored { length, value: digest.chaining_value, durable })
     }
 
-    /// Hands the frame to the next node's socket, then verifies and writes it here while that
-    /// drains.
+    /// Receives, forwards, verifies and queues one frame. Returns the block's digest after the last one.
+    async fn store_frame(
+        &mut self,
+        reader: &mut ConnectionReader,
+        receiver: &mut BlockReceiver,
+        queue: &mut DiskQueue<'a>,
+    ) -> Result<Option<BlockDigest>, Stop> {
+        let header = queue.during(reader.recv_frame_header()).await?.map_err(Stop::SenderGone)?;
+        receiver.check_header(&header)?;
+        let slot = queue.during(self.slot()).await??;
+        // The header and the body stand together, as they are forwarded. The payload starts at an aligned address.
+        let mut buffer = self.node.buffers.take();
+        let (lead, body_bytes) =
+            (HEADER_BYTES + header.groups() * VALUE_BYTES, header.write_body_bytes());
+        let start = buffer.prepare_append(HEADER_BYTES + body_bytes, lead);
+        buffer.extend_from_slice(&header.encode());
+        let body = queue.during(reader.read_exact_into(&mut buffer, body_bytes)).await?;
+        body.map_err(Stop::SenderGone)?;
+
+        let (begun, before) = (self.node.seams.clock.now(), receiver.length());
+        let end = before.max(header.offset + u64::from(header.payload_bytes));
+        let (frame, mut is_bad) = (&buffer[start..], false);
+        let verify = || {
+            let verified = receiver.verify(&header, &frame[HEADER_BYTES..]);
+            let verified = verified.inspect_err(|_| is_bad = true)?;
+            Ok((verified.payload.len(), verified.finished))
+        };
+        let verified =
+            queue.during(self.forward_then(frame, &header, (before, end), verify)).await?;
+        if is_bad {
+            queue.drain().await?.spoil();
+        }
+        let (new_bytes, finished) = verified?;
+        let payload_end = start + lead + header.payload_bytes as usize;
+        let payload =
+            Payload { buffer, range: payload_end - new_bytes..payload_end, offset: before };
+        queue.push(payload, receiver.tree(), slot).await?;
+        self.node.metrics.received(end - before);
+        if header.sync {
+            sync_open(Arc::clone(queue.drain().await?.file())).await?;
+            self.tracker.synced(end);
+        }
+        if finished.is_none() && receiver.is_ordered() && self.node.has_clients() {
+            queue.drain().await?; // The disk's time counts towards the copy's share.
+            let took = self.node.seams.clock.now().saturating_sub(begun);
+            throttle_repair(self.node, end - before, took).await;
+        }
+        Ok(finished)
+    }
+
+    /// Hands the frame to the next node's socket, then verifies it here while that drains.
     async fn forward_then<T>(
         &mut self,
         frame: &[u8],
@@ -387,7 +412,7 @@ impl<'a> Incoming<'a> {
         let Some((next, writer)) = &mut self.next else {
             let stored = store();
             let took = clock.now().saturating_sub(begun);
-            self.tracker.worked(end - before, took, Duration::ZERO);
+            self.tracker.worked(0, took, Duration::ZERO);
             return stored;
         };
         if header.sync {
@@ -407,7 +432,7 @@ impl<'a> Incoming<'a> {
         };
         let joined = try_join(sending, storing).await;
         let forward_took = clock.now().saturating_sub(begun).saturating_sub(store_took);
-        self.tracker.worked(end - before, store_took, forward_took);
+        self.tracker.worked(0, store_took, forward_took);
         match joined {
             Ok(((), stored)) => {
                 self.node.metrics.sent(end - before);
@@ -446,5 +471,7 @@ fn tell_again_if_stored(node: &Node, key: ReplicaKey, ordered: Option<Ordered>, 
     }
 }
 
+#[cfg(test)]
+mod disk_queue_test;
 #[cfg(test)]
 mod tests;

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use doldam_runtime::disk::direct::is_aligned;
 use doldam_runtime::disk::{DirEntry, DirLock, Disk, DiskFile, OpenMode, Space};
 use doldam_runtime::random::{Random, SeededRandom};
 use parking_lot::Mutex;
@@ -27,6 +28,8 @@ use super::trace::{Fault, Trace};
 
 /// Room on a machine whose disk is not full.
 const ROOM_BYTES: u64 = 16 << 30;
+/// How long a direct write takes on a healthy disk.
+const DIRECT_WRITE_TIME: Duration = Duration::from_millis(4);
 /// Name of the file that `lock_dir` takes, as on the real disk.
 const LOCK_NAME: &str = "LOCK";
 
@@ -245,6 +248,12 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        if let Some(inode) = self.machine.inode(from).filter(|_| self.process.is_alive()) {
+            let content = inode.lock();
+            let is_published = to.iter().any(|part| part == "blocks");
+            let has_spare = content.allocated_to() > content.len();
+            assert!(!(is_published && has_spare), "{} keeps preallocated space", to.display());
+        }
         self.change(format_args!("rename {} {}", from.display(), to.display()))?
             .names
             .rename(from, to)
@@ -398,14 +407,54 @@ impl DiskFile for SimFile {
             self.disk.change(format_args!("write {} {offset}+{count}", path.display()))?;
         let mut content = self.inode.lock();
         let before = content.stored_bytes();
-        let grows = (offset + count as u64).saturating_sub(content.len());
+        let grows = (offset + count as u64).saturating_sub(content.allocated_to());
         if state.faults.room.is_some_and(|room| grows > room) {
             return Err(ErrorKind::StorageFull.into());
         }
         content.write(bytes, offset);
         let after = content.stored_bytes();
-        if let Some(room) = &mut state.faults.room {
+        let is_preallocated = offset + count as u64 <= content.preallocated_to;
+        if let Some(room) = state.faults.room.as_mut().filter(|_| !is_preallocated) {
             *room = room.saturating_sub(after.saturating_sub(before));
+        }
+        Ok(())
+    }
+
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        if self.inode.lock().is_uncached {
+            return Ok(false);
+        }
+        self.read_exact_at(buffer, offset).map(|()| true)
+    }
+
+    fn write_direct_at(&self, parts: &[&[u8]], mut offset: u64) -> io::Result<()> {
+        pace::owe(DIRECT_WRITE_TIME + self.disk.read()?.faults.slow);
+        for part in parts {
+            assert!(is_aligned(part, offset), "an unaligned direct write");
+            self.write_all_at(part, offset)?;
+            self.inode.lock().written_directly(offset, part.len());
+            offset += part.len() as u64;
+        }
+        Ok(())
+    }
+
+    fn preallocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        let path = self.path.display();
+        let mut state = self.disk.change(format_args!("preallocate {path} {offset}+{bytes}"))?;
+        let mut content = self.inode.lock();
+        let grows = (offset + bytes).saturating_sub(content.allocated_to());
+        if let Some(room) = &mut state.faults.room {
+            *room = room.checked_sub(grows).ok_or(ErrorKind::StorageFull)?;
+        }
+        content.preallocated_to = content.preallocated_to.max(offset + bytes);
+        Ok(())
+    }
+
+    fn release_preallocated(&self) -> io::Result<()> {
+        if self.inode.lock().preallocated_to > 0 {
+            let _state =
+                self.disk.change(format_args!("release space of {}", self.path.display()))?;
+            self.inode.lock().preallocated_to = 0;
         }
         Ok(())
     }

@@ -63,6 +63,8 @@ pub struct Settings {
     pub clients: usize,
     /// How long there is trouble.
     pub trouble: Duration,
+    /// Bytes after which datanodes write directly. The blocks are too small to reach the default.
+    pub direct_io_after: ByteSize,
 }
 
 /// A server, whether it runs or not. The first is the namenode.
@@ -175,6 +177,7 @@ impl World {
             folders: 1 + chance.below(2) as usize,
             clients: 2 + chance.below(CLIENTS_MAX as u64 - 1) as usize,
             trouble: Duration::from_secs(20 + chance.below(30)),
+            direct_io_after: ByteSize([0, 64 << 10, 4 << 20][chance.below(3) as usize]),
         };
         let names = (0..settings.datanodes).map(|index| format!("dn{index}"));
         let server = |name: String| Server {
@@ -483,6 +486,7 @@ fn datanode_config(index: usize, settings: &Settings) -> DatanodeConfig {
         reserve_bytes: ByteSize(1 << 20),
         // Small enough to be full now and then.
         small_log_bytes: ByteSize(512 << 10),
+        direct_io_after: settings.direct_io_after,
         scrub_interval: secs(20),
         data_threads: 1,
         connect_timeout: secs(2),

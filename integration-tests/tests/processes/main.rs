@@ -10,6 +10,7 @@ mod clock_jumps;
 mod cluster;
 mod compatibility;
 mod crash;
+mod direct_io;
 mod drain;
 mod examples;
 mod flushed;

@@ -9,6 +9,8 @@ use std::fs::{self, File};
 use std::io::Write;
 
 use doldam_client::Durability;
+use doldam_integration_tests::cluster::content::bytes;
+use doldam_integration_tests::cluster::disk_fault::files_below;
 use doldam_integration_tests::cluster::layout::{Layout, SHORT_LEASES};
 use doldam_integration_tests::cluster::mount::Disk;
 use doldam_integration_tests::cluster::process::Server;
@@ -197,6 +199,57 @@ fn a_power_cut_ends_flushed_files_not_before_what_was_synced_or_closed() {
 #[test]
 fn a_power_cut_of_a_lazy_file_system_ends_flushed_files_where_they_were_synced_or_closed() {
     sandbox::run(sandbox::DISKS, || cut_flushed_files("data=writeback,commit=900,noauto_da_alloc"));
+}
+
+/// A closed large file, and an open one whose start was written through the page cache and the rest directly.
+async fn cut_large_files(options: &'static str) {
+    let folder = tempfile::Builder::new().prefix("doldam-test-disks-").tempdir().unwrap();
+    let mut machines = Machines::start(&folder, options).await;
+    let (content, synced) = (bytes(1, (12 << 20) + 99), 100);
+    let client = patient_client(&machines.cluster).await;
+    let create = |path| client.create(path).block_bytes(16 << 20).replication(4).open();
+    let mut open = create("/open").await.unwrap();
+    open.write_all(&content[..synced]).await.unwrap();
+    open.sync().await.unwrap();
+    open.write_all(&content[synced..]).await.unwrap();
+    let has_most = |disk: &Disk| {
+        let files = files_below(&disk.path().join("data/writing"));
+        files.iter().any(|path| path.metadata().is_ok_and(|file| file.len() >= 10 << 20))
+    };
+    let all_have_most = || async { machines.disks[1..].iter().all(has_most).then_some(()) };
+    machines.cluster.until("the unflushed bytes arrive", all_have_most).await;
+    // Its syncs also commit the length of the open block to each file system's journal.
+    let mut closed = create("/closed").await.unwrap();
+    closed.write_all(&content).await.unwrap();
+    closed.close().await.unwrap();
+
+    let all: Vec<usize> = (0..=DATANODES).collect();
+    machines.cut_power(&all);
+    drop(open);
+    drop(client);
+    machines.power_on(&all);
+    let client = patient_client(&machines.cluster).await;
+    for (path, least) in [("/open", synced), ("/closed", content.len())] {
+        let is_closed =
+            || async { client.stat(path).await.ok().filter(|status| !status.being_written) };
+        let length = machines.cluster.until("the file is closed", is_closed).await.length as usize;
+        assert!(length >= least, "{path} has {length} bytes");
+        let reader = client.open(path).await.unwrap();
+        assert!(reader.read_at(0, length).await.unwrap() == content[..length], "{path}");
+    }
+    let Machines { cluster, disks, .. } = machines;
+    drop(cluster);
+    drop(disks);
+}
+
+#[test]
+fn a_power_cut_keeps_directly_written_files_and_leaves_no_zeros_in_them() {
+    sandbox::run(sandbox::DISKS, || cut_large_files("defaults"));
+}
+
+#[test]
+fn a_power_cut_of_a_lazy_file_system_keeps_directly_written_files_and_leaves_no_zeros_in_them() {
+    sandbox::run(sandbox::DISKS, || cut_large_files("data=writeback,commit=900,noauto_da_alloc"));
 }
 
 /// Cuts the power of a new disk, which must keep what was synced; returns whether all the rest is gone.

@@ -71,8 +71,9 @@ fn rack_of(request: &wire::LocateRequest) -> Result<Option<String>, FsError> {
 }
 
 /// The holders of good replicas: live ones, then suspect ones, then dead ones; among these the nearest to the reader's
-/// hosts and rack, and else in random order, so that readers spread. Those of bad replicas only if nobody else is left:
-/// a part of them may still verify.
+/// hosts and rack. Equally near ones are in a pseudo-random order that depends on the block and the reader's host: readers
+/// spread, and each returns to the replica that it brought into the page cache. Those of bad replicas only if nobody
+/// else is left: a part of them may still verify.
 pub(super) fn best_first(
     cluster: &Cluster,
     block: &Block,
@@ -83,7 +84,14 @@ pub(super) fn best_first(
     if holders.is_empty() {
         holders.clone_from(&block.bad);
     }
-    rng.shuffle(&mut holders);
+    if hosts.is_empty() {
+        rng.shuffle(&mut holders);
+    } else {
+        let mix = |seed: u64, byte: u8| seed.wrapping_mul(257).wrapping_add(u64::from(byte));
+        let reader = SeededRng::new(hosts.bytes().fold(0, mix)).next_u64();
+        holders.sort_unstable();
+        SeededRng::new(reader ^ block.id.0).shuffle(&mut holders);
+    }
     let mut holders: Vec<NodeAddress> =
         holders.into_iter().filter_map(|node| cluster.address(node)).collect();
     holders.sort_by_key(|node| (node.state, node.nearness(hosts, rack)));

@@ -6,6 +6,7 @@
 
 #[cfg(any(test, feature = "conformance"))]
 pub mod conformance;
+pub mod direct;
 mod publish;
 mod real;
 #[cfg(any(test, feature = "conformance"))]
@@ -156,6 +157,42 @@ pub trait DiskFile: Send + Sync {
 
     /// Writes all of `bytes` at `offset`, beyond the end too. After an error any part of it may be written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+
+    /// Fills `buffer` from `offset` unless that would wait for the disk, and returns whether it did. An implementation
+    /// that cannot tell always reads.
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        self.read_exact_at(buffer, offset).map(|()| true)
+    }
+
+    /// Reads `count` bytes from `offset` into the start of `buffer`, bypassing the page cache where possible. That
+    /// needs [aligned](direct) arguments, and a buffer that reaches the next multiple of the alignment after `count`.
+    fn read_direct_at(&self, buffer: &mut [u8], count: usize, offset: u64) -> io::Result<()> {
+        self.read_exact_at(&mut buffer[..count], offset)
+    }
+
+    /// Writes [aligned](direct) `parts` one after another, bypassing the page cache where possible.
+    ///
+    /// The bytes are not durable before a sync. But they and the file's new length may survive a power failure that
+    /// loses earlier cached writes, which then read as zeros.
+    fn write_direct_at(&self, parts: &[&[u8]], mut offset: u64) -> io::Result<()> {
+        for part in parts {
+            self.write_all_at(part, offset)?;
+            offset += part.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Allocates disk space for `bytes` bytes from `offset`, without changing the file's length. The space stays
+    /// allocated, also after a crash, until [`release_preallocated`](Self::release_preallocated). After an error a
+    /// part of it may be allocated.
+    fn preallocate(&self, _offset: u64, _bytes: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Frees the space that is preallocated after the end of the file. No write may be in progress.
+    fn release_preallocated(&self) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Cuts the file, or lets it grow by a hole that reads as zeros.
     fn set_len(&self, bytes: u64) -> io::Result<()>;

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use doldam_proto::file::FileStatus;
+use doldam_runtime::disk::direct::{DirectIo, preallocate};
 use doldam_runtime::replacement::inherit_access;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -25,6 +26,7 @@ const LOCK_ATTEMPTS_MAX: u32 = 8;
 pub(super) struct PartFile {
     pub(super) path: PathBuf,
     file: File,
+    direct: DirectIo,
     /// It has blocks, and a name by which they are found again.
     is_kept: AtomicBool,
     is_named_for_resuming: bool,
@@ -73,7 +75,16 @@ impl PartFile {
     fn new(inner: &Inner, path: PathBuf, file: File, is_named_for_resuming: bool) -> Self {
         let (is_kept, is_published) = (AtomicBool::new(false), AtomicBool::new(false));
         let unfinished = inner.unfinished.token();
-        Self { path, file, is_kept, is_named_for_resuming, is_published, _unfinished: unfinished }
+        let direct = DirectIo::default();
+        Self {
+            path,
+            file,
+            direct,
+            is_kept,
+            is_named_for_resuming,
+            is_published,
+            _unfinished: unfinished,
+        }
     }
 
     /// Without what does not belong to a file of `bytes` bytes; without anything if nothing is resumed. From here on it
@@ -118,6 +129,22 @@ impl PartFile {
 
     pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), ClientError> {
         self.file.write_all_at(bytes, offset).map_err(|source| self.failed(source))
+    }
+
+    /// Writes aligned `bytes`, bypassing the page cache where possible. Blocks on the disk.
+    pub(super) fn write_direct(&self, offset: u64, bytes: &[u8]) -> Result<(), ClientError> {
+        self.direct.write_at(&self.file, &[bytes], offset).map_err(|source| self.failed(source))
+    }
+
+    /// Whether direct writes have bypassed the page cache so far.
+    pub(super) fn has_direct_io(&self) -> bool {
+        !self.direct.is_unavailable()
+    }
+
+    /// Allocates space for a range that will be written, so that direct writes do not fragment the file.
+    pub(super) fn preallocate(&self, offset: u64, bytes: u64) {
+        // The writes report a full or failed disk.
+        _ = preallocate(&self.file, offset, bytes);
     }
 
     /// It has a whole block of the file, or may have.

@@ -17,12 +17,13 @@ use crate::blocks::format::sidecar::groups_of;
 use crate::blocks::store::{BlockStore, OpenReplica};
 use crate::blocks::write::open::OpenFile;
 use crate::engine::open_blocks::to_read;
-use crate::engine::replica::ReplicaKey;
+use crate::engine::replica::{ReplicaKey, ReplicaState};
 
 /// Attempts at opening what was found, if it is gone by then.
 const ATTEMPTS_MAX: usize = 8;
 
 /// Something that can be read.
+#[derive(Clone)]
 pub(crate) enum Readable {
     /// A replica.
     Whole(Arc<OpenReplica>),
@@ -124,6 +125,11 @@ impl BlockStore {
             Readable::Whole(replica) => self.note_read_error(replica.key, failure),
             Readable::Open(..) => failure,
         }
+    }
+
+    /// Whether the disk has all of the replica. If not, the page cache may have the only good copy.
+    pub(crate) fn is_synced(&self, key: ReplicaKey) -> bool {
+        self.find(key).is_ok_and(|replica| replica.state == ReplicaState::Final)
     }
 
     /// What the first `length` bytes of a block can be read from: under `key`'s generation if that has them, else

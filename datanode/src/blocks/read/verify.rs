@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use doldam_proto::digest::{BlockTree, ChainingValue, VALUE_BYTES};
 use doldam_proto::limits::GROUP_BYTES;
+use doldam_runtime::disk::direct::{ALIGNMENT, padding};
 
 use crate::blocks::StoreError;
 use crate::blocks::store::{BlockStore, OpenReplica};
@@ -20,6 +21,9 @@ pub(crate) struct Verification {
     nodes: Vec<u8>,
     tree: BlockTree,
     buffer: Vec<u8>,
+    /// The first aligned position in `buffer`.
+    start: usize,
+    is_direct: bool,
 }
 
 impl Verification {
@@ -43,8 +47,14 @@ impl Verification {
             return Err(StoreError::Damaged { key: replica.key, what });
         }
         let nodes = replica.sidecar.read_all_nodes()?;
-        let buffer = vec![0; STEP_BYTES.min(header.length as usize)];
-        Ok(Self { replica, nodes, tree: BlockTree::new(header.file_offset), buffer })
+        let buffer = vec![0; STEP_BYTES.min(header.length as usize) + 2 * ALIGNMENT];
+        let (tree, start) = (BlockTree::new(header.file_offset), padding(&buffer, 0));
+        Ok(Self { replica, nodes, tree, buffer, start, is_direct: false })
+    }
+
+    /// With `is_direct`, verifies the bytes on the disk instead of those in the page cache, and caches none.
+    pub(crate) fn direct(self, is_direct: bool) -> Self {
+        Self { is_direct, ..self }
     }
 
     /// Reads and hashes the next bytes. Returns how many; 0 once all is verified.
@@ -57,10 +67,14 @@ impl Verification {
         if count == 0 {
             return Ok(0);
         }
-        let buffer = &mut self.buffer[..count as usize];
-        let read = self.replica.data.read_exact_at(buffer, offset);
+        let (buffer, data) = (&mut self.buffer[self.start..], &self.replica.data);
+        let read = if self.is_direct {
+            data.read_direct_at(buffer, count as usize, offset)
+        } else {
+            data.read_exact_at(&mut buffer[..count as usize], offset)
+        };
         read.map_err(StoreError::disk(&self.replica.data_path, "reading a block"))?;
-        for group in buffer.chunks(GROUP_BYTES as usize) {
+        for group in buffer[..count as usize].chunks(GROUP_BYTES as usize) {
             let (offset, index) = (self.tree.length(), self.tree.groups().len());
             let stored = &self.nodes[2 * index * VALUE_BYTES..][..VALUE_BYTES];
             if self.tree.push_group(group).0 != stored {
@@ -76,7 +90,7 @@ impl Verification {
 
     /// What [`step`](Self::step) read last, if it said that these were `count` bytes.
     fn last_bytes(&self, count: u64) -> &[u8] {
-        &self.buffer[..count as usize]
+        &self.buffer[self.start..][..count as usize]
     }
 
     /// All bytes of the sidecar, which are verified once the steps are done.

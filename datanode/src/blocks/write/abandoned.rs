@@ -63,6 +63,7 @@ impl BlockStore {
                 let known = (length, None);
                 let volume = Arc::clone(volume);
                 let file = OpenFile::new(volume, path, file_offset, key.generation, data, known);
+                file.release_preallocated();
                 self.state().open.insert(key, Arc::new(file));
             }
             Err(cause) => {

@@ -115,11 +115,25 @@ impl OpenFile {
 
     /// The first `tree.length()` bytes are written and verified: of the groups those from `first` on are new.
     pub(crate) fn advance(&self, tree: &BlockTree, first: usize) {
+        self.extend(tree.length(), first, &tree.groups()[first.min(tree.groups().len())..]);
+    }
+
+    /// The first `length` bytes are written and verified. `new` has the hashes of the groups from `first` on.
+    pub(crate) fn extend(&self, length: u64, first: usize, new: &[ChainingValue]) {
         let mut view = self.view.lock();
-        view.length = tree.length();
+        view.length = length;
         let groups = view.groups.get_or_insert_default();
         groups.truncate(first);
-        groups.extend_from_slice(&tree.groups()[first.min(tree.groups().len())..]);
+        groups.extend_from_slice(new);
+    }
+
+    /// Frees the space that is preallocated after the end of the file. No write may be in progress.
+    pub(crate) fn release_preallocated(&self) {
+        // A failure wastes at most one step of preallocation, until the replica is deleted.
+        if let Err(cause) = self.data.release_preallocated() {
+            let path = self.path();
+            tracing::warn!(path = %path.display(), %cause, "cannot free preallocated space");
+        }
     }
 
     /// Forgets all behind the first `length` bytes, of which these are the values. Nobody may be writing.

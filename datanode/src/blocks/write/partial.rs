@@ -9,6 +9,7 @@
 //! overtaken no write can be under way when the next one begins.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -55,6 +56,10 @@ pub(crate) struct PartialReplica {
     pub(crate) spoiled: bool,
     reservation: Reservation,
     length_max: u64,
+    /// Where the preallocated space ends. `None` if preallocation was never tried.
+    preallocated_to: Option<u64>,
+    /// The file may have bytes that are only in the page cache.
+    has_cached_bytes: bool,
     fenced: CancellationToken,
     /// Last, so that all is done before somebody else may have the block.
     _claim: Claim,
@@ -133,6 +138,8 @@ impl BlockStore {
             store: Arc::clone(self),
             volume: Arc::clone(&file.volume),
             key,
+            has_cached_bytes: file.length() > 0,
+            preallocated_to: None,
             file,
             purpose,
             published: false,
@@ -225,19 +232,81 @@ impl PartialReplica {
     /// # Errors
     /// If the disk is full or fails. This takes no more bytes then.
     pub(crate) fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), StoreError> {
-        let needed = (bytes.len() as u64).saturating_sub(self.reservation.outstanding());
-        if needed > 0 {
-            let left = self.length_max.saturating_sub(offset + bytes.len() as u64);
-            if !self.reservation.extend(needed + left.min(PROMISE_BYTES)) {
-                let available = self.volume.space().available;
-                return Err(StoreError::NoSpace { needed, available });
-            }
-        }
-        if let Err(cause) = self.file.data().write_all_at(bytes, offset) {
-            return self.note(Err(StoreError::disk(self.file.path(), "writing a block")(cause)));
-        }
-        self.reservation.used(bytes.len() as u64);
+        let new = self.reserve(offset..offset + bytes.len() as u64)?;
+        self.has_cached_bytes = true;
+        self.note_write(self.file.data().write_all_at(bytes, offset))?;
+        self.reservation.used(new);
         Ok(())
+    }
+
+    /// Writes aligned `parts` one after another from `offset`, with `direct` bypassing the page cache.
+    ///
+    /// Blocks on the disk.
+    ///
+    /// # Errors
+    /// As [`write`](Self::write).
+    pub(crate) fn write_bulk(
+        &mut self,
+        mut offset: u64,
+        parts: &[&[u8]],
+        direct: bool,
+    ) -> Result<(), StoreError> {
+        if !direct {
+            return parts.iter().try_for_each(|part| {
+                let start = offset;
+                offset += part.len() as u64;
+                self.write(start, part)
+            });
+        }
+        if self.has_cached_bytes {
+            // Otherwise a power failure could keep the direct write and leave zeros before it. Every replica would have
+            // the same zeros, and lease recovery accepts the bytes on which replicas agree.
+            self.file.sync_data()?;
+            self.has_cached_bytes = false;
+        }
+        let range = offset..offset + parts.iter().map(|part| part.len() as u64).sum::<u64>();
+        let mut new = self.reserve(range.clone())?;
+        if new > 0 && self.preallocate(range.end - new) {
+            new = 0;
+        }
+        self.note_write(self.file.data().write_direct_at(parts, offset))?;
+        self.reservation.used(new);
+        Ok(())
+    }
+
+    /// Reserves space for writing `range`. Returns how many of its bytes are not preallocated.
+    fn reserve(&mut self, range: Range<u64>) -> Result<u64, StoreError> {
+        let new = range.end.saturating_sub(range.start.max(self.preallocated_to.unwrap_or(0)));
+        let needed = new.saturating_sub(self.reservation.outstanding());
+        let left = self.length_max.saturating_sub(range.end);
+        if needed > 0 && !self.reservation.extend(needed + left.min(PROMISE_BYTES)) {
+            return Err(StoreError::NoSpace { needed, available: self.volume.space().available });
+        }
+        Ok(new)
+    }
+
+    /// Allocates all reserved space from `offset` on, and returns whether that succeeded. Direct writes of concurrent
+    /// streams would otherwise interleave on the disk. A failure is no error: the write reports a full or failed disk.
+    fn preallocate(&mut self, offset: u64) -> bool {
+        let bytes = self.reservation.outstanding();
+        let is_allocated = self.file.data().preallocate(offset, bytes).is_ok();
+        self.preallocated_to = Some(if is_allocated { offset + bytes } else { offset });
+        if is_allocated {
+            self.reservation.used(bytes);
+        }
+        is_allocated
+    }
+
+    /// Frees the preallocated space that was not written.
+    pub(super) fn release_preallocated(&mut self) {
+        if self.preallocated_to.take().is_some() {
+            self.file.release_preallocated();
+        }
+    }
+
+    fn note_write(&self, written: io::Result<()>) -> Result<(), StoreError> {
+        let failed = |cause| StoreError::disk(self.file.path(), "writing a block")(cause);
+        self.note(written.map_err(failed))
     }
 
     /// All of `tree` is verified and written; what is behind the full groups of the first `before` bytes is new.
@@ -276,6 +345,7 @@ impl Drop for PartialReplica {
         if self.published {
             return;
         }
+        self.release_preallocated();
         let length = self.file.length();
         if self.purpose == Purpose::Write {
             if length > 0 {

@@ -2,7 +2,7 @@
 //!
 //! The order, and why each step is where it is:
 //!
-//! 1. The sidecar is written to `writing/`.
+//! 1. Unused preallocated space is freed, and the sidecar is written to `writing/`.
 //! 2. `fdatasync` of the data file and of the sidecar: a name must never be durable before the
 //!    bytes it stands for.
 //! 3. The data file is renamed into `blocks/`, then the sidecar. Only a pair counts as a replica,
@@ -85,6 +85,7 @@ impl PartialReplica {
         sync: bool,
     ) -> Result<bool, StoreError> {
         self.spoiled = true; // Of a copy that cannot be published nothing is kept.
+        self.release_preallocated();
         let way = self.way(tree.length(), sync);
         let sync = way == SyncMode::Synced;
         let name = ReplicaName::whole(self.key, tree.length());

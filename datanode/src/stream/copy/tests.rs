@@ -210,3 +210,16 @@ async fn a_copy_does_not_wait_for_a_client_that_left_a_second_ago() {
     tokio::time::advance(Duration::from_secs(1)).await;
     assert_eq!(pair.time_of_copy().await, Duration::ZERO);
 }
+
+#[tokio::test]
+async fn a_large_synced_replica_is_read_past_the_page_cache() {
+    for (length, sync, direct) in
+        [(5 * MIB + 1, true, 5 * MIB + 1), (MIB, false, 0), (100, true, 0)]
+    {
+        let (source, target) = (TestNode::start(1).await, TestNode::start(2).await);
+        let block = bytes(length);
+        store_block(&source.store, key(1), &block, sync);
+        copy(&source, order(&block, &[&target])).await.unwrap();
+        assert_eq!(source.disk.direct_bytes(crate::testing::Operation::Read), direct as u64);
+    }
+}

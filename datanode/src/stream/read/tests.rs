@@ -213,3 +213,24 @@ fn any_range_of_any_block_is_read_and_proved() {
     let mut runner = TestRunner::new(ProptestConfig::with_cases(40));
     runner.run(&(1..20 * GROUP, place(), place()), read).unwrap();
 }
+
+#[tokio::test]
+async fn uncached_frames_arrive_in_order_and_a_read_error_quarantines_the_replica() {
+    let (node, block) = (TestNode::start(1).await, bytes((7 << 20) + 77));
+    let (digest, length) = (tree_of(0, &block).1, block.len() as u64);
+    store_block(&node.store, key(1), &block, true);
+    node.disk.drop_cache();
+    let mut connection = node.connect().await;
+    for offset in [0, 70_000, length - 1] {
+        let read = read_verified(&mut connection, key(1), &digest, offset, length - offset).await;
+        assert!(read.unwrap() == block[offset as usize..], "from {offset}");
+    }
+    // The first four frames are requested together.
+    node.disk.fail(Fault { operation: DiskOperation::Read, path: ".data", after: 5, errno: 5 });
+    let read = read_verified(&mut connection, key(1), &digest, 0, length).await;
+    let Err(ReadError::CutShort(failure) | ReadError::Refused(failure)) = read else {
+        panic!("the read did not fail")
+    };
+    assert_eq!(failure.code(), Code::Corrupt);
+    assert!(node.store.find(key(1)).is_err());
+}

@@ -28,6 +28,12 @@ pub(super) struct Content {
     /// The lengths that a power loss may leave: none but what it had, or grew over, since it was durable.
     lengths: Vec<RangeInclusive<u64>>,
     dirty: BTreeSet<u64>,
+    /// The dirty pages that were written directly: they are on the disk, but perhaps only in its cache.
+    direct: BTreeSet<u64>,
+    /// Whether a direct write left a part of the file out of the page cache.
+    pub(super) is_uncached: bool,
+    /// Where the preallocated space ends. It survives a power loss.
+    pub(super) preallocated_to: u64,
     /// A sync failed: what is read may not be what a power loss leaves, whatever was synced since.
     has_dropped: bool,
     /// Bits that read as flipped, by offset, until the byte is overwritten or the rot is undone.
@@ -47,6 +53,9 @@ impl Default for Content {
             durable_bytes: 0,
             lengths: vec![0..=0],
             dirty: BTreeSet::new(),
+            direct: BTreeSet::new(),
+            is_uncached: false,
+            preallocated_to: 0,
             has_dropped: false,
             rot: BTreeMap::new(),
             version: 0,
@@ -144,6 +153,17 @@ impl Content {
         }
     }
 
+    /// Notes that the write of `count` bytes at `offset` bypassed the page cache.
+    pub(super) fn written_directly(&mut self, offset: u64, count: usize) {
+        self.direct.extend(spans(offset, count).map(|(page, ..)| page));
+        self.is_uncached = true;
+    }
+
+    /// Where its space on the disk ends.
+    pub(super) fn allocated_to(&self) -> u64 {
+        self.bytes.max(self.preallocated_to)
+    }
+
     pub(super) fn set_len(&mut self, bytes: u64) {
         self.version += 1;
         self.rot.retain(|at, _| *at < bytes);
@@ -176,6 +196,7 @@ impl Content {
                 None => self.durable_pages.remove(&page),
             };
         }
+        self.direct.clear();
         self.durable_bytes = self.bytes;
         self.lengths = vec![self.bytes..=self.bytes];
     }
@@ -196,11 +217,19 @@ impl Content {
         self.version += 1;
     }
 
-    /// Loses power: of what was not durable each sector is lost or kept by itself, and so is the length.
+    /// Loses power: of what was not durable each sector is lost or kept by itself, and so is the length. Or
+    /// exactly the direct writes are kept, with the length.
     pub(super) fn lose_power(&mut self, chance: &SeededRandom) {
         self.version += 1;
         let mut pages = std::mem::take(&mut self.durable_pages);
         let fate = chance.below(4); // Nothing, everything, or each sector by itself.
+        let direct = std::mem::take(&mut self.direct);
+        let fate = if fate > 1 && !direct.is_empty() && chance.below(2) == 0 {
+            self.dirty.retain(|page| direct.contains(page));
+            1
+        } else {
+            fate
+        };
         for page in std::mem::take(&mut self.dirty) {
             let new = self.pages.get(&page).map_or(&ZERO_PAGE, |page| &**page);
             let old = Arc::make_mut(pages.entry(page).or_insert_with(|| Arc::new(ZERO_PAGE)));

@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use super::direct::{ALIGNMENT, padding};
 use super::{Disk, OpenMode};
 
 /// Runs the whole suite in `folder`, which exists and is empty.
@@ -13,6 +14,7 @@ pub fn check(disk: &dyn Disk, folder: &Path) {
     opens_only_what_its_mode_allows(disk, folder);
     reads_what_was_written_where_it_was_written(disk, folder);
     grows_with_zeros_and_shrinks(disk, folder);
+    mixes_direct_and_cached_transfers(disk, folder);
     renames_over_and_removes(disk, folder);
     links_one_file_under_two_names(disk, folder);
     removes_large_files_that_others_use(disk, folder);
@@ -73,6 +75,37 @@ fn grows_with_zeros_and_shrinks(disk: &dyn Disk, folder: &Path) {
     let mut buffer = [9; 3];
     file.read_exact_at(&mut buffer, 5).expect("reads a hole");
     assert_eq!(buffer, [0; 3]);
+}
+
+fn mixes_direct_and_cached_transfers(disk: &dyn Disk, folder: &Path) {
+    let (path, sector) = (folder.join("direct"), ALIGNMENT as u64);
+    let file = disk.open(&path, OpenMode::CreateNew).expect("creates");
+    let preallocated = kind(file.preallocate(0, 16 * sector));
+    assert!(matches!(preallocated, None | Some(ErrorKind::Unsupported)), "{preallocated:?}");
+    assert!(file.is_empty().expect("knows its length"), "preallocation changed the length");
+
+    let mut memory: Vec<u8> = (0..=250).cycle().take(4 * ALIGNMENT).collect();
+    let start = padding(&memory, 0);
+    let memory = &mut memory[start..start + 3 * ALIGNMENT];
+    let (one, two) = memory[..2 * ALIGNMENT].split_at(ALIGNMENT);
+    file.write_direct_at(&[two, one], 0).expect("writes directly");
+    file.write_all_at(b"tail", 2 * sector).expect("writes");
+    file.release_preallocated().expect("releases space");
+    let expected = [two, one, b"tail"].concat();
+
+    let reader = disk.open(&path, OpenMode::Read).expect("opens");
+    assert!(reader.write_direct_at(&[one], 0).is_err(), "a file opened to be read was written");
+    disk.remove_file(&path).expect("removes");
+    assert_eq!(reader.len().expect("knows its length"), expected.len() as u64);
+    reader.read_direct_at(memory, expected.len(), 0).expect("reads a partial sector directly");
+    assert_eq!(memory[..expected.len()], expected);
+    let too_far = reader.read_direct_at(memory, expected.len() + 1, 0);
+    assert_eq!(kind(too_far), Some(ErrorKind::UnexpectedEof));
+    let mut found = vec![0; expected.len()];
+    if !reader.read_cached_at(&mut found, 0).expect("tries the cache") {
+        reader.read_exact_at(&mut found, 0).expect("reads");
+    }
+    assert_eq!(found, expected);
 }
 
 fn renames_over_and_removes(disk: &dyn Disk, folder: &Path) {

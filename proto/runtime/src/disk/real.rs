@@ -7,6 +7,7 @@ use std::path::Path;
 
 use rustix::fs::statvfs;
 
+use super::direct::{self, ALIGNMENT, DirectIo};
 use super::{DirEntry, DirLock, Disk, DiskFile, Inodes, OpenMode, Space, Usage};
 
 /// Name of the file in a folder that [`Disk::lock_dir`] locks.
@@ -34,7 +35,7 @@ impl Disk for RealDisk {
         if is_locked && file.metadata()?.nlink() == 0 {
             return Err(io::ErrorKind::NotFound.into());
         }
-        Ok(Box::new(RealFile { file }))
+        Ok(Box::new(RealFile { file, direct: DirectIo::default() }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -165,6 +166,7 @@ fn give_back_gradually(file: &File) {
 /// Locked as shared, which tells [`give_back_gradually`] that it is open.
 struct RealFile {
     file: File,
+    direct: DirectIo,
 }
 
 impl DiskFile for RealFile {
@@ -179,6 +181,32 @@ impl DiskFile for RealFile {
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.file.write_all_at(bytes, offset)
+    }
+
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        match direct::read_cached_at(&self.file, buffer, offset) {
+            Some(is_filled) => Ok(is_filled),
+            None => self.read_exact_at(buffer, offset).map(|()| true),
+        }
+    }
+
+    fn read_direct_at(&self, buffer: &mut [u8], count: usize, offset: u64) -> io::Result<()> {
+        let sectors = count.next_multiple_of(ALIGNMENT).min(buffer.len());
+        let read = self.direct.read_at(&self.file, &mut buffer[..sectors], offset)?.min(count);
+        self.read_exact_at(&mut buffer[read..count], offset + read as u64)
+    }
+
+    fn write_direct_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
+        self.direct.write_at(&self.file, parts, offset)
+    }
+
+    fn preallocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        direct::preallocate(&self.file, offset, bytes)
+    }
+
+    fn release_preallocated(&self) -> io::Result<()> {
+        // Truncating to the same length frees the blocks after the end.
+        self.file.set_len(self.len()?)
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {

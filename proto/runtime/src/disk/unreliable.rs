@@ -340,6 +340,35 @@ impl DiskFile for UnreliableFile {
         }
     }
 
+    fn read_direct_at(&self, buffer: &mut [u8], count: usize, offset: u64) -> io::Result<()> {
+        self.shared.enter(&self.path, Need::Look)?;
+        self.file.read_direct_at(buffer, count, offset)
+    }
+
+    fn write_direct_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
+        let (bytes, written) = match self.shared.judge(&self.path, Need::Room)? {
+            Verdict::Pass => (parts.concat(), self.file.write_direct_at(parts, offset)),
+            Verdict::Torn(cause) => {
+                let mut bytes = parts.concat();
+                bytes.truncate(bytes.len() / 2);
+                self.file.write_all_at(&bytes, offset)?;
+                (bytes, Err(cause))
+            }
+        };
+        self.shared.survival(|survival| survival.written_directly(self.id, offset, bytes));
+        written
+    }
+
+    fn preallocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        self.shared.enter(&self.path, Need::Room)?;
+        self.file.preallocate(offset, bytes)
+    }
+
+    fn release_preallocated(&self) -> io::Result<()> {
+        self.shared.enter(&self.path, Need::NoRoom)?;
+        self.file.release_preallocated()
+    }
+
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         self.shared.enter(&self.path, Need::Room)?;
         self.file.set_len(bytes)

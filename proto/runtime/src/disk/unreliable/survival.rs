@@ -30,6 +30,8 @@ pub enum Bytes {
     Synced,
     /// The same, but the file has the length it had, and the rest reads as zeros.
     Zeroed,
+    /// Those of the last sync and of later direct writes. Cached writes between them read as zeros.
+    Direct,
 }
 
 /// The files below one folder and what of them is durable.
@@ -41,6 +43,8 @@ pub(super) struct Survival {
     durable_names: BTreeMap<PathBuf, FileId>,
     durable_folders: BTreeSet<PathBuf>,
     durable_bytes: BTreeMap<FileId, Vec<u8>>,
+    /// Direct writes since the last sync, with their offsets.
+    direct_writes: BTreeMap<FileId, Vec<(u64, Vec<u8>)>>,
     /// Files of which a sync failed.
     given_up: BTreeSet<FileId>,
 }
@@ -55,6 +59,7 @@ impl Survival {
             durable_names: BTreeMap::new(),
             durable_folders: BTreeSet::new(),
             durable_bytes: BTreeMap::new(),
+            direct_writes: BTreeMap::new(),
             given_up: BTreeSet::new(),
         };
         let mut folders = vec![root.to_owned()];
@@ -125,7 +130,12 @@ impl Survival {
     pub(super) fn file_synced(&mut self, id: FileId, bytes: Vec<u8>) {
         if !self.given_up.contains(&id) {
             self.durable_bytes.insert(id, bytes);
+            self.direct_writes.remove(&id);
         }
+    }
+
+    pub(super) fn written_directly(&mut self, id: FileId, offset: u64, bytes: Vec<u8>) {
+        self.direct_writes.entry(id).or_default().push((offset, bytes));
     }
 
     /// From now on a sync of the file succeeds and proves nothing.
@@ -179,6 +189,15 @@ impl Survival {
             Bytes::Zeroed => {
                 let mut content = durable;
                 content.resize(present.len(), 0);
+                content
+            }
+            Bytes::Direct => {
+                let mut content = durable;
+                for (offset, bytes) in self.direct_writes.get(&id).into_iter().flatten() {
+                    let range = *offset as usize..*offset as usize + bytes.len();
+                    content.resize(content.len().max(range.end), 0);
+                    content[range].copy_from_slice(bytes);
+                }
                 content
             }
         }

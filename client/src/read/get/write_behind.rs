@@ -1,0 +1,124 @@
+//! Writes the pieces of a download to the local file.
+//!
+//! A small file is written inline to the page cache. For a large one, allocating cache pages costs more than receiving
+//! and verifying the bytes, so it is written with direct I/O on other threads. If the local disk is slow, the rest goes
+//! through the page cache, which can absorb it faster.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use doldam_runtime::clock::Clock;
+use doldam_runtime::disk::direct::is_aligned;
+use doldam_runtime::net::BoxFuture;
+use doldam_runtime::tasks::run_blocking;
+use tokio::task::JoinError;
+use tokio_util::task::TaskTracker;
+
+use super::part_file::PartFile;
+use crate::error::ClientError;
+
+/// Most direct writes that one worker has in progress.
+const WRITES_MAX: usize = 4;
+/// A disk is slow if waiting for it takes longer than writing at this rate would.
+const SLOW_BYTES_PER_SEC: f64 = 400e6;
+/// Waiting that is tolerated in addition, so that one delayed write does not decide.
+const GRACE: Duration = Duration::from_millis(100);
+
+/// The writes of one worker.
+pub(super) struct WriteBehind {
+    part: Arc<PartFile>,
+    clock: Arc<dyn Clock>,
+    /// Tracks the writes of all workers, which continue if a worker is dropped.
+    in_progress: TaskTracker,
+    writes: VecDeque<BoxFuture<'static, Result<Result<(), ClientError>, JoinError>>>,
+    /// `None` if the page cache is used.
+    pace: Option<Pace>,
+}
+
+/// How well the disk keeps up with one of several `workers`.
+struct Pace {
+    workers: usize,
+    bytes: u64,
+    waited: Duration,
+}
+
+impl Pace {
+    fn is_slow(&self) -> bool {
+        let bytes = self.bytes as f64 * self.workers as f64;
+        self.waited > GRACE + Duration::from_secs_f64(bytes / SLOW_BYTES_PER_SEC)
+    }
+}
+
+impl WriteBehind {
+    /// `direct_workers` is the number of workers if the file is to bypass the page cache.
+    pub(super) fn new(
+        part: Arc<PartFile>,
+        clock: Arc<dyn Clock>,
+        in_progress: TaskTracker,
+        direct_workers: Option<usize>,
+    ) -> Self {
+        let pace = direct_workers.map(|workers| Pace { workers, bytes: 0, waited: Duration::ZERO });
+        Self { part, clock, in_progress, writes: VecDeque::new(), pace }
+    }
+
+    /// Announces that `bytes` bytes from `offset` will be written.
+    pub(super) fn expect(&self, offset: u64, bytes: u64) {
+        if self.pace.is_some() {
+            self.part.preallocate(offset, bytes);
+        }
+    }
+
+    /// Writes `bytes` at `offset`, or starts to.
+    pub(super) async fn write(&mut self, offset: u64, bytes: Bytes) -> Result<(), ClientError> {
+        if self.writes.len() == WRITES_MAX {
+            self.finish_oldest().await?;
+        }
+        let Some(pace) = self.pace.as_mut().filter(|_| is_aligned(&bytes, offset)) else {
+            return self.part.write(offset, &bytes);
+        };
+        pace.bytes += bytes.len() as u64;
+        // A tuple drops its fields in order, so whoever waits for the token finds the file released.
+        let held = (Arc::clone(&self.part), self.in_progress.token());
+        self.writes.push_back(Box::pin(run_blocking(move || {
+            let held = held;
+            held.0.write_direct(offset, &bytes)
+        })));
+        Ok(())
+    }
+
+    /// Waits until everything is written.
+    pub(super) async fn drain(&mut self) -> Result<(), ClientError> {
+        while !self.writes.is_empty() {
+            self.finish_oldest().await?;
+        }
+        Ok(())
+    }
+
+    async fn finish_oldest(&mut self) -> Result<(), ClientError> {
+        let Some(write) = self.writes.pop_front() else { return Ok(()) };
+        let begun = self.clock.now();
+        write.await.unwrap_or(Err(ClientError::Stopped { operation: "get" }))?;
+        if let Some(pace) = &mut self.pace {
+            pace.waited += self.clock.now().saturating_sub(begun);
+        }
+        self.pace.take_if(|pace| pace.is_slow() || !self.part.has_direct_io());
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_slow_if_all_workers_together_get_less_than_the_rate() {
+        let after_a_second = |workers, megabytes: u64| {
+            Pace { workers, bytes: megabytes * 1_000_000, waited: Duration::from_secs(1) }.is_slow()
+        };
+        assert!(after_a_second(1, 300) && after_a_second(2, 150));
+        assert!(!after_a_second(1, 400) && !after_a_second(2, 200));
+        assert!(!Pace { workers: 2, bytes: 0, waited: GRACE }.is_slow());
+    }
+}

@@ -1,0 +1,86 @@
+//! Crashes and failures while a block is written with direct I/O and preallocation.
+
+use std::os::unix::fs::MetadataExt;
+
+use doldam_runtime::disk::direct::{ALIGNMENT, padding};
+use doldam_runtime::disk::unreliable::{Bytes, Names};
+
+use super::*;
+use crate::blocks::write::partial::PartialReplica;
+
+const GROUP: usize = GROUP_BYTES as usize;
+/// Much more than is written, so that unused preallocated space is noticed.
+const LENGTH_MAX: u64 = 4 << 20;
+
+fn write_direct(
+    partial: &mut PartialReplica,
+    offset: usize,
+    bytes: &[u8],
+) -> Result<(), StoreError> {
+    let mut memory = vec![0; bytes.len() + ALIGNMENT];
+    let start = padding(&memory, 0);
+    let aligned = &mut memory[start..start + bytes.len()];
+    aligned.copy_from_slice(bytes);
+    let (one, two) = aligned.split_at(ALIGNMENT);
+    partial.write_bulk(offset as u64, &[one, two], true)
+}
+
+/// Writes block [`FULL`] without publishing it: one group through the cache, one directly.
+fn write_mixed(store: &Arc<BlockStore>) -> Result<PartialReplica, StoreError> {
+    let content = content(FULL);
+    let mut partial = store.begin_write(key(FULL), 0, LENGTH_MAX)?;
+    partial.write(0, &content[..GROUP])?;
+    partial.advance(&tree_of(0, &content[..GROUP]).0, 0);
+    write_direct(&mut partial, GROUP, &content[GROUP..])?;
+    partial.advance(&tree_of(0, &content).0, GROUP_BYTES);
+    Ok(partial)
+}
+
+pub(super) const DIRECT_WRITE: Scenario = Scenario {
+    run: |store, promises| {
+        let (tree, digest) = tree_of(0, &content(FULL));
+        if write_mixed(store).and_then(|partial| partial.publish(&tree, &digest, true)).is_ok() {
+            promises.durable.insert(FULL);
+        }
+    },
+};
+
+fn allocated_bytes(path: &Path) -> u64 {
+    std::fs::metadata(path).unwrap().blocks() * 512
+}
+
+#[test]
+fn a_power_failure_leaves_no_zeros_before_a_direct_write() {
+    let world = world(1);
+    let partial = write_mixed(&world.store).unwrap();
+    let path = partial.file().path();
+    world.disk.lose_power(Names::Kept, Bytes::Direct).unwrap();
+    assert!(std::fs::read(path).unwrap() == content(FULL));
+}
+
+#[test]
+fn no_crash_leaves_preallocated_space_after_a_start() {
+    let (_, count) = operations_of(&DIRECT_WRITE, 1);
+    let mut most_before_start = 0;
+    for at in 0..=count {
+        let mut world = world(1);
+        world.disk.plan(Fault::Crash { at });
+        (DIRECT_WRITE.run)(&world.store, &mut world.promises);
+        drop(world.store);
+        let most = || files(world.root.path()).iter().map(|path| allocated_bytes(path)).max();
+        most_before_start = most_before_start.max(most().unwrap());
+        let _store = restart(world.root.path());
+        assert!(most().unwrap() < LENGTH_MAX / 2, "crash at {at} of {count}");
+    }
+    assert!(most_before_start >= LENGTH_MAX / 2, "nothing was preallocated");
+}
+
+#[test]
+fn a_writer_that_leaves_frees_its_preallocated_space() {
+    let world = world(1);
+    let partial = write_mixed(&world.store).unwrap();
+    let path = partial.file().path();
+    assert!(allocated_bytes(&path) >= LENGTH_MAX / 2);
+    drop(partial);
+    assert!(allocated_bytes(&path) < LENGTH_MAX / 2);
+}
