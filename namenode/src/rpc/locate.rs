@@ -2,7 +2,7 @@
 
 use doldam_proto::FsError;
 use doldam_proto::block::LocatedBlock;
-use doldam_proto::id::InodeId;
+use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::node::NodeAddress;
 use doldam_proto::permissions::Access;
 use doldam_proto::wire;
@@ -12,6 +12,9 @@ use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::normal_rack;
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::SeededRng;
+
+/// Blocks from this size on are mostly written past the page cache.
+const LARGE_BLOCK_BYTES: u64 = 16 << 20;
 
 impl Context {
     pub(super) async fn locate(
@@ -70,10 +73,11 @@ fn rack_of(request: &wire::LocateRequest) -> Result<Option<String>, FsError> {
     })
 }
 
-/// The holders of good replicas: live ones, then suspect ones, then dead ones; among these the nearest to the reader's
-/// hosts and rack. Equally near ones are in a pseudo-random order that depends on the block and the reader's host: readers
-/// spread, and each returns to the replica that it brought into the page cache. Those of bad replicas only if nobody
-/// else is left: a part of them may still verify.
+/// Orders the good replicas: live datanodes, then suspect ones, then dead ones, and among these the nearest first. Bad
+/// replicas are listed only if there is no good one, because a part of them may still verify.
+///
+/// Equally near replicas are shuffled, so that readers spread. For a large block the order is fixed for each reader's
+/// host, so that a second read finds the replica that the first one brought into the page cache.
 pub(super) fn best_first(
     cluster: &Cluster,
     block: &Block,
@@ -84,16 +88,43 @@ pub(super) fn best_first(
     if holders.is_empty() {
         holders.clone_from(&block.bad);
     }
-    if hosts.is_empty() {
-        rng.shuffle(&mut holders);
-    } else {
-        let mix = |seed: u64, byte: u8| seed.wrapping_mul(257).wrapping_add(u64::from(byte));
-        let reader = SeededRng::new(hosts.bytes().fold(0, mix)).next_u64();
-        holders.sort_unstable();
-        SeededRng::new(reader ^ block.id.0).shuffle(&mut holders);
+    match host_order(hosts, block.id, block.length) {
+        Some(mut fixed) => {
+            holders.sort_unstable();
+            fixed.shuffle(&mut holders);
+        }
+        None => rng.shuffle(&mut holders),
     }
     let mut holders: Vec<NodeAddress> =
         holders.into_iter().filter_map(|node| cluster.address(node)).collect();
     holders.sort_by_key(|node| (node.state, node.nearness(hosts, rack)));
     holders
+}
+
+/// The generator that fixes the order of a large block's replicas for a reader on `hosts`.
+fn host_order(hosts: &str, block: BlockId, length: u64) -> Option<SeededRng> {
+    let mix = |seed: u64, byte: u8| seed.wrapping_mul(257).wrapping_add(u64::from(byte));
+    let reader = SeededRng::new(hosts.bytes().fold(0, mix)).next_u64();
+    (!hosts.is_empty() && length >= LARGE_BLOCK_BYTES).then(|| SeededRng::new(reader ^ block.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_replicas_of_large_blocks_are_spread_over_hosts_and_blocks() {
+        let first = |host: u64, block: u64| {
+            let mut replicas = [1, 2, 3];
+            let order = host_order(&format!("h{host}"), BlockId(block), LARGE_BLOCK_BYTES);
+            order.unwrap().shuffle(&mut replicas);
+            replicas[0]
+        };
+        assert_eq!((0..20).map(|host| first(host, 7)).collect::<BTreeSet<_>>().len(), 3);
+        assert_eq!((0..20).map(|block| first(7, block)).collect::<BTreeSet<_>>().len(), 3);
+        assert!(host_order("h", BlockId(1), LARGE_BLOCK_BYTES - 1).is_none());
+        assert!(host_order("", BlockId(1), LARGE_BLOCK_BYTES).is_none());
+    }
 }
