@@ -11,10 +11,13 @@
 //! machine memory that was freed a moment ago is cheap to touch, and other memory is not. Work whose files stay, as
 //! those of a put do, is done twice: they are deleted each time when the clock has stopped, and the second time, which
 //! counts, finds their memory.
+//!
+//! `--direct-put FILE` instead measures the limit of a synced put with three replicas, once and without a warm-up.
 
 #![expect(clippy::print_stdout, reason = "its output")]
 
 mod append;
+mod direct;
 mod disk;
 mod grpc;
 mod random;
@@ -22,7 +25,7 @@ mod stream;
 
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Parser;
 use doldam_runtime::Seams;
@@ -51,6 +54,9 @@ struct Arguments {
     /// Instead: three hops, hashed and written, with pieces of several sizes and hashing in several places.
     #[arg(long)]
     choices: bool,
+    /// Instead, store this file once through three hops that hash it, write it with direct I/O and sync it.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["mib", "calls", "rounds", "choices", "only"])]
+    direct_put: Option<PathBuf>,
     /// Only what has this in its name.
     #[arg(long, default_value = "")]
     only: String,
@@ -100,8 +106,8 @@ const KINDS: &[(&str, &str, Work)] = &[
     ("one hop, hashed and written", "MB/s", stream::one_hop_written),
     ("a cached file, sent and hashed", "MB/s", stream::read_hashed),
     ("a cached file, sent, hashed and written", "MB/s", stream::read_written),
-    ("random reads of 64 KiB, hashed, 1 at once", "reads/s", random::one),
-    ("random reads of 64 KiB, hashed, 8 at once", "reads/s", random::eight),
+    ("random reads of 64 KiB, hashed, 1 concurrent", "reads/s", random::one),
+    ("random reads of 64 KiB, hashed, 8 concurrent", "reads/s", random::eight),
     ("gRPC, 1 call in flight", "calls/s", grpc::one),
     ("gRPC, 32 calls in flight, 1 connection", "calls/s", grpc::many),
     ("gRPC, 32 calls in flight, 2 connections", "calls/s", grpc::many_on_two),
@@ -120,24 +126,21 @@ const CHOICES: &[(&str, &str, Work)] = &[
 
 fn main() -> Outcome<()> {
     let arguments = Arguments::parse();
-    let kinds = if arguments.choices { CHOICES } else { KINDS }.iter();
-    let kinds: Vec<_> = kinds.filter(|(what, ..)| what.contains(&arguments.only)).collect();
     let parent = arguments.dir.clone().unwrap_or_else(std::env::temp_dir);
     let dir = tempfile::Builder::new().prefix("limits-").tempdir_in(parent)?;
-    let bytes = arguments.mib << 20;
+    let bytes = match &arguments.direct_put {
+        Some(source) => fs::metadata(source)?.len(),
+        None => arguments.mib << 20,
+    };
+    if bytes == 0 {
+        return Err("cannot measure a transfer of 0 bytes".into());
+    }
     let bench = Bench { seams: Seams::system(), dir, bytes, calls: arguments.calls };
     fs::create_dir(bench.files())?;
-    let rows = kinds.iter().map(|(what, unit, _)| Row { what, unit, rates: vec![], cpu: vec![] });
-    let mut rows: Vec<Row> = rows.collect();
-    for round in 0..=arguments.rounds {
-        for ((_, unit, work), row) in kinds.iter().copied().zip(&mut rows) {
-            let (rate, cpu) = bench.measure(unit, *work)?;
-            if round > 0 {
-                row.rates.push(rate);
-                row.cpu.push(cpu);
-            }
-        }
-    }
+    let rows = match &arguments.direct_put {
+        Some(source) => vec![direct_put(&bench, source)?],
+        None => all_rounds(&bench, &arguments)?,
+    };
     for row in &rows {
         println!(
             "{:<56} {:>9.0} {:<9} {:>6.2} CPU s",
@@ -151,6 +154,29 @@ fn main() -> Outcome<()> {
         fs::write(path, serde_json::to_vec_pretty(&rows)?)?;
     }
     Ok(())
+}
+
+fn direct_put(bench: &Bench, source: &Path) -> Outcome<Row> {
+    let (what, unit) = ("three hops, hashed, written with direct I/O and synced", "MB/s");
+    let (rate, cpu) = bench.measure_once(unit, |bench| Ok(direct::put(source, &bench.files())?))?;
+    Ok(Row { what, unit, rates: vec![rate], cpu: vec![cpu] })
+}
+
+fn all_rounds(bench: &Bench, arguments: &Arguments) -> Outcome<Vec<Row>> {
+    let kinds = if arguments.choices { CHOICES } else { KINDS }.iter();
+    let kinds: Vec<_> = kinds.filter(|(what, ..)| what.contains(&arguments.only)).collect();
+    let rows = kinds.iter().map(|(what, unit, _)| Row { what, unit, rates: vec![], cpu: vec![] });
+    let mut rows: Vec<Row> = rows.collect();
+    for round in 0..=arguments.rounds {
+        for ((_, unit, work), row) in kinds.iter().copied().zip(&mut rows) {
+            let (rate, cpu) = bench.measure(unit, *work)?;
+            if round > 0 {
+                row.rates.push(rate);
+                row.cpu.push(cpu);
+            }
+        }
+    }
+    Ok(rows)
 }
 
 impl Bench {
@@ -180,7 +206,11 @@ impl Bench {
     }
 
     /// The rate, and CPU seconds for each GiB or thousand calls.
-    fn measure_once(&self, unit: &str, work: Work) -> Outcome<(f64, f64)> {
+    fn measure_once(
+        &self,
+        unit: &str,
+        work: impl FnOnce(&Self) -> Outcome<()>,
+    ) -> Outcome<(f64, f64)> {
         let (began, cpu) = (self.seams.clock.now(), cpu_secs()?);
         work(self)?;
         let secs = self.seams.clock.now().saturating_sub(began).as_secs_f64();
