@@ -7,7 +7,7 @@ def _around(path, name):
         before, _, rest = document.read().partition(begin)
     _, found, after = rest.partition(end)
     if not found:
-        raise SystemExit(f"{path} has no {begin} with {end} below it")
+        raise SystemExit(f"{path} has no {begin} marker followed by {end}")
     return before + begin, end + after
 
 

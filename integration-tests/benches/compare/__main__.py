@@ -1,14 +1,16 @@
 """Doldam, the limits of this machine, and the peers that are installed, measured in one run.
 
+    python3 integration-tests/benches/compare --large-files [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare [--peers DIR] [--also-in-memory DIR] [--docs docs/benchmarks.md]
 
-Prints Markdown tables: how far each goal is reached, and all figures. Without --peers only Doldam and the limits are
-measured; with it, DIR holds the folders `hdfs` (scripts `up`, `cli`, `down`) and `seaweedfs` (`up`, `put`, `get`,
-`down`), which start and end a cluster of three data servers each. A peer that does not start is told of and left out.
-What is not given is built first.
+The large-file mode takes less than ten minutes, and the full comparison more than an hour. Both print their figures and
+goals as Markdown tables, and build any program that is not passed as an option.
 
-All listen on loopback and run one after another in turn, round by round, so that a drift of the machine meets all
-alike; each figure has a warm-up that is not counted. --runs 1 --bytes 64MiB --stream-bytes 128MiB is a smoke test.
+DIR contains the directories `hdfs` (scripts `up`, `cli`, `down`) and `seaweedfs` (`up`, `put`, `get`, `down`), which
+start and stop a cluster with three data servers. A peer that fails to start is reported and skipped.
+
+All servers listen on loopback. The systems take turns in each round, so that changes in the machine's speed affect them
+equally. For a smoke test, pass --runs 1 --bytes 64MiB --stream-bytes 128MiB.
 """
 
 import argparse
@@ -31,8 +33,11 @@ sys.path.append(os.path.dirname(HERE))
 
 import document  # noqa: E402
 import elsewhere  # noqa: E402
+import large  # noqa: E402
+import large_rows  # noqa: E402
 import machine  # noqa: E402
 import report  # noqa: E402
+import tables as published  # noqa: E402
 from doldam import Doldam  # noqa: E402
 from figures import Figures  # noqa: E402
 from hdfs import Hdfs  # noqa: E402
@@ -55,8 +60,8 @@ class Programs:
     """What is run besides the peers."""
 
     doldam: str
-    limits: str
-    http_load: str
+    limits: str | None
+    http_load: str | None
     version: str
     """Of Doldam, and the commit it was built from."""
 
@@ -72,6 +77,8 @@ class Place:
     json: str | None
     elsewhere: dict
     """Figures to compare with that are not measured there."""
+    table: Callable[[Figures], str] | None
+    """Formats the figures for the document, if they are published."""
 
 
 class Bench:
@@ -82,11 +89,14 @@ class Bench:
         self.figures = Figures(programs.version, place.elsewhere)
         if options.resume and os.path.exists(place.json):
             self.figures.load(place.json)
+            self.figures.about = []
         # A smoke test must end soon, also beside others, and its figures say nothing.
-        self.quiet = machine.Quiet(20 if self.is_full() else 1)
+        self.quiet = machine.Quiet((5 if options.large_files else 20) if self.is_full() else 1)
         self.began = time.monotonic()
         self.left_out = []
         """Peers, and why."""
+        self.warnings = []
+        """Sentences about runs that were discarded or are doubtful."""
         self.streamed = None
         """Bytes that memory was measured with."""
         self.work = tempfile.mkdtemp(prefix="compare-", dir=place.folder)
@@ -128,7 +138,7 @@ def check_room(place, options):
     if free < needed:
         raise machine.Failed(f"{place.folder} has room for {free >> 20:,} MiB, and {needed >> 20:,} are needed")
     fit = room_to_stream(place.folder, options)
-    if "memory" in place.parts and fit < options.stream_bytes:
+    if "memory" in place.parts and not options.large_files and fit < options.stream_bytes:
         wanted = f"{options.stream_bytes >> 20:,} MiB"
         told = f"memory will be measured with {fit >> 20:,} MiB: {place.folder} has no room for {wanted} four times"
         print(told, file=sys.stderr, flush=True)
@@ -219,8 +229,27 @@ def measure(bench, started):
         doldam.memory()
         for system in started:
             system.peaks()
-    if place.json:
-        bench.figures.save(place.json)
+
+
+def measure_large_files(bench: Bench, started: list) -> None:
+    """Starts the selected systems, and runs the large-file mode."""
+    options = bench.options
+    builds = {"doldam": (large_rows.DOLDAM, bench.programs.doldam), "baseline": (large_rows.BASELINE, options.baseline)}
+    for system, (name, program) in builds.items():
+        if system in options.systems:
+            started.append(Doldam(bench, name, program))
+            started[-1].start()
+    if {"put", "cold"} & set(options.only):
+        for kind, systems in ((Hdfs, {"hdfs", "hdfs-client"}), (Seaweedfs, {"seaweedfs"})):
+            if systems & set(options.systems):
+                started_peer(kind, bench, started)
+    try:
+        large.LargeFiles(bench, started).measure()
+    except (machine.Failed, KeyboardInterrupt):
+        if bench.figures.rows:
+            print(f"Incomplete results:{published.large_files_in_full(bench.figures)}", flush=True)
+        raise
+    bench.figures.rounds = options.runs
 
 
 def built(options):
@@ -237,12 +266,13 @@ def built(options):
     tests = ["-p", "doldam-integration-tests", "--no-default-features"]
     doldam = os.path.abspath(options.doldam or cargo("build", "--release", "--bin", "doldam"))
     commit = None if options.doldam else built_commit()
-    return Programs(
-        doldam,
-        os.path.abspath(options.limits or cargo("bench", "--no-run", *tests, "--bench", "limits")),
-        os.path.abspath(options.http_load or cargo("build", "--release", *tests, "--example", "http_load")),
-        f"{machine.run([doldam, '--version']).output.strip()} (commit {commit or 'unknown'})",
-    )
+    limits = http_load = None
+    if not options.large_files or ("limit" in options.systems and "put" in options.only):
+        limits = os.path.abspath(options.limits or cargo("bench", "--no-run", *tests, "--bench", "limits"))
+    if not options.large_files:
+        http_load = os.path.abspath(options.http_load or cargo("build", "--release", *tests, "--example", "http_load"))
+    version = machine.run([doldam, "--version"]).output.strip()
+    return Programs(doldam, limits, http_load, f"{version} (commit {commit})" if commit else version)
 
 
 def built_commit():
@@ -269,43 +299,117 @@ def byte_count(text):
     return int(found[1]) << {"MiB": 20, "GiB": 30}[found[2]]
 
 
+def names(text: str) -> list[str]:
+    """Splits a comma-separated list."""
+    return text.split(",")
+
+
+def available_systems(options: argparse.Namespace) -> dict[str, str | None]:
+    """Each system of the large-file mode, with the option that it still needs, if any."""
+    needs = dict.fromkeys(large.SYSTEMS)
+    for system, peer in {"hdfs": "hdfs", "hdfs-client": "hdfs", "seaweedfs": "seaweedfs"}.items():
+        if not options.peers or not os.path.isdir(os.path.join(options.peers, peer)):
+            needs[system] = f"--peers with a directory `{peer}`"
+    if not options.baseline:
+        needs["baseline"] = "--baseline"
+    return needs
+
+
+def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
+    """Refuses the options of the other mode, and fills in this mode's defaults."""
+    is_large = options.large_files
+    for name in ("also_in_memory", "resume", "http_load") if is_large else ("systems", "baseline", "baseline_name"):
+        if getattr(options, name):
+            parser.error(f"--{name.replace('_', '-')} {'conflicts with' if is_large else 'needs'} --large-files")
+    if options.peers and not os.path.isdir(options.peers):
+        parser.error(f"--peers: {options.peers} is not a directory")
+    for name in ("doldam", "limits", "baseline", "http_load"):
+        path = getattr(options, name)
+        if path and not (os.path.isfile(path) and os.access(path, os.X_OK)):
+            parser.error(f"--{name.replace('_', '-')}: {path} is not an executable file")
+    parts, needs = large.PARTS if is_large else PARTS, available_systems(options)
+    options.only = options.only or parts
+    options.systems = options.systems or [system for system, need in needs.items() if not need]
+    for option, chosen, known in (("--only", options.only, parts), ("--systems", options.systems, large.SYSTEMS)):
+        for name in set(chosen) - set(known):
+            parser.error(f"{option}: invalid name {name!r}; choose from {', '.join(known)}")
+    for system in options.systems:
+        if needs[system]:
+            parser.error(f"--systems {system} needs {needs[system]}")
+    if options.runs is None:
+        options.runs = 3 if is_large else 5
+    if options.baseline_name and not options.baseline:
+        parser.error("--baseline-name needs --baseline")
+    if options.baseline:
+        options.baseline = os.path.abspath(options.baseline)
+        options.baseline_name = options.baseline_name or machine.run([options.baseline, "--version"]).output.strip()
+
+
 def arguments():
     """The command line."""
     parser = argparse.ArgumentParser(
         prog="compare", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--peers", metavar="DIR", help="folder with the scripts of other systems")
-    parser.add_argument("--runs", type=int, default=5, metavar="COUNT", help="rounds that count (default 5)")
-    parser.add_argument("--bytes", type=byte_count, default="1GiB", metavar="SIZE", help="of the large file")
+    parser.add_argument("--large-files", action="store_true", help="run the large-file mode")
+    parser.add_argument("--peers", metavar="DIR", help="find the scripts of HDFS and SeaweedFS in this directory")
+    parser.add_argument("--runs", type=int, metavar="COUNT", help="run this many rounds (default: 5; large files: 3)")
     parser.add_argument(
-        "--stream-bytes", type=byte_count, default="10GiB", metavar="SIZE", help="streamed while memory is measured"
-    )
-    parser.add_argument("--only", action="append", choices=PARTS, help="do this part; may be given several times")
-    parser.add_argument(
-        "--work", metavar="DIR", default=tempfile.gettempdir(), help="folder for all data (default: %(default)s)"
+        "--bytes", type=byte_count, default="1GiB", metavar="SIZE", help="use a file of this size (default: 1GiB)"
     )
     parser.add_argument(
-        "--also-in-memory",
-        metavar="DIR",
-        help=f"a folder in a tmpfs, such as /dev/shm: then does the parts {', '.join(PARTS_IN_MEMORY)} there as well",
+        "--stream-bytes",
+        type=byte_count,
+        default="10GiB",
+        metavar="SIZE",
+        help="stream this much while measuring memory (default: 10GiB)",
     )
-    parser.add_argument("--docs", metavar="FILE", help="also put the tables between the markers of this document")
+    parser.add_argument(
+        "--only",
+        action="extend",
+        type=names,
+        metavar="PARTS",
+        help=f"run only these parts, separated by commas: {', '.join(PARTS)}; large files: {', '.join(large.PARTS)}",
+    )
+    parser.add_argument(
+        "--work", metavar="DIR", default=tempfile.gettempdir(), help="keep all data here (default: %(default)s)"
+    )
+    parser.add_argument("--docs", metavar="FILE", help="also write the published table into this document")
     parser.add_argument(
         "--json",
         metavar="FILE",
-        help="also keep all figures in this file, after each round (default: compare.json in the folder that is named "
-        "as the document of --docs)",
+        help="also save all figures here after each round (default with --docs NAME.md: NAME/compare.json or "
+        "NAME/large-files.json)",
     )
-    parser.add_argument("--resume", action="store_true", help="rounds that the file of --json has are not done again")
-    parser.add_argument("--doldam", metavar="FILE", help="the command, instead of building it")
-    parser.add_argument("--limits", metavar="FILE", help="the bench `limits`, instead of building it")
-    parser.add_argument("--http-load", metavar="FILE", help="the example `http_load`, instead of building it")
+    parser.add_argument("--from-json", action="store_true", help="format the saved figures instead of measuring")
+    parser.add_argument("--doldam", metavar="FILE", help="use this binary instead of building it")
+    parser.add_argument("--limits", metavar="FILE", help="use this build of the benchmark `limits`")
+    group = parser.add_argument_group("options of the large-file mode")
+    group.add_argument(
+        "--systems",
+        action="extend",
+        type=names,
+        metavar="NAMES",
+        help=f"measure only these systems, separated by commas: {', '.join(large.SYSTEMS)}",
+    )
+    group.add_argument("--baseline", metavar="FILE", help="compare with this other Doldam binary")
+    group.add_argument("--baseline-name", metavar="TEXT", help="describe the baseline so (default: its version)")
+    group = parser.add_argument_group("options of the full comparison")
+    group.add_argument(
+        "--also-in-memory",
+        metavar="DIR",
+        help=f"repeat the parts {', '.join(PARTS_IN_MEMORY)} in this tmpfs directory, such as /dev/shm",
+    )
+    group.add_argument("--resume", action="store_true", help="skip the rounds that the file of --json already has")
+    group.add_argument("--http-load", metavar="FILE", help="use this build of the example `http_load`")
     options = parser.parse_args()
-    options.only = options.only or PARTS
+    check_mode(parser, options)
     if options.runs < 1:
         parser.error("--runs: at least 1")
     if options.docs and not options.json:
-        options.json = os.path.join(os.path.splitext(options.docs)[0], "compare.json")
+        name = "large-files.json" if options.large_files else "compare.json"
+        options.json = os.path.join(os.path.splitext(options.docs)[0], name)
+    if options.from_json and not options.json:
+        parser.error("--from-json needs --json or --docs")
     if options.resume and not options.json:
         parser.error("--resume: --json says where the rounds are")
     if options.also_in_memory and machine.file_system(options.also_in_memory) != machine.IN_MEMORY:
@@ -315,11 +419,15 @@ def arguments():
 
 def places(options):
     """The disk, and memory if that is wanted."""
-    yield Place("compare", options.work, options.only, options.json, elsewhere.figures(SCALE))
+    if options.large_files:
+        yield Place("large-files", options.work, options.only, options.json, {}, published.large_files)
+        return
+    others = elsewhere.figures(SCALE)
+    yield Place("compare", options.work, options.only, options.json, others, published.small_operations)
     parts = [part for part in PARTS_IN_MEMORY if part in options.only]
     if options.also_in_memory and parts:
         json_file = options.json and "-in-memory".join(os.path.splitext(options.json))
-        yield Place("compare-in-memory", options.also_in_memory, parts, json_file, {})
+        yield Place("compare-in-memory", options.also_in_memory, parts, json_file, {}, None)
 
 
 def end(bench, started):
@@ -338,28 +446,45 @@ def tables(options, programs, place):
         signal.signal(number, signal.default_int_handler)
     bench, started = Bench(options, programs, place), []
     try:
-        measure(bench, started)
-        return report.markdown(bench)
+        (measure_large_files if options.large_files else measure)(bench, started)
+        bench.figures.about = report.about(bench)
+        if place.json:
+            bench.figures.save(place.json)
+        return published.large_files_in_full(bench.figures) if options.large_files else report.markdown(bench)
     finally:
         end(bench, started)
+
+
+def publish(options: argparse.Namespace, place: Place) -> Figures:
+    """Reads the saved figures, and writes their table into the document of --docs, if any."""
+    figures = Figures.of_finished_run(place.json)
+    is_large = any(row.partition(": ")[0] in large_rows.SYSTEMS for row, _ in figures.rows)
+    if is_large != options.large_files:
+        raise machine.Failed(f"{place.json} is from a run {'with' if is_large else 'without'} --large-files")
+    if options.docs:
+        document.renew(options.docs, place.name, place.table(figures))
+    return figures
 
 
 def main():
     """Measures and prints; what would be in the way after hours is looked for first."""
     options = arguments()
     wanted = list(places(options))
+    if options.from_json:
+        figures = publish(options, wanted[0])
+        print((published.large_files_in_full if options.large_files else published.small_operations)(figures))
+        return
     for place in wanted:
         check_room(place, options)
-        if options.docs:
+        if options.docs and place.table:
             document.check(options.docs, place.name)
         if place.json:
             os.makedirs(os.path.dirname(os.path.abspath(place.json)), exist_ok=True)
     programs = built(options)
     for place in wanted:
-        text = tables(options, programs, place)
-        print(text, flush=True)
-        if options.docs:
-            document.renew(options.docs, place.name, text)
+        print(tables(options, programs, place), flush=True)
+        if options.docs and place.table:
+            publish(options, place)
 
 
 if __name__ == "__main__":

@@ -57,9 +57,9 @@ class Bar:
         """Its row of the table."""
         reached = self.reached(figures)
         what = self.ours if self.unit == "MB/s" else f"{self.ours} ({self.unit})"
-        beside = self.theirs or "(itself)"
+        beside = self.theirs or "(absolute)"
         if self.each > 1:
-            beside += f", {self.each} for each"
+            beside += f", {self.each} per operation"
         return f"| {what} | {beside} | {shown(reached)} | {self.wanted()} | {self.verdict(reached)} |"
 
 
@@ -99,13 +99,13 @@ def _limits():
 
 def _reads():
     group, size = "Random verified reads of 64 KiB", "random reads of 64 KiB"
-    one = f"Doldam {size}, 1 at once"
-    yield Bar(group, one, f"HDFS {size}, 1 at once", 0.5, unit="p50 µs", at_most=True)
+    one = f"Doldam {size}, 1 concurrent"
+    yield Bar(group, one, f"HDFS {size}, 1 concurrent", 0.5, unit="p50 µs", at_most=True)
     yield Bar(group, one, elsewhere.MOOSEFS_READS, 0.5, unit="p50 µs", at_most=True)
-    yield Bar(group, f"Doldam {size}, 8 at once", f"HDFS {size}, 8 at once", 4, unit="/s")
+    yield Bar(group, f"Doldam {size}, 8 concurrent", f"HDFS {size}, 8 concurrent", 4, unit="/s")
     for readers in (1, 8):
-        prototype = f"{PROTOTYPE}{size}, hashed, {readers} at once"
-        yield Bar(group, f"Doldam {size}, {readers} at once", prototype, None, unit="/s")
+        prototype = f"{PROTOTYPE}{size}, hashed, {readers} concurrent"
+        yield Bar(group, f"Doldam {size}, {readers} concurrent", prototype, None, unit="/s")
 
 
 def _names():
@@ -129,8 +129,8 @@ def _small():
         16: ((APPENDS, 5), ("gRPC, 32 calls in flight, 1 connection", 2)),
     }
     for clients, (appends, calls) in limits.items():
-        files = f"of 4 KiB files, {clients} at once"
-        put, get = f"Doldam put of 4 KiB files, synced, {clients} at once", f"Doldam get {files}"
+        files = f"of 4 KiB files, {clients} concurrent"
+        put, get = f"Doldam put of 4 KiB files, synced, {clients} concurrent", f"Doldam get {files}"
         yield Bar(group, put, f"HDFS put {files}", 5, unit="/s")
         yield Bar(group, put, f"SeaweedFS put {files}", 1, unit="/s")
         yield Bar(group, get, f"HDFS get {files}", 1, unit="/s")
@@ -141,9 +141,9 @@ def _small():
 
 def _memory():
     group = "Resident memory"
-    yield Bar(group, "Doldam datanode, the most that one ever had", None, 64, unit="MiB", at_most=True)
-    for way in ("put", "got"):
-        yield Bar(group, f"Doldam client, the most it had while it {way}", None, 256, unit="MiB", at_most=True)
+    yield Bar(group, "Doldam datanode, peak", None, 64, unit="MiB", at_most=True)
+    for way in ("put", "get"):
+        yield Bar(group, f"Doldam client, peak during {way}", None, 256, unit="MiB", at_most=True)
 
 
 def _growth():
@@ -160,7 +160,7 @@ BARS = [*_large(), *_limits(), *_reads(), *_names(), *_small(), *_memory(), *_gr
 def table(figures):
     """All bars as Markdown, but for groups of which nothing was measured."""
     measured = {bar.group for bar in BARS if figures.median(bar.ours, bar.unit) is not None}
-    yield "| what | beside | reached | goal | |"
+    yield "| Workload | Compared with | Result | Goal | Status |"
     yield "|---|---|---:|---:|---|"
     group = None
     for bar in BARS:

@@ -19,13 +19,15 @@ class Doldam(System):
 
     name = "Doldam"
 
-    def __init__(self, bench):
+    def __init__(self, bench, name: str = "Doldam", program: str | None = None):
         super().__init__(bench)
+        self.name, self.program = name, program or bench.programs.doldam
+        self.home = bench.path(name.lower())
         self.servers = []
         self.env = {}
 
     def start(self):
-        home, listen = self.bench.path("doldam"), f"127.0.0.1:{machine.free_port()}"
+        home, listen = self.home, f"127.0.0.1:{machine.free_port()}"
         machine.make_apart(home)
         config = os.path.join(home, "config.toml")
         open(config, "w").close()
@@ -35,18 +37,18 @@ class Doldam(System):
         self._serve("namenode", "--dir", f"{home}/namenode", "--listen", listen)
         for folder in self.data_folders():
             self._serve("datanode", "--dir", folder, "--listen", f"127.0.0.1:{machine.free_port()}")
-        machine.wait_until("the datanodes of Doldam are live", self._is_live, pause=0.2)
+        machine.wait_until(f"the datanodes of {self.name} are live", self._is_live, pause=0.2)
 
     def _serve(self, *role):
-        with open(self.bench.path("doldam/servers.log"), "ab") as log:
-            command = [self.bench.programs.doldam, *role]
+        with open(f"{self.home}/servers.log", "ab") as log:
+            command = [self.program, *role]
             server = subprocess.Popen(
                 command, env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
         self.servers.append(server)
 
     def _is_live(self):
-        command = [self.bench.programs.doldam, "admin", "report", "--json"]
+        command = [self.program, "admin", "report", "--json"]
         report = subprocess.run(command, env=self.env, capture_output=True, check=False)
         return report.returncode == 0 and report.stdout.count(b'"live"') >= DATANODES
 
@@ -65,17 +67,37 @@ class Doldam(System):
         return [server.pid for server in self.servers]
 
     def data_folders(self):
-        return [self.bench.path(f"doldam/datanode{index}") for index in range(DATANODES)]
+        return [f"{self.home}/datanode{index}" for index in range(DATANODES)]
 
     def command(self, *arguments):
         """A command that prints nothing but its result."""
-        return [self.bench.programs.doldam, "--quiet", *map(str, arguments)]
+        return [self.program, "--quiet", *map(str, arguments)]
 
     def bench_json(self, *arguments):
         """What one of our own benchmarks reports."""
         self.bench.quiet.settle()
         ran = machine.run(self.command("--json", "bench", *arguments), self.env)
         return json.loads(ran.output)
+
+    def datanode_pids(self) -> list[int]:
+        """Processes of the datanodes."""
+        return self.pids()[1:]
+
+    def put_large(self, source: str, replicas: int = 3) -> machine.Ran:
+        """Uploads the large file with the default durability, which syncs every replica."""
+        return machine.run(self.command("put", "--replication", replicas, source, "/large"), self.env)
+
+    def get_large(self, target: str) -> machine.Ran:
+        """Downloads the large file to a new local file."""
+        return machine.run(self.command("get", "/large", target), self.env)
+
+    def cat_large(self) -> machine.Ran:
+        """Downloads the large file to /dev/null."""
+        return machine.run(self.command("cat", "/large"), self.env, discard=True)
+
+    def delete_large(self) -> None:
+        """Deletes the large file. The datanodes free its space later."""
+        machine.run(self.command("rm", "--skip-trash", "/large"), self.env)
 
     def large(self):
         """One large file in and out, by whole commands."""
@@ -115,9 +137,11 @@ class Doldam(System):
         """Random reads of the large file by readers that have it open."""
         for readers in (1, 8):
             how = ["--size", self.bench.options.bytes, "--readers", readers, "--durability", "memory"]
+            # A large file is not in the page cache after it was written. The first pass caches it and is not counted.
+            how += ["--bytes", "1MiB", "--bytes", "4KiB", "--bytes", "64KiB"]
             report = self.bench_json("pread", *how, "--replication", 3, "--ops", self.bench.count(PREAD_OPS))
-            for size in report["sizes"]:
-                row = f"Doldam random reads of {size['read_bytes'] >> 10} KiB, {readers} at once"
+            for size in report["sizes"][1:]:
+                row = f"Doldam random reads of {size['read_bytes'] >> 10} KiB, {readers} concurrent"
                 self.figures.add(row, "/s", size["per_second"])
                 self.figures.add(row, "p50 µs", size["p50_ms"] * 1000)
                 self.figures.add(row, "p99 µs", size["p99_ms"] * 1000)
@@ -139,7 +163,7 @@ class Doldam(System):
         self.fallow.deleted()
         for result in report["results"]:
             synced = "synced, " if result["what"] == "put" else ""
-            row = f"Doldam {result['what']} of 4 KiB files, {synced}{clients} at once"
+            row = f"Doldam {result['what']} of 4 KiB files, {synced}{clients} concurrent"
             self.figures.add(row, "/s", result["per_second"])
 
     def memory(self):
@@ -154,11 +178,11 @@ class Doldam(System):
         get = machine.run(self.command("get", "/stream", stream), self.env, watch=True)
         os.remove(stream)
         machine.run(self.command("rm", "--skip-trash", "/stream"), self.env)
-        self.figures.most("Doldam client, the most it had while it put", "MiB", put.peak_mib)
-        self.figures.most("Doldam client, the most it had while it got", "MiB", get.peak_mib)
+        self.figures.most("Doldam client, peak during put", "MiB", put.peak_mib)
+        self.figures.most("Doldam client, peak during get", "MiB", get.peak_mib)
 
     def peaks(self):
         """Peak resident memory of servers over all that was measured."""
         namenode, *datanodes = self.pids()
-        self.figures.most("Doldam datanode, the most that one ever had", "MiB", machine.peak_mib(datanodes))
-        self.figures.most("Doldam namenode, the most it ever had", "MiB", machine.peak_mib([namenode]))
+        self.figures.most("Doldam datanode, peak", "MiB", machine.peak_mib(datanodes))
+        self.figures.most("Doldam namenode, peak", "MiB", machine.peak_mib([namenode]))

@@ -25,7 +25,7 @@ def figures(scale):
 
 def most_memory(files):
     """The row with the most memory that a namenode of so many files had."""
-    return f"Doldam namenode of {files:,} files, the most it had"
+    return f"Doldam namenode of {files:,} files, peak"
 
 
 def start(files):

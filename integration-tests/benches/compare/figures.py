@@ -17,6 +17,8 @@ class Figures:
         self.elsewhere = elsewhere
         """What others measured: compared with, and not kept."""
         self.rows = {}
+        self.about = []
+        """Sentences that describe the machine and the run."""
         self.rounds = 0
         """How many are complete."""
         self.recording = True
@@ -41,7 +43,8 @@ class Figures:
         """Writes all of it to a file, which is never half written."""
         figures = [{"row": row, "unit": unit, "runs": values} for (row, unit), values in self.rows.items()]
         with open(f"{path}.part", "w") as out:
-            json.dump({"program": self.program, "rounds": self.rounds, "figures": figures}, out, indent=1)
+            saved = {"program": self.program, "about": self.about, "rounds": self.rounds, "figures": figures}
+            json.dump(saved, out, indent=1)
             out.write("\n")
         os.replace(f"{path}.part", path)
 
@@ -51,8 +54,21 @@ class Figures:
             saved = json.load(file)
         if saved.get("program") != self.program:
             raise machine.Failed(f"{path} has rounds of {saved.get('program')}, and this is {self.program}")
-        self.rounds = saved["rounds"]
+        self.about, self.rounds = saved.get("about", []), saved["rounds"]
         self.rows = {(figure["row"], figure["unit"]): figure["runs"] for figure in saved["figures"]}
+
+    @classmethod
+    def of_finished_run(cls, path: str) -> "Figures":
+        """Reads the figures that any program's completed run saved."""
+        try:
+            with open(path) as file:
+                figures = cls(json.load(file)["program"], {})
+            figures.load(path)
+        except (OSError, ValueError, KeyError) as error:
+            raise machine.Failed(f"cannot read results from {path}: {error}") from error
+        if not figures.about:
+            raise machine.Failed(f"{path} is from a run that did not finish")
+        return figures
 
 
 def shown(value):

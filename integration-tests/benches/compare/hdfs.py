@@ -2,8 +2,12 @@
 
 import os
 import re
+import signal
 import subprocess
+import tempfile
+import threading
 import time
+from collections.abc import Callable
 
 import machine
 from system import System, replicas_of
@@ -73,6 +77,50 @@ class Hdfs(System):
         ran = machine.run(self.cli("Bench", *arguments), self.env)
         return [(name, float(value), extra) for name, value, extra in RESULT.findall(ran.output)]
 
+    def follow_client(self, arguments: list[object], on_result: Callable[[int, float], None], pause: bool) -> None:
+        """Runs the long-lived client, and passes the number and rate of each run to `on_result` when the run ends.
+
+        With `pause`, the client is stopped during `on_result`. It sleeps before each run, so it has not begun the next.
+        """
+        command = self.cli("Bench", *arguments)
+        with tempfile.TemporaryFile("w+", errors="replace") as errors:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": errors}
+            with subprocess.Popen(command, env=self.env, text=True, start_new_session=True, **streams) as client:
+                timeout = threading.Timer(machine.COMMAND_SECONDS, os.killpg, (client.pid, signal.SIGKILL))
+                timeout.start()
+                try:
+                    for number, result in enumerate(filter(None, map(RESULT.match, client.stdout))):
+                        if pause:
+                            os.killpg(client.pid, signal.SIGSTOP)
+                        on_result(number, float(result[2]))
+                        os.killpg(client.pid, signal.SIGCONT)
+                    client.wait()
+                except BaseException:
+                    os.killpg(client.pid, signal.SIGKILL)
+                    raise
+                finally:
+                    timeout.cancel()
+            if client.returncode:
+                errors.seek(0)
+                raise machine.Failed(f"{' '.join(command)} ended with {client.returncode}: {errors.read()[-2000:]}")
+
+    def datanode_pids(self) -> list[int]:
+        """Processes of the datanodes."""
+        pids = os.path.join(self.home, "hdfs/pids")
+        return [self._pid(pids, name) for name in os.listdir(pids) if name.startswith("dn")]
+
+    def put_large(self, source: str) -> machine.Ran:
+        """Uploads the large file with three replicas."""
+        return machine.run(self.cli("-D", "dfs.replication=3", "-put", source, "/large"), self.env)
+
+    def get_large(self, target: str) -> machine.Ran:
+        """Downloads the large file to a new local file."""
+        return machine.run(self.cli("-get", "/large", target), self.env)
+
+    def delete_large(self) -> None:
+        """Deletes the large file. The datanodes free its space later."""
+        machine.run(self.cli("-rm", "-skipTrash", "/large"), self.env)
+
     def large(self):
         """One large file in and out, by whole commands."""
         remote, size = "/large", self.bench.options.bytes
@@ -106,7 +154,7 @@ class Hdfs(System):
             self.has_client_file = True
         for readers, count in PREADS.items():
             for _, rate, extra in self.client("pread", CLIENT_FILE, self.bench.count(count), readers, 1):
-                row = f"HDFS random reads of 64 KiB, {readers} at once"
+                row = f"HDFS random reads of 64 KiB, {readers} concurrent"
                 self.figures.add(row, "/s", rate)
                 for quantile, micros in re.findall(r"(p50|p99)_us=(\d+)", extra):
                     self.figures.add(row, f"{quantile} µs", float(micros))
@@ -128,12 +176,10 @@ class Hdfs(System):
         files = self.bench.count(SMALL_FILES[clients])
         folder = f"/small-{time.monotonic_ns()}"
         for name, rate, _ in self.client("small", folder, files, clients, 3, 1):
-            row = f"HDFS {name.removeprefix('small4k_')} of 4 KiB files, {clients} at once"
+            row = f"HDFS {name.removeprefix('small4k_')} of 4 KiB files, {clients} concurrent"
             self.figures.add(row, "/s", rate)
         self.fallow.deleted()
 
     def peaks(self):
         """Peak resident memory of servers over all that was measured."""
-        pids = os.path.join(self.home, "hdfs/pids")
-        datanodes = [self._pid(pids, name) for name in os.listdir(pids) if name.startswith("dn")]
-        self.figures.most("HDFS datanode, the most that one ever had", "MiB", machine.peak_mib(datanodes))
+        self.figures.most("HDFS datanode, peak", "MiB", machine.peak_mib(self.datanode_pids()))

@@ -29,6 +29,8 @@ class Ran:
     peak_mib: float
     """The most it had resident, if that was watched."""
     output: str
+    read_bytes: int
+    """Read from storage instead of the page cache."""
 
 
 def run(command, env=None, discard=False, watch=False):
@@ -62,7 +64,7 @@ def run(command, env=None, discard=False, watch=False):
             raise Failed(f"{' '.join(map(str, command))} ended with {process.returncode}: {said}")
         output.seek(0)
         printed = output.read().decode(errors="replace")
-    return Ran(seconds, usage.ru_utime + usage.ru_stime, peak, printed)
+    return Ran(seconds, usage.ru_utime + usage.ru_stime, peak, printed, usage.ru_inblock * 512)
 
 
 class Watcher:
@@ -157,7 +159,7 @@ def wait_until(what, is_true, seconds=60, pause=0.05):
     deadline = time.monotonic() + seconds
     while not is_true():
         if time.monotonic() > deadline:
-            raise Failed(f"waited {seconds} s in vain: {what}")
+            raise Failed(f"timed out after {seconds} s waiting until {what}")
         time.sleep(pause)
 
 

@@ -1,6 +1,5 @@
 """What is printed: Markdown tables."""
 
-import datetime
 import textwrap
 import time
 
@@ -9,36 +8,43 @@ import machine
 from figures import shown
 
 SECTIONS = [
-    ("One large file", ["MB/s", "CPU s/GiB"]),
-    ("Calls, files and reads", ["/s", "p50 µs", "p99 µs", "CPU s/1000"]),
+    ("Large files", ["MB/s", "CPU s/GiB"]),
+    ("Small operations", ["/s", "p50 µs", "p99 µs", "CPU s/1000"]),
     ("Memory", ["MiB"]),
 ]
 
 
-def markdown(bench):
-    """All tables, with what they were measured on."""
+def about(bench) -> list[str]:
+    """Sentences that describe the machine and the run."""
     options = bench.options
-    today = datetime.datetime.now(datetime.timezone.utc).date()
-    about = [
-        f"Taken on {today} with {bench.programs.version}: {machine.description(bench.work)}.",
-        f"Medians of {options.runs}, and all of them for the spread; the large file has {options.bytes >> 20:,} MiB.",
-        "MB are 10⁶ bytes.",
+    sentences = [
+        f"Measured with {bench.programs.version} on {machine.description(bench.work)}.",
+        f"Figures are medians of {options.runs} run{'s' * (options.runs > 1)}.",
+        f"The large file has {options.bytes >> 20:,} MiB.",
     ]
-    if not options.resume:
-        about.append(f"It took {(time.monotonic() - bench.began) / 60:.0f} minutes.")
     if bench.streamed:
-        less = " (there was no room for more)" if bench.streamed < options.stream_bytes else ""
-        about.append(f"Memory was measured with a file of {bench.streamed >> 20:,} MiB{less}.")
+        less = " (limited by free space)" if bench.streamed + options.bytes <= options.stream_bytes else ""
+        sentences.append(f"The file streamed for the memory figures has {bench.streamed >> 20:,} MiB{less}.")
+    if "baseline" in options.systems:
+        sentences.append(f"The baseline is {options.baseline_name}.")
+    if not options.resume:
+        sentences.append(f"The benchmark took {(time.monotonic() - bench.began) / 60:.1f} minutes.")
     if bench.left_out:
-        about.append(f"Left out, since it did not start: {', '.join(bench.left_out)}.")
+        sentences.append(f"Skipped after failing to start: {', '.join(bench.left_out)}.")
     quiet = bench.quiet
     if quiet.in_vain:
-        about.append(f"Others used the cores at {quiet.in_vain} of {quiet.waits} starts: do not trust these figures.")
-    lines = [*textwrap.wrap(" ".join(about), 120, break_on_hyphens=False), "", "### Ratios, and what they are to reach", "", *bars.table(bench.figures)]
+        sentences.append(f"The machine was busy before {quiet.in_vain} of {quiet.waits} measurements.")
+    return sentences + bench.warnings
+
+
+def markdown(bench):
+    """All tables, with what they were measured on."""
+    about = textwrap.wrap(" ".join(bench.figures.about), 120, break_on_hyphens=False)
+    lines = [*about, "", "### Goals", "", *bars.table(bench.figures)]
     for title, units in SECTIONS:
         rows = list(_rows(bench.figures, units))
         if rows:
-            head = ["| what | unit | median | all runs |", "|---|---|---:|---|"]
+            head = ["| Workload | Unit | Median | Runs |", "|---|---|---:|---|"]
             lines += ["", f"### {title}", "", *head, *rows]
     return "\n".join(lines) + "\n"
 

@@ -30,6 +30,8 @@ class Seaweedfs(System):
         cache = bench.path("peers-cache")
         self.env = {**os.environ, "PEERS_CACHE": cache}
         self.home = os.path.join(cache, "seaweedfs/run")
+        self.stored: tuple[str, str] | None = None
+        """Path and collection of the file that `put_large` uploaded."""
         self.started = False
 
     def start(self):
@@ -67,6 +69,29 @@ class Seaweedfs(System):
                 answer.read()
         except urllib.error.URLError as error:
             raise machine.Failed(f"{method} {url}: {error}") from error
+
+    def datanode_pids(self) -> list[int]:
+        """Processes of the volume servers."""
+        pids = []
+        for index in (1, 2, 3):
+            with open(os.path.join(self.home, f"v{index}.pid")) as found:
+                pids.append(int(found.read()))
+        return pids
+
+    def put_large(self, source: str) -> machine.Ran:
+        """Uploads the large file with three replicas, into volumes that are created before the clock starts."""
+        path, collection = self.stored = f"/large/{os.path.basename(source)}", f"large{time.monotonic_ns()}"
+        self._grow(collection, 3)
+        env = {**self.env, "REPL": CODES[3], "COLL": collection}
+        return machine.run([os.path.join(self.folder, "put"), source, path], env)
+
+    def get_large(self, target: str) -> machine.Ran:
+        """Downloads the large file to a new local file."""
+        return machine.run([os.path.join(self.folder, "get"), self.stored[0], target], {**self.env, "VIA": "cat"})
+
+    def delete_large(self) -> None:
+        """Deletes the large file and its volumes."""
+        self._delete(*self.stored)
 
     def large(self):
         """One large file in and out, straight to and from the volume servers: its fastest way."""
@@ -110,16 +135,12 @@ class Seaweedfs(System):
             files = self.bench.count(files)
             path = f"/small/{time.monotonic_ns()}/f"
             put = self.load("put", files, clients, path, "--query", f"?replication={CODES[3]}")
-            self.figures.add(f"SeaweedFS put of 4 KiB files, {clients} at once", "/s", put)
+            self.figures.add(f"SeaweedFS put of 4 KiB files, {clients} concurrent", "/s", put)
             get = self.load("get", files, clients, path)
-            self.figures.add(f"SeaweedFS get of 4 KiB files, {clients} at once", "/s", get)
+            self.figures.add(f"SeaweedFS get of 4 KiB files, {clients} concurrent", "/s", get)
         stats = self.load("head", self.bench.count(STATS), 32, path, "--paths", str(files))
         self.figures.add("SeaweedFS stat", "/s", stats)
 
     def peaks(self):
         """Peak resident memory of servers over all that was measured."""
-        volumes = []
-        for index in (1, 2, 3):
-            with open(os.path.join(self.home, f"v{index}.pid")) as found:
-                volumes.append(int(found.read()))
-        self.figures.most("SeaweedFS volume server, the most that one ever had", "MiB", machine.peak_mib(volumes))
+        self.figures.most("SeaweedFS volume server, peak", "MiB", machine.peak_mib(self.datanode_pids()))

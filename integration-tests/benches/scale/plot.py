@@ -8,7 +8,7 @@ Reads DIR/scale-{files,listing,heartbeats,streams}.json (default: docs/benchmark
 Nothing but Python's standard library is needed. A figure that was not measured is left out.
 
 Both axes are logarithmic, so a cost that grows as the work does rises by one decade for each. The dashed line is that
-growth, or a bar that is to be kept, as its label says.
+growth.
 """
 import json, math, os, sys
 from xml.sax.saxutils import escape
@@ -121,9 +121,11 @@ def text(x, y, words, size=11, anchor="start", weight="400"):
 def write(path, title, panels):
     """Panels in rows of two."""
     rows = math.ceil(len(panels) / 2)
+    width = min(WIDTH, len(panels) * PANEL_WIDTH)
     height = rows * PANEL_HEIGHT + (rows - 1) * 20
+    size = f"width='{width}' " if width < WIDTH else ""
     with open(path, "w") as out:
-        print(f"<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {WIDTH} {height}' role='img'>", file=out)
+        print(f"<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {width} {height}' {size}role='img'>", file=out)
         print(f"<title>{escape(title)}</title>", file=out)
         for index, panel in enumerate(panels):
             left, top = index % 2 * PANEL_WIDTH, index // 2 * (PANEL_HEIGHT + 20)
@@ -152,18 +154,18 @@ def in_step(points):
 def files(points):
     at = lambda *y: curve(points, "files", *y)
     return [
-        Panel("Memory of the namenode", "files", "MiB resident", [
-            ("after a start", at("resident_started_mib")), ("after the calls", at("resident_loaded_mib")),
-        ], [("bar", [(1e6, 512), (1e7, 2048)])]),
-        Panel("Restart after kill -9, until it answers", "files", "seconds", [
+        Panel("Namenode memory", "files", "MiB resident", [
+            ("after startup", at("resident_started_mib")), ("after the requests", at("resident_loaded_mib")),
+        ]),
+        Panel("Time to the first response after kill -9", "files", "seconds", [
             ("from a checkpoint", at("restart", "secs")),
-            (f"and {number(points[-1]['replayed_changes'])} changes replayed", at("restart_replay", "secs")),
-        ], [("bar", [(1e6, 1), (1e7, 10)])]),
-        Panel("Calls, 32 in flight", "files", "per second", [
+            (f"with {number(points[-1]['replayed_changes'])} changes to replay", at("restart_replay", "secs")),
+        ]),
+        Panel("Requests, 32 in flight", "files", "per second", [
             ("stat", at("stat", "per_second")), ("create", at("create", "per_second")),
             ("list 1,000", at("list_page", "per_second")),
         ]),
-        Panel("CPU of the namenode for a call", "files", "microseconds", [
+        Panel("Namenode CPU time per request", "files", "microseconds", [
             ("stat", at("stat", "namenode_cpu_micros")), ("create", at("create", "namenode_cpu_micros")),
             ("list 1,000", at("list_page", "namenode_cpu_micros")),
         ]),
@@ -173,9 +175,9 @@ def files(points):
 def listing(points):
     at = lambda *y: curve(points, "names", *y)
     return [
-        Panel("Listing of one directory", "names", "seconds", [("all names, in order", at("secs"))],
-              [("as the names", in_step(at("secs")))]),
-        Panel("Memory while it is listed", "names", "MiB resident at the most", [
+        Panel("Time to list one directory", "entries", "seconds", [("all entries, sorted", at("secs"))],
+              [("linear growth", in_step(at("secs")))]),
+        Panel("Memory during the listing", "entries", "peak MiB resident", [
             ("client", at("client_peak_mib")), ("namenode", at("namenode_peak_mib")),
         ]),
     ]
@@ -185,19 +187,19 @@ def heartbeats(points):
     at = lambda *y: curve(points, "datanodes", *y)
     blocks = number(points[0]["blocks"])
     return [
-        Panel(f"Heartbeats, {blocks} blocks in all", "datanodes", "CPU of the namenode, % of a core", [
-            ("one a second", at("namenode_cpu_percent")),
-        ], [("as the datanodes", in_step(at("namenode_cpu_percent")))]),
+        Panel(f"Heartbeats, {blocks} blocks in total", "datanodes", "namenode CPU, % of a core", [
+            ("one per second", at("namenode_cpu_percent")),
+        ], [("linear growth", in_step(at("namenode_cpu_percent")))]),
         Panel("Received by the namenode", "datanodes", "bytes per second", [
             ("heartbeats", at("bytes_per_sec")),
-        ], [("as the datanodes", in_step(at("bytes_per_sec")))]),
-        Panel("Inventories compared: CPU of the namenode", "datanodes", "seconds", [
-            ("one bucket of each", at("one_bucket", "namenode_cpu_secs")),
-            (f"all {blocks} blocks listed", at("all_buckets", "namenode_cpu_secs")),
+        ], [("linear growth", in_step(at("bytes_per_sec")))]),
+        Panel("Block reports: namenode CPU time", "datanodes", "seconds", [
+            ("partial (one bucket)", at("one_bucket", "namenode_cpu_secs")),
+            (f"full ({blocks} blocks)", at("all_buckets", "namenode_cpu_secs")),
         ]),
-        Panel("Inventories compared: report", "datanodes", "bytes", [
-            ("one bucket of each", at("one_bucket", "bytes")),
-            (f"all {blocks} blocks listed", at("all_buckets", "bytes")),
+        Panel("Block reports: size", "datanodes", "bytes", [
+            ("partial (one bucket)", at("one_bucket", "bytes")),
+            (f"full ({blocks} blocks)", at("all_buckets", "bytes")),
         ]),
     ]
 
@@ -205,58 +207,62 @@ def heartbeats(points):
 def streams(points):
     at = lambda *y: curve(points, "streams", *y)
     return [
-        Panel("Throughput of all streams together", "streams", "MB/s", [
-            ("put, 3 replicas", at("put_mb_per_sec")), ("get, verified", at("get_mb_per_sec")),
-        ]),
-        Panel("Memory", "streams", "MiB resident at the most", [
+        Panel("Memory", "streams", "peak MiB resident", [
             ("client", at("client_peak_mib")), ("datanode", at("datanode_peak_mib")),
             ("namenode", at("namenode_peak_mib")),
-        ], [("as the streams", in_step(at("client_peak_mib")))]),
+        ], [("linear growth", in_step(at("client_peak_mib")))]),
     ]
 
 
 PARTS = {
-    "files": ("Metadata at more and more files", files),
-    "listing": ("A directory of more and more names", listing),
-    "heartbeats": ("More and more datanodes", heartbeats),
-    "streams": ("More and more transfers at once", streams),
+    "files": ("Metadata costs by number of files", files),
+    "listing": ("Listing costs by number of entries", listing),
+    "heartbeats": ("Namenode costs by number of datanodes", heartbeats),
+    "streams": ("Memory by number of concurrent streams", streams),
 }
 
 # Of each part: what its points are told apart by, then the rows of its table, each a name and where its figure stands.
 TABLES = {
     "files": ("files", [
-        ("MiB resident, after a start", ["resident_started_mib"]), ("after the calls", ["resident_loaded_mib"]),
-        ("restart, seconds", ["restart", "secs"]), ("its CPU seconds", ["restart", "cpu_secs"]),
-        ("restart with 80,000 changes to replay, seconds", ["restart_replay", "secs"]),
-        ("its CPU seconds", ["restart_replay", "cpu_secs"]),
-        ("stat, per second", ["stat", "per_second"]), ("create and close", ["create", "per_second"]),
-        ("list, pages of 1,000", ["list_page", "per_second"]),
-        ("CPU of the namenode, µs: stat", ["stat", "namenode_cpu_micros"]),
-        ("create and close", ["create", "namenode_cpu_micros"]), ("list", ["list_page", "namenode_cpu_micros"]),
-        ("state on disk, MB", ["state_bytes"]),
+        ("Memory after startup (MiB)", ["resident_started_mib"]),
+        ("Memory after the requests (MiB)", ["resident_loaded_mib"]),
+        ("Restart (s)", ["restart", "secs"]), ("Restart (CPU s)", ["restart", "cpu_secs"]),
+        ("Restart with 80,000 changes to replay (s)", ["restart_replay", "secs"]),
+        ("Restart with 80,000 changes to replay (CPU s)", ["restart_replay", "cpu_secs"]),
+        ("`stat` (/s)", ["stat", "per_second"]), ("Create and close (/s)", ["create", "per_second"]),
+        ("List 1,000 entries (/s)", ["list_page", "per_second"]),
+        ("`stat` (namenode CPU µs)", ["stat", "namenode_cpu_micros"]),
+        ("Create and close (namenode CPU µs)", ["create", "namenode_cpu_micros"]),
+        ("List 1,000 entries (namenode CPU µs)", ["list_page", "namenode_cpu_micros"]),
+        ("Metadata on disk (MB)", ["state_bytes"]),
     ]),
     "listing": ("names", [
-        ("seconds", ["secs"]), ("MiB, client", ["client_peak_mib"]), ("MiB, namenode", ["namenode_peak_mib"]),
+        ("Time (s)", ["secs"]), ("Peak client memory (MiB)", ["client_peak_mib"]),
+        ("Peak namenode memory (MiB)", ["namenode_peak_mib"]),
     ]),
     "heartbeats": ("datanodes", [
-        ("blocks that they hold together", ["blocks"]),
-        ("CPU of the namenode, % of a core", ["namenode_cpu_percent"]), ("the same without any", ["idle_cpu_percent"]),
-        ("received, kB/s", ["bytes_per_sec"]), ("all register: CPU s", ["join_namenode_cpu_secs"]),
-        ("one bucket of each listed: CPU s", ["one_bucket", "namenode_cpu_secs"]), ("MB", ["one_bucket", "bytes"]),
-        ("everything listed: CPU s", ["all_buckets", "namenode_cpu_secs"]), ("MB", ["all_buckets", "bytes"]),
-        ("seconds", ["all_buckets", "secs"]), ("MiB resident at the most", ["namenode_peak_mib"]),
+        ("Total blocks", ["blocks"]),
+        ("CPU without heartbeats (% of a core)", ["idle_cpu_percent"]),
+        ("CPU with heartbeats (% of a core)", ["namenode_cpu_percent"]),
+        ("Heartbeat traffic (kB/s)", ["bytes_per_sec"]),
+        ("Registration of all datanodes (CPU s)", ["join_namenode_cpu_secs"]),
+        ("Partial block reports (CPU s)", ["one_bucket", "namenode_cpu_secs"]),
+        ("Partial block reports (MB)", ["one_bucket", "bytes"]),
+        ("Full block reports (CPU s)", ["all_buckets", "namenode_cpu_secs"]),
+        ("Full block reports (MB)", ["all_buckets", "bytes"]), ("Full block reports (s)", ["all_buckets", "secs"]),
+        ("Peak namenode memory (MiB)", ["namenode_peak_mib"]),
     ]),
     "streams": ("streams", [
-        ("put, 3 replicas, MB/s", ["put_mb_per_sec"]), ("get, verified, MB/s", ["get_mb_per_sec"]),
-        ("MiB, client", ["client_peak_mib"]), ("MiB, a datanode", ["datanode_peak_mib"]),
-        ("MiB, namenode", ["namenode_peak_mib"]),
+        ("Peak client memory (MiB)", ["client_peak_mib"]), ("Peak datanode memory (MiB)", ["datanode_peak_mib"]),
+        ("Peak namenode memory (MiB)", ["namenode_peak_mib"]),
     ]),
 }
 
 
 def table(x, rows, points):
     """In Markdown; bytes as the name of their row says."""
-    yield f"| {x} | " + " | ".join(f"{point[x]:,}" for point in points) + " |"
+    heading = "Entries" if x == "names" else x.capitalize()
+    yield f"| {heading} | " + " | ".join(f"{point[x]:,}" for point in points) + " |"
     yield "|---|" + "---:|" * len(points)
     for name, path in rows:
         found = dict(curve(points, x, *path))
@@ -269,13 +275,12 @@ def table(x, rows, points):
 
 
 def circumstances(figures):
-    """When it was measured, on what, and what was not."""
+    """On what it was measured, and what was not."""
     at, left_out = figures["circumstances"], figures["left_out"]
     commit = f" (commit {at['commit']})" if at.get("commit") else ""
-    busy = f"{at['load_before']:.1f} processes wanted the {at['cores']} cores"
-    yield f"Taken on {at['date']}{commit}; in the minute before, {busy}."
+    yield f"Measured on {at['cores']} cores{commit}. The load average before the run was {at['load_before']:.1f}."
     if left_out:
-        yield f"Left out: {'; '.join(left_out)}."
+        yield f"Skipped: {'; '.join(left_out)}."
 
 
 def main():
