@@ -2,7 +2,7 @@
 //!
 //! A client reads a file, hashes it and sends it through a chain of receivers. Each receiver forwards a frame, hashes
 //! it and queues it for a thread that writes and syncs one preallocated block file. Only the kernel and BLAKE3's
-//! assembly code touch the data, so an unoptimised build gives the same figures.
+//! assembly code touch the data, so the build profile hardly affects the figures.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
