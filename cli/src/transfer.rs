@@ -4,6 +4,7 @@
 //! large one takes half of them, since it has several blocks in flight by itself.
 
 pub(crate) mod destination;
+pub(crate) mod growth;
 pub(crate) mod preserve;
 pub(crate) mod resume;
 pub(crate) mod shortfalls;

@@ -110,7 +110,7 @@ pub use read::reader::{BadReplica, FileReader, Verification};
 pub use resume::{Resume, is_partial, local_digest};
 pub use write::append::AppendOptions;
 pub use write::create::{CreateOptions, WriteOptions};
-pub use write::put::PutOptions;
+pub use write::put::{PutOptions, SourcePrefix};
 pub use write::writer::{FileWriter, WriteReport};
 
 /// Told how many more bytes of a transfer are done, from any thread; must return quickly.

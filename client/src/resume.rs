@@ -128,10 +128,14 @@ pub(crate) async fn has_same_content(
 /// # Errors
 /// If it cannot be read, or becomes shorter meanwhile.
 pub async fn local_digest(path: &Path) -> Result<FileDigest, ClientError> {
-    let local = Arc::new(LocalFile::open(path.to_owned())?);
+    digest_of(&Arc::new(LocalFile::open(path.to_owned())?)).await
+}
+
+/// The digest of as many bytes of `local` as it had when it was opened.
+pub(crate) async fn digest_of(local: &Arc<LocalFile>) -> Result<FileDigest, ClientError> {
     let pieces = (0..local.bytes()).step_by(PIECE_BYTES);
     let digest = |offset: u64| {
-        let local = Arc::clone(&local);
+        let local = Arc::clone(local);
         let length = (local.bytes() - offset).min(PIECE_BYTES as u64);
         run_blocking(move || block_digest(&local, offset, length))
     };

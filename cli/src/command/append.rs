@@ -2,9 +2,10 @@
 
 use std::fmt;
 use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use doldam_client::{Client, FileWriter, WriteReport};
+use doldam_client::{Client, FileWriter, SourcePrefix, WriteReport};
 use doldam_proto::path::FsPath;
 use serde::Serialize;
 
@@ -16,6 +17,7 @@ use crate::output::raw_stdin;
 use crate::output::size::{human_bytes, human_rate, human_seconds};
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
+use crate::transfer::growth;
 use crate::transfer::streaming::{self, StreamFailure};
 use crate::tree::local_tree::{self, LocalKind};
 
@@ -23,6 +25,8 @@ use crate::tree::local_tree::{self, LocalKind};
 ///
 /// The append is atomic: readers see the old content until all sources are stored. The existing content is neither read
 /// nor sent again.
+///
+/// If a local file grows while it is read, the bytes that existed at the start are appended, with a warning.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -88,9 +92,12 @@ pub(crate) async fn run(session: &mut Session, args: AppendArgs) -> CommandResul
     session.progress.start("append");
     session.progress.expect_file(bytes.unwrap_or(0));
     let progress = session.progress.start_file(target.as_str(), bytes);
-    let report = append(&client, &args.sources, &target, &progress.advance()).await?;
+    let (report, prefixes) = append(&client, &args.sources, &target, &progress.advance()).await?;
     progress.done();
     session.progress.finish();
+    for (source, prefix) in prefixes {
+        growth::warn(&session.messages, source, prefix);
+    }
     let record = AppendedRecord {
         path: target.to_string(),
         appended_bytes: report.bytes,
@@ -139,22 +146,27 @@ fn is_stdin(source: &Path) -> bool {
     source.as_os_str() == "-"
 }
 
-async fn append(
+/// Also returns how much was appended of each regular file.
+async fn append<'a>(
     client: &Client,
-    sources: &[PathBuf],
+    sources: &'a [PathBuf],
     target: &FsPath,
     advance: &Advance,
-) -> Result<WriteReport, CommandError> {
-    let opened = client.append(target).open().await;
-    let mut writer = opened.map_err(CommandError::cluster("append to", target))?;
+) -> Result<(WriteReport, Vec<(&'a Path, SourcePrefix)>), CommandError> {
+    let failed = || CommandError::cluster("append to", target);
+    let mut writer = client.append(target).open().await.map_err(failed())?;
+    let mut prefixes = Vec::new();
     for source in sources {
-        if let Err(error) = append_one(&mut writer, source, target, advance).await {
-            // If the namenode cannot be told, the lease runs out with the same end; the cause matters more.
-            drop(writer.abandon().await);
-            return Err(error);
+        match append_one(&mut writer, source, target, advance).await {
+            Ok(prefix) => prefixes.extend(prefix.map(|prefix| (source.as_path(), prefix))),
+            Err(error) => {
+                // If this fails too, the lease expires with the same result.
+                drop(writer.abandon().await);
+                return Err(error);
+            }
         }
     }
-    writer.close().await.map_err(CommandError::cluster("append to", target))
+    Ok((writer.close().await.map_err(failed())?, prefixes))
 }
 
 async fn append_one(
@@ -162,13 +174,29 @@ async fn append_one(
     source: &Path,
     target: &FsPath,
     advance: &Advance,
-) -> Result<(), CommandError> {
+) -> Result<Option<SourcePrefix>, CommandError> {
+    let failed = || CommandError::cluster("append to", target);
     let opened = if is_stdin(source) { raw_stdin() } else { open(source).await };
     let file = opened.map_err(CommandError::local("read", source))?;
-    streaming::feed(file, writer, advance).await.map_err(|failure| match failure {
-        StreamFailure::Local(error) => CommandError::local("read", source)(error),
-        StreamFailure::Cluster(error) => CommandError::cluster("append to", target)(error),
-    })
+    if !is_stdin(source) && has_true_size(&file) {
+        return writer
+            .write_prefix(source, Some(advance.clone()))
+            .await
+            .map(Some)
+            .map_err(failed());
+    }
+    match streaming::feed(file, writer, advance).await {
+        Ok(()) => Ok(None),
+        Err(StreamFailure::Local(error)) => Err(CommandError::local("read", source)(error)),
+        Err(StreamFailure::Cluster(error)) => Err(failed()(error)),
+    }
+}
+
+/// Whether `file` is a regular file with a byte where its size says that it ends. Files in /proc and /sys are not.
+fn has_true_size(file: &File) -> bool {
+    let metadata = file.metadata().ok().filter(std::fs::Metadata::is_file);
+    let last = metadata.and_then(|metadata| metadata.len().checked_sub(1));
+    last.is_some_and(|last| file.read_exact_at(&mut [0], last).is_ok())
 }
 
 /// Opens a file; if it is a pipe that waits for its other end, so not on this thread.

@@ -13,6 +13,7 @@ use serde::Serialize;
 use crate::args::{ParallelArgs, RecursiveFlag, WriteArgs, parse_remote};
 use crate::config::Settings;
 use crate::error::{CommandError, CommandResult};
+use crate::output::messages::Messages;
 use crate::output::progress::Progress;
 use crate::output::raw_stdin;
 use crate::output::size::{human_bytes, human_rate, human_seconds};
@@ -23,7 +24,7 @@ use crate::transfer::preserve::{self, PreservedAttributes};
 use crate::transfer::resume::{self, LeaseWait, earlier_copy};
 use crate::transfer::shortfalls::Shortfalls;
 use crate::transfer::streaming::{self, StreamFailure};
-use crate::transfer::{self, SLOTS_DEFAULT};
+use crate::transfer::{self, SLOTS_DEFAULT, growth};
 use crate::tree::local_tree::{self, FoundPaths, LocalKind};
 use crate::tree::sources::Outcomes;
 use tree::{PutJob, Tree};
@@ -32,6 +33,8 @@ use tree::{PutJob, Tree};
 ///
 /// Each file appears atomically, even when it replaces another. As with `cp`, if REMOTE is an existing directory, the
 /// sources are copied into it. Symbolic links are followed.
+///
+/// If a file grows during the upload, the bytes that existed at the start are stored, with a warning.
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 #[command(after_help = "\
@@ -168,6 +171,7 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
         resumes: args.resume,
         lease_wait: LeaseWait::new(&session.messages, &session.seams),
         progress: session.progress.clone(),
+        messages: session.messages.clone(),
         clock: session.seams.clone(),
     };
     let count = outcomes.count_sources(&args.sources, &first);
@@ -322,6 +326,7 @@ struct Store {
     resumes: bool,
     lease_wait: LeaseWait,
     progress: Progress,
+    messages: Messages,
     clock: doldam_runtime::Seams,
 }
 
@@ -337,10 +342,12 @@ impl Store {
         options.create.permissions = kept.map(|kept| preserve::writable(kept.permissions));
         let report = if let LocalKind::File(bytes) = job.kind {
             options.resume = resume::choose(self.resumes, bytes);
-            let put = || self.client.put_file(&job.source, &job.target, options.clone());
+            let put = || self.client.put_prefix(&job.source, &job.target, options.clone());
             let stored =
                 if self.resumes { self.lease_wait.outlast(put).await } else { put().await };
-            stored.map_err(CommandError::cluster("store", &job.target))?
+            let (report, prefix) = stored.map_err(CommandError::cluster("store", &job.target))?;
+            growth::warn(&self.messages, &job.source, prefix);
+            report
         } else {
             self.stream(&job, &options).await?
         };

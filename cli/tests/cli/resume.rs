@@ -195,3 +195,23 @@ fn a_directory_is_never_taken_for_a_part_of_a_file() {
     cluster.run(&["put", "t/*", "/matched"]).ok();
     assert_eq!(cluster.content("/matched/b"), b"1");
 }
+
+#[test]
+fn an_identical_target_is_replaced_if_its_durability_differs() {
+    let cluster = cluster();
+    cluster.home().write("a", "content");
+    cluster.run(&["put", "--durability", "memory", "a", "/a"]).ok();
+    let stored = cluster.run(&["--json", "put", "-f", "--resume", "a", "/a"]).ok().json();
+    assert_eq!(stored[0]["durability"], "all");
+}
+
+#[test]
+fn a_partial_file_is_used_with_the_block_size_of_the_directory() {
+    let cluster = Wired::start(home());
+    cluster.home.write("big", noise(1, 8 * MIB));
+    cluster.run(&["mkdir", "/d"]).ok();
+    cluster.run(&["defaults", "set", "/d", "--block-size", "1MiB"]).ok();
+    let put = ["put", "--resume", "--parallel", "1", "big", "/d/big"];
+    begin_and_kill(&cluster, &put, || is_there(&cluster, "/d/.big.doldam-part"));
+    assert!(!is_there(&cluster, "/d/big"));
+}

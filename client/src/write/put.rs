@@ -1,5 +1,6 @@
 //! `put_file`: stores a local file.
 
+mod prefix;
 mod resumed;
 
 use std::fmt;
@@ -19,6 +20,7 @@ use crate::write::create::{WriteOptions, check_options};
 use crate::write::driver::{BlockProvider, OpenWrite, WriteDriver};
 use crate::write::source::{BlockSource, LocalFile};
 use crate::write::writer::WriteReport;
+pub use prefix::SourcePrefix;
 
 /// How a local file is stored.
 #[derive(Clone)]
@@ -44,6 +46,13 @@ impl Default for PutOptions {
             resume: Resume::default(),
             progress: None,
         }
+    }
+}
+
+impl PutOptions {
+    fn check(&self) -> Result<(), ClientError> {
+        check_parallel(self.parallel)?;
+        check_options(&self.create)
     }
 }
 
@@ -73,9 +82,16 @@ pub(crate) async fn put_file(
     target: FsPath,
     options: PutOptions,
 ) -> Result<WriteReport, ClientError> {
-    check_parallel(options.parallel)?;
-    check_options(&options.create)?;
-    let file = Arc::new(LocalFile::open(source.to_owned())?);
+    options.check()?;
+    put_opened(inner, Arc::new(LocalFile::open(source.to_owned())?), target, options).await
+}
+
+async fn put_opened(
+    inner: &Arc<Inner>,
+    file: Arc<LocalFile>,
+    target: FsPath,
+    options: PutOptions,
+) -> Result<WriteReport, ClientError> {
     let is_plain = !options.create.shared && options.create.replaces.is_none();
     if options.resume != Resume::Never && is_plain {
         return resumed::put(inner, file, target, options).await;
@@ -83,7 +99,7 @@ pub(crate) async fn put_file(
     put_at_once(inner, file, target, options).await
 }
 
-/// Stores a file whole or not at all.
+/// Writes the target directly, without a partial file.
 async fn put_at_once(
     inner: &Arc<Inner>,
     file: Arc<LocalFile>,
@@ -93,7 +109,12 @@ async fn put_at_once(
     let allocate_first = file.bytes() > 0;
     let created = OpenWrite::create(inner, target, &options.create, allocate_first);
     let (write, first) = created.await?;
-    let supply = FileBlockProvider { file, block_bytes: write.block_bytes.get(), kept: None };
+    let supply = FileBlockProvider {
+        file,
+        block_bytes: write.block_bytes.get(),
+        kept: None,
+        is_partial: false,
+    };
     send(write, WriteStart::New { first }, supply, options).await
 }
 
@@ -114,6 +135,8 @@ struct FileBlockProvider {
     block_bytes: u64,
     /// If the cluster is to keep what is finished, whatever happens: how far it has come.
     kept: Option<Kept>,
+    /// Whether the blocks go to a partial file. The source is then verified later, before that file is renamed.
+    is_partial: bool,
 }
 
 /// What the namenode is to know of a put that may break off. It keeps the finished blocks that it knows of once a part
@@ -174,6 +197,7 @@ impl Kept {
 
 impl BlockProvider for FileBlockProvider {
     fn poll_events(&self) -> Result<Vec<WriteEvent>, ClientError> {
+        self.check()?;
         let length = self.file.bytes();
         let blocks = length.div_ceil(self.block_bytes) as u32;
         let mut events = vec![WriteEvent::Available { started: blocks, whole: blocks, filled: 0 }];
@@ -212,7 +236,7 @@ impl BlockProvider for FileBlockProvider {
     }
 
     fn check(&self) -> Result<(), ClientError> {
-        self.file.check_unchanged()
+        if self.is_partial { Ok(()) } else { self.file.check_unchanged() }
     }
 }
 

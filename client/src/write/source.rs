@@ -8,8 +8,10 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use doldam_proto::digest::FileDigest;
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 
 use crate::error::ClientError;
@@ -114,6 +116,13 @@ impl BlockSource {
     }
 }
 
+/// Whether a local file may become longer while it is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Growth {
+    Refused,
+    Allowed,
+}
+
 /// A local file that is being stored.
 #[derive(Debug)]
 pub(crate) struct LocalFile {
@@ -121,6 +130,9 @@ pub(crate) struct LocalFile {
     file: File,
     bytes: u64,
     modified: Option<std::time::SystemTime>,
+    growth: Growth,
+    /// Whether [`verify`](Self::verify) has been called.
+    is_verified: AtomicBool,
 }
 
 impl LocalFile {
@@ -149,7 +161,21 @@ impl LocalFile {
             let why = "it has content but a size of 0, so its bytes can only be streamed";
             return Err(failed(io::Error::new(io::ErrorKind::InvalidInput, why)));
         }
-        Ok(Self { path, file, bytes, modified })
+        Ok(Self { path, file, bytes, modified, growth: Growth::Refused, is_verified: false.into() })
+    }
+
+    pub(crate) fn with_growth(self, growth: Growth) -> Self {
+        Self { growth, ..self }
+    }
+
+    /// How much longer it is now than when it was opened.
+    pub(crate) fn appended_bytes(&self) -> u64 {
+        self.file.metadata().map_or(0, |now| now.len().saturating_sub(self.bytes))
+    }
+
+    /// Whether it has grown, and its first bytes have not yet been compared with those that were sent.
+    pub(crate) fn has_unverified_growth(&self) -> bool {
+        !self.is_verified.load(Ordering::Relaxed) && self.appended_bytes() > 0
     }
 
     /// Its size when it was opened.
@@ -161,7 +187,7 @@ impl LocalFile {
     pub(crate) fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), ClientError> {
         self.file.read_exact_at(buffer, offset).map_err(|source| {
             if source.kind() == io::ErrorKind::UnexpectedEof {
-                let what = format!("it had {} bytes and is shorter now", self.bytes);
+                let what = format!("its size was {} bytes, but fewer can be read", self.bytes);
                 return ClientError::SourceChanged { path: self.path.clone(), what };
             }
             ClientError::Local { action: "read", path: self.path.clone(), source }
@@ -176,11 +202,33 @@ impl LocalFile {
         })?;
         let changed = |what| Err(ClientError::SourceChanged { path: self.path.clone(), what });
         if metadata.len() != self.bytes {
-            return changed(format!("it had {} bytes and has {} now", self.bytes, metadata.len()));
+            return changed(format!(
+                "its size changed from {} to {} bytes",
+                self.bytes,
+                metadata.len()
+            ));
         }
         if metadata.modified().ok() != self.modified {
-            return changed("its time of change is another now".to_owned());
+            return changed("it was modified in place".to_owned());
         }
         Ok(())
+    }
+
+    /// Fails if the file has changed since it was opened, unless it may grow and its first bytes still have the digest
+    /// of what was `sent`.
+    pub(crate) async fn verify(
+        self: &Arc<Self>,
+        sent: Option<FileDigest>,
+    ) -> Result<(), ClientError> {
+        self.is_verified.store(true, Ordering::Relaxed);
+        let Err(changed) = self.check_unchanged() else { return Ok(()) };
+        if self.growth == Growth::Refused || self.appended_bytes() == 0 {
+            return Err(changed);
+        }
+        if Some(crate::resume::digest_of(self).await?) == sent {
+            return Ok(());
+        }
+        let what = format!("it grew, and its first {} bytes were modified too", self.bytes);
+        Err(ClientError::SourceChanged { path: self.path.clone(), what })
     }
 }

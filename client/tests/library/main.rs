@@ -6,6 +6,7 @@
 mod admin;
 mod append;
 mod fakes;
+mod growing;
 mod hedged_reads;
 mod listing;
 mod metadata;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
+use doldam_proto::limits::BLOCK_BYTES_MIN;
 use doldam_proto::path::FsPath;
 use futures::StreamExt;
 
@@ -16,6 +17,7 @@ use super::{FileBlockProvider, Kept, PutOptions, put_at_once, send};
 use crate::client::Inner;
 use crate::engine::write_pipeline::WriteStart;
 use crate::error::ClientError;
+use crate::metadata::Attributes;
 use crate::read::open_file::OpenFile;
 use crate::resume::{Resume, common_blocks, has_same_content, partial_name};
 use crate::write::create::WriteOptions;
@@ -31,19 +33,27 @@ pub(super) async fn put(
 ) -> Result<WriteReport, ClientError> {
     if options.resume == Resume::Now
         && let Some(status) = same_at_target(inner, &file, &target).await?
+        && (!options.create.overwrite || has_settings(&status, &options.create))
     {
+        file.verify(status.digest).await?;
         return Ok(nothing_sent(status, &file, &options));
     }
-    let block_bytes = options.create.block_bytes.unwrap_or(inner.hello.default_block_bytes);
-    let has_parts = file.bytes() > block_bytes;
-    let partial = has_parts.then(|| partial_path(&target)).flatten();
+    let may_have_parts = file.bytes() > options.create.block_bytes.unwrap_or(BLOCK_BYTES_MIN);
+    let partial = may_have_parts.then(|| partial_path(&target)).flatten();
     let Some(partial) = partial else { return put_at_once(inner, file, target, options).await };
     // Keeps the target for this write, as any other does, and is refused now for what is wrong with it. A rename would
     // tell late, and asks for less: not whether the file that it replaces may be written.
     let (reserved, _) = OpenWrite::create(inner, target.clone(), &options.create, false).await?;
+    // A directory can set the block size, so it is known only now.
+    let block_bytes = reserved.block_bytes.get();
+    if file.bytes() <= block_bytes {
+        let supply = FileBlockProvider { file, block_bytes, kept: None, is_partial: false };
+        return send(reserved, WriteStart::New { first: None }, supply, options).await;
+    }
     let replace = options.create.overwrite;
-    let stored = put_beside(inner, file, (&partial, &target), options).await;
+    let stored = put_beside(inner, Arc::clone(&file), (&partial, &target), options).await;
     let report = stored.map_err(|error| as_of_target(error, &partial, &target))?;
+    file.verify(report.status.digest).await?;
     inner.metadata.rename(&partial, &target, replace).await?;
     if let Err(error) = reserved.abandon().await {
         tracing::debug!(%target, %error, "a path stays reserved until the lease ends");
@@ -103,12 +113,18 @@ async fn put_beside(
         Some(left) if !replaced.is_empty() && is_wider(inner, &left.status, target).await? => None,
         left => left,
     };
-    let Some(Left { status, proven }) = left else {
+    let Some(Left { mut status, proven }) = left else {
         let create = WriteOptions { overwrite: true, ..options.create.clone() };
         let (write, first) =
             OpenWrite::create_replacing(inner, partial.clone(), (&create, replaced), true).await?;
         return go_on(write, WriteStart::New { first }, 0, file, options).await;
     };
+    if let Some(wanted) = options.create.permissions.filter(|wanted| *wanted != status.permissions)
+    {
+        let attributes = Attributes { permissions: Some(wanted), ..Attributes::default() };
+        inner.metadata.set_attributes(partial, attributes).await?;
+        status.permissions = wanted;
+    }
     if proven == file.bytes() && proven == status.length {
         return Ok(nothing_sent(status, &file, &options));
     }
@@ -148,8 +164,15 @@ async fn go_on(
 ) -> Result<WriteReport, ClientError> {
     let block_bytes = write.block_bytes.get();
     let kept = Kept::behind(length, file.bytes(), block_bytes);
-    let supply = FileBlockProvider { file, block_bytes, kept };
+    let supply = FileBlockProvider { file, block_bytes, kept, is_partial: true };
     send(write, start, supply, options).await
+}
+
+/// Whether an existing file has the block size, replication and durability that the writer requests.
+fn has_settings(status: &FileStatus, wanted: &WriteOptions) -> bool {
+    wanted.block_bytes.is_none_or(|bytes| bytes == status.block_bytes)
+        && wanted.replication.is_none_or(|replicas| replicas == status.replication)
+        && status.durability == Some(wanted.durability)
 }
 
 /// What an earlier put left.
@@ -178,10 +201,7 @@ async fn left_over(
         there = OpenFile::open(inner, partial.clone()).await?;
     }
     let status = there.status.clone();
-    let is_as_wanted = wanted.block_bytes.is_none_or(|bytes| bytes == status.block_bytes)
-        && wanted.replication.is_none_or(|replicas| replicas == status.replication)
-        && status.durability == Some(wanted.durability);
-    if !is_as_wanted {
+    if !has_settings(&status, wanted) {
         return Ok(None);
     }
     let mut blocks = std::pin::pin!(common_blocks(&there, file));
