@@ -4,6 +4,8 @@
 //! or more lines; with `--json` it is one JSON object on one line, whose fields are those of the
 //! struct, never renamed and never removed within a major version. Lists are one object per line,
 //! so that a directory of a million entries is neither held in memory nor waited for.
+//!
+//! On a terminal, unprintable characters are escaped. Pipes and files get the exact names.
 
 pub(crate) mod entry;
 pub(crate) mod messages;
@@ -19,12 +21,17 @@ use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::fd::AsFd;
 
+use doldam_runtime::printable::{escape, escape_except, escape_json};
 use serde::Serialize;
 
 use crate::error::CommandError;
 
 /// Bytes gathered before a write.
 const BUFFER_BYTES: usize = 64 * 1024;
+
+/// The only terminal sequences that a record may contain.
+const DIRECTORY_COLOR: &str = "\u{1b}[1;34m";
+const NO_COLOR: &str = "\u{1b}[0m";
 
 /// How results are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,8 +46,8 @@ pub(crate) enum Format {
 pub(crate) struct Output {
     writer: Box<dyn Write + Send>,
     format: Format,
-    /// Each record leaves at once: someone is watching.
-    flush_each: bool,
+    /// On a terminal, each record is escaped and flushed immediately.
+    is_terminal: bool,
     /// That nobody reads on is no failure.
     outlives_reader: bool,
 }
@@ -51,11 +58,11 @@ impl Output {
     /// # Errors
     /// If it is closed.
     pub(crate) fn standard(format: Format) -> io::Result<Self> {
-        let flush_each = io::stdout().is_terminal();
+        let is_terminal = io::stdout().is_terminal();
         Ok(Self {
             writer: Box::new(BufWriter::with_capacity(BUFFER_BYTES, raw_stdout()?)),
             format,
-            flush_each,
+            is_terminal,
             outlives_reader: false,
         })
     }
@@ -84,9 +91,27 @@ impl Output {
             Format::Json => {
                 let line = serde_json::to_string(record)
                     .map_err(|error| CommandError::Output(io::Error::other(error)))?;
-                self.text(&line)
+                self.write_line(&if self.is_terminal {
+                    escape_json(&line)
+                } else {
+                    line.as_str().into()
+                })
             }
         }
+    }
+
+    /// Like [`record`](Self::record), for one line with a local name in it, which may contain any control character.
+    ///
+    /// # Errors
+    /// If standard output cannot be written.
+    pub(crate) fn line<R: Serialize + fmt::Display>(
+        &mut self,
+        record: &R,
+    ) -> Result<(), CommandError> {
+        if self.is_terminal && !self.is_json() {
+            return self.write_line(&escape(&record.to_string()));
+        }
+        self.record(record)
     }
 
     /// Prints a line whatever the format.
@@ -94,17 +119,26 @@ impl Output {
     /// # Errors
     /// If standard output does not take it.
     pub(crate) fn text<T: fmt::Display + ?Sized>(&mut self, line: &T) -> Result<(), CommandError> {
-        let written = writeln!(self.writer, "{line}");
-        self.check(written)?;
-        if self.flush_each { self.flush() } else { Ok(()) }
+        if self.is_terminal {
+            return self.write_line(&escape_colored(&line.to_string()));
+        }
+        self.write_line(line)
     }
 
-    /// Prints bytes as they are.
+    fn write_line<T: fmt::Display + ?Sized>(&mut self, line: &T) -> Result<(), CommandError> {
+        let written = writeln!(self.writer, "{line}");
+        self.check(written)?;
+        if self.is_terminal { self.flush() } else { Ok(()) }
+    }
+
+    /// Prints bytes that may control the terminal, such as a screen of `top`. Only non-ASCII characters are escaped.
     ///
     /// # Errors
     /// If standard output does not take them.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
-        let written = self.writer.write_all(bytes);
+        let text = self.is_terminal.then(|| std::str::from_utf8(bytes).ok()).flatten();
+        let escaped = text.map(|text| escape_except(text, |character| character.is_ascii()));
+        let written = self.writer.write_all(escaped.as_deref().map_or(bytes, str::as_bytes));
         self.check(written)
     }
 
@@ -123,6 +157,17 @@ impl Output {
             checked => checked,
         }
     }
+}
+
+/// Escapes everything unprintable in `text`, except line breaks, tabs and the colour of directories.
+fn escape_colored(text: &str) -> String {
+    let escape_part = |part: &str| {
+        let plain = part
+            .split(NO_COLOR)
+            .map(|text| escape_except(text, |character| matches!(character, '\n' | '\t')));
+        plain.collect::<Vec<_>>().join(NO_COLOR)
+    };
+    text.split(DIRECTORY_COLOR).map(escape_part).collect::<Vec<_>>().join(DIRECTORY_COLOR)
 }
 
 /// Standard output without the line buffer that the standard library puts before it.
@@ -156,7 +201,7 @@ pub(crate) mod testing {
         /// An output that keeps what is printed to it.
         pub(crate) fn output(&self, format: Format) -> Output {
             let writer = Box::new(self.clone());
-            Output { writer, format, flush_each: true, outlives_reader: false }
+            Output { writer, format, is_terminal: true, outlives_reader: false }
         }
 
         /// All of it.

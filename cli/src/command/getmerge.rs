@@ -126,7 +126,7 @@ pub(crate) async fn run(session: &mut Session, args: GetmergeArgs) -> CommandRes
     session.progress.finish();
     if session.output.is_json() || !session.global.quiet {
         let target = args.target.display().to_string();
-        session.output.record(&MergedRecord { target, files, bytes })?;
+        session.output.line(&MergedRecord { target, files, bytes })?;
     }
     Ok(ExitCode::Done)
 }

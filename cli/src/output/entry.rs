@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::output::size::human_bytes;
 use crate::output::time::utc;
+use crate::output::{DIRECTORY_COLOR, NO_COLOR};
 use crate::tree::remote_tree::RemoteEntry;
 
 /// A file or directory, in the stable format of `--json`.
@@ -158,7 +159,7 @@ impl fmt::Display for EntryRecord {
         let name = self.style.name.as_deref().unwrap_or(&self.path);
         let slash = if self.is_dir() && !name.ends_with('/') { "/" } else { "" };
         if self.style.color && self.is_dir() {
-            write!(formatter, "\u{1b}[1;34m{name}\u{1b}[0m{slash}")?;
+            write!(formatter, "{DIRECTORY_COLOR}{name}{NO_COLOR}{slash}")?;
         } else {
             write!(formatter, "{name}{slash}")?;
         }

@@ -1,9 +1,10 @@
-//! Standard error: errors with their next step, warnings, summaries.
+//! Standard error: errors with their next step, warnings, summaries. Unprintable characters are escaped.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use doldam_runtime::printable::{escape, escape_except, escape_json};
 use doldam_runtime::telemetry::LossyWriter;
 use serde::Serialize;
 
@@ -65,8 +66,8 @@ impl Messages {
         let command = self.prefix();
         self.line(&format!(
             "{red}{command}:{plain} {}\n{cyan}help:{plain} {}",
-            error.one_line(),
-            error.next_step()
+            escape(&error.one_line()),
+            escape(&error.next_step_in(self.command))
         ));
     }
 
@@ -83,7 +84,7 @@ impl Messages {
             self.json_line(&ErrorRecord::new(self.command, error));
         } else if count <= FAILURES_SHOWN_MAX {
             let (red, _, plain) = self.colors();
-            self.line(&format!("{red}{}:{plain} {}", self.prefix(), error.one_line()));
+            self.line(&format!("{red}{}:{plain} {}", self.prefix(), escape(&error.one_line())));
         } else if count == FAILURES_SHOWN_MAX + 1 {
             self.line(&format!("{}: further failures are counted, not shown", self.prefix()));
         }
@@ -94,20 +95,20 @@ impl Messages {
         if self.json {
             self.json_line(&WarningRecord { command: self.command, warning: text });
         } else {
-            self.line(&format!("{}: warning: {text}", self.prefix()));
+            self.line(&format!("{}: warning: {}", self.prefix(), escape(text)));
         }
     }
 
     /// Says something nice to know: not with `--quiet`, not with `--json`.
     pub(crate) fn note(&self, text: &str) {
         if !self.quiet && !self.json {
-            self.line(text);
+            self.line(&escape_except(text, |character| character == '\n'));
         }
     }
 
     fn json_line(&self, record: &impl Serialize) {
         match serde_json::to_string(record) {
-            Ok(line) => self.line(&line),
+            Ok(line) => self.line(&escape_json(&line)),
             Err(error) => self.line(&format!("{}: {error}", self.prefix())),
         }
     }

@@ -97,7 +97,9 @@ impl Progress {
         let large = bytes.is_none_or(|bytes| bytes >= OWN_BAR_BYTES_MIN);
         let bar = (self.draws && several && large).then(|| {
             let bar = ProgressBar::new(bytes.unwrap_or(0));
-            let bar = bar.with_style(style()).with_message(shortened(name));
+            let bar = bar
+                .with_style(style())
+                .with_message(shortened(&doldam_runtime::printable::escape(name)));
             self.bars.insert(0, bar)
         });
         FileProgress { progress: self.clone(), bar, grows: bytes.is_none() }

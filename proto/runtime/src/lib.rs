@@ -25,6 +25,7 @@ pub mod leader;
 pub mod net;
 pub mod planted;
 pub mod pool;
+pub mod printable;
 pub mod random;
 pub mod recent;
 pub mod replacement;

@@ -8,6 +8,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::time::SystemTime;
 
 use super::LossyWriter;
+use crate::printable::EscapedLog;
 
 /// Variable that overrides the level: a level, or directives such as `info,doldam_datanode=debug`.
 pub const LOG_VARIABLE: &str = "DOLDAM_LOG";
@@ -127,8 +128,8 @@ pub fn init_logging_with_traces(
 }
 
 /// The subscriber must never see a write error: it reports one with `eprintln!`, which panics if that fails too.
-fn stderr() -> LossyWriter<io::Stderr> {
-    LossyWriter::new(io::stderr())
+fn stderr() -> EscapedLog<LossyWriter<io::Stderr>> {
+    EscapedLog(LossyWriter::new(io::stderr()))
 }
 
 fn parse_filter(filter: &str) -> Result<EnvFilter, LogError> {
