@@ -1,6 +1,8 @@
 //! `sync`: makes a directory like another one, of which one is in the cluster.
 
 mod change;
+mod copier;
+mod directories;
 mod endpoints;
 mod filter;
 mod local_side;
@@ -15,13 +17,16 @@ use doldam_client::FsPath;
 
 use crate::args::{ParallelArgs, WriteArgs, parse_local};
 use crate::error::{CommandError, CommandResult};
+use crate::output::messages::Messages;
 use crate::output::size::{counted, grouped, human_bytes};
 use crate::output::summary::Summary;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
-use crate::transfer::{self, SLOTS_DEFAULT};
+use crate::transfer::{self, SLOTS_DEFAULT, preserve};
 use crate::tree::sources::Outcomes;
-use change::{Action, ChangeRecord};
+use change::{Action, ChangeRecord, Step};
+use copier::{Copier, Roots};
+use directories::Directories;
 use endpoints::{Ends, Towards};
 use filter::Filter;
 use plan::Plan;
@@ -38,6 +43,7 @@ Examples:
   doldam sync photos :/archive/photos                  to the cluster
   doldam sync :/archive/photos photos                  from the cluster
   doldam sync --delete --dry-run site :/www            preview copies and deletions
+  doldam sync --preserve scripts :/scripts             with permissions
   doldam sync --exclude '*.tmp' --exclude target . :/backup
   doldam sync --exclude '*' --include '*.gz' :/logs .  only *.gz files")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
@@ -64,6 +70,13 @@ pub(crate) struct SyncArgs {
     /// With --delete, delete permanently instead of moving to the trash.
     #[arg(long, alias = "skipTrash", requires = "delete")]
     skip_trash: bool,
+
+    /// Preserve the permissions of files and directories, and the modification times of directories.
+    ///
+    /// Permissions are also updated on files whose content is up to date. Owners, groups and access times are not
+    /// preserved.
+    #[arg(long)]
+    preserve: bool,
 
     /// Show what would be done, without changing anything.
     #[arg(long, short = 'n')]
@@ -93,7 +106,20 @@ struct Counts {
     deletions_skipped: AtomicU64,
 }
 
-/// Does it.
+impl Counts {
+    fn warn(&self, messages: &Messages) {
+        let skipped = self.deletions_skipped.load(Ordering::Relaxed);
+        if skipped > 0 {
+            messages.warn(&format!(
+            "--delete stopped because a part of the source could not be read, and kept {} that may exist only in \
+             the target; fix or --exclude the unreadable paths, and run it again",
+            counted(skipped, "entry", "entries")
+        ));
+        }
+    }
+}
+
+/// Runs the command.
 ///
 /// # Errors
 /// If nothing could even be tried; what fails of several files is counted instead.
@@ -110,6 +136,9 @@ pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult 
     let mut settings = settings.with_write(&args.write).with_parallel(&args.parallel);
     settings.trash &= !args.skip_trash;
     let client = session.connect().await?;
+    let roots =
+        Roots { client: client.clone(), local: local.clone(), remote: remote.clone(), towards };
+    let copier = Copier::new(session, &settings, roots.clone(), &args);
     let ends = Ends::new(session, &settings, client, local, remote, towards);
     let (source, target) = ends.sides(args.dry_run).await?;
     let counts = Arc::new(Counts::default());
@@ -117,24 +146,38 @@ pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult 
     if !args.dry_run {
         session.output.outlive_reader();
     }
-    let plan = Plan::new(ends.clone(), merge::Merge::new(source, target, filter), &args, &counts);
+    let (stack, filling) = preserve::way();
+    let mut open =
+        (args.preserve && !args.dry_run).then_some(Directories::new(roots.clone(), stack));
+    if let Some(open) = &mut open {
+        Box::pin(open.enter("")).await?;
+    }
+    let plan = Plan::new(ends, merge::Merge::new(source, target, filter), open, &args, &counts);
     let jobs = plan.into_jobs(session.progress.clone());
     let slots = settings.parallel.unwrap_or(SLOTS_DEFAULT);
     let messages = session.messages.clone();
     let tells = session.output.is_json() || args.dry_run || session.global.verbose > 0;
     let mut totals = Totals::default();
     let output = &mut session.output;
-    let mut tally = Box::pin(transfer::run_all(
+    let transferred = Box::pin(transfer::run_all(
         &messages,
         slots,
         jobs,
-        |job| ends.apply(job, args.dry_run),
+        |Step { change, inside }| {
+            let applied = copier.apply(change);
+            async move {
+                let record = applied.await;
+                drop(inside);
+                record
+            }
+        },
         |record: ChangeRecord| {
             totals.add(&record);
-            if tells && record.action != Action::None { output.record(&record) } else { Ok(()) }
+            if tells && record.action != Action::None { output.line(&record) } else { Ok(()) }
         },
-    ))
-    .await?;
+    ));
+    let finish = async |directory| directories::finish(&roots, directory).await;
+    let mut tally = preserve::finish_beside(transferred, filling, &messages, &finish).await?;
     let up_to_date = counts.up_to_date.load(Ordering::Relaxed);
     if up_to_date > 0 {
         // As if it had been copied now: what fails beside it is not all there is.
@@ -144,14 +187,7 @@ pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult 
     outcomes.add(tally);
     session.progress.finish();
     session.shortfalls.warn(&messages);
-    let skipped = counts.deletions_skipped.load(Ordering::Relaxed);
-    if skipped > 0 {
-        messages.warn(&format!(
-            "--delete stopped because a part of the source could not be read, and kept {} that may exist only in \
-             the target; fix or --exclude the unreadable paths, and run it again",
-            counted(skipped, "entry", "entries")
-        ));
-    }
+    counts.warn(&messages);
     if !session.output.is_json() && !session.global.quiet {
         let up_to_date = totals.up_to_date + up_to_date;
         let (failed, seconds) = (outcomes.tally().failed(), session.seconds_since(start));
@@ -187,6 +223,7 @@ struct Totals {
     copied: u64,
     copied_bytes: u64,
     deleted: u64,
+    modes: u64,
     up_to_date: u64,
 }
 
@@ -198,6 +235,7 @@ impl Totals {
                 self.copied_bytes += record.bytes - record.saved_bytes;
             }
             Action::Delete => self.deleted += 1,
+            Action::Mode => self.modes += 1,
             Action::Time | Action::None => self.up_to_date += 1,
         }
     }
@@ -209,11 +247,13 @@ impl Totals {
         } else {
             Summary { verb: "copied", files, bytes, seconds, failed }.to_string()
         };
-        let deleted = match self.deleted {
+        let also = |count, what: &str| match count {
             0 => String::new(),
-            count => format!(", {} deleted", grouped(count)),
+            _ => format!(", {} {}{what}", grouped(count), if dry_run { "would be " } else { "" }),
         };
-        format!("{done}; {} up to date{deleted}", grouped(up_to_date))
+        let (modes, deleted) =
+            (also(self.modes, "given new permissions"), also(self.deleted, "deleted"));
+        format!("{done}; {} up to date{modes}{deleted}", grouped(up_to_date))
     }
 }
 
@@ -244,7 +284,7 @@ mod tests {
             "copied 1 file, 1.9 MiB in 0.5 s (4.0 MB/s), 1 file failed; 1,001 up to date"
         );
         totals.add(&record(Action::Delete, 0));
-        let told = "would copy 1 file, 1.9 MiB; 1 up to date, 1 deleted";
+        let told = "would copy 1 file, 1.9 MiB; 1 up to date, 1 would be deleted";
         assert_eq!(totals.tell(true, 1, 0.5, 0), told);
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct PreservedAttributes {
     /// Who may do what with it.
     pub(crate) permissions: Permissions,
     /// Last change, in milliseconds since the Unix epoch.
-    modified_ms: u64,
+    pub(crate) modified_ms: u64,
 }
 
 impl PreservedAttributes {
@@ -32,13 +32,10 @@ impl PreservedAttributes {
     /// If nothing is, or it may not be looked at.
     pub(crate) fn of_local(path: &Path) -> Result<Self, CommandError> {
         let metadata = fs::metadata(path).map_err(CommandError::local("read", path))?;
-        // The cluster has no other bits, and a sticky file means nothing.
-        let known = if metadata.is_dir() { 0o1777 } else { 0o777 };
-        let permissions = Permissions::new(metadata.permissions().mode() & known);
         let modified = metadata.modified().ok();
         let modified = modified.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         Ok(Self {
-            permissions: permissions.unwrap_or(Permissions::PRIVATE),
+            permissions: portable(metadata.permissions().mode(), metadata.is_dir()),
             modified_ms: modified.map_or(0, |since| since.as_millis() as u64),
         })
     }
@@ -90,6 +87,12 @@ impl From<&FileStatus> for PreservedAttributes {
     fn from(status: &FileStatus) -> Self {
         Self { permissions: status.permissions, modified_ms: status.modified_ms }
     }
+}
+
+/// The bits of `mode` that are preserved. The cluster has no others, and the sticky bit means nothing on a file.
+pub(crate) fn portable(mode: u32, is_dir: bool) -> Permissions {
+    let known = if is_dir { 0o1777 } else { 0o777 };
+    Permissions::new(mode & known).unwrap_or(Permissions::PRIVATE)
 }
 
 /// `permissions`, with which the owner may also write.

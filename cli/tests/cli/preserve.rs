@@ -89,3 +89,55 @@ fn a_tree_keeps_its_permissions_and_times_there_and_back() {
         fs::set_permissions(closed, Permissions::from_mode(0o700)).unwrap();
     }
 }
+
+#[test]
+fn sync_preserves_a_tree_there_and_back_and_follows_changes() {
+    let cluster = Cluster::start();
+    let home = cluster.home();
+    make_tree(home, "t");
+    let mut expected = TREE.map(|(_, permissions, modified_ms)| (permissions, modified_ms));
+    // Not a superuser, so read-only files and directories are enforced.
+    let sync = |options: &[&str], from: &str, to: &str| {
+        let arguments = [&["--user", "ann", "--json", "sync"], options, &[from, to]].concat();
+        let records = cluster.run(&arguments).ok().json();
+        let line = |record: &serde_json::Value| {
+            format!("{} {}", record["action"].as_str().unwrap(), record["path"].as_str().unwrap())
+        };
+        let mut lines: Vec<String> = records.iter().map(line).collect();
+        lines.sort();
+        lines
+    };
+    let there_and_back = |changes: &[&str], expected: &[(u32, u64)]| {
+        for (from, to) in [("t", ":/t"), (":/t", "back")] {
+            assert_eq!(sync(&["--preserve", "--dry-run"], from, to), changes);
+            assert_eq!(sync(&["--preserve"], from, to), changes);
+        }
+        assert_eq!(kept_in(&cluster, "/t"), expected);
+        assert_eq!(kept_here(&home.path("back")), expected);
+    };
+    there_and_back(&["copy closed/read-only", "copy script"], &expected);
+    there_and_back(&[], &expected);
+
+    let chmod = |name: &str, mode| {
+        fs::set_permissions(home.path(name), Permissions::from_mode(mode)).unwrap()
+    };
+    chmod("t/script", 0o600);
+    chmod("t/closed", 0o500);
+    (expected[2].0, expected[1].0) = (0o600, 0o500);
+    assert_eq!(sync(&[], "t", ":/t"), [""; 0], "without --preserve, permissions do not count");
+    there_and_back(&["mode closed", "mode script"], &expected);
+
+    chmod("t/closed/read-only", 0o644);
+    home.write("t/closed/read-only", "new content");
+    chmod("t/closed/read-only", 0o444);
+    expected[0] = kept_here(&home.path("t"))[0];
+    there_and_back(&["copy closed/read-only"], &expected);
+    assert_eq!(fs::read(home.path("back/closed/read-only")).unwrap(), b"new content");
+
+    // An excluded directory is still created for an included file, and must stay private.
+    sync(&["--preserve", "--exclude", "*", "--include", "read-only"], "t", ":/some");
+    assert_eq!(cluster.run(&["stat", "--format", "%a", "/some/closed"]).ok().text().trim(), "500");
+
+    chmod("t/closed", 0o700);
+    chmod("back/closed", 0o700);
+}

@@ -2,11 +2,12 @@
 
 use std::fmt;
 
-use doldam_client::FileDigest;
+use doldam_client::{FileDigest, Permissions};
 use serde::Serialize;
 
 use crate::output::size::human_bytes;
 use crate::transfer::Job;
+use crate::transfer::preserve::DirectoryGuard;
 
 /// What is at a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +27,7 @@ pub(super) struct Entry {
     pub(super) bytes: u64,
     /// Last change, milliseconds since the Unix epoch.
     pub(super) modified_ms: u64,
+    pub(super) permissions: Permissions,
     /// In the cluster the digest is known.
     pub(super) digest: Option<FileDigest>,
 }
@@ -34,22 +36,35 @@ impl Entry {
     pub(super) fn is_dir(&self) -> bool {
         self.kind == Kind::Directory
     }
+
+    /// Whether size and modification time suggest that two files have the same content.
+    pub(super) fn looks_like(&self, other: &Self) -> bool {
+        // A time before 1970 is recorded as 0, and files such as those in /proc have content but no size.
+        let is_conclusive = self.modified_ms != 0 && self.bytes != 0;
+        is_conclusive && (self.bytes, self.modified_ms) == (other.bytes, other.modified_ms)
+    }
 }
 
 /// Something to do, or done on the way.
 #[derive(Debug)]
 pub(super) enum Change {
-    /// A file of the source that is missing in the target, or another there.
+    /// An entry of the source that is missing in the target, or may differ there.
     Copy { source: Entry, target: Option<Entry> },
     /// It is done; only to be told.
     Deleted(Entry),
 }
 
-impl Job for Change {
+/// A change, and with `--preserve` the directory that waits for it.
+pub(super) struct Step {
+    pub(super) change: Change,
+    pub(super) inside: Option<DirectoryGuard>,
+}
+
+impl Job for Step {
     fn bytes(&self) -> Option<u64> {
-        match self {
-            Self::Copy { source, .. } => Some(source.bytes),
-            Self::Deleted(_) => Some(0),
+        match &self.change {
+            Change::Copy { source, .. } => Some(source.bytes),
+            Change::Deleted(_) => Some(0),
         }
     }
 }
@@ -62,6 +77,8 @@ pub(super) enum Action {
     Delete,
     /// The content was identical, and only the modification time of the copy differed.
     Time,
+    /// With `--preserve`: the content was identical, and the permissions differed.
+    Mode,
     /// No action: the content and modification time are identical.
     None,
 }
@@ -69,7 +86,8 @@ pub(super) enum Action {
 /// A change that was made, or that `--dry-run` would make.
 #[derive(Debug, Serialize)]
 pub(super) struct ChangeRecord {
-    /// `copy`, `delete` or `time`. `time` means that the content was identical and only the modification time differed.
+    /// `copy`, `delete`, `time` or `mode`. `time` means that only the modification time differed. `mode` occurs with
+    /// `--preserve`, and means that the permissions differed but the content did not.
     pub(super) action: Action,
     /// Path relative to the source and target directories.
     pub(super) path: String,
@@ -87,6 +105,7 @@ impl fmt::Display for ChangeRecord {
             }
             Action::Delete => write!(formatter, "delete  {}", self.path),
             Action::Time => write!(formatter, "time    {}", self.path),
+            Action::Mode => write!(formatter, "mode    {}", self.path),
             Action::None => write!(formatter, "same    {}", self.path),
         }
     }

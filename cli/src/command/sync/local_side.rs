@@ -13,6 +13,7 @@ use std::time::UNIX_EPOCH;
 
 use super::change::{Entry, Kind};
 use crate::error::CommandError;
+use crate::transfer::preserve::portable;
 
 /// Entries of one directory that are held at once. One that has more is read again for the next of them.
 const ENTRIES_MAX: usize = 100_000;
@@ -203,6 +204,7 @@ fn entry_of(folder: &str, name: &str, metadata: &Metadata) -> Entry {
         kind,
         bytes: if kind == Kind::File { metadata.len() } else { 0 },
         modified_ms: modified.map_or(0, |since| since.as_millis() as u64),
+        permissions: portable(metadata.mode(), metadata.is_dir()),
         digest: None,
     }
 }

@@ -9,6 +9,7 @@ use super::change::{Entry, Kind};
 use super::filter::{Filter, Verdict};
 use super::local_side::{Found, LocalSide, Missed};
 use crate::error::CommandError;
+use crate::transfer::preserve::portable;
 use crate::tree::remote_tree::RemoteWalk;
 
 /// One of the two directories.
@@ -77,6 +78,7 @@ impl Side {
                         kind: if status.is_dir() { Kind::Directory } else { Kind::File },
                         bytes: status.length,
                         modified_ms: status.modified_ms,
+                        permissions: portable(status.permissions.bits(), status.is_dir()),
                         digest: status.digest,
                     }));
                 }

@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 
 use futures::stream::{self, Stream};
 
-use super::change::{Change, Entry, Kind};
+use super::change::{Change, Entry, Kind, Step};
+use super::directories::Directories;
 use super::endpoints::Ends;
 use super::merge::{Merge, Place, Trouble};
 use super::{Counts, SyncArgs};
@@ -23,6 +24,9 @@ pub(super) struct Plan {
     /// Whether `delete` was turned off by an unreadable source.
     delete_stopped: bool,
     dry_run: bool,
+    preserve: bool,
+    /// With `--preserve`, unless this is a dry run.
+    directories: Option<Directories>,
     counts: Arc<Counts>,
     /// On the way down to where the walks are.
     doomed: Vec<Doomed>,
@@ -43,7 +47,13 @@ struct Doomed {
 type Next = Option<Result<Change, CommandError>>;
 
 impl Plan {
-    pub(super) fn new(ends: Ends, merge: Merge, args: &SyncArgs, counts: &Arc<Counts>) -> Self {
+    pub(super) fn new(
+        ends: Ends,
+        merge: Merge,
+        directories: Option<Directories>,
+        args: &SyncArgs,
+        counts: &Arc<Counts>,
+    ) -> Self {
         Self {
             ends,
             merge,
@@ -51,6 +61,8 @@ impl Plan {
             delete: args.delete,
             delete_stopped: false,
             dry_run: args.dry_run,
+            preserve: args.preserve,
+            directories,
             counts: Arc::clone(counts),
             doomed: Vec::new(),
             waiting: Vec::new(),
@@ -61,15 +73,18 @@ impl Plan {
     pub(super) fn into_jobs(
         self,
         progress: Progress,
-    ) -> impl Stream<Item = Result<Change, CommandError>> {
+    ) -> impl Stream<Item = Result<Step, CommandError>> {
         stream::unfold((self, progress), async |(mut plan, progress)| {
             let item = plan.next().await?;
             match &item {
-                Ok(Change::Copy { source, .. }) => progress.expect_file(source.bytes),
+                Ok(Change::Copy { source, .. }) if !source.is_dir() => {
+                    progress.expect_file(source.bytes)
+                }
                 Ok(Change::Deleted(_)) if !plan.dry_run => progress.path_changed(),
-                Ok(Change::Deleted(_)) | Err(_) => {}
+                Ok(_) | Err(_) => {}
             }
-            Some((item, (plan, progress)))
+            let inside = plan.directories.as_ref().and_then(Directories::guard);
+            Some((item.map(|change| Step { change, inside }), (plan, progress)))
         })
     }
 
@@ -130,14 +145,18 @@ impl Plan {
                 self.remove(target).await
             }
             Place::Both { source, target } if source.kind == target.kind => {
-                if source.is_dir() {
+                if let Err(error) = self.enter(&source).await {
+                    if source.is_dir() {
+                        self.merge.skip_source();
+                        self.merge.skip_target();
+                    }
+                    return Some(Err(error));
+                }
+                let has_mode = !self.preserve || source.permissions == target.permissions;
+                if source.is_dir() && has_mode {
                     return None;
                 }
-                let is_same =
-                    (source.bytes, source.modified_ms) == (target.bytes, target.modified_ms);
-                // A time before 1970 is recorded as 0, and files such as those in /proc have content but no size.
-                let is_conclusive = source.modified_ms != 0 && source.bytes != 0;
-                if is_same && is_conclusive && !self.checksum {
+                if has_mode && !self.checksum && source.looks_like(&target) {
                     self.counts.up_to_date.fetch_add(1, Ordering::Relaxed);
                     return None;
                 }
@@ -147,11 +166,24 @@ impl Plan {
         }
     }
 
+    /// With `--preserve`, prepares the target's directory that `source` is, or is in.
+    async fn enter(&mut self, source: &Entry) -> Result<(), CommandError> {
+        let Some(directories) = &mut self.directories else { return Ok(()) };
+        let parent = source.relative.rsplit_once('/').map_or("", |(parent, _)| parent);
+        Box::pin(directories.enter(if source.is_dir() { &source.relative } else { parent })).await
+    }
+
     async fn add(&mut self, source: Entry) -> Next {
+        if let Err(error) = self.enter(&source).await {
+            if source.is_dir() {
+                self.merge.skip_source();
+            }
+            return Some(Err(error));
+        }
         if !source.is_dir() {
             return Some(Ok(Change::Copy { source, target: None }));
         }
-        if self.dry_run {
+        if self.dry_run || self.preserve {
             return None;
         }
         let error = self.ends.make_directory(&source.relative).await.err()?;

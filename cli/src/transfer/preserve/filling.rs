@@ -47,12 +47,22 @@ impl<T> DirectoryStack<T> {
     /// Returns what the entry is to hold until it is there.
     pub(crate) fn go_to(&mut self, relative: &str) -> Option<DirectoryGuard> {
         while self.open.pop_if(|(directory, _)| !is_in(relative, directory)).is_some() {}
+        self.guard()
+    }
+
+    /// A guard of the innermost directory that the walk is in.
+    pub(crate) fn guard(&self) -> Option<DirectoryGuard> {
         self.open.last().map(|(_, inside)| inside.clone())
+    }
+
+    /// The path of the innermost directory that the walk is in.
+    pub(crate) fn innermost(&self) -> Option<&str> {
+        self.open.last().map(|(directory, _)| directory.as_str())
     }
 
     /// Enters the directory at `relative`, to which it has gone; `kept` is what it is finished with.
     pub(crate) fn enter(&mut self, relative: &str, kept: T) {
-        let above = self.open.last().map(|(_, inside)| inside.clone());
+        let above = self.guard();
         let (inside, everybody) = mpsc::channel(1);
         self.open.push((relative.to_owned(), inside));
         // Where nobody finishes it any more the command is about to end.

@@ -1,0 +1,288 @@
+//! Brings one file of a sync's target up to date: its content, modification time and, with `--preserve`, permissions.
+
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use doldam_client::{
+    Client, FsPath, GetOptions, Permissions, PutOptions, Resume, WriteOptions, local_digest,
+};
+
+use super::SyncArgs;
+use super::change::{Action, Change, ChangeRecord, Entry};
+use super::endpoints::Towards;
+use super::local_side::below;
+use crate::command::put::write_options;
+use crate::config::Settings;
+use crate::error::CommandError;
+use crate::output::messages::Messages;
+use crate::output::progress::{Advance, Progress};
+use crate::session::Session;
+use crate::transfer::growth;
+use crate::transfer::preserve::{PreservedAttributes, writable};
+use crate::transfer::resume::{LeaseWait, choose};
+use crate::transfer::shortfalls::Shortfalls;
+
+/// The two directories of a sync.
+#[derive(Clone)]
+pub(super) struct Roots {
+    pub(super) client: Client,
+    pub(super) local: PathBuf,
+    pub(super) remote: FsPath,
+    pub(super) towards: Towards,
+}
+
+impl Roots {
+    pub(super) fn local_path(&self, relative: &str) -> PathBuf {
+        below(&self.local, relative)
+    }
+
+    pub(super) fn remote_path(&self, relative: &str) -> Result<FsPath, CommandError> {
+        if relative.is_empty() {
+            return Ok(self.remote.clone());
+        }
+        self.remote.join(relative).map_err(|error| {
+            CommandError::request(
+                format!("cannot store {relative} under {}: {error}", self.remote),
+                "rename it, or --exclude it",
+            )
+        })
+    }
+
+    /// Fails if the local directory `relative` is reached through a symbolic link, which could lead out of the target.
+    /// The walks do not report a link that is excluded itself.
+    pub(super) fn refuse_links(&self, relative: &Path) -> Result<(), CommandError> {
+        let ancestors = relative.ancestors().take_while(|path| !path.as_os_str().is_empty());
+        match ancestors.map(|path| self.local.join(path)).find(|path| path.is_symlink()) {
+            None => Ok(()),
+            Some(link) => Err(CommandError::request(
+                format!("{} is a link, and links in the target are not followed", link.display()),
+                "replace it with a directory, or do not --include its contents",
+            )),
+        }
+    }
+}
+
+/// Applies the changes that the plan finds.
+pub(super) struct Copier {
+    roots: Roots,
+    checksum: bool,
+    dry_run: bool,
+    preserve: bool,
+    put: PutOptions,
+    get: GetOptions,
+    lease_wait: LeaseWait,
+    messages: Messages,
+    progress: Progress,
+    shortfalls: Shortfalls,
+}
+
+impl Copier {
+    pub(super) fn new(
+        session: &Session,
+        settings: &Settings,
+        roots: Roots,
+        args: &SyncArgs,
+    ) -> Self {
+        let SyncArgs { checksum, dry_run, preserve, .. } = *args;
+        // A directory that is excluded itself is created with the first file that is included in it.
+        let create = WriteOptions { overwrite: true, parents: true, ..write_options(settings) };
+        let mut put = PutOptions { create, ..PutOptions::default() };
+        let mut get = GetOptions { overwrite: true, preserve, ..GetOptions::default() };
+        if let Some(parallel) = settings.parallel {
+            (put.parallel, get.parallel) = (parallel, parallel);
+        }
+        Self {
+            roots,
+            checksum,
+            dry_run,
+            preserve,
+            put,
+            get,
+            lease_wait: LeaseWait::new(&session.messages, &session.seams),
+            messages: session.messages.clone(),
+            progress: session.progress.clone(),
+            shortfalls: session.shortfalls.clone(),
+        }
+    }
+
+    /// Applies `change`, unless this is a dry run, and returns its record.
+    pub(super) async fn apply(&self, change: Change) -> Result<ChangeRecord, CommandError> {
+        let (source, target) = match change {
+            Change::Copy { source, target } => (source, target),
+            Change::Deleted(Entry { relative: path, bytes, .. }) => {
+                return Ok(ChangeRecord { action: Action::Delete, path, bytes, saved_bytes: 0 });
+            }
+        };
+        let record = |action, (bytes, saved_bytes)| ChangeRecord {
+            action,
+            path: source.relative.clone(),
+            bytes,
+            saved_bytes,
+        };
+        if source.is_dir() {
+            // It gets its permissions once everything in it is done.
+            return Ok(record(Action::Mode, (0, 0)));
+        }
+        let progress = self.progress.start_file(&source.relative, Some(source.bytes));
+        let done = match &target {
+            Some(target) if self.has_same_content(&source, target).await? => {
+                progress.advance()(source.bytes);
+                record(self.update_attributes(&source, target).await?, (source.bytes, 0))
+            }
+            _ if self.dry_run => record(Action::Copy, (source.bytes, 0)),
+            _ => {
+                record(Action::Copy, self.copy(&source, target.as_ref(), progress.advance()).await?)
+            }
+        };
+        progress.done();
+        Ok(done)
+    }
+
+    async fn has_same_content(&self, source: &Entry, target: &Entry) -> Result<bool, CommandError> {
+        if !self.checksum && source.looks_like(target) {
+            return Ok(true);
+        }
+        let Some(digest) = source.digest.or(target.digest).filter(|_| source.bytes == target.bytes)
+        else {
+            return Ok(false);
+        };
+        let path = self.roots.local_path(&source.relative);
+        let local = local_digest(&path).await;
+        Ok(local.map_err(CommandError::cluster("compare", path.display()))? == digest)
+    }
+
+    /// Updates the time and permissions of a file whose content is up to date.
+    async fn update_attributes(
+        &self,
+        source: &Entry,
+        target: &Entry,
+    ) -> Result<Action, CommandError> {
+        let time_differs = source.modified_ms != target.modified_ms;
+        let action = if self.preserve && source.permissions != target.permissions {
+            Action::Mode
+        } else if time_differs {
+            Action::Time
+        } else {
+            return Ok(Action::None);
+        };
+        if self.dry_run {
+            return Ok(action);
+        }
+        if self.preserve && self.roots.towards == Towards::Cluster {
+            let (client, path) = (&self.roots.client, self.roots.remote_path(&source.relative)?);
+            let now = client.stat(&path).await.map_err(CommandError::cluster("stat", &path))?;
+            preserved(source).set_in_cluster(client, &path, &now).await?;
+            return Ok(action);
+        }
+        if time_differs {
+            self.set_time(source).await?;
+        }
+        if action == Action::Mode {
+            let path = self.roots.local_path(&source.relative);
+            let set =
+                fs::set_permissions(&path, fs::Permissions::from_mode(source.permissions.bits()));
+            set.map_err(CommandError::local("set the permissions of", &path))?;
+        }
+        Ok(action)
+    }
+
+    /// Copies a file. Returns its length, and how many of its bytes an earlier attempt had transferred.
+    async fn copy(
+        &self,
+        source: &Entry,
+        target: Option<&Entry>,
+        advance: Advance,
+    ) -> Result<(u64, u64), CommandError> {
+        // Resuming takes extra requests, which small files are not worth.
+        let resume = match choose(false, source.bytes) {
+            Resume::Never => Resume::Never,
+            Resume::Later | Resume::Now => Resume::Now,
+        };
+        match self.roots.towards {
+            Towards::Cluster => {
+                let options = PutOptions { resume, progress: Some(advance), ..self.put.clone() };
+                Box::pin(self.upload(source, target, options)).await
+            }
+            Towards::ThisMachine => {
+                let options = GetOptions { resume, progress: Some(advance), ..self.get.clone() };
+                Box::pin(self.download(source, options)).await
+            }
+        }
+    }
+
+    async fn upload(
+        &self,
+        source: &Entry,
+        target: Option<&Entry>,
+        mut options: PutOptions,
+    ) -> Result<(u64, u64), CommandError> {
+        let (client, local) = (&self.roots.client, self.roots.local_path(&source.relative));
+        let remote = self.roots.remote_path(&source.relative)?;
+        options.create.permissions = self.preserve.then(|| writable(source.permissions));
+        // The copy of a read-only file is read-only too, and replacing a file requires write permission.
+        let is_read_only = |old: &Permissions| self.preserve && writable(*old) != *old;
+        let read_only = target.map(|target| target.permissions).filter(is_read_only);
+        if let Some(old) = read_only {
+            let set = client.set_permissions(&remote, writable(old)).await;
+            set.map_err(CommandError::cluster("set the permissions of", &remote))?;
+        }
+        let put = || client.put_prefix(&local, &remote, options.clone());
+        let stored = self.lease_wait.outlast(put).await;
+        if let (Err(_), Some(old)) = (&stored, read_only) {
+            // The upload's error is the one to report, and the next sync corrects the permissions.
+            drop(client.set_permissions(&remote, old).await);
+        }
+        let (report, prefix) = stored.map_err(CommandError::cluster("store", &remote))?;
+        growth::warn(&self.messages, &local, prefix);
+        self.shortfalls.note(client, remote.as_str(), &report).await;
+        if self.preserve {
+            preserved(source).set_in_cluster(client, &remote, &report.status).await?;
+        } else {
+            self.set_time(source).await?;
+        }
+        Ok((report.status.length, report.status.length - report.bytes))
+    }
+
+    async fn download(
+        &self,
+        source: &Entry,
+        options: GetOptions,
+    ) -> Result<(u64, u64), CommandError> {
+        let local = self.roots.local_path(&source.relative);
+        let remote = self.roots.remote_path(&source.relative)?;
+        self.roots.refuse_links(Path::new(&source.relative).parent().unwrap_or(Path::new("")))?;
+        if let Some(directory) = local.parent() {
+            let made = tokio::fs::create_dir_all(directory).await;
+            made.map_err(CommandError::local("create the directory", directory))?;
+        }
+        let report = self.roots.client.get_file(&remote, &local, options).await;
+        let report = report.map_err(CommandError::cluster("get", &remote))?;
+        if !self.preserve {
+            self.set_time(source).await?;
+        }
+        Ok((report.status.length, report.kept_bytes))
+    }
+
+    /// Gives the copy the modification time of its source, so that the next sync need not read its content.
+    async fn set_time(&self, source: &Entry) -> Result<(), CommandError> {
+        match self.roots.towards {
+            Towards::Cluster => {
+                let path = self.roots.remote_path(&source.relative)?;
+                let set = self.roots.client.set_modified(&path, source.modified_ms).await;
+                set.map_err(CommandError::cluster("set the time of", &path))
+            }
+            Towards::ThisMachine => {
+                let path = self.roots.local_path(&source.relative);
+                let time = UNIX_EPOCH + Duration::from_millis(source.modified_ms);
+                let set = File::open(&path).and_then(|file| file.set_modified(time));
+                set.map_err(CommandError::local("set the time of", &path))
+            }
+        }
+    }
+}
+
+fn preserved(source: &Entry) -> PreservedAttributes {
+    PreservedAttributes { permissions: source.permissions, modified_ms: source.modified_ms }
+}

@@ -1,0 +1,111 @@
+//! `sync --preserve` for directories.
+//!
+//! When the walk enters a directory, the target gets the source's permissions plus full access for its owner. It gets
+//! the exact permissions and the modification time once everything in it is done.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use doldam_client::Permissions;
+
+use super::copier::Roots;
+use super::endpoints::Towards;
+use crate::error::CommandError;
+use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, PreservedAttributes};
+
+/// A directory's path relative to the roots, and the attributes of its source.
+pub(super) type Pending = (String, PreservedAttributes);
+
+/// The directories that the walk is in.
+pub(super) struct Directories {
+    roots: Roots,
+    stack: DirectoryStack<Pending>,
+}
+
+impl Directories {
+    pub(super) fn new(roots: Roots, stack: DirectoryStack<Pending>) -> Self {
+        Self { roots, stack }
+    }
+
+    /// Enters the directory at `relative` and all its ancestors. An ancestor that the filter excludes is entered only
+    /// here, when something in it is included.
+    pub(super) async fn enter(&mut self, relative: &str) -> Result<(), CommandError> {
+        self.stack.go_to(&format!("{relative}/"));
+        let entered = self.stack.innermost().map(str::len);
+        let ends = relative.match_indices('/').map(|(end, _)| end);
+        let last = Some(relative.len()).filter(|end| *end > 0);
+        for end in std::iter::once(0).chain(ends).chain(last) {
+            if entered.is_none_or(|entered| end > entered) {
+                let directory = &relative[..end];
+                let kept = open(&self.roots, directory).await?;
+                self.stack.enter(directory, (directory.to_owned(), kept));
+            }
+        }
+        Ok(())
+    }
+
+    /// Delays the completion of the directory that was entered last, for as long as the guard exists.
+    pub(super) fn guard(&self) -> Option<DirectoryGuard> {
+        self.stack.guard()
+    }
+}
+
+/// Creates the target directory if necessary and lets its owner fill it. Returns the attributes of its source.
+async fn open(roots: &Roots, relative: &str) -> Result<PreservedAttributes, CommandError> {
+    let (client, local, remote) =
+        (&roots.client, roots.local_path(relative), roots.remote_path(relative)?);
+    let opened = |kept: PreservedAttributes| {
+        Permissions::new(kept.permissions.bits() | 0o700).unwrap_or(kept.permissions)
+    };
+    match roots.towards {
+        Towards::Cluster => {
+            let kept = PreservedAttributes::of_local(&local)?;
+            let now =
+                client.try_stat(&remote).await.map_err(CommandError::cluster("stat", &remote))?;
+            let now = now.filter(doldam_client::FileStatus::is_dir);
+            if now.is_none() {
+                let made = client.mkdir(&remote, true).await;
+                made.map_err(CommandError::cluster("create the directory", &remote))?;
+            }
+            if now.is_none_or(|now| now.permissions != opened(kept)) {
+                let set = client.set_permissions(&remote, opened(kept)).await;
+                set.map_err(CommandError::cluster("set the permissions of", &remote))?;
+            }
+            Ok(kept)
+        }
+        Towards::ThisMachine => {
+            let source =
+                client.stat(&remote).await.map_err(CommandError::cluster("stat", &remote))?;
+            let kept = PreservedAttributes::from(&source);
+            roots.refuse_links(Path::new(relative))?;
+            fs::create_dir_all(&local)
+                .map_err(CommandError::local("create the directory", &local))?;
+            if PreservedAttributes::of_local(&local)?.permissions != opened(kept) {
+                let set =
+                    fs::set_permissions(&local, fs::Permissions::from_mode(opened(kept).bits()));
+                set.map_err(CommandError::local("set the permissions of", &local))?;
+            }
+            Ok(kept)
+        }
+    }
+}
+
+/// Gives a target directory the permissions and modification time of its source.
+pub(super) async fn finish(roots: &Roots, (relative, kept): Pending) -> Result<(), CommandError> {
+    match roots.towards {
+        Towards::Cluster => {
+            let path = roots.remote_path(&relative)?;
+            let now =
+                roots.client.stat(&path).await.map_err(CommandError::cluster("stat", &path))?;
+            kept.set_in_cluster(&roots.client, &path, &now).await
+        }
+        Towards::ThisMachine => {
+            let path = roots.local_path(&relative);
+            if PreservedAttributes::of_local(&path)? == kept {
+                return Ok(());
+            }
+            kept.set_on_this_machine(&path)
+        }
+    }
+}
