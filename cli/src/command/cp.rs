@@ -29,7 +29,7 @@ use tree::{CopyJob, Tree};
 /// with the source. Each copied file appears atomically. Directories require -r.
 ///
 /// A copy keeps the replication, block size and durability of its source, instead of the defaults shown below. Options
-/// override all three, and the configuration file overrides replication and block size.
+/// and the configuration file override all three.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -114,7 +114,7 @@ pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
         options: CopyOptions {
             replication: settings.replication,
             block_bytes: settings.block_bytes,
-            durability: args.write.durability.map(Into::into),
+            durability: args.write.durability.map(Into::into).or(session.file.client.durability),
             overwrite: args.overwrite,
             ..CopyOptions::default()
         },

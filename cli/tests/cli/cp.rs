@@ -121,3 +121,16 @@ fn an_interrupted_copy_of_a_tree_leaves_no_file_and_keeps_no_path() {
     assert_eq!(stalled.run(&["ls", "-R", "/copy"]).ok().text(), "");
     assert_eq!(stalled.names(), before + 1);
 }
+
+#[test]
+fn a_copy_has_the_configured_durability_or_else_that_of_its_source() {
+    let cluster = Cluster::start();
+    cluster.run_with(&["put", "--durability", "memory", "-", "/a"], b"a").ok();
+    cluster.home().write("durable.toml", "[client]\ndurability = 'all'\n");
+    cluster.run(&["cp", "/a", "/plain"]).ok();
+    cluster.run(&["--config", "durable.toml", "cp", "/a", "/configured"]).ok();
+    cluster.run(&["--config", "durable.toml", "cp", "--durability", "one", "/a", "/typed"]).ok();
+    for (path, durability) in [("/plain", "memory"), ("/configured", "all"), ("/typed", "one")] {
+        assert_eq!(cluster.run(&["--json", "stat", path]).ok().json()[0]["durability"], durability);
+    }
+}
