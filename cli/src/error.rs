@@ -1,5 +1,7 @@
 //! Why a command did not do as asked: what failed with its path, the cause, the next step.
 
+mod hints;
+
 use std::error::Error;
 use std::io;
 use std::path::PathBuf;
@@ -147,16 +149,20 @@ impl CommandError {
         matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
     }
 
-    /// What the user can do about it.
+    /// What the user can do about it, without naming an option of any command.
     pub(crate) fn next_step(&self) -> String {
+        self.next_step_in("")
+    }
+
+    /// What the user of `command` can do about it.
+    pub(crate) fn next_step_in(&self, command: &str) -> String {
         match self {
-            Self::Cluster { action, source, .. } => match option_step(action, source.refusal()) {
-                Some(step) => step.to_owned(),
-                None => {
-                    source.next_step().unwrap_or_else(|| default_step(source.kind()).to_owned())
-                }
-            },
-            Self::Local { source, .. } => local_step(source.kind()).to_owned(),
+            Self::Cluster { action, path, source } => {
+                hints::for_cluster(command, action, path, source)
+            }
+            Self::Local { action, source, .. } => {
+                hints::for_local(command, action, source).to_owned()
+            }
             Self::NoMatch { .. } => "see what is there with `doldam ls`".to_owned(),
             Self::Request { next_step, .. }
             | Self::Server { next_step, .. }
@@ -172,8 +178,8 @@ impl CommandError {
         let mut next = self.source();
         while let Some(cause) = next {
             next = cause.source();
-            let text = one_line(&cause.to_string());
-            let text = text.strip_prefix(self.path_prefix().as_str()).unwrap_or(&text).to_owned();
+            let text = cause.to_string();
+            let text = one_line(text.strip_prefix(self.path_prefix().as_str()).unwrap_or(&text));
             // Some libraries paste their cause into their own text.
             if !text.is_empty() && !said.ends_with(&text) {
                 said.clone_from(&text);
@@ -198,7 +204,10 @@ impl CommandError {
 
     /// What failed and all causes, in one line.
     pub(crate) fn one_line(&self) -> String {
-        let mut parts = vec![one_line(&self.to_string())];
+        // A path is shown exactly, with any line break that it contains.
+        let has_exact_path = matches!(self, Self::Cluster { .. } | Self::Local { .. });
+        let what = self.to_string();
+        let mut parts = vec![if has_exact_path { what } else { one_line(&what) }];
         parts.extend(self.causes());
         parts.join(": ")
     }
@@ -226,7 +235,7 @@ impl ErrorRecord {
             command,
             error: error.to_string(),
             causes: error.causes(),
-            next_step: error.next_step(),
+            next_step: error.next_step_in(command),
             exit_code: error.exit_code() as u8,
         }
     }
@@ -256,76 +265,9 @@ fn is_away(error: &ClientError) -> bool {
     }
 }
 
-/// What the library cannot know: which option of which command helps.
-fn option_step(action: &str, refusal: Option<&FsError>) -> Option<&'static str> {
-    match (action, refusal?) {
-        ("store", FsError::NotFound { .. }) => {
-            Some("create its directory first (`doldam mkdir -p`), or add -p to have it created")
-        }
-        ("store", FsError::LeaseHeld { .. }) => Some(
-            "wait for the other writer; if that was an earlier try, --resume waits for its end and goes on from there",
-        ),
-        ("append to", FsError::NotFound { .. }) => {
-            Some("create it first with `doldam put` or `doldam touch`")
-        }
-        ("truncate", FsError::InvalidArgument { .. }) => Some(
-            "give at most the length that `doldam stat` shows; `doldam append` makes a file longer",
-        ),
-        ("create the directory", FsError::NotFound { .. }) => {
-            Some("create its parents first, or add -p to have them created")
-        }
-        ("store" | "copy", FsError::AlreadyExists { .. }) => {
-            Some("choose another name, or add -f to replace what is there")
-        }
-        ("restore", FsError::AlreadyExists { .. }) => {
-            Some("move what is there away, or add -f to replace a file")
-        }
-        ("move to the trash", FsError::InvalidPath { .. }) => {
-            Some("its path is too long for the trash; delete it for good with --skip-trash")
-        }
-        ("move", FsError::AlreadyExists { .. }) => {
-            Some("choose another name, or add --replace to replace what is there")
-        }
-        ("decommission" | "recommission" | "maintain", FsError::InvalidArgument { field, .. })
-            if field == "node" =>
-        {
-            Some("name a datanode by its id, HOST:PORT or host; `doldam admin report` lists them")
-        }
-        ("decommission", FsError::NotAllowed { .. }) => Some(
-            "add datanodes or lower the replication (`doldam setrep`), or add --force to accept fewer replicas",
-        ),
-        _ => None,
-    }
-}
-
-fn default_step(kind: ErrorKind) -> &'static str {
-    match kind {
-        ErrorKind::Request => "check the path and the options; `doldam ls` shows what is there",
-        ErrorKind::Unavailable => {
-            "see `doldam admin report` for the state of the cluster, then run it again"
-        }
-        ErrorKind::Stale => "someone else changed the file meanwhile; run it again",
-        ErrorKind::Denied => "ask the owner or a superuser, or act as another user with --user",
-        ErrorKind::Mismatch => "use the same release and the same cluster on both sides",
-        ErrorKind::Damaged => "run `doldam fsck` on the path and see the servers' logs",
-    }
-}
-
-fn local_step(kind: io::ErrorKind) -> &'static str {
-    match kind {
-        io::ErrorKind::NotFound => "check that the path exists",
-        io::ErrorKind::PermissionDenied => "check the permissions of the file and its folder",
-        io::ErrorKind::AlreadyExists => "choose another name, or pass --overwrite to replace it",
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            "free some space on this machine, then run it again"
-        }
-        _ => "check the file and the disk it is on",
-    }
-}
-
 /// An error's text on one line: other programs' messages may hold line breaks.
 fn one_line(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
+    text.lines().map(str::trim_ascii).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
@@ -372,7 +314,7 @@ mod tests {
         let missing = || ClientError::from(FsError::NotFound { path: "/a/b".into() });
         let error = CommandError::cluster("store", "/a/b")(missing());
         assert_eq!(error.one_line(), "cannot store /a/b: no such file or directory");
-        assert!(error.next_step().contains("add -p"), "{}", error.next_step());
+        assert!(error.next_step_in("put").contains("add -p"), "{}", error.next_step());
         assert_eq!(error.exit_code(), ExitCode::BadRequest);
         let error = CommandError::cluster("list", "/a/b")(missing());
         assert!(!error.next_step().contains("-p"), "{}", error.next_step());

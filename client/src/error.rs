@@ -74,7 +74,7 @@ pub enum ClientError {
     },
     /// No namenode answered in time, or none could say what became of a try whose answer was lost. A change that was
     /// asked for may or may not have been made.
-    #[error("{operation}: no namenode answered within {}: {}", Seconds(*waited), ListNamenodes(tried))]
+    #[error("{operation}: no namenode answered within {}: {}{}", Seconds(*waited), ListNamenodes(tried), outcome_note(operation))]
     Unreachable {
         /// What was asked for.
         operation: &'static str,
@@ -198,6 +198,13 @@ impl ClientError {
             Self::BadAnswer { .. } => {
                 Some("use the same release of Doldam on both sides".to_owned())
             }
+            Self::BlockUnreadable { path, .. } if self.kind() == ErrorKind::Damaged => Some(format!(
+                "every replica that was read is corrupt: run `doldam fsck {path}`, and restore the file from another copy"
+            )),
+            Self::BlockUnreadable { path, tried, .. } if !tried.is_empty() => Some(format!(
+                "run `doldam fsck {path}`, and `doldam doctor` on this machine: it shows datanodes that are dead, or \
+                 unreachable at their advertised address"
+            )),
             Self::BlockUnreadable { path, .. } => Some(format!(
                 "see `doldam fsck {path}` and start the datanodes that hold its replicas"
             )),
@@ -258,6 +265,10 @@ impl From<ClientError> for io::Error {
 
 fn local_next_step(action: &str, kind: io::ErrorKind) -> &'static str {
     match kind {
+        io::ErrorKind::NotFound if action != "read" => "check that the local directory exists",
+        io::ErrorKind::IsADirectory => "specify a file, not a directory",
+        io::ErrorKind::NotADirectory => "check the path: one of its components is a file",
+        io::ErrorKind::InvalidFilename => "choose a shorter name",
         io::ErrorKind::NotFound => "check that the path exists",
         io::ErrorKind::PermissionDenied => "check the permissions of the file and its directory",
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -267,6 +278,9 @@ fn local_next_step(action: &str, kind: io::ErrorKind) -> &'static str {
         io::ErrorKind::ResourceBusy => "wait for the other transfer to end",
         io::ErrorKind::InvalidInput if action == "read" => {
             "stream it from standard input: `doldam put - PATH < FILE`"
+        }
+        io::ErrorKind::InvalidInput => {
+            "write to a regular file, or redirect the output of `doldam cat`"
         }
         _ => "check the local file and its disk",
     }
@@ -278,7 +292,7 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
             "check the path with `doldam ls`; names that look equal can differ in Unicode normalization".to_owned()
         }
         FsError::NotFound { .. } => "check the path with `doldam ls`".to_owned(),
-        FsError::AlreadyExists { .. } => "choose another name or allow overwriting".to_owned(),
+        FsError::AlreadyExists { .. } => "choose another name, or delete the existing entry".to_owned(),
         FsError::DirectoryNotEmpty { .. } => {
             "empty it first, or delete it recursively; if it lists as empty, it holds an unfinished write, which ends \
              with its lease"
@@ -287,7 +301,18 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
         FsError::LeaseHeld { ends_in_secs, .. } => {
             format!("wait for the other writer, at most {ends_in_secs} s if it is gone")
         }
-        FsError::LeaseLost { .. } | FsError::FileChanged { .. } => "start over".to_owned(),
+        FsError::LeaseLost { .. } => {
+            "write the file again; the lease expired, or another client deleted or took over the file".to_owned()
+        }
+        FsError::FileChanged { .. } => "try again when no other client is changing the file".to_owned(),
+        FsError::NotADirectory { .. } => {
+            "a file is where a directory is required; check the path with `doldam ls -l`".to_owned()
+        }
+        FsError::IsADirectory { .. } => "specify a file, not a directory".to_owned(),
+        FsError::XattrRefused { .. } => "list the attributes with `doldam getfattr`".to_owned(),
+        FsError::AnswerLost => {
+            "the change may have been applied; check the result before you try again".to_owned()
+        }
         FsError::NamesQuotaExceeded { path, .. } | FsError::SpaceQuotaExceeded { path, .. } => {
             format!(
                 "delete what is not needed below {path}, or have its quota raised (`doldam quota set`)"
@@ -296,7 +321,7 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
         FsError::NoDatanodes { .. } => {
             "see `doldam admin report`, and start or free datanodes".to_owned()
         }
-        FsError::NotLeader { .. } | FsError::Unavailable { .. } | FsError::AnswerLost => {
+        FsError::NotLeader { .. } | FsError::Unavailable { .. } => {
             "try again shortly".to_owned()
         }
         FsError::AccessDenied { owner, .. } => {
@@ -310,16 +335,23 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
         FsError::WrongCluster { .. } => "check which namenode is meant".to_owned(),
         FsError::WrongVersion { .. } => "use the same release of Doldam on both sides".to_owned(),
         FsError::Internal { .. } => "see the namenode's log, and report a bug".to_owned(),
-        FsError::XattrRefused { .. }
-        | FsError::NotADirectory { .. }
-        | FsError::IsADirectory { .. }
-        | FsError::NotAllowed { .. }
+        FsError::NotAllowed { .. }
         | FsError::InvalidPath { .. }
         | FsError::InvalidArgument { .. }
         | FsError::BlockMismatch { .. }
         | FsError::NotRegistered { .. } => return None,
     };
     Some(step)
+}
+
+/// The final step of a write may have been applied although its response did not arrive.
+fn outcome_note(operation: &str) -> &'static str {
+    match operation {
+        "complete" | "concat" | "rename" => {
+            "; the outcome is unknown: the change may have been applied"
+        }
+        _ => "",
+    }
 }
 
 struct Seconds(Duration);

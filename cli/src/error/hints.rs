@@ -1,0 +1,158 @@
+//! The `help:` line of an error. It depends on the cause, and names only options that the running command has.
+
+use std::io;
+
+use doldam_client::{ClientError, ErrorKind, FsError};
+
+/// The next step after `command` failed to do `action` with `path` in the cluster.
+pub(super) fn for_cluster(command: &str, action: &str, path: &str, error: &ClientError) -> String {
+    let specific = match error {
+        ClientError::LocalExists { .. } => Some(for_existing_local_file(command)),
+        _ => error.refusal().and_then(|refusal| {
+            for_command(command, action, refusal).or_else(|| for_action(action, path, refusal))
+        }),
+    };
+    specific
+        .map(ToOwned::to_owned)
+        .or_else(|| error.next_step())
+        .unwrap_or_else(|| for_kind(error.kind()).to_owned())
+}
+
+/// Steps that name an option of the command.
+fn for_command(command: &str, action: &str, refusal: &FsError) -> Option<&'static str> {
+    Some(match (command, action, refusal) {
+        ("put", "store", FsError::NotFound { .. })
+        | ("put" | "mkdir", "create the directory", FsError::NotFound { .. }) => {
+            "create the parent directory first, or add -p to create it"
+        }
+        ("put", "store", FsError::LeaseHeld { .. }) => {
+            "wait for the other writer; if it is an interrupted upload, --resume waits for its lease to expire"
+        }
+        ("put", "store", FsError::AlreadyExists { .. })
+        | ("cp", "copy", FsError::AlreadyExists { .. }) => {
+            "choose another name, or add -f to replace the existing file"
+        }
+        ("mkdir", _, FsError::AlreadyExists { .. }) => {
+            "choose another name, or add -p to accept an existing directory"
+        }
+        ("trash", "restore", FsError::AlreadyExists { .. }) => {
+            "move the existing entry elsewhere, or add -f to replace a file"
+        }
+        ("rm" | "sync", "move to the trash", FsError::InvalidPath { .. }) => {
+            "its path is too long for the trash; delete it permanently with --skip-trash"
+        }
+        ("mv", _, FsError::AlreadyExists { .. }) => {
+            "choose another name, or add --replace to replace the existing entry"
+        }
+        ("admin", "decommission", FsError::NotAllowed { .. }) => {
+            "add datanodes, lower the replication (`doldam setrep`), or add --force to accept fewer replicas"
+        }
+        _ => return None,
+    })
+}
+
+/// Steps that fit the action in every command.
+fn for_action(action: &str, subject: &str, refusal: &FsError) -> Option<&'static str> {
+    Some(match (action, refusal) {
+        ("store" | "create the directory", FsError::NotFound { .. }) => {
+            "create the parent directory first with `doldam mkdir -p`"
+        }
+        ("copy" | "move", FsError::NotFound { path }) if is_destination(subject, path) => {
+            "create the destination's parent directory first with `doldam mkdir -p`"
+        }
+        ("append to", FsError::NotFound { path }) if path == subject => {
+            "create it first with `doldam put` or `doldam touch`"
+        }
+        ("move", FsError::DirectoryNotEmpty { .. }) => {
+            "choose another name; only an empty directory can be replaced"
+        }
+        ("truncate", FsError::InvalidArgument { .. }) => {
+            "specify at most the length that `doldam stat` shows; use `doldam append` to extend a file"
+        }
+        ("delete a snapshot of", FsError::NotFound { .. }) => {
+            "list the directory's snapshots with `doldam snapshot ls`"
+        }
+        (_, FsError::InvalidArgument { field, .. }) if field == "node" => {
+            "specify a datanode by its id, HOST:PORT or host; `doldam admin report` lists them"
+        }
+        (_, FsError::NotAllowed { why, .. }) if why.contains("snapshots; delete them first") => {
+            "list them with `doldam snapshot ls -R`, and delete them with `doldam snapshot delete`"
+        }
+        _ => return None,
+    })
+}
+
+/// Whether `path` is the second path of `subject`, which reads "SOURCE to DESTINATION".
+fn is_destination(subject: &str, path: &str) -> bool {
+    subject.strip_suffix(path).is_some_and(|rest| rest.ends_with(" to "))
+}
+
+fn for_kind(kind: ErrorKind) -> &'static str {
+    match kind {
+        ErrorKind::Request => "check the arguments; --help describes them",
+        ErrorKind::Unavailable => "check the cluster with `doldam admin report`, then try again",
+        ErrorKind::Stale => "the write is out of date; run the command again",
+        ErrorKind::Denied => "ask the owner or a superuser for access",
+        ErrorKind::Mismatch => "use the same release and the same cluster on both sides",
+        ErrorKind::Damaged => "run `doldam fsck` on the path, and check the servers' logs",
+    }
+}
+
+/// The next step after `command` failed to do `action` with a local path.
+pub(super) fn for_local(command: &str, action: &str, error: &io::Error) -> &'static str {
+    let creates = action.starts_with("create") || action.starts_with("write");
+    match error.kind() {
+        io::ErrorKind::NotFound if creates => "check that the local directory exists",
+        io::ErrorKind::NotFound => "check that the path exists",
+        io::ErrorKind::PermissionDenied => "check the permissions of the file and its directory",
+        io::ErrorKind::AlreadyExists if action == "create the directory" => {
+            "move the file that has this name, or choose another destination"
+        }
+        io::ErrorKind::AlreadyExists => for_existing_local_file(command),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            "free some space on the local disk, and try again"
+        }
+        io::ErrorKind::ReadOnlyFilesystem => "choose a path on a writable file system",
+        io::ErrorKind::IsADirectory => "specify a file, not a directory",
+        io::ErrorKind::NotADirectory => "check the path: one of its components is a file",
+        io::ErrorKind::InvalidFilename => "choose a shorter name",
+        _ => "check the local file and its disk",
+    }
+}
+
+fn for_existing_local_file(command: &str) -> &'static str {
+    match command {
+        "get" | "getmerge" => "choose another name, or pass --overwrite to replace it",
+        _ => "choose another name, or delete the existing file",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_option_is_named_only_for_a_command_that_has_it() {
+        let missing = ClientError::from(FsError::NotFound { path: "/a/b".into() });
+        let exists = ClientError::from(FsError::AlreadyExists { path: "/a/b".into() });
+        let names_option =
+            |command, action, error| for_cluster(command, action, "/a/b", error).contains("add -");
+        assert!(names_option("put", "store", &missing));
+        assert!(names_option("put", "store", &exists));
+        assert!(!names_option("sync", "store", &missing));
+        assert!(!names_option("cp", "create the directory", &missing));
+        assert!(!names_option("snapshot", "make a snapshot of", &exists));
+    }
+
+    #[test]
+    fn a_missing_source_is_not_to_be_created() {
+        let hint = |action, subject, missing: &str| {
+            for_cluster("", action, subject, &FsError::NotFound { path: missing.into() }.into())
+        };
+        assert!(hint("move", "/a to /b/c", "/b/c").contains("mkdir"));
+        assert!(hint("append to", "/all", "/all").contains("create"));
+        for hint in [hint("move", "/a to /b/a", "/a"), hint("append to", "/all", "/part")] {
+            assert_eq!(hint, "check the path with `doldam ls`");
+        }
+    }
+}
