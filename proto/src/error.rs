@@ -101,8 +101,7 @@ pub enum FsError {
     },
     /// A directory above has a quota of names that leaves no room for more.
     #[error(
-        "{path}: its quota of {quota} names has no room for {asked} more: {used} are used; \
-         only a superuser may raise it"
+        "{path}: name quota of {quota} exceeded: {used} used, {asked} more requested; only a superuser may raise it"
     )]
     NamesQuotaExceeded {
         /// The directory with the quota.
@@ -116,8 +115,8 @@ pub enum FsError {
     },
     /// A directory above has a quota of space that leaves no room for more.
     #[error(
-        "{path}: its quota of {quota} bytes, all replicas counted, has no room for {asked} more: {used} are used; \
-         only a superuser may raise it"
+        "{path}: space quota of {quota} bytes (including replicas) exceeded: {used} used, {asked} more requested; only \
+         a superuser may raise it"
     )]
     SpaceQuotaExceeded {
         /// The directory with the quota.
@@ -131,7 +130,7 @@ pub enum FsError {
     },
     /// Another client is writing `path`. The lease is free again after `ends_in_secs` without a renewal.
     #[error(
-        "{path}: being written by {holder}, whose lease ends in {ends_in_secs} s unless renewed"
+        "{path}: being written by {holder}, whose lease expires in {ends_in_secs} s unless renewed"
     )]
     LeaseHeld {
         /// The target of both.
@@ -158,13 +157,13 @@ pub enum FsError {
         why: String,
     },
     /// The path names another file than when it was opened.
-    #[error("{path}: replaced while it was read")]
+    #[error("{path}: replaced or changed by another writer")]
     FileChanged {
         /// As asked for.
         path: String,
     },
     /// No datanode can take a block.
-    #[error("no datanode can take a block of {path}: {}", list(refusals))]
+    #[error("no datanode can accept a block of {path}: {}", list(refusals))]
     NoDatanodes {
         /// The file.
         path: String,
@@ -172,7 +171,7 @@ pub enum FsError {
         refusals: Vec<PlacementRejection>,
     },
     /// This namenode may not decide; the one at `leader` may.
-    #[error("not the leader; ask the namenode at {leader}")]
+    #[error("not the leader; use the namenode at {leader}")]
     NotLeader {
         /// `HOST:PORT`, empty if unknown.
         leader: String,
@@ -185,10 +184,10 @@ pub enum FsError {
     },
     /// The request was accepted, and then the namenode failed. A change may have been made, or be made by the next
     /// start: the answer to the same request, sent again, tells.
-    #[error("the namenode failed before it could answer")]
+    #[error("the namenode failed before it could respond")]
     AnswerLost,
     /// A datanode or client of another cluster.
-    #[error("this is cluster {expected}, the peer belongs to {found}")]
+    #[error("this is cluster {expected}, but the peer belongs to {found}")]
     WrongCluster {
         /// The namenode's.
         expected: String,
@@ -196,9 +195,7 @@ pub enum FsError {
         found: String,
     },
     /// The peers speak different protocols.
-    #[error(
-        "protocol version {found} where {expected} is spoken; use the same release on both sides"
-    )]
+    #[error("protocol version {found}, expected {expected}; use the same release on both sides")]
     WrongVersion {
         /// The namenode's.
         expected: u32,
@@ -240,7 +237,7 @@ pub enum FsError {
         permissions: Permissions,
     },
     /// Only a superuser may do this.
-    #[error("{user} is no superuser and may not {what}")]
+    #[error("{user} is not a superuser and may not {what}")]
     SuperuserOnly {
         /// Who asked.
         user: String,

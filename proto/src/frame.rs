@@ -15,13 +15,15 @@ mod tests;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// Not Doldam at all.
-    #[error("the peer does not speak the Doldam block stream (its first bytes are {found:02x?})")]
+    #[error(
+        "the peer does not use the Doldam block stream protocol (its first bytes are {found:02x?})"
+    )]
     BadMagic {
         /// What came instead.
         found: [u8; 4],
     },
     /// Another version of the protocol.
-    #[error("block stream version {found} where {expected} is spoken")]
+    #[error("block stream version {found}, expected {expected}")]
     WrongVersion {
         /// Ours.
         expected: u16,
@@ -43,7 +45,7 @@ pub enum FrameError {
         what: &'static str,
     },
     /// Larger than the protocol allows.
-    #[error("{what} of {found} bytes is larger than the {max} allowed")]
+    #[error("{what} of {found} bytes exceeds the limit of {max}")]
     TooLarge {
         /// Frame payload or message.
         what: &'static str,

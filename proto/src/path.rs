@@ -23,13 +23,13 @@ pub enum PathError {
     #[error("a path in the cluster starts with `/`")]
     NotAbsolute,
     /// Longer than [`PATH_BYTES_MAX`].
-    #[error("{bytes} bytes are more than the {PATH_BYTES_MAX} a path may have")]
+    #[error("a path of {bytes} bytes exceeds the limit of {PATH_BYTES_MAX}")]
     TooLong {
         /// Its length.
         bytes: usize,
     },
     /// A component longer than [`NAME_BYTES_MAX`].
-    #[error("a name of {bytes} bytes is longer than {NAME_BYTES_MAX}")]
+    #[error("a name of {bytes} bytes exceeds the limit of {NAME_BYTES_MAX}")]
     NameTooLong {
         /// The length of the component.
         bytes: usize,
@@ -38,7 +38,7 @@ pub enum PathError {
     #[error("more than {PATH_DEPTH_MAX} directories deep")]
     TooDeep,
     /// `.` or `..`.
-    #[error("`.` and `..` are not resolved in the cluster; write the path out")]
+    #[error("`.` and `..` are not resolved in the cluster; specify the full path")]
     DotComponent,
     /// NUL or another control character.
     #[error("control characters are not allowed in names")]

@@ -68,7 +68,7 @@ impl TryFrom<u32> for Permissions {
     type Error = String;
 
     fn try_from(bits: u32) -> Result<Self, String> {
-        Self::new(bits).ok_or_else(|| format!("{bits:o} is not from 0 to 1777"))
+        Self::new(bits).ok_or_else(|| format!("{bits:o} is not between 0 and 1777"))
     }
 }
 

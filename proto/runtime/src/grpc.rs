@@ -63,7 +63,7 @@ fn names_host_and_port(uri: &Uri) -> bool {
 
 /// Not an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{address:?} is no HOST:PORT")]
+#[error("invalid address {address:?}: expected HOST:PORT")]
 pub struct BadAddress {
     /// As given.
     pub address: String,

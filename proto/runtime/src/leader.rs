@@ -9,7 +9,7 @@ pub struct Leader {
 
 /// No namenode was named.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("no namenode address given")]
+#[error("no namenode address specified")]
 pub struct NoNamenode;
 
 impl Leader {

@@ -109,7 +109,7 @@ impl TryFrom<wire::BlockRequest> for BlockRequest {
             Some(wire::block_request::Operation::Compose(compose)) => {
                 BlockOperation::Compose(compose.try_into()?)
             }
-            None => return Err(BadMessage::new("operation", "none of those that are known")),
+            None => return Err(BadMessage::new("operation", "unknown value")),
         };
         Ok(Self { trace, operation })
     }
@@ -128,7 +128,7 @@ impl TryFrom<wire::WriteBlock> for WriteBlock {
             return Err(BadMessage::new("file_offset", "not a multiple of the block size"));
         }
         if write.downstream.len() > REPLICATION_MAX as usize || write.position > REPLICATION_MAX {
-            return Err(BadMessage::new("downstream", "a longer pipeline than any block has"));
+            return Err(BadMessage::new("downstream", "the pipeline is too long"));
         }
         let repair = match write.repair {
             false => None,
@@ -137,11 +137,11 @@ impl TryFrom<wire::WriteBlock> for WriteBlock {
                 let chaining_value = ChainingValue(value);
                 Some(ExpectedBlock { length: write.expected_length, chaining_value })
             }
-            true => return Err(BadMessage::new("expected_length", "not the length of a block")),
+            true => return Err(BadMessage::new("expected_length", "invalid block length")),
         };
         let resume = write.resume.map(|resume| check_resume(resume, block_bytes)).transpose()?;
         if resume.is_some() && repair.is_some() {
-            return Err(BadMessage::new("resume", "a repair copy starts at the first byte"));
+            return Err(BadMessage::new("resume", "a repair copy must start at the first byte"));
         }
         Ok(Self {
             id: block_id(write.block_id)?,
@@ -160,11 +160,14 @@ impl TryFrom<wire::WriteBlock> for WriteBlock {
 
 fn check_resume(resume: wire::Resume, block_bytes: BlockBytes) -> Result<Resume, BadMessage> {
     if !(1..=block_bytes.get()).contains(&resume.length) {
-        return Err(BadMessage::new("resume.length", "not the length of a block"));
+        return Err(BadMessage::new("resume.length", "invalid block length"));
     }
     let holders: Vec<NodeId> = resume.holders.into_iter().map(NodeId).collect();
     if holders.is_empty() || holders.len() > REPLICATION_MAX as usize {
-        return Err(BadMessage::new("resume.holders", "nobody, or more than any pipeline has"));
+        return Err(BadMessage::new(
+            "resume.holders",
+            "empty, or longer than the maximum pipeline",
+        ));
     }
     let value = value32("resume.chaining_value", &resume.chaining_value)?;
     Ok(Resume { length: resume.length, chaining_value: ChainingValue(value), holders })
@@ -207,7 +210,7 @@ impl TryFrom<wire::ReadBlock> for ReadBlock {
 
     fn try_from(read: wire::ReadBlock) -> Result<Self, BadMessage> {
         if read.length == 0 || read.offset.checked_add(read.length).is_none() {
-            return Err(BadMessage::new("length", "a range has at least one byte"));
+            return Err(BadMessage::new("length", "a range must have at least one byte"));
         }
         let block_length = (read.block_length != 0).then_some(read.block_length);
         if block_length
@@ -215,7 +218,7 @@ impl TryFrom<wire::ReadBlock> for ReadBlock {
         {
             return Err(BadMessage::new(
                 "block_length",
-                "shorter than the range, or than no block",
+                "shorter than the range, or not a valid block length",
             ));
         }
         Ok(Self {
@@ -256,7 +259,11 @@ impl From<BlockRequest> for wire::BlockRequest {
 }
 
 pub(super) fn block_id(id: u64) -> Result<BlockId, BadMessage> {
-    if id == 0 { Err(BadMessage::new("block_id", "0 names no block")) } else { Ok(BlockId(id)) }
+    if id == 0 {
+        Err(BadMessage::new("block_id", "0 is not a valid block id"))
+    } else {
+        Ok(BlockId(id))
+    }
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ impl TryFrom<wire::ComposeBlock> for ComposeBlock {
         if !compose.file_offset.is_multiple_of(block_bytes.get()) || end.is_none() {
             return Err(BadMessage::new("file_offset", "not a multiple of the block size"));
         }
-        let none = || BadMessage::new("pieces", "a block of nothing");
+        let none = || BadMessage::new("pieces", "an empty block");
         Ok(Self {
             id: block_id(compose.block_id)?,
             generation: Generation(compose.generation),
@@ -81,7 +81,10 @@ impl TryFrom<wire::BlockPieces> for BlockPieces {
     fn try_from(pieces: wire::BlockPieces) -> Result<Self, BadMessage> {
         let count = pieces.pieces.len();
         if !(1..=BLOCK_PIECES_MAX).contains(&count) {
-            return Err(BadMessage::new("pieces", format!("{count}, not 1 to {BLOCK_PIECES_MAX}")));
+            return Err(BadMessage::new(
+                "pieces",
+                format!("{count} is not between 1 and {BLOCK_PIECES_MAX}"),
+            ));
         }
         let checked = pieces.pieces.into_iter().map(TryInto::try_into).collect::<Result<_, _>>();
         Ok(Self { pieces: checked?, more: pieces.more })
@@ -92,12 +95,12 @@ impl TryFrom<wire::BlockPiece> for BlockPiece {
     type Error = BadMessage;
 
     fn try_from(piece: wire::BlockPiece) -> Result<Self, BadMessage> {
-        let none = || BadMessage::new("piece.source", "a piece of nothing");
+        let none = || BadMessage::new("piece.source", "an empty piece");
         let source: LocatedBlock = piece.source.ok_or_else(none)?.try_into()?;
         block_id(source.id.0)?;
         let end = piece.start.checked_add(piece.length);
         if piece.length == 0 || end.is_none_or(|end| end > source.length) {
-            return Err(BadMessage::new("piece.length", "no range of its block"));
+            return Err(BadMessage::new("piece.length", "the range is outside its block"));
         }
         Ok(Self { source, start: piece.start, length: piece.length })
     }

@@ -146,7 +146,7 @@ impl TryFrom<wire::Order> for Order {
             Some(Kind::Recover(recover)) => OrderKind::Recover(recover.try_into()?),
             Some(Kind::Finish(finish)) => OrderKind::Finish(finish.try_into()?),
             Some(Kind::Cancel(cancel)) => OrderKind::Cancel(cancel.copy_order_id),
-            None => return Err(BadMessage::new("kind", "an order unknown to this version")),
+            None => return Err(BadMessage::new("kind", "a command unknown to this version")),
         };
         let deadline = Duration::from_millis(u64::from(order.deadline_ms));
         Ok(Self { id: order.order_id, deadline, kind })
@@ -177,7 +177,10 @@ impl TryFrom<wire::BlockStart> for BlockStart {
 
     fn try_from(start: wire::BlockStart) -> Result<Self, BadMessage> {
         if !(1..=BLOCK_BYTES_MAX).contains(&start.length) {
-            return Err(BadMessage::new("length", format!("{} is no block's", start.length)));
+            return Err(BadMessage::new(
+                "length",
+                format!("{} is not valid for a block", start.length),
+            ));
         }
         let chaining_value = ChainingValue(value32("chaining_value", &start.chaining_value)?);
         Ok(Self { length: start.length, chaining_value })
@@ -189,11 +192,14 @@ impl TryFrom<wire::FinishOrder> for FinishOrder {
 
     fn try_from(finish: wire::FinishOrder) -> Result<Self, BadMessage> {
         if !(1..=BLOCK_BYTES_MAX).contains(&finish.length) {
-            return Err(BadMessage::new("length", format!("{} is no block's", finish.length)));
+            return Err(BadMessage::new(
+                "length",
+                format!("{} is not valid for a block", finish.length),
+            ));
         }
         let end = finish.file_offset.checked_add(BLOCK_BYTES_MAX);
         if !finish.file_offset.is_multiple_of(GROUP_BYTES) || end.is_none() {
-            return Err(BadMessage::new("file_offset", "no block starts there"));
+            return Err(BadMessage::new("file_offset", "no block starts at this offset"));
         }
         Ok(Self {
             block: BlockId(finish.block_id),

@@ -12,7 +12,9 @@ use crate::wire;
 
 /// Reads a field of exactly 32 bytes.
 pub(crate) fn value32(field: &'static str, bytes: &[u8]) -> Result<[u8; 32], BadMessage> {
-    bytes.try_into().map_err(|_| BadMessage::new(field, format!("{} bytes, not 32", bytes.len())))
+    bytes
+        .try_into()
+        .map_err(|_| BadMessage::new(field, format!("{} bytes, expected 32", bytes.len())))
 }
 
 /// Refuses a text longer than the protocol allows.
@@ -73,7 +75,7 @@ impl TryFrom<wire::NodeAddress> for NodeAddress {
             wire::NodeState::Dead => NodeState::Dead,
         };
         if node.node_id == 0 {
-            return Err(BadMessage::new("node_id", "0 names no datanode"));
+            return Err(BadMessage::new("node_id", "0 is not a valid datanode id"));
         }
         let address = short_text("address", node.address)?;
         let rack = short_text("rack", node.rack)?;
@@ -85,14 +87,14 @@ fn block_length(length: u64) -> Result<(), BadMessage> {
     if (1..=BLOCK_BYTES_MAX).contains(&length) {
         return Ok(());
     }
-    Err(BadMessage::new("length", format!("{length} is not from 1 to {BLOCK_BYTES_MAX}")))
+    Err(BadMessage::new("length", format!("{length} is not between 1 and {BLOCK_BYTES_MAX}")))
 }
 
 fn at_most_replication_max(field: &'static str, found: usize) -> Result<(), BadMessage> {
     if found <= REPLICATION_MAX as usize {
         return Ok(());
     }
-    Err(BadMessage::new(field, format!("{found} nodes are more than {REPLICATION_MAX}")))
+    Err(BadMessage::new(field, format!("{found} nodes exceed the limit of {REPLICATION_MAX}")))
 }
 
 pub(crate) fn nodes(nodes: Vec<wire::NodeAddress>) -> Result<Vec<NodeAddress>, BadMessage> {
@@ -142,12 +144,15 @@ impl TryFrom<wire::BlockCommit> for BlockCommit {
     fn try_from(commit: wire::BlockCommit) -> Result<Self, BadMessage> {
         block_length(commit.length)?;
         if commit.node_ids.is_empty() || commit.node_ids.contains(&0) {
-            return Err(BadMessage::new("node_ids", "a block is committed with its holders"));
+            return Err(BadMessage::new(
+                "node_ids",
+                "a committed block must list its replica locations",
+            ));
         }
         at_most_replication_max("node_ids", commit.node_ids.len())?;
         if (1..commit.node_ids.len()).any(|at| commit.node_ids[..at].contains(&commit.node_ids[at]))
         {
-            return Err(BadMessage::new("node_ids", "a holder is named twice"));
+            return Err(BadMessage::new("node_ids", "a replica location is listed twice"));
         }
         let root_value = match commit.root_value.len() {
             0 => None,
@@ -184,7 +189,7 @@ impl TryFrom<wire::LocatedBlock> for LocatedBlock {
     fn try_from(block: wire::LocatedBlock) -> Result<Self, BadMessage> {
         block_length(block.length)?;
         if block.offset.checked_add(block.length).is_none() {
-            return Err(BadMessage::new("offset", "the block ends beyond any file"));
+            return Err(BadMessage::new("offset", "the block ends beyond the maximum file length"));
         }
         Ok(Self {
             id: BlockId(block.block_id),
@@ -279,7 +284,7 @@ impl TryFrom<wire::FileStatus> for FileStatus {
         if is_file && BlockBytes::new(status.block_bytes).is_none() {
             return Err(BadMessage::new(
                 "block_bytes",
-                format!("{} is no block size", status.block_bytes),
+                format!("{} is not a valid block size", status.block_bytes),
             ));
         }
         let durability = is_file.then(|| Durability::from(status.durability()));

@@ -17,7 +17,7 @@ pub enum ProofError {
     #[error("the range of groups is empty or beyond the block")]
     BadRange,
     /// Too few or too many values for this range of this block.
-    #[error("{found} bytes of proof where {expected} are needed")]
+    #[error("the proof has {found} bytes, expected {expected}")]
     WrongLength {
         /// Bytes needed.
         expected: usize,
@@ -25,7 +25,7 @@ pub enum ProofError {
         found: usize,
     },
     /// The values do not lead to the value of the block.
-    #[error("the values do not lead to the value of the block")]
+    #[error("the hashes do not match the block's hash")]
     Mismatch,
 }
 

@@ -181,9 +181,9 @@ fn an_error_of_a_later_release_or_without_its_fields_is_none_of_ours() {
 #[test]
 fn an_error_without_candidates_says_so() {
     let error = FsError::NoDatanodes { path: "/a".into(), refusals: Vec::new() };
-    assert_eq!(error.to_string(), "no datanode can take a block of /a: none has registered");
+    assert_eq!(error.to_string(), "no datanode can accept a block of /a: none has registered");
     let error = FsError::NoDatanodes { path: "/a".into(), refusals: refusals(1, "full") };
-    assert_eq!(error.to_string(), "no datanode can take a block of /a: full (full)");
+    assert_eq!(error.to_string(), "no datanode can accept a block of /a: full (full)");
 }
 
 proptest! {

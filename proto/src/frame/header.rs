@@ -134,16 +134,16 @@ impl FrameHeader {
             FrameKind::Data => {
                 let end = self.offset.checked_add(u64::from(self.payload_bytes));
                 let fits = end.is_some_and(|end| end <= BLOCK_BYTES_MAX);
-                if fits { Ok(()) } else { Err("beyond any block") }
+                if fits { Ok(()) } else { Err("the offset exceeds the maximum block size") }
             }
             FrameKind::Proof | FrameKind::Error if self.last || self.sync || self.offset != 0 => {
-                Err("LAST, SYNC or an offset where none belongs")
+                Err("unexpected LAST, SYNC or offset")
             }
             FrameKind::Proof if !(self.payload_bytes as usize).is_multiple_of(VALUE_BYTES) => {
-                Err("a proof is made of whole values")
+                Err("a proof must consist of whole hashes")
             }
             FrameKind::Error if self.payload_bytes as usize > STREAM_MESSAGE_BYTES_MAX => {
-                Err("an error is no longer than a message")
+                Err("an error frame exceeds the message size limit")
             }
             FrameKind::Proof | FrameKind::Error => Ok(()),
         }

@@ -111,7 +111,7 @@ fn a_handshake_is_accepted_by_its_own_cluster_and_version_only() {
     );
     assert_eq!(
         handshake::check(b"GET / HTTP/1.1\r\nHost: ab", CLUSTER).unwrap_err().to_string(),
-        "the peer does not speak the Doldam block stream (its first bytes are [47, 45, 54, 20])"
+        "the peer does not use the Doldam block stream protocol (its first bytes are [47, 45, 54, 20])"
     );
 }
 

@@ -18,7 +18,7 @@ pub enum StreamError {
         source: io::Error,
     },
     /// The peer did nothing for too long.
-    #[error("{peer} did not answer within {after:?} ({during})")]
+    #[error("{peer} did not respond within {after:?} ({during})")]
     TimedOut {
         /// Its address.
         peer: Arc<str>,
@@ -46,7 +46,7 @@ pub enum StreamError {
         source: io::Error,
     },
     /// The peer sent what the protocol does not allow, or belongs to another cluster.
-    #[error("{peer} cannot be talked to ({during})")]
+    #[error("protocol error with {peer} ({during})")]
     Protocol {
         /// Its address.
         peer: Arc<str>,
@@ -56,7 +56,7 @@ pub enum StreamError {
         source: FrameError,
     },
     /// An earlier call on this connection failed or was cancelled halfway.
-    #[error("the connection to {peer} was left in the middle of an exchange")]
+    #[error("the connection to {peer} was abandoned in the middle of an exchange")]
     Unusable {
         /// Its address.
         peer: Arc<str>,

@@ -29,7 +29,7 @@ async fn a_peer_that_is_not_ours_is_refused_by_either_side_and_both_know_why() {
         (handshake::encode(THEIRS).to_vec(), cluster.as_str()),
         (newer.to_vec(), version.as_str()),
         (reserved.to_vec(), "reserved"),
-        (b"GET / HTTP/1.1\r\n\r\n".to_vec(), "does not speak"),
+        (b"GET / HTTP/1.1\r\n\r\n".to_vec(), "does not use the Doldam"),
     ] {
         let (one, mut other) = duplex(1 << 20);
         other.write_all(&greeting).await.unwrap();
@@ -59,7 +59,7 @@ async fn garbage_is_refused_before_anything_is_allocated_for_it() {
     let (mut client, mut peer) = with_raw_peer().await;
     peer.write_all(&u32::MAX.to_le_bytes()).await.unwrap();
     let refusal = client.recv_message::<WriteProgress>().await.unwrap_err();
-    assert!(told(&refusal).contains("larger than"), "{}", told(&refusal));
+    assert!(told(&refusal).contains("exceeds the limit"), "{}", told(&refusal));
 
     let (mut client, mut peer) = with_raw_peer().await;
     peer.write_all(&[2, 0, 0, 0, 0xff, 0xff]).await.unwrap();

@@ -189,7 +189,7 @@ async fn silence_is_noticed_at_its_deadline_and_each_byte_starts_it_anew() {
     // The timer has a resolution of a millisecond.
     let waited = waited_from.elapsed();
     assert!(waited >= DEADLINES.progress && waited < DEADLINES.progress + Duration::from_secs(1));
-    let said = "node:1 did not answer within 30s (waiting for a message)";
+    let said = "node:1 did not respond within 30s (waiting for a message)";
     assert_eq!(silence.to_string(), said);
     assert!(!client.is_reusable());
 }
@@ -211,7 +211,7 @@ async fn a_shorter_deadline_holds_though_the_timer_was_set_for_a_longer_one() {
 async fn a_peer_that_takes_nothing_is_noticed() {
     let (mut client, _peer) = pair(10);
     let silence = client.send_message(&progress(1)).await.unwrap_err();
-    assert_eq!(silence.to_string(), "node:1 did not answer within 30s (sending)");
+    assert_eq!(silence.to_string(), "node:1 did not respond within 30s (sending)");
 }
 
 #[tokio::test]
@@ -310,7 +310,7 @@ impl Net for BlackHole {
 async fn connecting_has_a_deadline_and_a_refusal_names_the_peer() {
     let connecting = BlockConnection::connect(&BlackHole, "hole:1", OURS, DEADLINES);
     let silence = connecting.await.unwrap_err();
-    assert_eq!(silence.to_string(), "hole:1 did not answer within 3s (connecting)");
+    assert_eq!(silence.to_string(), "hole:1 did not respond within 3s (connecting)");
     assert_eq!(silence.peer(), "hole:1");
 }
 

@@ -141,7 +141,7 @@ async fn keep(mut connection: Connection<CoalescingStream, Bytes>) {
                 debug!(%cause, "a connection ended");
             }
         }
-        () = silence(pings) => debug!("a connection fell silent"),
+        () = silence(pings) => debug!("a connection became unresponsive"),
     }
 }
 

@@ -31,7 +31,7 @@ impl FromStr for LogFormat {
         match text {
             "text" => Ok(Self::Text),
             "json" => Ok(Self::Json),
-            _ => Err(format!("{text:?} is no log format; known are text and json")),
+            _ => Err(format!("invalid log format {text:?}: expected text or json")),
         }
     }
 }
@@ -72,7 +72,7 @@ impl LogOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// The directives cannot be read.
-    #[error("{filter:?} is no log filter")]
+    #[error("invalid log filter {filter:?}")]
     BadFilter {
         /// As given.
         filter: String,
@@ -80,7 +80,7 @@ pub enum LogError {
         source: tracing_subscriber::filter::ParseError,
     },
     /// This process logs already.
-    #[error("the log is set up already")]
+    #[error("logging is already initialized")]
     AlreadySet,
 }
 
@@ -148,7 +148,7 @@ mod tests {
             assert!(parse_filter(&options.filter).is_ok(), "{options:?}");
         }
         let refusal = parse_filter("info,doldam=loud").unwrap_err();
-        assert_eq!(refusal.to_string(), "\"info,doldam=loud\" is no log filter");
+        assert_eq!(refusal.to_string(), "invalid log filter \"info,doldam=loud\"");
     }
 
     #[test]

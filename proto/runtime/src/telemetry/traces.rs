@@ -71,7 +71,7 @@ impl Collector {
     pub async fn finish(self, within: Duration) {
         self.stopping.cancel();
         if timeout(within, self.sending).await.is_err() {
-            debug!("the collector of traces did not take the last spans in time");
+            debug!("timed out sending the last spans to the trace collector");
         }
     }
 }
@@ -107,7 +107,7 @@ async fn send(
             match exporter.export(batch).await {
                 Ok(()) => is_away = false,
                 Err(cause) if !is_away => {
-                    warn!(%cause, "the collector of traces takes nothing");
+                    warn!(%cause, "the trace collector is not accepting spans");
                     is_away = true;
                 }
                 Err(_known) => {}
