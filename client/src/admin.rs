@@ -320,7 +320,7 @@ fn health(health: wire::BlockHealth) -> Result<BlockHealth, ClientError> {
         wire::BlockHealth::UnderReplicated => Ok(BlockHealth::UnderReplicated),
         wire::BlockHealth::Corrupt => Ok(BlockHealth::Corrupt),
         wire::BlockHealth::Missing => Ok(BlockHealth::Missing),
-        wire::BlockHealth::Unspecified => Err(bad_answer("an unknown state of health")),
+        wire::BlockHealth::Unspecified => Err(bad_answer("an unknown health state")),
     }
 }
 

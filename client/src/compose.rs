@@ -279,14 +279,16 @@ async fn ask_all(
                 continue;
             }
             (Ok(_), Some(_)) => {
-                let cause = "made other bytes of the same ones than another node".to_owned();
+                let cause =
+                    "checksum mismatch: two datanodes built different blocks from the same source"
+                        .to_owned();
                 StreamFailure { cause, ..StreamFailure::default() }
             }
             (Err(failure), _) => failure,
         };
         write.inner.choice.failed(node.id);
         let StreamFailure { cause, bad_data, .. } = failure;
-        tracing::debug!(block = %block.id, %node, %cause, "a node made no replica of a new block");
+        tracing::debug!(block = %block.id, %node, %cause, "a datanode failed to build a replica of a new block");
         tried.push(NodeFailure { node: Some(node.clone()), cause, bad_data });
     }
     made

@@ -57,7 +57,7 @@ pub enum ClientError {
     #[error(transparent)]
     Refused(#[from] FsError),
     /// The path breaks a rule; nothing was sent.
-    #[error("{path:?} is not a path in the cluster")]
+    #[error("invalid cluster path {path:?}")]
     InvalidPath {
         /// As given.
         path: String,
@@ -74,7 +74,12 @@ pub enum ClientError {
     },
     /// No namenode answered in time, or none could say what became of a try whose answer was lost. A change that was
     /// asked for may or may not have been made.
-    #[error("{operation}: no namenode answered within {}: {}{}", Seconds(*waited), ListNamenodes(tried), outcome_note(operation))]
+    #[error(
+        "{operation}: no namenode responded within {}: {}{}",
+        Seconds(*waited),
+        ListNamenodes(tried),
+        outcome_note(operation)
+    )]
     Unreachable {
         /// What was asked for.
         operation: &'static str,
@@ -84,7 +89,7 @@ pub enum ClientError {
         waited: Duration,
     },
     /// A peer answered with something the protocol does not allow.
-    #[error("{peer} does not keep to the protocol: {what}")]
+    #[error("{peer} violated the protocol: {what}")]
     BadAnswer {
         /// Who.
         peer: String,
@@ -92,7 +97,7 @@ pub enum ClientError {
         what: String,
     },
     /// No replica of a block could be read.
-    #[error("{path}: block {block} (bytes {offset} and on) cannot be read: {}", ListNodes(tried))]
+    #[error("{path}: block {block} (from byte {offset}) cannot be read: {}", ListNodes(tried))]
     BlockUnreadable {
         /// The file.
         path: String,
@@ -114,7 +119,9 @@ pub enum ClientError {
         tried: Vec<NodeFailure>,
     },
     /// The cluster's digest is not that of the bytes handed in or out. The file is not to be trusted.
-    #[error("{path}: the cluster holds digest {cluster}, the bytes have {local}")]
+    #[error(
+        "{path}: digest mismatch: the cluster has {cluster}, but the transferred bytes have {local}"
+    )]
     DigestMismatch {
         /// The file.
         path: String,
@@ -124,7 +131,7 @@ pub enum ClientError {
         local: FileDigest,
     },
     /// A local file was changed while it was stored; nothing is visible in the cluster.
-    #[error("{}: changed while it was read: {what}", path.display())]
+    #[error("{}: changed while it was being read: {what}", path.display())]
     SourceChanged {
         /// The local file.
         path: PathBuf,
@@ -151,7 +158,7 @@ pub enum ClientError {
     #[error(transparent)]
     Earlier(Arc<ClientError>),
     /// The background task of an operation ended without a result: it panicked, or the runtime is going down.
-    #[error("{operation} was stopped before it ended")]
+    #[error("{operation} was stopped before it finished")]
     Stopped {
         /// What was under way.
         operation: &'static str,
@@ -182,7 +189,7 @@ impl ClientError {
         }
     }
 
-    /// What may mend it, as one line for a person at a terminal.
+    /// A suggested next step, as one line for the user.
     pub fn next_step(&self) -> Option<String> {
         match self {
             Self::Refused(refusal) => refusal_next_step(refusal),
@@ -190,8 +197,8 @@ impl ClientError {
                 let addresses: Vec<&str> =
                     tried.iter().map(|failure| failure.address.as_str()).collect();
                 Some(format!(
-                    "check that a namenode runs at {} (`doldam namenode`, or `doldam local` for a whole \
-                     cluster), or name another with --namenode or DOLDAM_NAMENODE",
+                    "check that a namenode is running at {} (`doldam namenode`, or `doldam local` for a whole \
+                     cluster), or specify another with --namenode or DOLDAM_NAMENODE",
                     addresses.join(" or ")
                 ))
             }
@@ -199,14 +206,14 @@ impl ClientError {
                 Some("use the same release of Doldam on both sides".to_owned())
             }
             Self::BlockUnreadable { path, .. } if self.kind() == ErrorKind::Damaged => Some(format!(
-                "every replica that was read is corrupt: run `doldam fsck {path}`, and restore the file from another copy"
+                "all replicas are corrupt: run `doldam fsck {path}`, and restore the file from another copy"
             )),
             Self::BlockUnreadable { path, tried, .. } if !tried.is_empty() => Some(format!(
                 "run `doldam fsck {path}`, and `doldam doctor` on this machine: it shows datanodes that are dead, or \
                  unreachable at their advertised address"
             )),
             Self::BlockUnreadable { path, .. } => Some(format!(
-                "see `doldam fsck {path}` and start the datanodes that hold its replicas"
+                "run `doldam fsck {path}`, and start the datanodes that store its replicas"
             )),
             Self::BlockUnwritable { .. } => Some(
                 "run `doldam doctor` on this machine: it shows datanodes that are dead, full, or unreachable at their \
@@ -214,12 +221,12 @@ impl ClientError {
                     .to_owned(),
             ),
             Self::DigestMismatch { path, .. } => {
-                Some(format!("keep the original, see `doldam fsck {path}`, and report a bug"))
+                Some(format!("keep the original, run `doldam fsck {path}`, and report a bug"))
             }
             Self::SourceChanged { .. } => {
-                Some("try again when no program writes to it, or stream it: `doldam put - PATH < FILE`".to_owned())
+                Some("try again when no program is modifying it, or stream it unchecked: `doldam put - PATH < FILE`".to_owned())
             }
-            Self::LocalExists { .. } => Some("choose another name or allow overwriting".to_owned()),
+            Self::LocalExists { .. } => Some("choose another name, or allow overwriting".to_owned()),
             Self::Local { action, source, .. } => Some(local_next_step(action, source.kind()).to_owned()),
             Self::Earlier(cause) => cause.next_step(),
             Self::InvalidPath { .. } | Self::InvalidOption { .. } | Self::Stopped { .. } => None,
@@ -275,7 +282,7 @@ fn local_next_step(action: &str, kind: io::ErrorKind) -> &'static str {
             "free some space on the local disk, and try again"
         }
         io::ErrorKind::ReadOnlyFilesystem => "choose a path on a writable file system",
-        io::ErrorKind::ResourceBusy => "wait for the other transfer to end",
+        io::ErrorKind::ResourceBusy => "wait for the other transfer to finish",
         io::ErrorKind::InvalidInput if action == "read" => {
             "stream it from standard input: `doldam put - PATH < FILE`"
         }
@@ -294,12 +301,12 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
         FsError::NotFound { .. } => "check the path with `doldam ls`".to_owned(),
         FsError::AlreadyExists { .. } => "choose another name, or delete the existing entry".to_owned(),
         FsError::DirectoryNotEmpty { .. } => {
-            "empty it first, or delete it recursively; if it lists as empty, it holds an unfinished write, which ends \
-             with its lease"
+            "empty it first, or delete it recursively; if it lists as empty, it contains an unfinished write, which is \
+             removed when its lease expires"
                 .to_owned()
         }
         FsError::LeaseHeld { ends_in_secs, .. } => {
-            format!("wait for the other writer, at most {ends_in_secs} s if it is gone")
+            format!("wait for the other writer; if it is gone, its lease expires in at most {ends_in_secs} s")
         }
         FsError::LeaseLost { .. } => {
             "write the file again; the lease expired, or another client deleted or took over the file".to_owned()
@@ -315,26 +322,26 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
         }
         FsError::NamesQuotaExceeded { path, .. } | FsError::SpaceQuotaExceeded { path, .. } => {
             format!(
-                "delete what is not needed below {path}, or have its quota raised (`doldam quota set`)"
+                "delete files under {path}, or ask a superuser to raise its quota (`doldam quota set`)"
             )
         }
         FsError::NoDatanodes { .. } => {
-            "see `doldam admin report`, and start or free datanodes".to_owned()
+            "check `doldam admin report`, then start datanodes or free space on them".to_owned()
         }
         FsError::NotLeader { .. } | FsError::Unavailable { .. } => {
             "try again shortly".to_owned()
         }
         FsError::AccessDenied { owner, .. } => {
             let who = if owner == "-" { String::new() } else { format!("{owner} or ") };
-            format!("ask {who}a superuser to change that (`doldam chmod`, `doldam chown`)")
+            format!("ask {who}a superuser to change the permissions (`doldam chmod`, `doldam chown`)")
         }
         FsError::SuperuserOnly { .. } => {
-            "ask a superuser, or be made one (`superusers` in the namenode's configuration)"
+            "run it as a superuser (see `superusers` in the namenode's configuration)"
                 .to_owned()
         }
-        FsError::WrongCluster { .. } => "check which namenode is meant".to_owned(),
+        FsError::WrongCluster { .. } => "check that the namenode address is that of the right cluster".to_owned(),
         FsError::WrongVersion { .. } => "use the same release of Doldam on both sides".to_owned(),
-        FsError::Internal { .. } => "see the namenode's log, and report a bug".to_owned(),
+        FsError::Internal { .. } => "check the namenode's log, and report a bug".to_owned(),
         FsError::NotAllowed { .. }
         | FsError::InvalidPath { .. }
         | FsError::InvalidArgument { .. }
@@ -379,7 +386,7 @@ struct ListNodes<'a>(&'a [NodeFailure]);
 impl fmt::Display for ListNodes<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.is_empty() {
-            return formatter.write_str("no datanode is known to hold a good replica");
+            return formatter.write_str("no datanode is known to have a good replica");
         }
         for (index, failure) in self.0.iter().enumerate() {
             let separator = if index == 0 { "" } else { "; " };

@@ -271,7 +271,7 @@ impl Metadata {
         let cluster = ClusterId::from_slice(&answer.cluster_id)
             .ok_or_else(|| malformed("cluster_id", "is not 16 bytes"))?;
         if BlockBytes::new(answer.default_block_bytes).is_none() {
-            return Err(malformed("default_block_bytes", "is no block size"));
+            return Err(malformed("default_block_bytes", "is not a valid block size"));
         }
         let hello = Hello {
             cluster,
@@ -311,7 +311,7 @@ pub(crate) async fn within_deadline<A>(
     match tokio::time::timeout(within, answer).await {
         Ok(answer) => answer,
         Err(_elapsed) => {
-            let message = format!("no answer within {:.1} s", within.as_secs_f64());
+            let message = format!("no response within {:.1} s", within.as_secs_f64());
             Err(Status::new(Code::DeadlineExceeded, message))
         }
     }

@@ -1,8 +1,7 @@
-//! Transfers that go on where an earlier one broke off: what may be left beside a target, what it is called, and which
-//! blocks it has in common with the source.
+//! Resumable transfers: the names of partial files, and which blocks a partial file has in common with its source.
 //!
-//! Nothing that was left is taken on trust. A block counts if the local bytes have the value that the namenode has for
-//! it; so it does not matter who left it, what changed since, or what a loss of power made of it.
+//! A partial file is never trusted. A block is reused only if the local bytes match the namenode's hash, so it does not
+//! matter who wrote the file, what changed since, or whether a power failure damaged it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,19 +22,19 @@ const PARTIAL_SUFFIX: &str = ".doldam-part";
 /// What one processor hashes of a local file at a time; a power of two, as the tree needs it.
 const PIECE_BYTES: usize = 16 << 20;
 
-/// Whether a transfer that breaks off leaves what it has done, and whether one starts from what another left.
+/// Whether an interrupted transfer leaves a partial file, and whether a transfer resumes from one.
 ///
-/// What is left is a file beside the target, named `.NAME.doldam-part`. It has whole blocks only, so a file of one
-/// block is never resumed. It becomes the target at the end, and is replaced by the next transfer to the same target.
+/// The partial file is next to the target, and is named `.NAME.doldam-part`. It holds whole blocks only, so a file of
+/// one block is never resumed. It is renamed to the target at the end, or replaced by the next transfer to that target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Resume {
-    /// Leaves nothing, and looks for nothing.
+    /// Neither leaves nor uses a partial file.
     #[default]
     Never,
-    /// Leaves the blocks that are done, for a later transfer with [`Now`](Self::Now).
+    /// Leaves the finished blocks for a later transfer with [`Now`](Self::Now).
     Later,
-    /// As [`Later`](Self::Later), and blocks that are there are not transferred again. A target that has the content
-    /// already is left as it is.
+    /// Like [`Later`](Self::Later), and skips blocks that were already transferred. A target that already has the same
+    /// content is left unchanged, unless an upload that may overwrite it requests different settings.
     Now,
 }
 

@@ -95,5 +95,5 @@ impl MultipartUpload for Upload {
 }
 
 fn ended(location: &Path) -> object_store::Error {
-    generic(format!("{location}: this upload is complete, aborted or failed before"))
+    generic(format!("{location}: this upload has already completed, been aborted or failed"))
 }

@@ -26,7 +26,8 @@ pub(crate) async fn get(
     options: GetOptions,
 ) -> Result<GetResult> {
     if let Some(version) = &options.version {
-        let why = format!("{location}: version {version:?} was asked for; only the latest is kept");
+        let why =
+            format!("{location}: version {version:?} was requested, but only the latest is kept");
         return Err(Error::NotSupported { source: why.into() });
     }
     if options.head {
@@ -94,7 +95,7 @@ async fn open(client: &Client, location: &Path) -> Result<(FileReader, ObjectMet
 
 /// There is a directory, which nobody sees.
 pub(crate) fn no_object(location: &Path) -> Error {
-    Error::NotFound { path: location.to_string(), source: "a directory is no object".into() }
+    Error::NotFound { path: location.to_string(), source: "a directory is not an object".into() }
 }
 
 fn result(

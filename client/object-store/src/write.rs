@@ -57,11 +57,13 @@ fn options(store: &DoldamStore, location: &Path, mode: &PutMode) -> Result<Write
         PutMode::Create => (false, None),
         PutMode::Update(version) => {
             let e_tag = version.e_tag.as_deref().ok_or_else(|| {
-                generic(format!("{location}: an update needs the e-tag of what it replaces"))
+                generic(format!(
+                    "{location}: an update requires the e-tag of the object that it replaces"
+                ))
             })?;
             let digest = FileDigest::from_hex(e_tag).ok_or_else(|| Error::Precondition {
                 path: location.to_string(),
-                source: format!("{e_tag:?} is the e-tag of no object").into(),
+                source: format!("invalid e-tag: {e_tag:?}").into(),
             })?;
             (true, Some(digest))
         }

@@ -77,7 +77,7 @@ impl TryFrom<wire::ExplainResponse> for ExplainedFile {
     type Error = ClientError;
 
     fn try_from(answer: wire::ExplainResponse) -> Result<Self, ClientError> {
-        let status = answer.status.ok_or_else(|| bad_answer("an answer without a status"))?;
+        let status = answer.status.ok_or_else(|| bad_answer("a response without a status"))?;
         let blocks = answer.blocks.into_iter().map(TryInto::try_into);
         Ok(Self {
             status: status.try_into()?,
@@ -92,7 +92,7 @@ impl TryFrom<wire::ExplainedBlock> for ExplainedBlock {
 
     fn try_from(explained: wire::ExplainedBlock) -> Result<Self, ClientError> {
         let health = health(explained.health())?;
-        let block = explained.block.ok_or_else(|| bad_answer("an explanation of no block"))?;
+        let block = explained.block.ok_or_else(|| bad_answer("an explanation without a block"))?;
         let block = LocatedBlock::try_from(block)?;
         let bad_replicas = explained.bad_replicas.into_iter().map(NodeAddress::try_from);
         let copies = explained.copies.into_iter().map(TryInto::try_into);

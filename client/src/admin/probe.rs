@@ -120,7 +120,7 @@ impl Probe {
         let probe = Self { address: address.to_owned(), ..Self::default() };
         match step(within, seams.net.resolve(address)).await {
             Ok(found) if found.is_empty() => {
-                probe.failed(ProbeStep::Resolve, "the name stands for no address".to_owned())
+                probe.failed(ProbeStep::Resolve, "the host name has no address".to_owned())
             }
             Ok(resolved) => Self { resolved, ..probe },
             Err(cause) => probe.failed(ProbeStep::Resolve, cause),
@@ -179,7 +179,7 @@ async fn step<T>(
 }
 
 fn too_late(within: Duration) -> String {
-    format!("no answer within {:.1} s", within.as_secs_f64())
+    format!("no response within {:.1} s", within.as_secs_f64())
 }
 
 fn micros_since(started: Uptime, seams: &Seams) -> u64 {

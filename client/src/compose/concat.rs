@@ -74,11 +74,11 @@ pub(crate) async fn concat(
 fn check_sources(target: &FsPath, sources: &[FsPath]) -> Result<(), ClientError> {
     let refuse = |why| Err(ClientError::InvalidOption { option: "sources", why });
     if sources.len() > CONCAT_SOURCES_MAX {
-        return refuse(format!("{} are more than {CONCAT_SOURCES_MAX}", sources.len()));
+        return refuse(format!("{} exceed the limit of {CONCAT_SOURCES_MAX}", sources.len()));
     }
     let mut seen = BTreeSet::from([target]);
     match sources.iter().find(|source| !seen.insert(source)) {
-        Some(twice) => refuse(format!("{twice} is named twice")),
+        Some(twice) => refuse(format!("{twice} is specified twice")),
         None => Ok(()),
     }
 }

@@ -392,8 +392,8 @@ impl WritePipeline {
     fn gone(&mut self, index: u32, kept_from: u64) {
         let Some(block) = self.blocks.get_mut(&index) else { return };
         let cause = format!(
-            "no datanode that took the block is left, and its first {kept_from} bytes, which had been \
-             acknowledged, are no longer kept here (retained_bytes_max)"
+            "all datanodes with the block failed, and the client no longer retains its first {kept_from} acknowledged \
+             bytes (retained_bytes_max)"
         );
         block.tried.push(NodeFailure { node: None, cause, bad_data: false });
         self.failed.push_back(index);

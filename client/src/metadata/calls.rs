@@ -90,7 +90,7 @@ impl From<BadMessage> for ClientError {
 
 /// The status that an answer must have.
 pub(super) fn status(status: Option<wire::FileStatus>) -> Result<FileStatus, ClientError> {
-    Ok(status.ok_or_else(|| bad_answer("an answer without a status"))?.try_into()?)
+    Ok(status.ok_or_else(|| bad_answer("a response without a status"))?.try_into()?)
 }
 
 impl Metadata {
@@ -130,7 +130,7 @@ impl Metadata {
         let durability = answer.durability().into();
         let first: Option<AllocatedBlock> = answer.first.map(TryInto::try_into).transpose()?;
         if first.as_ref().is_some_and(|block| block.index != 0) {
-            return Err(bad_answer("the first block has another index than 0"));
+            return Err(bad_answer("the index of the first block is not 0"));
         }
         Ok(Created { inode: InodeId(answer.inode_id), block_bytes, durability, first })
     }
@@ -171,7 +171,8 @@ impl Metadata {
         let block = answer.block.ok_or_else(|| bad_answer("an allocation without a block"))?;
         let block: AllocatedBlock = block.try_into()?;
         if block.index != allocation.index {
-            let what = format!("block {} where {} was asked for", block.index, allocation.index);
+            let what =
+                format!("block {} instead of the requested {}", block.index, allocation.index);
             return Err(bad_answer(what));
         }
         Ok(block)
@@ -285,7 +286,7 @@ impl Metadata {
             let trace = self.new_trace();
             let answer = call!(self.stat_batch("stat", self.timeouts(), &trace, request)).await?;
             if answer.entries.len() != batch.len() {
-                return Err(bad_answer("another number of entries than were asked for"));
+                return Err(bad_answer("a different number of entries than requested"));
             }
             for entry in answer.entries {
                 found.push(entry.status.map(TryInto::try_into).transpose()?);

@@ -62,12 +62,15 @@ impl Metadata {
         let block: AllocatedBlock = block.try_into()?;
         let holders: Vec<NodeId> = answer.holders.into_iter().map(NodeId).collect();
         if (block.id, block.index) != (recovery.block, recovery.index) {
-            let what = format!("block {} where {} was to be recovered", block.id, recovery.block);
+            let what = format!(
+                "block {} instead of {}, which was to be recovered",
+                block.id, recovery.block
+            );
             return Err(bad_answer(what));
         }
         if block.generation <= recovery.generation || answer.length > recovery.acknowledged {
             return Err(bad_answer(format!(
-                "block {}: generation {} and {} bytes where generation {} had {}",
+                "block {}: generation {} with {} bytes, although generation {} had {}",
                 block.id,
                 block.generation,
                 answer.length,
@@ -100,7 +103,7 @@ impl Metadata {
         let answer = change!(self.flush("flush", self.timeouts(), trace, request)).await?;
         let status = status(answer.status)?;
         if status.length != length {
-            let what = format!("{} bytes visible where {length} were flushed", status.length);
+            let what = format!("{} bytes visible, although {length} were flushed", status.length);
             return Err(bad_answer(what));
         }
         Ok(answer.more_nodes)
@@ -159,7 +162,7 @@ impl Metadata {
         let goes_on_there = length.checked_add(again) == Some(due) && due <= status.length;
         if !goes_on_there || !is_cut_before || tail.is_some() != inside {
             return Err(bad_answer(format!(
-                "the write of {path} is to go on behind {length} of {} bytes where {due} were asked for",
+                "the write of {path} would continue after {length} of {} bytes, but {due} were requested",
                 status.length
             )));
         }
@@ -217,7 +220,7 @@ fn check_holders(
         return Ok(());
     }
     Err(bad_answer(format!(
-        "block {}: nodes {holders:?} hold {length} bytes, in another order than the pipeline's",
+        "block {}: nodes {holders:?} have {length} bytes, but are not in pipeline order",
         block.id
     )))
 }

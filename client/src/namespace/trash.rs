@@ -66,7 +66,7 @@ async fn next_page(
     let Some((metadata, from)) = position else { return Ok(None) };
     let page = metadata.list_trash(from.clone()).await?;
     if page.next == from && !from.is_empty() {
-        return Err(bad_answer("a page of the trash that is followed by itself"));
+        return Err(bad_answer("a trash listing page that does not advance"));
     }
     let entries = page.entries.into_iter().map(deleted).collect::<Result<_, _>>()?;
     let next = (!page.next.is_empty()).then_some((metadata, page.next));
@@ -74,8 +74,7 @@ async fn next_page(
 }
 
 fn deleted(entry: wire::TrashEntry) -> Result<DeletedFile, ClientError> {
-    let status =
-        entry.status.ok_or_else(|| bad_answer("an entry of the trash without a status"))?;
+    let status = entry.status.ok_or_else(|| bad_answer("a trash entry without a status"))?;
     let status: FileStatus = status.try_into()?;
     let path = parse(&status.path)?;
     let original = original_path(&path);

@@ -138,16 +138,16 @@ pub(crate) fn check_options(options: &WriteOptions) -> Result<(), ClientError> {
     if let Some(replicas) = options.replication
         && !(1..=REPLICATION_MAX).contains(&replicas)
     {
-        return refuse("replication", format!("{replicas} is not in 1..={REPLICATION_MAX}"));
+        return refuse("replication", format!("{replicas} is not between 1 and {REPLICATION_MAX}"));
     }
     if let Some(bytes) = options.block_bytes
         && BlockBytes::new(bytes).is_none()
     {
-        let why = format!("{bytes} is no power of two from 64 KiB to 1 GiB");
+        let why = format!("{bytes} is not a power of two from 64 KiB to 1 GiB");
         return refuse("block size", why);
     }
     if options.replaces.is_some() && !options.overwrite {
-        return refuse("replaces", "needs overwrite".to_owned());
+        return refuse("replaces", "requires overwrite".to_owned());
     }
     Ok(())
 }

@@ -171,7 +171,7 @@ impl Drop for OpenWrite {
         drop(spawn_detached("abandon write", async move {
             let _unfinished = unfinished;
             if let Err(error) = inner.metadata.abandon(inode, &trace).await {
-                tracing::warn!(%inode, %error, "an unfinished write is left to its lease");
+                tracing::warn!(%inode, %error, "cannot abort an unfinished write; it ends when its lease expires");
             }
         }));
     }

@@ -27,14 +27,14 @@ pub use prefix::SourcePrefix;
 pub struct PutOptions {
     /// What the file in the cluster is like.
     pub create: WriteOptions,
-    /// Blocks sent at the same time, 1 to 64; the next one starts in any case while the last one is synced.
+    /// Blocks sent concurrently, 1 to 64. The next block always starts while the previous one is being synced.
     /// Default 2: a little faster than 1, while more only compete.
     pub parallel: usize,
-    /// Whether it may leave a part behind and go on with one. Default no. Otherwise a file of more than one block is
-    /// written beside the target, and renamed at the end; not with [`shared`](WriteOptions::shared) or
-    /// [`replaces`](WriteOptions::replaces), which only a write of the target itself can keep.
+    /// Whether the upload may leave a partial file, and resume from one. Default no. If it may, a file of more than one
+    /// block is written next to the target and renamed at the end. Ignored with [`shared`](WriteOptions::shared) or
+    /// [`replaces`](WriteOptions::replaces), which require writing the target directly.
     pub resume: Resume,
-    /// Told of every acknowledged byte.
+    /// Called with the number of newly acknowledged bytes.
     pub progress: Option<Progress>,
 }
 
@@ -67,12 +67,12 @@ impl fmt::Debug for PutOptions {
     }
 }
 
-/// Checks a number of blocks at the same time.
+/// Validates the number of concurrent blocks.
 pub(crate) fn check_parallel(parallel: usize) -> Result<(), ClientError> {
     if (1..=64).contains(&parallel) {
         return Ok(());
     }
-    let why = format!("{parallel} is not in 1..=64");
+    let why = format!("{parallel} is not between 1 and 64");
     Err(ClientError::InvalidOption { option: "parallel", why })
 }
 

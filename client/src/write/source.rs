@@ -147,7 +147,7 @@ impl LocalFile {
             } else {
                 io::Error::new(
                     io::ErrorKind::InvalidInput,
-                    "not a regular file: its bytes can only be streamed",
+                    "not a regular file, so it can only be read as a stream",
                 )
             };
             return Err(failed(what));
@@ -158,7 +158,7 @@ impl LocalFile {
             && file.read_at(&mut [0], 0).map_err(failed)? > 0
             && file.metadata().map_err(failed)?.len() == 0
         {
-            let why = "it has content but a size of 0, so its bytes can only be streamed";
+            let why = "it has content but a size of 0, so it can only be read as a stream";
             return Err(failed(io::Error::new(io::ErrorKind::InvalidInput, why)));
         }
         Ok(Self { path, file, bytes, modified, growth: Growth::Refused, is_verified: false.into() })

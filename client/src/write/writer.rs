@@ -154,8 +154,8 @@ impl FileWriter {
     pub async fn sync(&mut self) -> Result<(), ClientError> {
         if self.durability != Durability::All {
             let why = format!(
-                "{} is written with durability {}, so that blocks finished before may not be on stable storage: \
-                 sync needs all",
+                "{} is written with durability {}, so earlier blocks may not be on stable storage: sync requires \
+                 durability all",
                 self.path, self.durability
             );
             return Err(ClientError::InvalidOption { option: "durability", why });
@@ -324,7 +324,7 @@ impl FileWriter {
             State::Open(_) | State::Closing(_) | State::Closed(_) => {
                 Arc::new(ClientError::InvalidOption {
                     option: "write",
-                    why: format!("{} was closed before", self.path),
+                    why: format!("{} is already closed", self.path),
                 })
             }
         }

@@ -138,7 +138,7 @@ async fn silence_ends_at_the_deadline() {
     let error = client.stat("/d").await.unwrap_err();
     let ClientError::Unreachable { operation: "stat", tried, .. } = &error else { panic!() };
     assert_eq!(tried[0].address, cluster.namenode.address());
-    assert_eq!(tried[0].cause, "no answer within 0.3 s");
+    assert_eq!(tried[0].cause, "no response within 0.3 s");
 }
 
 #[tokio::test(start_paused = true)]
@@ -150,7 +150,7 @@ async fn a_last_try_without_an_answer_does_not_hide_why_those_before_it_failed()
     cluster.namenode.answer_next("stat", Answer::Silence);
     let error = client.stat("/d").await.unwrap_err();
     let ClientError::Unreachable { tried, .. } = &error else { panic!("{error:?}") };
-    let expected = format!("{busy}, then no answer within ");
+    let expected = format!("{busy}, then no response within ");
     assert!(tried[0].cause.starts_with(&expected), "{}", tried[0].cause);
 }
 

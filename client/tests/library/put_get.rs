@@ -115,7 +115,7 @@ async fn what_cannot_be_read_is_refused_before_the_namenode_is_asked() {
     }
     let options = PutOptions { parallel: 0, ..PutOptions::default() };
     let error = client.put_file(folder.path(), "/f", options).await.unwrap_err();
-    assert_eq!(error.to_string(), "parallel: 0 is not in 1..=64");
+    assert_eq!(error.to_string(), "parallel: 0 is not between 1 and 64");
     assert_eq!(cluster.namenode.call_names(), [""; 0]);
 }
 

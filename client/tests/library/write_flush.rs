@@ -110,7 +110,7 @@ async fn a_sync_is_refused_where_it_would_promise_too_much() {
         let mut file = options.open().await.unwrap();
         let refused = file.sync().await.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::Request);
-        assert!(refused.to_string().contains("sync needs all"), "{refused}");
+        assert!(refused.to_string().contains("sync requires durability all"), "{refused}");
         file.write_all(b"hello").await.unwrap();
         file.flush().await.unwrap();
         file.close().await.unwrap();

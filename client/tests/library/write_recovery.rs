@@ -193,5 +193,5 @@ async fn a_block_larger_than_the_bound_on_memory_does_not_survive_its_last_node_
     let lost = written_with_little_memory(1, Fault::Reset { frame: 13 }).await.unwrap_err();
     let ClientError::BlockUnwritable { index: 0, tried, .. } = &lost else { panic!("{lost:?}") };
     assert_eq!(tried[0].node.as_ref().map(|node| node.id.0), Some(1));
-    assert!(lost.to_string().contains("no longer kept here (retained_bytes_max)"), "{lost}");
+    assert!(lost.to_string().contains("acknowledged bytes (retained_bytes_max)"), "{lost}");
 }

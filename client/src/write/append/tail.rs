@@ -52,7 +52,7 @@ pub(super) async fn read_tail(
                 // Nobody else writes it: only its replicas can be others by now.
                 let found = located.blocks.into_iter().find(|found| found.id == before.id);
                 let found = found.ok_or_else(|| {
-                    bad_answer(format!("{}: block {} is gone", write.path, before.id))
+                    bad_answer(format!("{}: block {} no longer exists", write.path, before.id))
                 })?;
                 before.replicas = found.replicas;
                 plan.relocate(ordered(&before));

@@ -50,7 +50,7 @@ impl OpenWrite {
         if !self.settled
             && let Err(error) = self.abandon().await
         {
-            tracing::debug!(%error, "an unfinished write is left to its lease");
+            tracing::debug!(%error, "cannot abort an unfinished write; it ends when its lease expires");
         }
     }
 }

@@ -1,9 +1,9 @@
-//! A put that goes on where an earlier one broke off.
+//! A put that can resume an interrupted one.
 //!
-//! The bytes go to a partial file beside the target ([`crate::resume`]), which is renamed at the end. It is made
-//! visible with its first block, by a flush: from then on the namenode closes it with every block that it knows to be
-//! finished ([`Kept`]), whether its writer gives up, dies or is cut off. So the first put needs no more than a few
-//! small requests for the second to go on.
+//! The data goes to a partial file next to the target ([`crate::resume`]), which is renamed at the end. A flush makes
+//! the partial file visible after its first block. From then on, the namenode closes it with every block that it knows
+//! to be finished ([`Kept`]), whether the writer aborts, crashes or is partitioned. Being resumable therefore costs
+//! only a few small requests.
 
 use std::sync::Arc;
 
@@ -56,7 +56,7 @@ pub(super) async fn put(
     file.verify(report.status.digest).await?;
     inner.metadata.rename(&partial, &target, replace).await?;
     if let Err(error) = reserved.abandon().await {
-        tracing::debug!(%target, %error, "a path stays reserved until the lease ends");
+        tracing::debug!(%target, %error, "cannot release a path; it stays reserved until the lease expires");
     }
     let status = FileStatus { path: target.to_string(), ..report.status };
     Ok(WriteReport { status, ..report })
