@@ -44,13 +44,13 @@ use crate::engine::replica::ReplicaKey;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
     /// Nothing of this block is here.
-    #[error("{key} is not here")]
+    #[error("{key} is not on this datanode")]
     NotFound {
         /// As asked for.
         key: ReplicaKey,
     },
     /// The block is here, or on its way in, under another generation.
-    #[error("{key} is not here: generation {found} is")]
+    #[error("{key} is not on this datanode, which has generation {found}")]
     OtherGeneration {
         /// As asked for.
         key: ReplicaKey,
@@ -58,25 +58,25 @@ pub(crate) enum StoreError {
         found: Generation,
     },
     /// It is here already.
-    #[error("{key} is here already")]
+    #[error("{key} already exists on this datanode")]
     Exists {
         /// As asked for.
         key: ReplicaKey,
     },
     /// Somebody else is writing it.
-    #[error("{key} is being written already")]
+    #[error("{key} is already being written")]
     BeingWritten {
         /// As asked for.
         key: ReplicaKey,
     },
     /// A part of it is here, left by its writer.
-    #[error("{key} was left by its writer here; it is gone on with under a newer generation only")]
+    #[error("{key} was abandoned by its writer; resuming it requires a newer generation")]
     Left {
         /// As asked for.
         key: ReplicaKey,
     },
     /// What is here of it has other bytes.
-    #[error("the first {length} bytes of {key} here are not those that were asked for")]
+    #[error("the first {length} bytes of {key} on this datanode differ from those requested")]
     OtherBytes {
         /// As asked for.
         key: ReplicaKey,
@@ -84,7 +84,7 @@ pub(crate) enum StoreError {
         length: u64,
     },
     /// Less of it is here than asked for.
-    #[error("{length} bytes of {key} are asked for, and no replica here has so many")]
+    #[error("{length} bytes of {key} were requested, but no replica on this datanode is that long")]
     TooShort {
         /// As asked for.
         key: ReplicaKey,
@@ -92,13 +92,13 @@ pub(crate) enum StoreError {
         length: u64,
     },
     /// It is here, and known to be bad.
-    #[error("{key} is bad and in quarantine")]
+    #[error("{key} is corrupt and quarantined")]
     Quarantined {
         /// As asked for.
         key: ReplicaKey,
     },
     /// It was found to be bad just now.
-    #[error("{key} is bad: {what}")]
+    #[error("{key} is corrupt: {what}")]
     Damaged {
         /// As asked for.
         key: ReplicaKey,
@@ -106,7 +106,9 @@ pub(crate) enum StoreError {
         what: String,
     },
     /// No data folder has room.
-    #[error("no data folder has {needed} bytes left beside its reserve (the most is {available})")]
+    #[error(
+        "no data directory has {needed} bytes of free space beyond its reserve (the largest has {available})"
+    )]
     NoSpace {
         /// What the block needs at once.
         needed: u64,
@@ -120,7 +122,7 @@ pub(crate) enum StoreError {
         path: PathBuf,
     },
     /// Every data folder has failed.
-    #[error("every data folder has failed")]
+    #[error("every data directory has failed")]
     NoFolder,
     /// The disk failed.
     #[error("{path}: {during} failed")]

@@ -133,7 +133,7 @@ impl Driver {
                 },
                 Some(Ended { epoch, order, kind, result }) = self.ended.recv() => {
                     if let Err(why) = &result {
-                        warn!(order, kind, why, "order not carried out");
+                        warn!(order, kind, why, "datanode command failed");
                     }
                     self.node.metrics.order(kind, result.is_ok());
                     self.stops.remove(&(epoch, order));
@@ -231,7 +231,7 @@ impl Driver {
             match tokio::time::timeout(THREAD_TIME_MAX, run_blocking(work)).await {
                 Ok(Ok(result)) => end.send(result),
                 Ok(Err(_panicked)) => {}
-                Err(_elapsed) => end.send(Err("the disk does not answer".to_owned())),
+                Err(_elapsed) => end.send(Err("the disk is unresponsive".to_owned())),
             }
         });
     }
@@ -264,7 +264,7 @@ async fn within(
     left: Duration,
     work: impl Future<Output = Result<(), String>>,
 ) -> Result<(), String> {
-    let elapsed = |_| Err("not done before its deadline".to_owned());
+    let elapsed = |_| Err("timed out".to_owned());
     tokio::time::timeout(left, work).await.unwrap_or_else(elapsed)
 }
 

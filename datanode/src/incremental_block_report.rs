@@ -85,7 +85,7 @@ impl PendingReports {
     pub(crate) fn report(&self, parts: Vec<Report>) -> Result<(), String> {
         let reports = &mut self.replies.lock().reports;
         if reports.len() + parts.len() > REPORTS_MAX {
-            return Err(format!("{} parts of reports wait already", reports.len()));
+            return Err(format!("{} report parts are already queued", reports.len()));
         }
         reports.extend(parts);
         self.changed.notify_one();

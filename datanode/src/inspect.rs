@@ -43,12 +43,15 @@ pub struct BadSidecar {
 pub fn sidecar(bytes: &[u8]) -> Result<SidecarFacts, BadSidecar> {
     let bad = |why: &dyn std::fmt::Display| BadSidecar { why: why.to_string() };
     let Some((header, nodes)) = bytes.split_first_chunk::<SIDECAR_HEADER_BYTES>() else {
-        return Err(bad(&format!("{} bytes, a header has {SIDECAR_HEADER_BYTES}", bytes.len())));
+        return Err(bad(&format!(
+            "{} bytes, but a header has {SIDECAR_HEADER_BYTES}",
+            bytes.len()
+        )));
     };
     let header = SidecarHeader::decode(header).map_err(|cause| bad(&cause))?;
     let expected = sidecar_bytes(header.length);
     if bytes.len() as u64 != expected {
-        return Err(bad(&format!("{} bytes where {expected} are needed", bytes.len())));
+        return Err(bad(&format!("{} bytes, expected {expected}", bytes.len())));
     }
     if *blake3::hash(nodes).as_bytes() != header.nodes_hash {
         return Err(bad(&SidecarError::DamagedNodes));
@@ -57,7 +60,7 @@ pub fn sidecar(bytes: &[u8]) -> Result<SidecarFacts, BadSidecar> {
         nodes.chunks_exact(VALUE_BYTES).filter_map(ChainingValue::from_slice).collect();
     let groups: Vec<ChainingValue> = nodes.iter().copied().step_by(2).collect();
     if stored_nodes(&groups) != nodes || subtree_value(&groups) != Some(header.value) {
-        return Err(bad(&"the tree does not lead to the block's value"));
+        return Err(bad(&"the tree does not match the block's hash"));
     }
     Ok(SidecarFacts {
         block: header.key.block,
@@ -145,6 +148,6 @@ mod tests {
         let hash = blake3::hash(&file[..104]);
         file[104..128].copy_from_slice(&hash.as_bytes()[..24]);
         let refused = sidecar(&file).unwrap_err();
-        assert!(refused.to_string().contains("does not lead"), "{refused}");
+        assert!(refused.to_string().contains("does not match the block"), "{refused}");
     }
 }

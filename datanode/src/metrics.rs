@@ -152,13 +152,13 @@ impl Metrics {
     fn register_streams(&self, registry: &mut Registry) {
         let help = "Requests on block streams by operation and outcome";
         registry.register("requests", help, self.requests.clone());
-        let help = "Time of requests that went well";
+        let help = "Duration of successful requests";
         registry.register_with_unit("request", help, Unit::Seconds, self.seconds.clone());
         let help = "Bytes of blocks received";
         registry.register_with_unit("received", help, Unit::Bytes, self.received_bytes.clone());
-        let help = "Bytes of blocks sent, also from one datanode of a pipeline to the next";
+        let help = "Bytes of blocks sent, including those forwarded along a pipeline";
         registry.register_with_unit("sent", help, Unit::Bytes, self.sent_bytes.clone());
-        let help = "Bytes of repair copies that were here of an attempt that broke";
+        let help = "Bytes of repair copies reused from an interrupted attempt";
         registry.register_with_unit("resumed", help, Unit::Bytes, self.resumed_bytes.clone());
         let help = "Time to sync and publish a block";
         registry.register_with_unit("publish", help, Unit::Seconds, self.publish_seconds.clone());
@@ -167,44 +167,50 @@ impl Metrics {
     }
 
     fn register_state(&self, registry: &mut Registry) {
-        registry.register("orders", "Orders by kind and outcome", self.orders.clone());
-        registry.register("replicas", "Replicas held, bad ones too", self.replicas.clone());
-        registry.register("quarantined", "Replicas known to be bad", self.quarantined.clone());
-        let help = "Blocks that writers left, kept to be gone on with, recovered or dropped";
+        registry.register("orders", "Datanode commands by kind and outcome", self.orders.clone());
+        registry.register(
+            "replicas",
+            "Stored replicas, including corrupt ones",
+            self.replicas.clone(),
+        );
+        registry.register("quarantined", "Replicas known to be corrupt", self.quarantined.clone());
+        let help = "Abandoned open blocks, kept until they are resumed, recovered or deleted";
         registry.register("left_open", help, self.left_open.clone());
-        let help = "Replicas on failed folders that do not count";
+        let help = "Unavailable replicas in failed data directories";
         registry.register("withdrawn", help, self.withdrawn.clone());
-        let help = "1 while the namenode's stream is up";
+        let help = "1 while the heartbeat stream to the namenode is connected";
         registry.register("registered", help, self.registered.clone());
         registry.register("heartbeats", "Heartbeats sent", self.heartbeats.clone());
-        let help = "Bytes that new blocks may take";
+        let help = "Free space for new blocks in bytes";
         registry.register_with_unit("available", help, Unit::Bytes, self.available_bytes.clone());
-        let help = "Bytes of blocks held";
+        let help = "Bytes of stored blocks";
         registry.register_with_unit("stored", help, Unit::Bytes, self.stored_bytes.clone());
         let help = "Bytes in use on the file system of a data directory, including overhead and other programs";
         registry.register_with_unit("disk_used", help, Unit::Bytes, self.disk_used_bytes.clone());
         let help = "Free inodes on the file system of a data directory, if it limits them";
         registry.register("free_inodes", help, self.free_inodes.clone());
-        let help = "Time that it took of late to sync and publish a block, 0 before the first";
+        let help = "Recent time to sync and publish a block, or 0 before the first block";
         registry.register_with_unit("sync", help, Unit::Seconds, self.sync_seconds.clone());
-        let help = "Data folders that returned errors and take no blocks";
+        let help = "Failed data directories, which accept no blocks";
         registry.register("failed_folders", help, self.failed_folders.clone());
-        let help = "1 for a data folder that failed";
+        let help = "1 if the data directory has failed";
         registry.register("folder_failed", help, self.folder_failed.clone());
     }
 
     fn register_scrubber(&self, registry: &mut Registry) {
-        let help = "Bytes verified in the background";
+        let help = "Bytes verified by the scrubber";
         registry.register_with_unit("scrubbed", help, Unit::Bytes, self.scrubbed_bytes.clone());
-        let help = "Replicas verified in the background";
+        let help = "Replicas verified by the scrubber";
         registry.register("scrubbed_blocks", help, self.scrubbed_blocks.clone());
-        let help = "Replicas found bad in the background";
+        let help = "Corrupt replicas found by the scrubber";
         registry.register("scrubbed_bad", help, self.scrubbed_bad.clone());
-        let help = "Complete verifications of a folder, those before the last start too";
+        let help =
+            "Completed scrub passes over a data directory, including those before the last start";
         registry.register("scrub_passes", help, self.scrub_passes.clone());
-        let help = "Bytes of a folder verified in the present pass, out of its stored_bytes";
+        let help =
+            "Bytes of a data directory verified in the current scrub pass, out of its stored_bytes";
         registry.register_with_unit("scrub_pass", help, Unit::Bytes, self.scrub_pass_bytes.clone());
-        let help = "Longest time that a replica of a folder may not have been verified for";
+        let help = "Upper bound on the time since any replica in a data directory was verified";
         let oldest = self.scrub_oldest_seconds.clone();
         registry.register_with_unit("scrub_oldest", help, Unit::Seconds, oldest);
     }

@@ -61,7 +61,7 @@ pub enum LinkError {
     },
     /// The namenode is of another release.
     #[error(
-        "the namenode at {namenode} speaks another version ({why}); use the same release on both"
+        "the namenode at {namenode} uses another protocol version ({why}); use the same release on both"
     )]
     WrongVersion {
         /// Which namenode.
@@ -70,7 +70,7 @@ pub enum LinkError {
         why: String,
     },
     /// That the node joined the cluster cannot be written down.
-    #[error("cannot write the id of the cluster to a data folder")]
+    #[error("cannot write the cluster id to a data directory")]
     Join {
         /// Which folder, and what failed.
         #[source]
@@ -160,7 +160,7 @@ pub(crate) async fn keep_link(
                     }
                 }
                 let why = chain(&status);
-                warn!(namenode, why, ?pause, "no link to the namenode; trying again");
+                warn!(namenode, why, ?pause, "not connected to the namenode; retrying");
                 logged.remove(&namenode);
             }
         }
@@ -226,11 +226,11 @@ async fn register(
     let response = match answered {
         Ok(Ok(response)) => response.into_inner(),
         Ok(Err(status)) => return Err(refused(namenode, status)),
-        Err(_elapsed) => return Err(Status::deadline_exceeded("registering took too long").into()),
+        Err(_elapsed) => return Err(Status::deadline_exceeded("registration timed out").into()),
     };
     let cluster = ClusterId::from_slice(&response.cluster_id);
     let (Some(cluster), true) = (cluster, response.node_id != 0) else {
-        return Err(Status::internal("the namenode gave no cluster or node id").into());
+        return Err(Status::internal("the namenode sent no cluster id or node id").into());
     };
     join(node, namenode, cluster).await?;
     node.membership.register(NodeId(response.node_id));
@@ -311,7 +311,7 @@ fn tell_what_may_go(node: &Node) {
     node.store.tell_open();
     let bad: Vec<_> = node.store.state().inventory.quarantined().map(|(key, _)| key).collect();
     for key in bad.into_iter().filter(|key| !node.store.pending_reports().has_news_of(*key)) {
-        node.store.report_bad(key, "found bad before");
+        node.store.report_bad(key, "already known to be corrupt");
     }
 }
 

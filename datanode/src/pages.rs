@@ -70,9 +70,9 @@ fn health(node: &Node) -> Health {
 /// How far the verification of a folder is.
 fn scrubbed(position: &ScrubPosition, now_ms: u64) -> String {
     let ScrubPosition { passes, pass_bytes, under_way, .. } = position;
-    let state = if *under_way { "under way" } else { "last" };
+    let state = if *under_way { "in progress" } else { "last" };
     let hours = position.oldest_ms(now_ms) / 3_600_000;
-    format!("{passes} times, {state}: {pass_bytes} bytes, all within {hours} h")
+    format!("{passes} passes, {state}: {pass_bytes} bytes, all within {hours} h")
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -104,10 +104,9 @@ fn page(node: &Node) -> String {
     let rack = escape_html(&node.config.rack);
     let replicas = node.store.state().inventory.len();
     format!(
-        "<p>node {}, rack {rack}, {replicas} replicas, {} streams</p>\n\
-         <table><tr><th>folder</th><th>bytes</th><th>stored</th><th>disk used</th>\
-         <th>available</th><th>free inodes</th><th>state</th><th>verified</th></tr>\n\
-         {rows}</table>",
+        "<p>node {}, rack {rack}, {replicas} replicas, {} \
+         streams</p>\n<table><tr><th>directory</th><th>bytes</th><th>stored</th><th>disk \
+         used</th><th>available</th><th>free inodes</th><th>state</th><th>verified</th></tr>\n{rows}</table>",
         node.membership.uuid,
         node.active_streams()
     )
@@ -129,9 +128,9 @@ mod tests {
         let health = health(&node.node);
         assert!(!health.healthy);
         let folder = node.dir.path().display().to_string();
-        assert_eq!(health.details["failed_folders"][0], format!("{folder}: no answer for 30s"));
+        assert_eq!(health.details["failed_folders"][0], format!("{folder}: no response for 30s"));
         let page = page(&node.node);
-        assert!(page.contains(&folder) && page.contains("no answer for 30s"), "{page}");
+        assert!(page.contains(&folder) && page.contains("no response for 30s"), "{page}");
     }
 
     #[tokio::test]

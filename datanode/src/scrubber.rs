@@ -98,7 +98,7 @@ impl Scrubber {
                 Step::PassDone => {
                     let folder = self.volume.layout().root().display();
                     let (passes, bytes) = (self.position.passes, self.position.pass_bytes);
-                    info!(%folder, passes, bytes, "all replicas of a data folder verified");
+                    info!(%folder, passes, bytes, "finished a scrub pass over a data directory");
                     self.save().await;
                 }
                 Step::Wait(wait) => self.pause(wait.min(LOOK_INTERVAL)).await,
@@ -184,7 +184,7 @@ impl Scrubber {
         let saved = run_blocking(move || save_position(&volume, &position)).await;
         if let Ok(Err(cause)) = saved {
             let folder = self.volume.layout().root().display();
-            warn!(%folder, %cause, "cannot save how far the scrubber came");
+            warn!(%folder, %cause, "cannot save the scrubber's position");
         }
     }
 

@@ -50,7 +50,7 @@ pub enum DatanodeError {
     #[error(transparent)]
     Setting(#[from] BadSetting),
     /// A data folder cannot be used.
-    #[error("cannot use the data folder {}", path.display())]
+    #[error("cannot use the data directory {}", path.display())]
     Folder {
         /// Which.
         path: PathBuf,
@@ -215,7 +215,7 @@ fn start_tasks(
         ended.map_err(|cause| failure.get_or_init(|| chain(&cause)).clone())
     });
     tasks.spawn_critical("late syncer", sync_late(Arc::clone(node)));
-    tasks.spawn_critical("folder watch", watch_folders(Arc::clone(node)));
+    tasks.spawn_critical("directory watch", watch_folders(Arc::clone(node)));
     tasks.spawn_critical("quarantine checker", check_quarantine(Arc::clone(node)));
     tasks.spawn_critical("scrubber", scrub_folders(Arc::clone(node)));
 }
@@ -279,7 +279,7 @@ async fn open_store(
     let store = in_thread(move || take_in(volumes, found)).await?;
     let took = seams.clock.now().saturating_sub(started);
     let replicas = store.state().inventory.len();
-    info!(node = %identity.node, replicas, ?took, "data folders read");
+    info!(node = %identity.node, replicas, ?took, "scanned the data directories");
     Ok((store, identity))
 }
 
@@ -313,7 +313,7 @@ pub(crate) fn take_in(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<BlockS
         }
         damage.extend(scan.damage);
         if scan.removed > 0 {
-            info!(blocks = scan.removed, "removed what a crash left of unfinished blocks");
+            info!(blocks = scan.removed, "removed unfinished blocks left by a crash");
         }
     }
     let store = Arc::new(BlockStore::new(volumes, inventory, Arc::new(PendingReports::default())));
@@ -356,7 +356,7 @@ fn settle_duplicate(store: &Arc<BlockStore>, key: ReplicaKey, mut second: Replic
     }
     let (kept, other) = (folder(&first), folder(&second));
     let (kept, other) = (kept.display(), other.display());
-    warn!(%key, first = %kept, second = %other, ?judged, "replica in two folders");
+    warn!(%key, first = %kept, second = %other, ?judged, "replica found in two data directories");
     match judged {
         Duplicate::RemoveSecond => remove_duplicate(store.volume(second.volume), key, &second),
         Duplicate::RemoveFirst => {

@@ -112,7 +112,7 @@ async fn sync(
 
 async fn end(batch: JoinHandle<bool>) {
     if !matches!(batch.await, Ok(true)) {
-        error!("a late sync panicked");
+        error!("a deferred sync panicked");
     }
 }
 

@@ -106,7 +106,7 @@ impl Watch {
         match tokio::time::timeout(timeout, run_blocking(question)).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(panicked)) => {
-                error!(%panicked, "looking at a data folder panicked");
+                error!(%panicked, "checking a data directory panicked");
                 Err(Silent)
             }
             Err(_elapsed) => {
@@ -121,9 +121,9 @@ impl Watch {
         let taken_out = run_blocking(move || store.take_out(index)).await;
         let replicas = taken_out.unwrap_or_default();
         let folder = self.volume.layout().root().display();
-        warn!(%folder, replicas, "its replicas count no longer; the namenode has them copied");
+        warn!(%folder, replicas, "its replicas are unavailable; the namenode re-replicates them");
         if self.node.store.volumes().iter().all(|volume| volume.has_failed()) {
-            error!("every data folder has failed: this datanode takes no blocks");
+            error!("every data directory has failed: this datanode accepts no blocks");
         }
     }
 
@@ -138,7 +138,7 @@ impl Watch {
         match is_ours {
             Ok(Ok(())) => {}
             Ok(Err(cause)) => {
-                return warn!(%folder, %cause, "a failed data folder cannot be read either");
+                return warn!(%folder, %cause, "a failed data directory is also unreadable");
             }
             Err(Silent) => return,
         }
@@ -157,14 +157,14 @@ impl Watch {
                         Ok(()) => (vouched, unreadable) = (vouched + 1, 0),
                         Err(StoreError::Damaged { .. }) => unreadable += 1,
                         Err(cause) => {
-                            warn!(%key, cause = chain(&cause), "cannot vouch for a replica again");
+                            warn!(%key, cause = chain(&cause), "cannot return a replica to service");
                         }
                     }
                 }
                 Ok(None) | Err(Silent) => break,
             }
         }
-        info!(%folder, vouched, unreadable, "looked for last copies on a failed data folder");
+        info!(%folder, vouched, unreadable, "searched a failed data directory for last replicas");
     }
 }
 

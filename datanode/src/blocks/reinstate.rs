@@ -72,7 +72,7 @@ impl BlockStore {
             if let Some(hash) = self.state().rechecked.get_mut(&key) {
                 hash.take_if(|hash| *hash == expected.value);
             }
-            self.report_bad(key, "it does not verify");
+            self.report_bad(key, "it fails verification");
             return Ok(());
         };
         let _moving = self.quarantining(replica.volume);
@@ -90,7 +90,7 @@ impl BlockStore {
                 Place::Quarantine,
             );
         }
-        info!(%key, "a quarantined replica verified and is in service again");
+        info!(%key, "a quarantined replica passed verification and is back in service");
         self.pending_reports().event(key, ReplicaEvent::Stored { length: replica.length, value });
         Ok(())
     }

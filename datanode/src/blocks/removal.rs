@@ -49,7 +49,7 @@ impl BlockStore {
         self.close_kept(key);
         let volume = self.volume(replica.volume);
         warn!(block = %key.block, generation = %key.generation,
-            folder = %volume.layout().root().display(), what, "replica is bad; in quarantine");
+            folder = %volume.layout().root().display(), what, "quarantined a corrupt replica");
         let name = ReplicaName::whole(key, replica.length);
         if let Err(failure) = move_files(volume, &name, Place::Blocks, Place::Quarantine) {
             // It is out of use all the same; a start will find out again.
@@ -160,7 +160,7 @@ impl BlockStore {
                 Err(failure) if failure.is_full() => remove_at_once(volume, &name, *place),
                 Err(failure) => {
                     volume.note_error(&failure);
-                    warn!(%failure, "cannot remove all of a dropped replica; the next start will");
+                    warn!(%failure, "cannot fully remove a deleted replica; the next start will retry");
                     is_whole_in_trash = false; // What is there tells the start what to do.
                 }
                 Ok(()) => {}
@@ -293,7 +293,7 @@ fn remove_at_once(volume: &Volume, name: &ReplicaName, place: Place) {
         let path = volume.layout().file(place, name, kind);
         match volume.disk().remove_file(&path) {
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
-                warn!(path = %path.display(), %cause, "cannot remove a dropped replica");
+                warn!(path = %path.display(), %cause, "cannot remove a deleted replica");
             }
             Ok(()) | Err(_) => {}
         }
@@ -314,7 +314,7 @@ pub(super) fn empty_trash(volume: &Volume, name: &ReplicaName) {
         match removed {
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
                 let path = path.display();
-                warn!(%path, %cause, "cannot empty the trash; the next start will");
+                warn!(%path, %cause, "cannot empty the trash; the next start will retry");
             }
             Ok(()) | Err(_) => {}
         }

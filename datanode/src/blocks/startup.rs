@@ -132,7 +132,7 @@ pub(crate) fn open_layouts(
     for (volume, found) in opened {
         if found != Some(identity) && !volume.has_failed() {
             let root = volume.layout().root().to_owned();
-            info!(folder = %root.display(), node = %identity.node, "setting up a data folder");
+            info!(folder = %root.display(), node = %identity.node, "setting up a data directory");
             let discarded = if found.is_none() { volume.discard_log() } else { Ok(()) };
             let discarded = discarded.map_err(FolderError::io("removing an old small-block log"));
             match discarded.and_then(|()| volume.adopt(&identity)) {
@@ -189,7 +189,7 @@ pub(crate) fn scan(volume: &Volume) -> io::Result<Scan> {
         settle(volume, key, &files, &mut scan);
     }
     for path in &scan.unknown {
-        warn!(path = %path.display(), "unknown file in a data folder; left alone");
+        warn!(path = %path.display(), "ignoring an unknown file in a data directory");
     }
     Ok(scan)
 }
@@ -358,7 +358,7 @@ fn settle_bad(
     let state = ReplicaState::Quarantined;
     scan.replicas.insert(key, Replica { length, volume: volume.index(), state });
     if let Some(what) = damage {
-        warn!(%key, what, "replica is bad; in quarantine");
+        warn!(%key, what, "quarantined a corrupt replica");
         scan.damage.push((key, what));
     }
 }
@@ -367,7 +367,7 @@ fn remove(volume: &Volume, place: Place, entry: &Entry) {
     // What cannot be removed now does no harm, and is met again by the next start.
     let path = volume.layout().file(place, &entry.name, entry.kind);
     if let Err(cause) = volume.disk().remove_file(&path) {
-        warn!(path = %path.display(), %cause, "cannot remove what a crash left behind");
+        warn!(path = %path.display(), %cause, "cannot remove files left by a crash");
     }
 }
 
@@ -417,7 +417,7 @@ pub(crate) fn remove_duplicate(volume: &Volume, key: ReplicaKey, replica: &Repli
     let name = ReplicaName::whole(key, replica.length);
     for place in [Place::Blocks, Place::Quarantine] {
         if let Err(failure) = move_files(volume, &name, place, Place::Trash) {
-            warn!(%failure, "cannot remove a replica that another data folder holds too");
+            warn!(%failure, "cannot remove a replica that is duplicated in another data directory");
         }
     }
     empty_trash(volume, &name);

@@ -266,7 +266,7 @@ impl BlockStore {
 pub(super) fn no_answer(volume: &Volume) -> StoreError {
     StoreError::Disk {
         path: volume.layout().root().to_owned(),
-        during: "asking a data folder that no longer answers",
+        during: "accessing an unresponsive data directory",
         source: io::ErrorKind::TimedOut.into(),
     }
 }

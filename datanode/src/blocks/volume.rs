@@ -37,7 +37,7 @@ const CHECK_FILE_BYTES: usize = 8;
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
     /// Another process serves it.
-    #[error("another process uses this data folder")]
+    #[error("another process is using this data directory")]
     InUse,
     /// It cannot be read or written.
     #[error("{during} failed")]
@@ -57,7 +57,7 @@ pub enum FolderError {
     )]
     NoVersion,
     /// It is another node's.
-    #[error("the folder belongs to datanode {found}, the others to {expected}")]
+    #[error("the directory belongs to datanode {found}, but the others belong to {expected}")]
     OtherNode {
         /// The node of the folders before.
         expected: NodeUuid,
@@ -65,13 +65,13 @@ pub enum FolderError {
         found: NodeUuid,
     },
     /// It failed, and so did all others.
-    #[error("every data folder failed; of this one: {why}")]
+    #[error("every data directory failed; this one with: {why}")]
     AllFailed {
         /// What failed.
         why: String,
     },
     /// It is of another cluster.
-    #[error("the folder belongs to cluster {found}, the others to {expected}")]
+    #[error("the directory belongs to cluster {found}, but the others belong to {expected}")]
     OtherCluster {
         /// The cluster of the folders before.
         expected: ClusterId,
@@ -144,10 +144,10 @@ impl Volume {
         reserve_bytes: u64,
     ) -> Result<(Self, Option<FolderIdentity>), FolderError> {
         let root = layout.root();
-        create_dir_durably(&*disk, root).map_err(FolderError::io("creating the folder"))?;
+        create_dir_durably(&*disk, root).map_err(FolderError::io("creating the directory"))?;
         let lock = disk.lock_dir(root).map_err(|source| match source.kind() {
             io::ErrorKind::WouldBlock => FolderError::InUse,
-            _ => FolderError::Io { during: "locking the folder", source },
+            _ => FolderError::Io { during: "locking the directory", source },
         })?;
         let identity = read_identity(&*disk, &layout)?;
         let file_system_id =
@@ -224,10 +224,10 @@ impl Volume {
         for folder in self.layout.folders() {
             self.disk
                 .create_dir_all(&folder)
-                .map_err(FolderError::io("creating the folders below it"))?;
+                .map_err(FolderError::io("creating its subdirectories"))?;
         }
         for folder in [self.layout.place(Place::Blocks), self.layout.root().to_owned()] {
-            self.disk.sync_dir(&folder).map_err(FolderError::io("syncing the folder"))?;
+            self.disk.sync_dir(&folder).map_err(FolderError::io("syncing the directory"))?;
         }
         write_file_durably(&*self.disk, &self.layout.version_file(), &identity.encode())
             .map_err(FolderError::io("writing the VERSION file"))
@@ -260,7 +260,7 @@ impl Volume {
         if !self.has_failed() {
             match self.disk.usage(self.layout.root()) {
                 Ok(usage) => *self.seen_usage.lock() = usage,
-                Err(cause) => self.fail("asking for its space", &cause),
+                Err(cause) => self.fail("querying its free space", &cause),
             }
         }
         self.seen_space()
@@ -342,8 +342,8 @@ impl Volume {
         let mut failure = self.failure.lock();
         if !failure.as_ref().is_some_and(|failure| failure.silent) {
             let folder = self.layout.root().display();
-            error!(%folder, ?waited, "data folder does not answer; given up");
-            *failure = Some(Failure { why: format!("no answer for {waited:?}"), silent: true });
+            error!(%folder, ?waited, "data directory is unresponsive; marked as failed");
+            *failure = Some(Failure { why: format!("no response for {waited:?}"), silent: true });
         }
     }
 
@@ -359,11 +359,11 @@ impl Volume {
 
     fn try_check(&self, node: NodeUuid) -> Result<(), (&'static str, io::Error)> {
         let during = |during| move |cause| (during, cause);
-        self.is_ours(node).map_err(during("looking whose folder it is"))?;
+        self.is_ours(node).map_err(during("checking its datanode identity"))?;
         for place in [Place::Blocks, Place::Writing, Place::Quarantine, Place::Trash] {
             let found = self.disk.file_bytes(&self.layout.place(place));
-            if found.map_err(during("looking into it"))?.is_none() {
-                return Err(("looking into it", io::ErrorKind::NotFound.into()));
+            if found.map_err(during("checking its contents"))?.is_none() {
+                return Err(("checking its contents", io::ErrorKind::NotFound.into()));
             }
         }
         self.write_check_file().map_err(during("writing to it"))
@@ -380,7 +380,7 @@ impl Volume {
         if found == node {
             return Ok(());
         }
-        Err(io::Error::other(format!("it belongs to datanode {found} now")))
+        Err(io::Error::other(format!("it now belongs to datanode {found}")))
     }
 
     /// Overwrites the same few bytes each time, so that it needs no room once the file is there.
@@ -401,7 +401,7 @@ impl Volume {
         if found == written {
             return Ok(());
         }
-        Err(io::Error::other("it does not hold what was written"))
+        Err(io::Error::other("it returned different data than was written"))
     }
 
     /// Notes an error met while changing the folder; turns the folder off if it is one that will
@@ -418,7 +418,7 @@ impl Volume {
         let mut failure = self.failure.lock();
         if failure.is_none() {
             let folder = self.layout.root().display();
-            error!(%folder, during, %cause, "data folder failed; it takes no more blocks");
+            error!(%folder, during, %cause, "data directory failed; it accepts no more blocks");
             *failure = Some(Failure { why: format!("{during}: {cause}"), silent: false });
         }
     }
@@ -504,7 +504,7 @@ fn holds_replicas(disk: &dyn Disk, layout: &Layout) -> Result<bool, FolderError>
             Ok(entries) if entries.iter().any(|entry| !entry.is_dir) => return Ok(true),
             Ok(_) => {}
             Err(cause) if cause.kind() == io::ErrorKind::NotFound => {}
-            Err(source) => return Err(FolderError::Io { during: "listing the folder", source }),
+            Err(source) => return Err(FolderError::Io { during: "listing the directory", source }),
         }
     }
     Ok(false)

@@ -71,7 +71,7 @@ pub(super) async fn finish(node: Arc<Node>, order: FinishOrder) -> Result<(), St
                 if (replica.length, replica.sidecar.header().value) != (length, value) {
                     // As long as the block, under its name, and another: of a namespace that the namenode lost.
                     if replica.length == length {
-                        store.quarantine(key, "the namenode knows other bytes under its name");
+                        store.quarantine(key, "its content differs from the namenode's record");
                     }
                     return Err(StoreError::OtherBytes { key, length });
                 }
@@ -98,7 +98,7 @@ pub(super) async fn drop_replica(
     in_thread(move || {
         // Asked here and not by who waits, as a thread may come late.
         if node.seams.clock.now() >= until {
-            return Err(failed("dropping a replica", "it would have begun too late".to_owned()));
+            return Err(failed("deleting a replica", "it timed out before it started".to_owned()));
         }
         node.store.drop_replica(key).map(|_was_here| ())
     })
@@ -108,7 +108,7 @@ pub(super) async fn drop_replica(
 async fn in_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {
-    let panicked = |_| failed("carrying out an order", "it panicked".to_owned());
+    let panicked = |_| failed("running a datanode command", "it panicked".to_owned());
     run_blocking(work).await.map_err(panicked)?
 }
 

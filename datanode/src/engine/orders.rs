@@ -168,7 +168,7 @@ impl OrderBook {
     pub(crate) fn received(&mut self, now: Uptime, epoch: u64, orders: Vec<Order>) {
         for order in orders {
             if epoch != self.epoch {
-                let why = format!("order of epoch {epoch} in epoch {}", self.epoch);
+                let why = format!("command from epoch {epoch} received in epoch {}", self.epoch);
                 self.tell(order.id, Err(why));
             } else if let Some(result) = self.answered.get(&order.id).cloned() {
                 self.tell(order.id, result);
@@ -178,7 +178,7 @@ impl OrderBook {
                 self.cancel(copy);
                 self.answer(order.id, Ok(()));
             } else if !self.has_room_for(&order) {
-                self.answer(order.id, Err(format!("{WAITING_MAX} orders wait already")));
+                self.answer(order.id, Err(format!("{WAITING_MAX} commands are already queued")));
             } else {
                 let until = now.saturating_add(order.deadline);
                 self.waiting.push(order, until);
@@ -206,7 +206,7 @@ impl OrderBook {
     /// What to do now.
     pub(crate) fn poll_actions(&mut self, now: Uptime) -> Vec<Action> {
         while let Some(order) = self.waiting.pop_overdue(now) {
-            self.answer(order.id, Err("not begun before its deadline".to_owned()));
+            self.answer(order.id, Err("timed out in the queue".to_owned()));
         }
         for lane in Lane::STARTED {
             while self.running_in(lane) < self.limit(lane)

@@ -20,7 +20,7 @@ pub(crate) enum ReceiveError {
         what: &'static str,
     },
     /// A frame is not where the one before it ended.
-    #[error("a frame at offset {found} where {expected} is next")]
+    #[error("received a frame at offset {found}, expected {expected}")]
     OutOfOrder {
         /// Where the block ends so far.
         expected: u64,
@@ -28,7 +28,7 @@ pub(crate) enum ReceiveError {
         found: u64,
     },
     /// The block would grow beyond what was announced.
-    #[error("{found} bytes where the block has {max} at the most")]
+    #[error("{found} bytes exceed the maximum block length of {max}")]
     TooLong {
         /// What the request allows.
         max: u64,
@@ -36,19 +36,19 @@ pub(crate) enum ReceiveError {
         found: u64,
     },
     /// A group's bytes do not match its value.
-    #[error("the bytes at offset {offset} do not match their chaining value")]
+    #[error("checksum mismatch at offset {offset}")]
     BadGroup {
         /// In the block.
         offset: u64,
     },
     /// The start of a group that was sent again is not what was sent before.
-    #[error("the bytes at offset {offset} came again, and are not what they were")]
+    #[error("the resent bytes at offset {offset} differ from those received before")]
     NotTheSame {
         /// In the block.
         offset: u64,
     },
     /// The groups do not lead to the block's value.
-    #[error("the block's value is {found} where the sender announced {announced}")]
+    #[error("the block's hash is {found}, but the sender announced {announced}")]
     BadBlock {
         /// By the sender.
         announced: ChainingValue,
@@ -57,7 +57,7 @@ pub(crate) enum ReceiveError {
     },
     /// A copy that is not what the namenode ordered.
     #[error(
-        "a copy of {found_length} bytes with value {found}, where {length} with {value} are ordered"
+        "the copy has {found_length} bytes with hash {found}, expected {length} bytes with hash {value}"
     )]
     NotAsOrdered {
         /// Ordered length.
@@ -166,7 +166,7 @@ impl BlockReceiver {
     /// If the frame cannot follow those before it.
     pub(crate) fn check_header(&self, header: &FrameHeader) -> Result<(), ReceiveError> {
         if header.kind != FrameKind::Data {
-            return Err(ReceiveError::Protocol { what: "a frame other than data in a write" });
+            return Err(ReceiveError::Protocol { what: "a non-data frame in a write" });
         }
         let (length, payload_bytes) = (self.tree.length(), u64::from(header.payload_bytes));
         let expected = self.next_offset();
@@ -175,7 +175,7 @@ impl BlockReceiver {
         }
         let found = if payload_bytes > 0 { expected + payload_bytes } else { length };
         if found < length {
-            let what = "a group that was not full comes again, with less than there is of it";
+            let what = "a partial group was resent with fewer bytes than before";
             return Err(ReceiveError::Protocol { what });
         }
         let max = self.ordered.map_or(self.length_max, |ordered| ordered.length);
@@ -183,7 +183,7 @@ impl BlockReceiver {
             return Err(ReceiveError::TooLong { max, found });
         }
         if header.last && found == 0 {
-            return Err(ReceiveError::Protocol { what: "a block without a byte" });
+            return Err(ReceiveError::Protocol { what: "an empty block" });
         }
         Ok(())
     }
@@ -212,7 +212,7 @@ impl BlockReceiver {
     ) -> Result<Verified<'a>, ReceiveError> {
         if body.len() != header.write_body_bytes() {
             return Err(ReceiveError::Protocol {
-                what: "a body of another length than its header's",
+                what: "the body length differs from the length in the header",
             });
         }
         let offset = self.tree.length();
@@ -249,7 +249,7 @@ impl BlockReceiver {
         let (Some(digest), Some(announced)) =
             (self.tree.digest(), ChainingValue::from_slice(announced))
         else {
-            return Err(ReceiveError::Protocol { what: "a block without a byte or a value" });
+            return Err(ReceiveError::Protocol { what: "a block without data or without a hash" });
         };
         let found = digest.chaining_value;
         if found != announced {

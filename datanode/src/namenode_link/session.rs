@@ -115,7 +115,7 @@ impl Session<'_> {
             match Order::try_from(order) {
                 Ok(order) => orders.push(order),
                 Err(bad) => {
-                    warn!(order = id, %bad, "an order makes no sense");
+                    warn!(order = id, %bad, "invalid datanode command");
                     let (epoch, result) = (self.registration.epoch, Err(bad.to_string()));
                     self.node.store.pending_reports().answer(Answer { epoch, order: id, result });
                 }
@@ -149,7 +149,9 @@ impl Session<'_> {
                 self.node.metrics.heartbeat();
                 Ok(())
             }
-            Err(_full_or_closed) => Err(Status::unavailable("the stream takes no message").into()),
+            Err(_full_or_closed) => {
+                Err(Status::unavailable("the stream accepts no messages").into())
+            }
         }
     }
 }

@@ -36,7 +36,7 @@ async fn a_folder_that_is_removed_is_noticed_without_any_traffic() {
     watch(&node).look().await;
     std::fs::remove_dir_all(node.dir.path()).unwrap();
     watch(&node).look().await;
-    assert!(failure(&node).unwrap().contains("asking for its space"), "{:?}", failure(&node));
+    assert!(failure(&node).unwrap().contains("querying its free space"), "{:?}", failure(&node));
 }
 
 #[tokio::test]
@@ -45,7 +45,7 @@ async fn an_empty_mount_point_in_its_place_is_noticed() {
     std::fs::remove_dir_all(node.dir.path()).unwrap();
     std::fs::create_dir(node.dir.path()).unwrap();
     watch(&node).look().await;
-    assert!(failure(&node).unwrap().contains("whose folder it is"), "{:?}", failure(&node));
+    assert!(failure(&node).unwrap().contains("its datanode identity"), "{:?}", failure(&node));
 }
 
 #[tokio::test]
@@ -55,7 +55,7 @@ async fn the_folder_of_another_node_in_its_place_is_noticed_and_not_written() {
     drop(open_folders(&doldam_runtime::Seams::system(), &[other.path().into()], 0).map(|_| ()));
     std::fs::copy(other.path().join("VERSION"), node.dir.path().join("VERSION")).unwrap();
     watch(&node).look().await;
-    assert!(failure(&node).unwrap().contains("it belongs to datanode"), "{:?}", failure(&node));
+    assert!(failure(&node).unwrap().contains("it now belongs to datanode"), "{:?}", failure(&node));
     assert!(!node.dir.path().join("CHECK").exists());
 }
 
@@ -79,7 +79,7 @@ async fn a_disk_that_does_not_answer_is_given_up_and_asked_nothing_more() {
     .await;
     node.disk.hold_syncs();
     watch(&node).look().await;
-    assert!(failure(&node).unwrap().contains("no answer"), "{:?}", failure(&node));
+    assert!(failure(&node).unwrap().contains("no response"), "{:?}", failure(&node));
     let volume = &node.store.volumes()[0];
     assert!(volume.is_silent() && volume.space().available == 0);
     let watch = watch(&node);

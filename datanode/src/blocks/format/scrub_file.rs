@@ -90,12 +90,12 @@ pub(crate) fn load_position(volume: &Volume) -> ScrubPosition {
         Ok(bytes) => decode_position(&bytes),
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => return ScrubPosition::default(),
         Err(cause) => {
-            debug!(path = %path.display(), %cause, "cannot be read");
+            debug!(path = %path.display(), %cause, "cannot read the scrubber's position");
             None
         }
     };
     decoded.unwrap_or_else(|| {
-        warn!(path = %path.display(), "cannot be understood; verifying from the start");
+        warn!(path = %path.display(), "the scrubber's position is invalid; scrubbing from the start");
         ScrubPosition::default()
     })
 }

@@ -62,10 +62,10 @@ pub(crate) struct SidecarHeader {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SidecarError {
     /// Not one of ours.
-    #[error("its sidecar is no sidecar")]
+    #[error("its sidecar is not a sidecar file")]
     NotOurs,
     /// Written by another release.
-    #[error("its sidecar has version {found}, this release reads {SIDECAR_VERSION}")]
+    #[error("its sidecar has version {found}, but this release reads {SIDECAR_VERSION}")]
     OtherVersion {
         /// What the file says.
         found: u16,
@@ -74,7 +74,7 @@ pub(crate) enum SidecarError {
     #[error("the header of its sidecar is damaged")]
     Damaged,
     /// It is another replica's.
-    #[error("its sidecar is that of another replica")]
+    #[error("its sidecar belongs to another replica")]
     OtherReplica,
     /// Nodes are not what was written.
     #[error("the tree in its sidecar is damaged")]

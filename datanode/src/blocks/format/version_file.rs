@@ -32,10 +32,10 @@ pub(crate) struct FolderIdentity {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VersionFileError {
     /// Not one of ours.
-    #[error("this is no VERSION file of a Doldam data folder")]
+    #[error("not the VERSION file of a Doldam data directory")]
     NotOurs,
     /// Written by another release.
-    #[error("the data folder has layout version {found}, this release reads {expected}")]
+    #[error("the data directory has layout version {found}, but this release reads {expected}")]
     OtherVersion {
         /// What this release reads.
         expected: u16,

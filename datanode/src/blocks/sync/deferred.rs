@@ -274,7 +274,7 @@ impl BlockStore {
         let name = ReplicaName::whole(key, replica.length);
         let path = |kind| volume.layout().file(Place::Blocks, &name, kind);
         if volume.has_failed() {
-            let cause = std::io::Error::other("its data folder failed");
+            let cause = std::io::Error::other("its data directory failed");
             return Err(StoreError::disk(path(FileKind::Data), "syncing a replica")(cause));
         }
         if self.late_syncs().is_doubtful(key) {
@@ -290,7 +290,7 @@ impl BlockStore {
         let folder = volume.layout().folder(Place::Blocks, key.block);
         let named = synced.and_then(|()| {
             let synced = volume.disk().sync_dir(&folder);
-            synced.map_err(StoreError::disk(&folder, "syncing a folder"))
+            synced.map_err(StoreError::disk(&folder, "syncing a directory"))
         });
         let (old, new) = (path(FileKind::UnsyncedSide), path(FileKind::Side));
         let confirmed = named.and_then(|()| match volume.disk().rename(&old, &new) {
@@ -340,8 +340,8 @@ impl BlockStore {
         for folder in folders {
             let volume = self.volume(index);
             if let Err(cause) = volume.disk().sync_dir(&folder) {
-                let failure = StoreError::disk(&folder, "syncing a folder")(cause);
-                warn!(%failure, "a late sync failed");
+                let failure = StoreError::disk(&folder, "syncing a directory")(cause);
+                warn!(%failure, "a deferred sync failed");
                 volume.note_error(&failure);
                 failed.insert(folder);
             }
@@ -375,7 +375,7 @@ impl BlockStore {
     fn note_late_failure(&self, key: ReplicaKey, replica: Replica, failure: &StoreError) {
         // One that was dropped meanwhile has no files; nothing is wrong with the folder then.
         if !is_gone(failure) {
-            warn!(%failure, "a late sync failed");
+            warn!(%failure, "a deferred sync failed");
             let volume = self.volume(replica.volume);
             volume.small_log().keep(key);
             self.late_syncs().doubtful.lock().insert(key);

@@ -52,7 +52,7 @@ impl BlockStore {
         let name = ReplicaName::whole(key, replica.length);
         let aside = volume.layout().file(Place::Writing, &name, FileKind::Copy);
         let failed = |cause| {
-            let failure = StoreError::disk(&aside, "writing a replica anew")(cause);
+            let failure = StoreError::disk(&aside, "rewriting a replica")(cause);
             volume.note_error(&failure);
             failure
         };
@@ -89,7 +89,7 @@ impl BlockStore {
         }
         let renamed = volume.disk().rename(new, &old);
         renamed
-            .map_err(StoreError::disk(&old, "writing a replica anew"))
+            .map_err(StoreError::disk(&old, "rewriting a replica"))
             .inspect_err(|failure| volume.note_error(failure))?;
         if is_held() {
             return Ok(());

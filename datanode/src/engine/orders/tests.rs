@@ -84,7 +84,7 @@ fn what_did_not_begin_in_time_is_answered_and_not_begun() {
     book.poll_actions(at(0));
     assert_eq!(book.next_deadline(), Some(at(10)));
     book.finished(7, 1, Ok(()));
-    let late = refused(3, "not begun before its deadline");
+    let late = refused(3, "timed out in the queue");
     assert_eq!(book.poll_actions(at(10)), [done(1), late]);
     assert_eq!(book.next_deadline(), None);
 }
@@ -106,7 +106,7 @@ fn an_order_sent_again_is_answered_again_and_not_done_again() {
 fn orders_of_another_epoch_are_refused() {
     let mut book = book();
     book.received(at(0), 6, vec![drop_order(1)]);
-    assert_eq!(book.poll_actions(at(0)), [refused(1, "order of epoch 6 in epoch 7")]);
+    assert_eq!(book.poll_actions(at(0)), [refused(1, "command from epoch 6 received in epoch 7")]);
     assert_eq!(book.len(), 0);
 }
 
@@ -138,7 +138,7 @@ fn too_many_orders_are_refused_and_not_hoarded() {
     assert_eq!(book.len(), WAITING_MAX);
     let last = WAITING_MAX as u64;
     let actions = book.poll_actions(at(0));
-    assert_eq!(actions[0], refused(last, "10000 orders wait already"));
+    assert_eq!(actions[0], refused(last, "10000 commands are already queued"));
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn orders_that_close_an_abandoned_file_go_before_all_replicas_that_are_to_be_loo
     let mut book = book();
     book.received(at(0), 7, (0..=WAITING_MAX as u64).map(finish).collect());
     book.received(at(0), 7, vec![finish(RECOVERY_ORDERS_FROM), finish(RECOVERY_ORDERS_FROM + 1)]);
-    let refused = refused(WAITING_MAX as u64, "10000 orders wait already");
+    let refused = refused(WAITING_MAX as u64, "10000 commands are already queued");
     assert_eq!(book.poll_actions(at(0)), [refused, started(RECOVERY_ORDERS_FROM)]);
     book.finished(7, RECOVERY_ORDERS_FROM, Ok(()));
     let next = started(RECOVERY_ORDERS_FROM + 1);

@@ -81,7 +81,7 @@ fn frames_that_cannot_follow_are_refused_by_their_header() {
     let receiver = BlockReceiver::new(0, 4 * GROUP_BYTES, None).unwrap();
     assert_eq!(
         receiver.check_header(&FrameHeader::data(0, 0, true)),
-        Err(ReceiveError::Protocol { what: "a block without a byte" })
+        Err(ReceiveError::Protocol { what: "an empty block" })
     );
     assert!(receiver.check_header(&FrameHeader::plain(FrameKind::Proof, 32)).is_err());
     assert!(receiver.check_header(&FrameHeader::plain(FrameKind::Error, 32)).is_err());

@@ -90,7 +90,7 @@ pub(crate) fn replay(volume: &Volume) -> io::Result<()> {
     }
     if count > 0 {
         let folder = volume.layout().root().display();
-        info!(%folder, blocks = count, "made anew what the small-block log holds");
+        info!(%folder, blocks = count, "restored replicas from the small-block log");
     }
     Ok(())
 }
@@ -144,7 +144,8 @@ fn make(volume: &Volume, record: &Record) -> io::Result<bool> {
     match rewrite_after_failed_sync(volume, record) {
         Err(cause) if is_full(&cause) => {
             let key = record.header.key;
-            warn!(%key, "no room to make anew what the small-block log holds; the next start tries again");
+            warn!(%key, "not enough free space to restore replicas from the small-block log; the next start will \
+                retry");
             remove(volume, record)?;
             Ok(false)
         }
