@@ -202,7 +202,7 @@ async fn write_all(mut file: LogFile, mut lines: mpsc::Receiver<Line>, dropped: 
             dropped.inc_by(count);
             if !is_failing {
                 let path = file.path.display();
-                warn!(%path, %cause, "the audit log cannot be written; lines are dropped until it can");
+                warn!(%path, %cause, "the audit log cannot be written; lines are dropped until it is writable again");
             }
         }
         is_failing = result.is_err();

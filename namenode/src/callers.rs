@@ -51,7 +51,7 @@ impl Callers {
     pub(crate) fn of_call(&self, metadata: &MetadataMap) -> Result<Caller, FsError> {
         let Some(value) = metadata.get(USER_KEY) else { return Ok(self.named(NOBODY)) };
         let refuse = |why| FsError::InvalidArgument { field: USER_KEY.to_owned(), why };
-        let user = value.to_str().map_err(|_| refuse("is no text".to_owned()))?;
+        let user = value.to_str().map_err(|_| refuse("is not valid text".to_owned()))?;
         check_account(user).map_err(|bad| refuse(bad.to_string()))?;
         Ok(self.named(user))
     }

@@ -204,7 +204,10 @@ impl NamenodeConfig {
         ];
         for (setting, longer, other, shorter) in ordered {
             if longer.0 <= shorter.0 {
-                return refuse(setting, format!("{longer} is not more than {other}, {shorter}"));
+                return refuse(
+                    setting,
+                    format!("{longer} must be greater than {other}, {shorter}"),
+                );
             }
         }
         if self.block_report_interval.0 < RECONCILE_PAUSE {
@@ -215,17 +218,18 @@ impl NamenodeConfig {
             return refuse("lease_soft", "must not be 0".to_owned());
         }
         if !(1..=REPLICATION_MAX).contains(&self.default_replication) {
-            let why = format!("{} is not from 1 to {REPLICATION_MAX}", self.default_replication);
+            let why =
+                format!("{} is not between 1 and {REPLICATION_MAX}", self.default_replication);
             return refuse("default_replication", why);
         }
         if !(1..=self.default_replication).contains(&self.min_replication) {
             let (min, default) = (self.min_replication, self.default_replication);
-            let why = format!("{min} is not from 1 to default_replication, {default}");
+            let why = format!("{min} is not between 1 and default_replication, {default}");
             return refuse("min_replication", why);
         }
         if BlockBytes::new(self.default_block_bytes.0).is_none() {
             let why = format!(
-                "{} is no power of two from {} to {}",
+                "{} is not a power of two from {} to {}",
                 self.default_block_bytes,
                 ByteSize(BLOCK_BYTES_MIN),
                 ByteSize(BLOCK_BYTES_MAX)
@@ -235,7 +239,10 @@ impl NamenodeConfig {
         if !JOURNAL_SEGMENT_BYTES.contains(&self.journal_segment_bytes.0) {
             let (min, max) = JOURNAL_SEGMENT_BYTES.into_inner();
             let (bytes, min, max) = (self.journal_segment_bytes, ByteSize(min), ByteSize(max));
-            return refuse("journal_segment_bytes", format!("{bytes} is not from {min} to {max}"));
+            return refuse(
+                "journal_segment_bytes",
+                format!("{bytes} is not between {min} and {max}"),
+            );
         }
         let positive = [
             ("repair_copies_per_node", self.repair_copies_per_node as u64),

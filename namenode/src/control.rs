@@ -268,7 +268,7 @@ impl Control {
         let inode = closed.inode_id;
         let length = closed.block.as_ref().map_or(0, |block| block.length);
         if !closed.lost {
-            info!(inode, length, "an abandoned file is closed; its last block has so many bytes");
+            info!(inode, length, "closed an abandoned file");
             return;
         }
         let path = self.driver.peek(|tables| Ok(view::path_of(tables, InodeId(inode))?)).0;
@@ -277,8 +277,8 @@ impl Control {
             inode,
             path,
             lost_bytes = self.recovery.closing(InodeId(inode)),
-            "bytes that readers had seen are lost: they were flushed and not synced, and every datanode that may have \
-             them was asked and has them no more; the file is closed without them"
+            "flushed but unsynced data was lost: no datanode that might have had it still has it, so the file was \
+             closed without it"
         );
     }
 
@@ -289,10 +289,10 @@ impl Control {
             if stuck > 0 {
                 warn!(
                     stuck,
-                    "files stay open until a datanode is back that has what readers see of their ends"
+                    "abandoned files stay open until a datanode with their flushed data returns"
                 );
             } else {
-                info!("no abandoned file waits for a datanode any more");
+                info!("no abandoned file is waiting for a datanode any longer");
             }
         }
     }
@@ -329,7 +329,7 @@ impl Control {
 /// What makes the end of a maintenance durable: unless another was begun meanwhile, its node is in service.
 fn end_of_maintenance(transition: &Transition) -> Option<Change> {
     let Transition::MaintenanceOver(node, until_ms) = transition else { return None };
-    info!(%node, "the maintenance of a datanode is over");
+    info!(%node, "the maintenance period of a datanode ended");
     Some(Change::SetNodeMode(SetNodeModeCommand {
         node_id: node.0,
         only_if_until_ms: *until_ms,

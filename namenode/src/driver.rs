@@ -139,7 +139,7 @@ impl Driver {
         let command = Command { time_ms, request, caller, change: Some(change) };
         let payload = command.encode_to_vec();
         if payload.len() > COMMAND_BYTES_MAX {
-            let why = format!("{} bytes are more than {COMMAND_BYTES_MAX}", payload.len());
+            let why = format!("{} bytes exceed the limit of {COMMAND_BYTES_MAX}", payload.len());
             return Err(FsError::InvalidArgument { field: "request".to_owned(), why });
         }
         let (answer, answered) = oneshot::channel();

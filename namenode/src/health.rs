@@ -13,7 +13,7 @@ use crate::engine::cluster::Mode;
 
 /// What is said while repair holds still.
 const PAUSED: &str =
-    "repair holds still: so many datanodes vanished at once that it may be the network";
+    "repair is paused: many datanodes went offline together, which suggests a network partition";
 
 /// What the pages look at.
 #[derive(Default)]

@@ -92,7 +92,7 @@ pub enum JournalError {
     },
     /// Written by another version of Doldam.
     #[error(
-        "{path} has format version {found}; this program knows {known}",
+        "{path} has format version {found}, but this release reads {known}",
         path = path.display()
     )]
     UnknownVersion {
@@ -105,7 +105,7 @@ pub enum JournalError {
     },
     /// Records that the state needs were removed, or belong to another state.
     #[error(
-        "{dir} holds no record before {first}, but the state needs all from {needed}. {RECOVERY}",
+        "{dir} has no record before {first}, but the state requires all records from {needed}. {RECOVERY}",
         dir = dir.display()
     )]
     MissingStart {
@@ -119,8 +119,7 @@ pub enum JournalError {
     /// The state has records that the journal does not: segments were lost, or belong to another
     /// state.
     #[error(
-        "{dir} ends with record {last}, but the state already has those before {needed}. \
-         {RECOVERY}",
+        "{dir} ends with record {last}, but the state already includes the records before {needed}. {RECOVERY}",
         dir = dir.display()
     )]
     MissingEnd {
@@ -132,7 +131,7 @@ pub enum JournalError {
         needed: JournalIndex,
     },
     /// A record that fits no batch.
-    #[error("record {index} has {bytes} bytes; the most is {bytes_max}")]
+    #[error("record {index} has {bytes} bytes, but the limit is {bytes_max}")]
     TooLarge {
         /// The record.
         index: JournalIndex,
@@ -142,7 +141,7 @@ pub enum JournalError {
         bytes_max: usize,
     },
     /// A record that does not follow the one before. Nothing was appended.
-    #[error("record {found} was appended where {expected} is next")]
+    #[error("record {found} was appended, expected {expected}")]
     OutOfOrder {
         /// What comes next.
         expected: JournalIndex,
@@ -150,7 +149,7 @@ pub enum JournalError {
         found: JournalIndex,
     },
     /// An earlier write or sync failed: nothing is written any more.
-    #[error("the journal has failed before")]
+    #[error("the journal failed earlier")]
     Failed {
         /// That failure.
         source: Arc<JournalError>,

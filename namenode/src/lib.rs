@@ -97,7 +97,7 @@ impl NamenodeHandle {
 #[derive(Debug, thiserror::Error)]
 pub enum NamenodeError {
     /// A setting makes no sense.
-    #[error("bad setting")]
+    #[error("invalid setting")]
     Config(#[from] BadSetting),
     /// The address cannot be listened at.
     #[error("cannot listen at {address}")]
@@ -108,7 +108,7 @@ pub enum NamenodeError {
         source: io::Error,
     },
     /// The folder cannot be used.
-    #[error("the namenode's folder cannot be used")]
+    #[error("the namenode's directory cannot be used")]
     Start(#[from] StartError),
     /// The state cannot be read.
     #[error("the namenode's state cannot be read")]
@@ -186,7 +186,7 @@ pub async fn run_with(
     let who = CallerContext { callers, audit };
     let context = Arc::new(Context::new(driver, cluster_state, metrics, seams, config, who, tasks));
     serve(&context, listener, tasks);
-    info!(address = local_addr, %cluster, "the namenode serves");
+    info!(address = local_addr, %cluster, "the namenode serves requests");
     Ok(NamenodeHandle {
         local_addr,
         http_addr,

@@ -165,7 +165,7 @@ impl Metrics {
         let calls = Family::<CallLabels, Counter>::default();
         registry.register("requests", "Calls by method and outcome", calls.clone());
         let seconds = Family::<MethodLabels, Histogram>::new_with_constructor(latencies);
-        let help = "Time from the arrival of a call to its answer";
+        let help = "Time from the arrival of a call to its response";
         registry.register_with_unit("request", help, Unit::Seconds, seconds.clone());
         let at_hand = |method: &Method| Calls {
             by_outcome: CallOutcome::ALL
@@ -199,10 +199,10 @@ impl Metrics {
         let help = "Time to write one checkpoint of the metadata store";
         let checkpoint = self.checkpoint_seconds.clone();
         registry.register_with_unit("checkpoint", help, Unit::Seconds, checkpoint);
-        let help = "Size of the disk of the namenode's own folder";
+        let help = "Capacity of the disk that holds the namenode's directory";
         let capacity = self.disk_capacity.clone();
         registry.register_with_unit("disk_capacity", help, Unit::Bytes, capacity);
-        let help = "Bytes left on that disk";
+        let help = "Free bytes on the disk that holds the namenode's directory";
         let available = self.disk_available.clone();
         registry.register_with_unit("disk_available", help, Unit::Bytes, available);
     }
@@ -294,11 +294,11 @@ impl Gauges {
             ),
             (
                 "under_replicated_blocks",
-                "Blocks with fewer live good replicas than wanted",
+                "Blocks with fewer live good replicas than their replication factor",
                 &self.under_replicated,
             ),
             ("missing_blocks", "Blocks without a live good replica", &self.missing),
-            ("corrupt_blocks", "Blocks with a replica known to be bad", &self.corrupt),
+            ("corrupt_blocks", "Blocks with a replica known to be corrupt", &self.corrupt),
             (
                 "disputed_blocks",
                 "Blocks whose replicas all agree with each other and disagree with the metadata",
@@ -312,8 +312,12 @@ impl Gauges {
                 &self.repair_paused,
             ),
             ("drops_waiting", "Replica deletions not yet sent to datanodes", &self.drops_waiting),
-            ("recoveries_running", "Abandoned files being closed", &self.recoveries_running),
-            ("recoveries_waiting", "Abandoned files to be closed", &self.recoveries_waiting),
+            ("recoveries_running", "Abandoned files in lease recovery", &self.recoveries_running),
+            (
+                "recoveries_waiting",
+                "Abandoned files waiting for lease recovery",
+                &self.recoveries_waiting,
+            ),
             (
                 "recoveries_stuck",
                 "Abandoned files whose flushed data is on no live datanode",
@@ -353,15 +357,15 @@ impl Gauges {
         let counters: [(&str, &str, &Counter); 6] = [
             ("repair_copies", "Replicas that were copied and confirmed", &self.repair_copies),
             ("repair_copied_bytes", "Bytes of confirmed replica copies", &self.repair_copied_bytes),
-            ("repair_failures", "Copies that failed or were overdue", &self.repair_failures),
+            ("repair_failures", "Replica copies that failed or timed out", &self.repair_failures),
             (
                 "recoveries_shortened",
-                "Abandoned files that were closed without bytes that readers had seen, lost in a power loss",
+                "Abandoned files that were closed without flushed data that a power failure lost",
                 &self.recoveries_shortened,
             ),
             (
                 "recoveries_lost_bytes",
-                "Bytes that readers had seen and that lease recovery could not keep",
+                "Flushed bytes that lease recovery could not keep",
                 &self.recoveries_lost_bytes,
             ),
             ("audit_lines_dropped", "Audit lines that were not written", &self.audit_lines_dropped),

@@ -183,11 +183,11 @@ fn request_of(
     request: Option<wire::RequestId>,
 ) -> Result<(RequestContext, ClientId), FsError> {
     let refuse = |why: &str| FsError::InvalidArgument { field: "request".into(), why: why.into() };
-    let request = request.ok_or_else(|| refuse("every change carries a request id"))?;
+    let request = request.ok_or_else(|| refuse("every change requires a request id"))?;
     let client = ClientId::from_slice(&request.client_id)
-        .ok_or_else(|| refuse("the client id has 16 bytes"))?;
+        .ok_or_else(|| refuse("the client id must have 16 bytes"))?;
     if client == ClientId([0; 16]) {
-        return Err(refuse("all zeros are no client's id"));
+        return Err(refuse("a client id must not be all zeros"));
     }
     Ok((RequestContext { request, caller }, client))
 }
@@ -197,11 +197,11 @@ fn check_text(field: &str, text: &str) -> Result<(), FsError> {
     if text.len() <= TEXT_BYTES_MAX {
         return Ok(());
     }
-    let why = format!("{} bytes are more than {TEXT_BYTES_MAX}", text.len());
+    let why = format!("{} bytes exceed the limit of {TEXT_BYTES_MAX}", text.len());
     Err(FsError::InvalidArgument { field: field.to_owned(), why })
 }
 
 /// An outcome of another kind than the command has: a bug.
 fn wrong_outcome() -> FsError {
-    FsError::Internal { what: "the outcome is of another kind than the command".to_owned() }
+    FsError::Internal { what: "the outcome's type does not match the command".to_owned() }
 }

@@ -219,7 +219,7 @@ impl Store {
         let frozen = self.frozen.take();
         assert!(
             frozen.as_ref().is_some_and(|frozen| Arc::ptr_eq(frozen, &flushed.frozen)),
-            "a flush was installed that this store did not order",
+            "a flush was installed that this store did not request",
         );
         let snapshot = std::mem::replace(&mut self.snapshot, flushed.snapshot);
         Retired::new(flushed.frozen, snapshot)

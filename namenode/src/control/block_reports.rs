@@ -67,7 +67,7 @@ impl Control {
 
     fn confirm(&self, (node, session): (NodeId, Session), events: &mut Vec<Event>) {
         if self.cluster_state.confirm(node, session) {
-            debug!(%node, "what the datanode holds is known");
+            debug!(%node, "the datanode's block report is reconciled");
             events.push(Event::NodeConfirmed(node));
         }
     }

@@ -68,7 +68,7 @@ impl Links {
             }
         }
         if !unsent.is_empty() && link.is_some() {
-            warn!(%node, count = unsent.len(), "a datanode does not take its orders");
+            warn!(%node, count = unsent.len(), "a datanode is not accepting commands");
         }
         unsent
     }

@@ -274,7 +274,7 @@ fn expired_leases(now: Uptime, driver: &Driver, cluster_state: &ClusterState) ->
         writes.unwrap_or(false)
     };
     let expire = |client: ClientId| {
-        info!(%client, "a client fell silent: its unfinished writes are ended");
+        info!(%client, "a client's lease expired; ending its unfinished writes");
         Change::ExpireLease(ExpireLeaseCommand { client_id: client.to_bytes() })
     };
     expired.into_iter().filter(writes).map(expire).collect()

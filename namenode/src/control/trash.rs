@@ -52,7 +52,7 @@ impl TrashKeeper {
         };
         let ExpireTrashOutcome { more, after_user, after_name, expired } = slice.clone();
         if expired > 0 {
-            info!(folders = expired, "deleted files were in the trash for long enough");
+            info!(folders = expired, "permanently deleted expired trash entries");
         }
         self.running = more;
         more.then(|| self.slice(Duration::ZERO, after_user, after_name))

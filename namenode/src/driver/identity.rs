@@ -43,7 +43,7 @@ pub enum IdentityError {
         what: String,
     },
     /// Written by another version of Doldam.
-    #[error("the folder has format {found}; this program knows {FORMAT}")]
+    #[error("the directory has format {found}, but this release reads format {FORMAT}")]
     UnknownFormat {
         /// What the file says.
         found: u32,
@@ -52,7 +52,7 @@ pub enum IdentityError {
     #[error("it has no file {FILE_NAME}; check the path, and that its disk is mounted")]
     Missing,
     /// Something is in the folder that is not Doldam's, or `VERSION` was lost.
-    #[error("the folder is not empty and has no file {FILE_NAME}: it holds {found}")]
+    #[error("the directory is not empty and has no file {FILE_NAME}: it contains {found}")]
     Foreign {
         /// The first such name.
         found: String,
@@ -115,22 +115,25 @@ fn text(cluster: ClusterId) -> String {
 
 fn parse(bytes: &[u8]) -> Result<Identity, IdentityError> {
     let damaged = |what: &str| IdentityError::Damaged { what: what.to_owned() };
-    let text = std::str::from_utf8(bytes).map_err(|_| damaged("it is no text"))?;
+    let text = std::str::from_utf8(bytes).map_err(|_| damaged("it is not valid text"))?;
     let mut lines = text.lines();
     if lines.next() != Some(MAGIC) {
-        return Err(damaged("it does not start as it should"));
+        return Err(damaged("its first line is invalid"));
     }
     let format = lines.next().and_then(|line| line.strip_prefix("format "));
-    let found =
-        format.and_then(|format| format.parse().ok()).ok_or_else(|| damaged("no format"))?;
+    let found = format
+        .and_then(|format| format.parse().ok())
+        .ok_or_else(|| damaged("the format is missing"))?;
     if !(FORMAT_MIN..=FORMAT).contains(&found) {
         return Err(IdentityError::UnknownFormat { found });
     }
     let cluster = lines.next().and_then(|line| line.strip_prefix("cluster "));
-    let cluster = cluster.and_then(ClusterId::from_hex).ok_or_else(|| damaged("no cluster id"))?;
+    let cluster = cluster
+        .and_then(ClusterId::from_hex)
+        .ok_or_else(|| damaged("the cluster id is missing"))?;
     match lines.next() {
         None => Ok(Identity { cluster, format: found }),
-        Some(_) => Err(damaged("more lines than it should have")),
+        Some(_) => Err(damaged("it has extra lines")),
     }
 }
 

@@ -106,7 +106,7 @@ pub enum StartError {
         source: io::Error,
     },
     /// The folder cannot be used.
-    #[error("{dir} cannot be used as a namenode's folder", dir = dir.display())]
+    #[error("{dir} cannot be used as a namenode directory", dir = dir.display())]
     Identity {
         /// The folder.
         dir: PathBuf,
@@ -142,7 +142,7 @@ pub enum StartError {
     #[error("the journal cannot be used")]
     Journal(#[from] JournalError),
     /// A record that was acknowledged does not fit the state.
-    #[error("record {index} of the journal does not apply: {what}. {RECOVERY}")]
+    #[error("journal record {index} cannot be applied: {what}. {RECOVERY}")]
     Replay {
         /// Which.
         index: JournalIndex,
@@ -153,7 +153,7 @@ pub enum StartError {
     #[error("the new namenode could not be formatted")]
     Format(#[source] FsError),
     /// The totals of directories could not be counted.
-    #[error("what is below each directory could not be counted")]
+    #[error("the directory totals could not be computed")]
     Count(#[source] FsError),
     /// A thread of the driver panicked.
     #[error("a thread of the namenode panicked")]
@@ -205,12 +205,14 @@ async fn count_totals(driver: &Driver) -> Result<(), FsError> {
     if driver.read(|tables| Ok(view::totals_are_kept(tables)?)).await? {
         return Ok(());
     }
-    info!("counting files and bytes below each directory; this is done once");
+    info!("computing the totals of each directory; this is done only once");
     let mut counted = 0_u64;
     loop {
         let change = Change::CountTotals(CountTotalsCommand { max_items: INODES_AT_ONCE });
         let Some(outcome::Kind::Garbage(slice)) = driver.propose(None, change).await?.kind else {
-            return Err(FsError::Internal { what: "counting has another outcome".to_owned() });
+            return Err(FsError::Internal {
+                what: "computing the totals returned an unexpected outcome".to_owned(),
+            });
         };
         counted += u64::from(slice.items);
         if !slice.more {
@@ -283,7 +285,7 @@ pub(super) fn apply_record(store: &mut Store, record: RecordRef<'_>) -> Result<(
     let index = record.index;
     let refuse = |what: String| StartError::Replay { index, what };
     let command = Command::decode(record.payload)
-        .map_err(|cause| refuse(format!("it does not decode: {cause}")))?;
+        .map_err(|cause| refuse(format!("it cannot be decoded: {cause}")))?;
     let applied = apply_again(&*store, &command)?;
     applied.outcome.map_err(|refusal| refuse(refusal.to_string()))?;
     store.commit(applied.changes, index);
@@ -312,7 +314,7 @@ fn replay(
     let end = replay.finish()?;
     if let Some(cut) = end.cut_tail() {
         let (path, offset, bytes) = (cut.path.display(), cut.offset, cut.bytes);
-        warn!(%path, offset, bytes, "cut off records that were never acknowledged");
+        warn!(%path, offset, bytes, "truncated unacknowledged journal records");
     }
     let took = seams.clock.now().saturating_sub(started);
     info!(%checkpoint, last = %end.last_index(), ?took, "replayed the journal");

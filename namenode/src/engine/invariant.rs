@@ -86,11 +86,11 @@ impl Findings {
         for (key, value) in expected {
             match stored.get(key) {
                 Some(there) if there == value => {}
-                there => self.add(table, format!("{key:?} is {there:?}, should be {value:?}")),
+                there => self.add(table, format!("{key:?} is {there:?}, expected {value:?}")),
             }
         }
         for (key, value) in stored.iter().filter(|(key, _)| !expected.contains_key(key)) {
-            self.add(table, format!("{key:?} -> {value:?} should not be there"));
+            self.add(table, format!("unexpected entry {key:?} -> {value:?}"));
         }
     }
 
@@ -105,7 +105,7 @@ impl Findings {
             self.add(table, format!("{key:?} is missing"));
         }
         for key in stored.difference(expected) {
-            self.add(table, format!("{key:?} should not be there"));
+            self.add(table, format!("unexpected entry {key:?}"));
         }
     }
 }

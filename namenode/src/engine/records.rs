@@ -71,7 +71,7 @@ pub(crate) fn damaged(table: Table, what: impl Into<String>) -> StoreError {
 
 /// Decodes a message.
 fn decode<M: Message + Default>(table: Table, value: Bytes) -> Result<M, StoreError> {
-    M::decode(value).map_err(|error| damaged(table, format!("a value does not decode: {error}")))
+    M::decode(value).map_err(|error| damaged(table, format!("a value cannot be decoded: {error}")))
 }
 
 /// Encodes a message.
@@ -82,7 +82,7 @@ fn encode(record: &impl Message) -> Bytes {
 /// Reads exactly `N` bytes.
 fn exactly<const N: usize>(table: Table, bytes: &[u8]) -> Result<[u8; N], StoreError> {
     let found = bytes.len();
-    let wrong = |_| damaged(table, format!("a part has {found} bytes where {N} belong"));
+    let wrong = |_| damaged(table, format!("a field has {found} bytes, expected {N}"));
     bytes.try_into().map_err(wrong)
 }
 
@@ -90,7 +90,7 @@ fn exactly<const N: usize>(table: Table, bytes: &[u8]) -> Result<[u8; N], StoreE
 fn split<const N: usize>(table: Table, bytes: &[u8]) -> Result<([u8; N], &[u8]), StoreError> {
     match bytes.split_first_chunk() {
         Some((first, rest)) => Ok((*first, rest)),
-        None => Err(damaged(table, format!("{} bytes are too short for {N}", bytes.len()))),
+        None => Err(damaged(table, format!("{} bytes, expected at least {N}", bytes.len()))),
     }
 }
 

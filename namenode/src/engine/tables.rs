@@ -104,7 +104,7 @@ pub const RECOVERY: &str = "To recover, keep this directory and restore a backup
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The medium or the storage engine failed.
-    #[error("the metadata store failed at {what}")]
+    #[error("the metadata store failed while {what}")]
     Storage {
         /// Which operation.
         what: &'static str,
@@ -120,7 +120,7 @@ pub enum StoreError {
         what: String,
     },
     /// Written by another version of Doldam.
-    #[error("the metadata store has format version {found}; this program knows {known}")]
+    #[error("the metadata store has format version {found}, but this release reads {known}")]
     UnknownVersion {
         /// What the store says.
         found: u64,

@@ -82,7 +82,7 @@ fn first_index_of(
     match following {
         Some((next, _)) if next != number + 1 => Err(damaged(number + 1, "the segment is missing")),
         Some((next, next_first)) if next_first < first => {
-            Err(damaged(next, "the segment begins before the one before it"))
+            Err(damaged(next, "the segment begins before the previous segment"))
         }
         Some(_) | None => Ok(first),
     }

@@ -144,7 +144,7 @@ fn records_in_another_order_are_damage() {
         first.swap_with_slice(second);
     });
     let error = read_all(&disk, 1).unwrap_err();
-    assert!(error.to_string().contains("another record stands in its place"), "{error}");
+    assert!(error.to_string().contains("a different record is in its place"), "{error}");
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn damage_is_told_with_file_offset_and_index() {
     assert_eq!(
         error.to_string(),
         "/journal/0000000000000001.journal is damaged at offset 4160, where record 2 is expected: \
-         a record that was acknowledged is missing or cut. To recover, keep this directory and \
+         an acknowledged record is missing or truncated. To recover, keep this directory and \
          restore a backup into a new one with `doldam admin restore FILE --dir DIR`"
     );
 }

@@ -123,7 +123,7 @@ pub(super) fn parse_header(bytes: &[u8; HEADER_BYTES]) -> AtHeader {
     let known = bytes[30] == KIND_COMMAND && bytes[31] == HEADER_END;
     if !known || payload_bytes > PAYLOAD_BYTES_MAX || unacknowledged == 0 || unacknowledged > index
     {
-        return AtHeader::Damaged("the header of a record makes no sense");
+        return AtHeader::Damaged("the header of a record is invalid");
     }
     AtHeader::Header(Header {
         index: JournalIndex(index),

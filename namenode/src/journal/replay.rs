@@ -220,7 +220,7 @@ impl Replay {
         tail::write_again(file, again, end.position)
             .and_then(|()| tail::erase(file, end.position, end.leftover))
             .and_then(|()| file.sync_data())
-            .map_err(JournalError::io("mending the end of", &segment.path))?;
+            .map_err(JournalError::io("repairing the end of", &segment.path))?;
         self.cut = (end.leftover > end.position).then(|| CutTail {
             path: segment.path.clone(),
             offset: end.position,
@@ -357,10 +357,10 @@ impl Replay {
 
     fn sequence_error(&self, header: &Header) -> Option<&'static str> {
         if header.index != self.expected {
-            return Some("another record stands in its place");
+            return Some("a different record is in its place");
         }
         (header.epoch < self.epoch)
-            .then_some("the record is of an earlier epoch than the one before")
+            .then_some("the record has an earlier epoch than the previous record")
     }
 
     fn damaged(&self, what: &'static str) -> JournalError {

@@ -61,7 +61,7 @@ impl SegmentHeader {
         let damaged = |what| JournalError::damaged(path, 0, JournalIndex(0), what);
         let (words, _) = sector.as_chunks::<4>();
         if words[0] != MAGIC {
-            return Err(damaged("the file does not begin like a journal segment"));
+            return Err(damaged("the file does not begin with a journal segment header"));
         }
         let crc = crc32c::crc32c(&sector[..SECTOR_BYTES - 4]);
         if words[SECTOR_BYTES / 4 - 1] != crc.to_le_bytes() {
@@ -83,7 +83,7 @@ impl SegmentHeader {
             && header.bytes > RECORDS_START
             && header.bytes <= SEGMENT_BYTES_MAX
             && header.bytes.is_multiple_of(SEGMENT_GRAIN_BYTES);
-        if sound { Ok(header) } else { Err(damaged("the header of the segment makes no sense")) }
+        if sound { Ok(header) } else { Err(damaged("the header of the segment is invalid")) }
     }
 }
 
@@ -173,18 +173,18 @@ impl Segment {
                 &path,
                 bytes,
                 JournalIndex(0),
-                "the file is cut off",
+                "the file is truncated",
             ));
         }
         let mut sector = [0; SECTOR_BYTES];
         file.read_exact_at(&mut sector, 0).map_err(JournalError::io("reading", &path))?;
         let header = SegmentHeader::decode(&sector, &path)?;
         if header.number != number {
-            let what = "the number in the header is not the one in the name";
+            let what = "the number in the header differs from the one in the file name";
             return Err(JournalError::damaged(&path, 0, header.first_index, what));
         }
         if header.bytes != bytes {
-            let what = "the file does not have the length that its header says";
+            let what = "the file's length differs from the one in its header";
             return Err(JournalError::damaged(&path, bytes, header.first_index, what));
         }
         let (mark, mark_place) = read_marks(file.as_ref(), &path)?;
@@ -319,7 +319,7 @@ mod tests {
         let crc = crc32c::crc32c(&sector[..SECTOR_BYTES - 4]);
         sector[SECTOR_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
         let error = SegmentHeader::decode(&sector, Path::new("seg")).unwrap_err();
-        assert_eq!(error.to_string(), "seg has format version 9; this program knows 1");
+        assert_eq!(error.to_string(), "seg has format version 9, but this release reads 1");
     }
 
     #[test]

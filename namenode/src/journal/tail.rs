@@ -44,7 +44,7 @@ impl Tail<'_> {
     /// [`JournalError::Damaged`] if the expected record was acknowledged, or was written in full.
     pub(super) fn judge(&self) -> Result<u64, JournalError> {
         if self.acknowledged >= self.expected {
-            return Err(self.damaged("a record that was acknowledged is missing or cut"));
+            return Err(self.damaged("an acknowledged record is missing or truncated"));
         }
         let leftover = self.scan_rest()?;
         match self.stop {
@@ -88,7 +88,7 @@ impl Tail<'_> {
             AtHeader::Header(later)
                 if later.index > self.expected && later.acknowledged >= self.expected =>
             {
-                Err(self.damaged("later records say that this one was acknowledged"))
+                Err(self.damaged("later records show that this one was acknowledged"))
             }
             AtHeader::Header(_) | AtHeader::Empty | AtHeader::Torn | AtHeader::Damaged(_) => Ok(()),
         }

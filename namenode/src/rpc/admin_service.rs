@@ -69,7 +69,7 @@ impl AdminService for AdminApi {
     ) -> Result<Response<wire::SetNodeModeResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
         let answer = async {
-            self.0.callers.check_superuser(&metadata, "take datanodes out of service or back")?;
+            self.0.callers.check_superuser(&metadata, "change the service state of datanodes")?;
             self.0.set_node_mode(request).await
         };
         self.0.answer(Method::SetNodeMode, answer).await
@@ -95,7 +95,7 @@ impl AdminService for AdminApi {
     ) -> Result<Response<wire::DiscardUnknownResponse>, Status> {
         let (metadata, ..) = request.into_parts();
         let answer = async {
-            let what = "give up replicas whose blocks are not known";
+            let what = "discard unknown replicas";
             self.0.callers.check_superuser(&metadata, what)?;
             self.0.discard_unknown().await
         };

@@ -78,7 +78,7 @@ impl Context {
         request: wire::StatBatchRequest,
     ) -> Result<wire::StatBatchResponse, FsError> {
         if request.paths.len() > STAT_BATCH_MAX {
-            let why = format!("{} paths are more than {STAT_BATCH_MAX}", request.paths.len());
+            let why = format!("{} paths exceed the limit of {STAT_BATCH_MAX}", request.paths.len());
             return Err(FsError::InvalidArgument { field: "paths".to_owned(), why });
         }
         let paths: Vec<FsPath> =
@@ -176,7 +176,7 @@ impl Context {
     ) -> Result<wire::ReportBadReplicaResponse, FsError> {
         check_text("what", &request.what)?;
         let wire::ReportBadReplicaRequest { block_id, generation, node_id, what } = request;
-        tracing::warn!(block_id, generation, node_id, what, "a reader reports a bad replica");
+        tracing::warn!(block_id, generation, node_id, what, "a reader reported a bad replica");
         let block = (BlockId(block_id), Generation(generation));
         let event = Event::Suspected(NodeId(node_id), block.0, block.1);
         if !self.cluster_state.tell(event).await {

@@ -74,7 +74,7 @@ impl Context {
         check_text("address", &request.address)?;
         check_text("version", &request.version)?;
         if host_of(&request.address).is_none() {
-            let why = format!("{:?} is no HOST:PORT", request.address);
+            let why = format!("invalid address {:?}: expected HOST:PORT", request.address);
             return Err(BadMessage::new("address", why).into());
         }
         let rack = normal_rack(&request.rack).map_err(|why| BadMessage::new("rack", why))?;
@@ -111,7 +111,7 @@ impl Context {
 fn parse_cluster(bytes: &[u8]) -> Result<Option<ClusterId>, BadMessage> {
     match ClusterId::from_slice(bytes) {
         None if !bytes.is_empty() => {
-            Err(BadMessage::new("cluster_id", "neither empty nor 16 bytes"))
+            Err(BadMessage::new("cluster_id", "must be empty or 16 bytes"))
         }
         cluster => Ok(cluster),
     }
@@ -163,7 +163,7 @@ impl Link {
                 Ok(Some(message)) => self.take(message).await?,
                 Ok(None) => return Ok(None),
                 Err(cause) => {
-                    tracing::debug!(%cause, "a heartbeat stream broke");
+                    tracing::debug!(%cause, "a heartbeat stream failed");
                     return Ok(None);
                 }
             }
@@ -214,7 +214,7 @@ impl Link {
     fn refuse(&self, refusal: FsError) -> Status {
         let outcome = CallOutcome::of(refusal.kind());
         self.context.metrics.call(Method::Heartbeat, outcome, std::time::Duration::ZERO);
-        warn!(%refusal, "a heartbeat stream was ended");
+        warn!(%refusal, "a heartbeat stream was closed");
         refusal.into()
     }
 }

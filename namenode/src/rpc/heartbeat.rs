@@ -79,7 +79,7 @@ fn load(
     replicas: u64,
 ) -> Result<Load, BadMessage> {
     if volumes.len() > VOLUMES_MAX {
-        let why = format!("{} are more than {VOLUMES_MAX}", volumes.len());
+        let why = format!("{} exceed the limit of {VOLUMES_MAX}", volumes.len());
         return Err(BadMessage::new("volumes", why));
     }
     let mut load = Load { active_streams, replicas, ..Load::default() };
@@ -123,7 +123,7 @@ fn replica_event(node: NodeId, event: wire::ReplicaEvent) -> Result<Option<Event
         Kind::Dropped => Some(Event::Dropped(node, block, generation)),
         Kind::Bad => {
             let what = short_text("events.what", event.what)?;
-            warn!(%node, %block, what, "a datanode found a replica bad");
+            warn!(%node, %block, what, "a datanode reported a corrupt replica");
             let replica = ReplicaId { block, generation, length: event.length };
             Some(match ChainingValue::from_slice(&event.chaining_value) {
                 Some(hash) => Event::Intact(node, replica, hash),
@@ -138,7 +138,7 @@ fn order_result(node: NodeId, result: wire::OrderResult) -> Result<Event, BadMes
         OrderEnd::Done
     } else {
         let error = short_text("results.error", result.error)?;
-        warn!(%node, order = result.order_id, error, "a datanode could not do as ordered");
+        warn!(%node, order = result.order_id, error, "a datanode command failed");
         OrderEnd::Failed
     };
     Ok(Event::Answered(node, result.order_id, end))
@@ -160,7 +160,7 @@ fn listing(listing: wire::BucketListing) -> Result<(u32, Vec<ReplicaId>), BadMes
 /// What a node has of a block, with the value of each group of it.
 fn recovered(replica: wire::RecoveredReplica) -> Result<RecoveredReplica, BadMessage> {
     if replica.length > BLOCK_BYTES_MAX {
-        let why = format!("{} bytes are more than {BLOCK_BYTES_MAX}", replica.length);
+        let why = format!("{} bytes exceed the limit of {BLOCK_BYTES_MAX}", replica.length);
         return Err(BadMessage::new("recovered.length", why));
     }
     let groups = replica.length.div_ceil(GROUP_BYTES);
@@ -171,7 +171,7 @@ fn recovered(replica: wire::RecoveredReplica) -> Result<RecoveredReplica, BadMes
     }
     let first_root = FileDigest::from_slice(&replica.first_root);
     if first_root.is_none() && !replica.first_root.is_empty() {
-        return Err(BadMessage::new("recovered.first_root", "neither empty nor 32 bytes"));
+        return Err(BadMessage::new("recovered.first_root", "must be empty or 32 bytes"));
     }
     Ok(RecoveredReplica {
         order: replica.order_id,
@@ -191,11 +191,11 @@ fn bucket(bucket: u32) -> Result<u32, BadMessage> {
     if bucket < REPORT_BUCKETS {
         return Ok(bucket);
     }
-    Err(BadMessage::new("bucket", format!("{bucket} is not below {REPORT_BUCKETS}")))
+    Err(BadMessage::new("bucket", format!("{bucket} must be less than {REPORT_BUCKETS}")))
 }
 
 fn fingerprint(field: &'static str, bytes: &[u8]) -> Result<Fingerprint, BadMessage> {
-    let wrong = || BadMessage::new(field, format!("{} bytes, not 32", bytes.len()));
+    let wrong = || BadMessage::new(field, format!("{} bytes, expected 32", bytes.len()));
     Fingerprint::from_slice(bytes).ok_or_else(wrong)
 }
 

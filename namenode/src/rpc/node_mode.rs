@@ -61,7 +61,7 @@ impl Context {
             }
         };
         let mode = Mode::of(decision, self.cluster_state.now(), self.seams.clock.wall_ms());
-        info!(%node, ?mode, "an administrator decided");
+        info!(%node, ?mode, "an administrator changed the mode of a datanode");
         self.cluster_state.set_mode(node, mode);
         let report = self.report_of(node).await?;
         Ok(wire::SetNodeModeResponse { node: Some(report) })
@@ -96,9 +96,8 @@ impl Context {
                 .await?;
             if wanted > stay {
                 let why = format!(
-                    "it holds blocks that are to have {wanted} replicas, and without it {stay} \
-                     datanodes are in service: add datanodes or lower the replication of these \
-                     files, or force it to accept fewer replicas"
+                    "it stores blocks that require {wanted} replicas, but only {stay} other datanodes are in service: \
+                     add datanodes, lower the replication of these files, or force it to accept fewer replicas"
                 );
                 return Err(FsError::NotAllowed {
                     path: format!("datanode {node} ({address})"),
@@ -180,7 +179,7 @@ fn check_duration(duration_ms: u64) -> Result<u64, FsError> {
     if (1..=max).contains(&duration_ms) {
         return Ok(duration_ms);
     }
-    let why = format!("{duration_ms} ms is not from 1 ms to {max} ms, a year");
+    let why = format!("{duration_ms} ms is not between 1 ms and {max} ms (one year)");
     Err(FsError::InvalidArgument { field: "duration_ms".to_owned(), why })
 }
 
@@ -208,10 +207,11 @@ pub(super) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a Node, FsE
     match there.as_slice() {
         [node] => Ok(node),
         [] => refuse("matches no datanode; known datanodes", &cluster.nodes().collect::<Vec<_>>()),
-        [first, ..] if first.identity.address == text => {
-            refuse("was used by several datanodes, and all are offline; name one by its id", &there)
-        }
-        several => refuse("runs several datanodes; name one", several),
+        [first, ..] if first.identity.address == text => refuse(
+            "was used by several datanodes, and all are offline; specify one by its id",
+            &there,
+        ),
+        several => refuse("runs several datanodes; specify one", several),
     }
 }
 

@@ -91,7 +91,7 @@ impl Context {
         let threshold_ppm = u64::from(request.threshold_ppm);
         if !(1..WHOLE_PPM).contains(&threshold_ppm) {
             let field = "threshold_ppm".to_owned();
-            let why = format!("{threshold_ppm} is not from 1 to {}", WHOLE_PPM - 1);
+            let why = format!("{threshold_ppm} is not between 1 and {}", WHOLE_PPM - 1);
             return Err(FsError::InvalidArgument { field, why });
         }
         let bytes_per_sec = match request.bytes_per_sec {
@@ -109,7 +109,9 @@ impl Context {
         about: Vec<BlockId>,
     ) -> Result<RepairView, FsError> {
         let view = self.cluster_state.ask_repair(blocks, copies, about).await;
-        view.ok_or_else(|| FsError::Unavailable { why: "too many ask about repair".to_owned() })
+        view.ok_or_else(|| FsError::Unavailable {
+            why: "too many concurrent repair requests".to_owned(),
+        })
     }
 
     /// Why repair holds still, and what is to be done; empty if it does not.
@@ -185,7 +187,7 @@ fn status(status: &BalanceStatus) -> wire::BalanceStatus {
         Some(BalanceEnd::Reached) => "every datanode is within the threshold",
         Some(BalanceEnd::Stopped) => "stopped",
         Some(BalanceEnd::NothingFits) => {
-            "no block that may be moved is small enough for what is left to move"
+            "no movable block is small enough for the remaining imbalance"
         }
     };
     wire::BalanceStatus {

@@ -24,7 +24,7 @@ impl Context {
         last_block: BlockId,
     ) -> Result<(), FsError> {
         if last_block.0 >= IDS_MAX {
-            warn!(%node, %last_block, "a datanode has a block whose id no namenode gave");
+            warn!(%node, %last_block, "a datanode has a block whose id no namenode issued");
             return Ok(());
         }
         let (next, known_to) = self
@@ -48,9 +48,8 @@ impl Context {
         self.driver.propose(None, Change::SkipBlocks(command)).await?;
         warn!(
             %node, %last_block, %first_newer,
-            "a datanode has blocks that are newer than the namespace, so this is an old copy of \
-             the namenode's folder: new blocks get ids beyond them, and replicas that no file \
-             knows are kept until `doldam admin discard-unknown`"
+            "a datanode has blocks that are newer than the namespace, so this is an old copy of the namenode's \
+             directory: new blocks get higher ids, and orphaned replicas are kept until `doldam admin discard-unknown`"
         );
         Ok(())
     }
@@ -66,7 +65,7 @@ impl Context {
     pub(super) async fn discard_unknown(&self) -> Result<DiscardUnknownResponse, FsError> {
         let replicas = self.unknown_replicas().await?;
         self.driver.propose(None, Change::DiscardUnknown(DiscardUnknownCommand {})).await?;
-        info!(replicas, "an administrator gave up replicas whose blocks are not known");
+        info!(replicas, "an administrator discarded unknown replicas");
         Ok(DiscardUnknownResponse { replicas })
     }
 }

@@ -82,12 +82,12 @@ impl Context {
         let (replication, block_bytes) =
             self.chosen_for(path, request.replication, request.block_bytes)?;
         if replication > REPLICATION_MAX {
-            let why = format!("{replication} is more than {REPLICATION_MAX}");
+            let why = format!("{replication} exceeds the limit of {REPLICATION_MAX}");
             return Err(FsError::InvalidArgument { field: "replication".to_owned(), why });
         }
         self.check_replication(replication)?;
         if BlockBytes::new(block_bytes).is_none() {
-            let why = format!("{block_bytes} is no power of two from 64 KiB to 1 GiB");
+            let why = format!("{block_bytes} is not a power of two from 64 KiB to 1 GiB");
             return Err(FsError::InvalidArgument { field: "block_bytes".to_owned(), why });
         }
         let durability = match request.durability() {
@@ -259,7 +259,7 @@ impl Context {
     ) -> Result<wire::RenewLeaseResponse, FsError> {
         let bad = || FsError::InvalidArgument {
             field: "client_id".to_owned(),
-            why: format!("{} bytes, not 16", request.client_id.len()),
+            why: format!("{} bytes, expected 16", request.client_id.len()),
         };
         let client = ClientId::from_slice(&request.client_id).ok_or_else(bad)?;
         // Only writers are remembered, whoever may ask.

@@ -265,7 +265,7 @@ impl Drop for Database {
             resume_unwind(Box::new(Unwinding));
         }));
         if closed.is_err_and(|panic| !panic.is::<Unwinding>()) {
-            error!("the engine of the namespace's database failed when it was closed");
+            error!("the metadata database failed while closing");
         }
     }
 }

@@ -24,7 +24,7 @@ impl<B> View<B> {
 }
 
 fn read_only() -> io::Error {
-    io::Error::new(ErrorKind::ReadOnlyFilesystem, "the metadata store is open for reading only")
+    io::Error::new(ErrorKind::ReadOnlyFilesystem, "the metadata store is read-only")
 }
 
 impl<B: StorageBackend> StorageBackend for View<B> {

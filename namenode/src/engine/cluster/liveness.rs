@@ -42,7 +42,7 @@ pub enum Transition {
 
 /// A heartbeat from a stream that is not, or no longer, the one of the node's latest registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("datanode {0} must register before it may heartbeat")]
+#[error("datanode {0} must register before it sends heartbeats")]
 pub struct NotRegistered(pub NodeId);
 
 impl Cluster {

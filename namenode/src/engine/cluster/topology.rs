@@ -25,7 +25,7 @@ pub fn normal_rack(text: &str) -> Result<String, &'static str> {
     if text.is_empty() {
         Ok(DEFAULT_RACK.to_owned())
     } else if !rack.starts_with('/') {
-        Err("a rack starts with `/` and has a name, such as /r1")
+        Err("a rack name must be `/` followed by a name, such as /r1")
     } else if rack.len() > RACK_BYTES_MAX {
         Err("longer than 255 bytes")
     } else if rack.chars().any(|letter| letter.is_control() || letter.is_whitespace()) {

@@ -21,7 +21,7 @@ pub(super) fn check(
     let mut owners = BTreeMap::new();
     for ((inode, index), block) in &state.blocks {
         if owners.insert(BlockId(block.block_id), (*inode, *index)).is_some() {
-            found.add(Table::Blocks, format!("block {} is there twice", block.block_id));
+            found.add(Table::Blocks, format!("block {} occurs twice", block.block_id));
         }
         check_block(state, *inode, *index, block, found);
     }
@@ -57,7 +57,7 @@ fn check_block(
         return wrong("its file does not exist");
     };
     if block.wanted != file.replication {
-        wrong("wants another number of replicas than its file");
+        wrong("has a different replication factor than its file");
     }
     if block.committed && (block.length == 0 || block.length > file.block_bytes) {
         wrong("has an impossible length");
@@ -68,12 +68,12 @@ fn check_block(
     let mut nodes: Vec<u32> = block.replicas.iter().chain(&block.bad_replicas).copied().collect();
     nodes.sort_unstable();
     if nodes.windows(2).any(|pair| pair[0] == pair[1]) {
-        wrong("has a node twice");
+        wrong("lists a datanode twice");
     }
     if block.open.as_ref().is_some_and(|open| {
         !block.committed || open.generation <= block.generation || open.targets.is_empty()
     }) {
-        wrong("has an open generation that is not beside an older one");
+        wrong("has an open generation without an older one");
     }
     let is_written = file.pending.as_ref();
     if (block.open.is_some() || block.flushed.is_some())
@@ -89,10 +89,10 @@ fn check_block(
     }
     let flushed = block.flushed.as_ref().map(|flushed| flushed.length);
     if block.synced.as_ref().is_some_and(|synced| flushed.is_none_or(|it| synced.length > it)) {
-        wrong("has more on stable storage than readers see");
+        wrong("has more synced bytes than visible bytes");
     }
     if nodes.iter().any(|node| *node == 0 || *node >= state.counters.next_node) {
-        wrong("has a node that never registered");
+        wrong("lists a datanode that never registered");
     }
 }
 
@@ -105,20 +105,20 @@ fn check_file(state: &Snapshot, id: InodeId, file: &FileRecord, found: &mut Find
     for position in 0..file.block_count {
         let index = index_for_readers(file, position);
         let Some(block) = state.blocks.get(&(id, index)) else {
-            wrong(format!("there is no block {position}"));
+            wrong(format!("block {position} is missing"));
             break; // A damaged count may be anything.
         };
         let Some(seen) = seen(block) else {
-            wrong(format!("block {position} is shown and has nothing to show"));
+            wrong(format!("block {position} is visible but has no data"));
             continue;
         };
         if !length.is_multiple_of(file.block_bytes) {
-            wrong(format!("block {position} comes behind a short one"));
+            wrong(format!("block {position} follows a short block"));
         }
         length = length.saturating_add(seen.length);
         match seen.digest(block.block_id) {
             Ok(digest) => tree.push(&digest),
-            Err(_) => wrong(format!("block {position} has no value")),
+            Err(_) => wrong(format!("block {position} has no hash")),
         }
     }
     let of_file = || state.blocks.range((id, 0)..=(id, u32::MAX));
@@ -126,23 +126,23 @@ fn check_file(state: &Snapshot, id: InodeId, file: &FileRecord, found: &mut Find
         |block: &BlockRecord| !block.committed || block.open.is_some() || block.flushed.is_some();
     match &file.pending {
         None if of_file().any(|(_, block)| is_open(block)) => {
-            wrong("is closed, not all of it".to_owned());
+            wrong("is closed but incomplete".to_owned());
         }
         None if of_file().count() != file.block_count as usize => {
-            wrong(format!("has not {} blocks", file.block_count));
+            wrong(format!("does not have {} blocks", file.block_count));
         }
         None => {}
         Some(write) => {
             let aside = of_file().filter(|((_, index), _)| is_aside(*index)).count();
             if aside != write.aside_count as usize || (aside > 0 && !write.untouched) {
-                wrong(format!("{aside} blocks are put aside"));
+                wrong(format!("{aside} blocks are set aside"));
             }
         }
     }
     if length != file.length {
-        found.add(Table::Inodes, format!("file {id} shows blocks of {length} bytes"));
+        found.add(Table::Inodes, format!("the visible blocks of file {id} have {length} bytes"));
     }
     if tree.finish() != FileDigest::from_slice(&file.digest) {
-        found.add(Table::Inodes, format!("file {id} has another digest than its blocks"));
+        found.add(Table::Inodes, format!("the digest of file {id} does not match its blocks"));
     }
 }

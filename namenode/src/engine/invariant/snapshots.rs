@@ -76,7 +76,10 @@ fn check_leftovers(
                 versions.have(tables, *index, BlockId(block.block_id))?
             };
             if !is_shown {
-                let what = format!("block {} {index} of {id} is shown by none", block.block_id);
+                let what = format!(
+                    "block {} {index} of {id} is not visible in any snapshot",
+                    block.block_id
+                );
                 found.add(Table::Blocks, what);
             }
         }

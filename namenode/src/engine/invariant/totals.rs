@@ -58,13 +58,13 @@ pub(super) fn check(
         || counters.next_node.checked_sub(1) != Some(last_node)
     {
         let last = format!("inode {last_inode}, block {last_block}, node {last_node}");
-        found.add(Table::Meta, format!("{counters:?} would give an id again; last are {last}"));
+        found.add(Table::Meta, format!("{counters:?} would reuse an id; the last ids are {last}"));
     }
     for range in meta::skipped_blocks(tables)?.ranges {
         let skipped = range.skipped..range.end;
         let is_given = state.blocks.values().any(|block| skipped.contains(&block.block_id));
         if is_given || range.end > counters.next_block {
-            found.add(Table::Meta, format!("{range:?} was skipped, and ids in it are given"));
+            found.add(Table::Meta, format!("{range:?} was skipped, but ids in it are in use"));
         }
     }
     Ok(())

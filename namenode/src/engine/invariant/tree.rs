@@ -51,7 +51,7 @@ pub(super) fn check(state: &Snapshot, found: &mut Findings) {
     let positions = state.counters.garbage_head..state.counters.garbage_tail;
     if !positions.clone().eq(state.garbage.keys().copied()) {
         let keys: Vec<&u64> = state.garbage.keys().collect();
-        found.add(Table::Garbage, format!("the queue is at {keys:?}, should be {positions:?}"));
+        found.add(Table::Garbage, format!("the queue is at {keys:?}, expected {positions:?}"));
     }
 }
 

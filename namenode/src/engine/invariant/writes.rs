@@ -37,11 +37,14 @@ pub(super) fn check(
         if sequence == FLOOR {
             let (below, forgotten) = (record.answered_below, record.forgotten_below);
             if forgotten > below {
-                found.add(Table::Requests, format!("{client} forgot what it waits for"));
+                found.add(
+                    Table::Requests,
+                    format!("{client} has no stored response for a pending request"),
+                );
             }
             floor = Some((client, forgotten));
         } else if floor.is_some_and(|(of, below)| of == client && sequence < below) {
-            found.add(Table::Requests, format!("{client} {sequence} should be forgotten"));
+            found.add(Table::Requests, format!("{client} {sequence} should have been evicted"));
         }
         CONTINUE
     })

@@ -126,7 +126,7 @@ fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kind, Namespac
         Change::SkipBlocks(command) => restore_guard::skip(txn, *command),
         Change::DiscardUnknown(_) => restore_guard::discard(txn),
         Change::Format(_) => {
-            Err(FsError::Internal { what: "format is decided before".to_owned() }.into())
+            Err(FsError::Internal { what: "format commands are handled earlier".to_owned() }.into())
         }
     }
 }

@@ -106,7 +106,8 @@ pub(super) fn note_reads(
     command: &NoteReadsCommand,
 ) -> Result<Kind, NamespaceError> {
     if command.inode_ids.len() > READS_NOTED_MAX {
-        let why = format!("{} files are more than {READS_NOTED_MAX}", command.inode_ids.len());
+        let why =
+            format!("{} files exceed the limit of {READS_NOTED_MAX}", command.inode_ids.len());
         return Err(FsError::InvalidArgument { field: "inode_ids".to_owned(), why }.into());
     }
     for id in command.inode_ids.iter().copied().map(InodeId) {

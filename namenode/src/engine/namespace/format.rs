@@ -20,11 +20,11 @@ pub(super) fn format(
     format: &FormatCommand,
 ) -> Result<(Outcome, Changes), NamespaceError> {
     let cluster = ClusterId::from_slice(&format.cluster_id).ok_or_else(|| {
-        let why = format!("{} bytes, not 16", format.cluster_id.len());
+        let why = format!("{} bytes, expected 16", format.cluster_id.len());
         FsError::InvalidArgument { field: "cluster_id".to_owned(), why }
     })?;
     if let Some(existing) = meta::cluster_id(tables)? {
-        let why = format!("holds the namespace of cluster {existing} already");
+        let why = format!("already contains the namespace of cluster {existing}");
         return Err(FsError::NotAllowed { path: "/".to_owned(), why }.into());
     }
     let mut set = WriteSet::new(tables);

@@ -43,7 +43,7 @@ pub(super) fn collect(
     while left > 0 && txn.counters.garbage_head < tail {
         let position = txn.counters.garbage_head;
         let mut entry = garbage::get(&txn.set, position)?.ok_or_else(|| {
-            damaged(Table::Garbage, format!("nothing at position {position} of the queue"))
+            damaged(Table::Garbage, format!("no entry at position {position} of the queue"))
         })?;
         let id = InodeId(entry.inode_id);
         let is_done = if entry.snapshot_id != 0 {

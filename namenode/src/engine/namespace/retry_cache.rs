@@ -69,7 +69,7 @@ pub(super) fn look_up(
     let (sequence, answered_below) = (id.sequence, id.answered_below);
     if let Some(record) = retry_cache::get(tables, client, sequence)? {
         let outcome = Outcome::decode(record.outcome).map_err(|error| {
-            damaged(Table::Requests, format!("an outcome does not decode: {error}"))
+            damaged(Table::Requests, format!("an outcome cannot be decoded: {error}"))
         })?;
         return Ok(Known::Applied(Box::new(outcome)));
     }
@@ -83,7 +83,7 @@ pub(super) fn look_up(
 /// The refusal of a request from below the floor `answered_below`.
 pub(super) fn too_late(sequence: u64, answered_below: u64) -> FsError {
     let why = format!(
-        "request {sequence} came too late: its client waits for none below {answered_below}"
+        "request {sequence} is stale: its client no longer waits for requests below {answered_below}"
     );
     FsError::InvalidArgument { field: "request.sequence".to_owned(), why }
 }
@@ -92,14 +92,14 @@ fn check(request: &RequestId) -> Result<ClientId, FsError> {
     let refuse =
         |field: &str, why| Err(FsError::InvalidArgument { field: format!("request.{field}"), why });
     let Some(client) = ClientId::from_slice(&request.client_id) else {
-        return refuse("client_id", format!("{} bytes, not 16", request.client_id.len()));
+        return refuse("client_id", format!("{} bytes, expected 16", request.client_id.len()));
     };
     if client == NAMENODE {
-        return refuse("client_id", "all zeros are no client's".to_owned());
+        return refuse("client_id", "a client id must not be all zeros".to_owned());
     }
     let (sequence, answered_below) = (request.sequence, request.answered_below);
     if sequence == FLOOR {
-        return refuse("sequence", "counts from 1".to_owned());
+        return refuse("sequence", "must be at least 1".to_owned());
     }
     if answered_below > sequence {
         let why = format!("{answered_below} is beyond the request's own sequence {sequence}");

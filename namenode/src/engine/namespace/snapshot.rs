@@ -35,7 +35,7 @@ pub(super) fn create(
     }
     let before = totals::require(&txn.set, directory)?;
     if before.snapshots >= SNAPSHOTS_MAX {
-        let why = format!("has {SNAPSHOTS_MAX} snapshots already; delete some first");
+        let why = format!("already has {SNAPSHOTS_MAX} snapshots; delete some first");
         return Err(FsError::NotAllowed { path: path.as_str().to_owned(), why }.into());
     }
     txn.counters.last_snapshot += 1;
@@ -79,7 +79,9 @@ fn named(directory: &FsPath, name: &str) -> Result<FsPath, FsError> {
     let named = directory.join(SNAPSHOT_DIR).and_then(|at| at.join(name));
     let named = named.map_err(|error| refuse(error.to_string()))?;
     if named.name() != Some(name) {
-        return Err(refuse(format!("{name:?} is no single name")));
+        return Err(refuse(format!(
+            "invalid snapshot name {name:?}: expected a single path component"
+        )));
     }
     Ok(named)
 }
@@ -102,7 +104,7 @@ pub(super) fn refuse_reserved(path: &FsPath) -> Result<(), FsError> {
 }
 
 fn read_only(path: String) -> FsError {
-    let why = format!("{SNAPSHOT_DIR} is where snapshots are read, and these do not change");
+    let why = format!("{SNAPSHOT_DIR} is reserved for snapshots, which are read-only");
     FsError::NotAllowed { path, why }
 }
 
@@ -160,7 +162,7 @@ fn owner(txn: &Transaction<'_>, id: InodeId, path: &FsPath) -> Result<String, St
                 break;
             }
         }
-        let Some((name, child)) = found else { return Ok(format!("a directory below {path}")) };
+        let Some((name, child)) = found else { return Ok(format!("a directory under {path}")) };
         path = format!("{path}/{name}");
         directory = child;
     }

@@ -80,7 +80,7 @@ impl<'a> Transaction<'a> {
     pub(super) fn client(&self) -> Result<ClientId, FsError> {
         self.client.ok_or_else(|| FsError::InvalidArgument {
             field: "request".to_owned(),
-            why: "a writer is known by the client id of its requests; there is none".to_owned(),
+            why: "a write requires a client id, but the request has none".to_owned(),
         })
     }
 
@@ -145,7 +145,7 @@ impl<'a> Transaction<'a> {
         let counters = &mut self.counters;
         let total =
             if record.file.is_some() { &mut counters.files } else { &mut counters.directories };
-        let below = || damaged(Table::Meta, "there are fewer names than were counted");
+        let below = || damaged(Table::Meta, "the name count is too high");
         *total = total.checked_sub(1).ok_or_else(below)?;
         Ok(())
     }

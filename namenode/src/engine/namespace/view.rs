@@ -114,7 +114,7 @@ pub fn list(
     max_entries: u32,
 ) -> Result<ListPage, NamespaceError> {
     if start_after.len() > NAME_BYTES_MAX {
-        let why = format!("{} bytes are more than a name has", start_after.len());
+        let why = format!("{} bytes exceed the maximum name length", start_after.len());
         return Err(FsError::InvalidArgument { field: "start_after".to_owned(), why }.into());
     }
     let max = bounded(max_entries, LIST_ENTRIES_MAX);
@@ -310,7 +310,7 @@ pub(super) fn status_of(
     };
     if let Some(file) = &record.file {
         let digest = FileDigest::from_slice(&file.digest).ok_or_else(|| {
-            damaged(Table::Inodes, format!("the digest of file {inode} has not 32 bytes"))
+            damaged(Table::Inodes, format!("the digest of file {inode} is not 32 bytes long"))
         })?;
         status.kind = FileKind::File;
         status.length = file.length;

@@ -40,14 +40,14 @@ pub enum RefusalReason {
 impl std::fmt::Display for RefusalReason {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Awaited => formatter.write_str("not heard of since the namenode started"),
+            Self::Awaited => formatter.write_str("no contact since the namenode started"),
             Self::Joining => formatter.write_str("registered, no heartbeat yet"),
-            Self::Suspect => formatter.write_str("suspect: connection lost or silent"),
-            Self::Dead => formatter.write_str("dead: silent for long"),
+            Self::Suspect => formatter.write_str("suspect: disconnected or unresponsive"),
+            Self::Dead => formatter.write_str("dead: no heartbeat"),
             Self::Draining => formatter.write_str("draining"),
             Self::Maintenance => formatter.write_str("in maintenance"),
             Self::Excluded => formatter.write_str("excluded by the writer"),
-            Self::Holder => formatter.write_str("has the block already"),
+            Self::Holder => formatter.write_str("already has the block"),
             Self::Full { free_bytes, needed_bytes } => {
                 write!(formatter, "full: {free_bytes} bytes free, {needed_bytes} needed")
             }

@@ -10,9 +10,9 @@ use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::Location;
 
 /// The rule, as `doldam explain` prints it.
-pub const RULE: &str = "the first replica goes to the writer's own datanode if it is one, the second to another rack, \
-                        the third to the rack of the second, and the others to the racks with the fewest; replicas \
-                        share a host only if no other host can take one; free space decides among equals";
+pub const RULE: &str = "the first replica goes to the writer's local datanode if there is one, the second to another \
+    rack, the third to the rack of the second, and the rest to the racks with the fewest replicas; replicas share a \
+    host only if no other host is available; free space breaks ties";
 
 /// The policy of this module.
 #[derive(Debug, Clone, Copy, Default)]

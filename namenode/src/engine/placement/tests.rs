@@ -140,10 +140,10 @@ fn every_refused_node_is_listed_with_its_reason() {
     assert_eq!(
         reasons,
         [
-            "dead: silent for long",
-            "suspect: connection lost or silent",
+            "dead: no heartbeat",
+            "suspect: disconnected or unresponsive",
             "excluded by the writer",
-            "has the block already",
+            "already has the block",
             "registered, no heartbeat yet",
             "full: 1073741822 bytes free, 1073741824 needed",
         ]

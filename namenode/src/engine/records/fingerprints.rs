@@ -84,7 +84,7 @@ pub(crate) fn scan_all(
 fn decode_sum(value: &[u8]) -> Result<ReplicaSum, StoreError> {
     let (hash, count) = split::<HASH_BYTES>(Table::Fingerprints, value)?;
     let fingerprint = Fingerprint::from_slice(&hash)
-        .ok_or_else(|| damaged(Table::Fingerprints, "a set hash does not decode"))?;
+        .ok_or_else(|| damaged(Table::Fingerprints, "a set hash cannot be decoded"))?;
     let count = u64::from_be_bytes(exactly(Table::Fingerprints, count)?);
     Ok(ReplicaSum { fingerprint, count })
 }

@@ -154,7 +154,7 @@ pub(crate) fn first_of(
     super::scan(tables, Table::HistoryOf, &prefix, Bound::Included(&prefix), &mut |rest, _| {
         let ([number], key) = split(Table::HistoryOf, rest)?;
         let table = Table::ALL.into_iter().find(|table| *table as u8 == number);
-        let unknown = || damaged(Table::HistoryOf, format!("there is no table {number}"));
+        let unknown = || damaged(Table::HistoryOf, format!("unknown table {number}"));
         found.push((table.ok_or_else(unknown)?, Bytes::copy_from_slice(key)));
         if found.len() == max { BREAK } else { CONTINUE }
     })?;

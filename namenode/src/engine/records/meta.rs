@@ -33,7 +33,7 @@ pub(crate) fn put_cluster_id(set: &mut WriteSet<'_>, cluster: ClusterId) {
 /// The counters. They exist from the first command on.
 pub(crate) fn counters(tables: &dyn Tables) -> Result<CountersRecord, StoreError> {
     let value = tables.get(Table::Meta, COUNTERS)?;
-    let value = value.ok_or_else(|| damaged(Table::Meta, "there are no counters"))?;
+    let value = value.ok_or_else(|| damaged(Table::Meta, "the counters are missing"))?;
     decode(Table::Meta, value)
 }
 

@@ -96,7 +96,7 @@ fn decode_name(table: Table, name: &[u8]) -> Result<&str, StoreError> {
         let what = format!("a name has {} bytes, not 1 to {NAME_BYTES_MAX}", name.len());
         return Err(damaged(table, what));
     }
-    std::str::from_utf8(name).map_err(|_| damaged(table, "a name is no UTF-8"))
+    std::str::from_utf8(name).map_err(|_| damaged(table, "a name is not valid UTF-8"))
 }
 
 fn decode_inode(table: Table, value: &[u8]) -> Result<InodeId, StoreError> {

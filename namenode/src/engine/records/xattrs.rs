@@ -58,5 +58,5 @@ pub(crate) fn scan_all(
 }
 
 fn decode_name(name: &[u8]) -> Result<&str, StoreError> {
-    std::str::from_utf8(name).map_err(|_| damaged(Table::Xattrs, "a name is no UTF-8"))
+    std::str::from_utf8(name).map_err(|_| damaged(Table::Xattrs, "a name is not valid UTF-8"))
 }

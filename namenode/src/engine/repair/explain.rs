@@ -71,22 +71,22 @@ impl WaitReason {
     /// As a sentence.
     pub fn sentence(&self) -> String {
         match self {
-            Self::InTurn => "next in turn".to_owned(),
-            Self::Paused => "repair holds still: too many datanodes vanished at once".to_owned(),
+            Self::InTurn => "next in the queue".to_owned(),
+            Self::Paused => "repair is paused: too many datanodes went offline together".to_owned(),
             Self::NoLiveReplica => {
-                "no good replica is on a live datanode: bring one of its holders back".to_owned()
+                "no live datanode has a good replica: restart a datanode that has one".to_owned()
             }
-            Self::RateLimiter => "repair_bytes_per_sec is used up for the moment".to_owned(),
-            Self::Busy => "the nodes that could help copy as much as they may".to_owned(),
-            Self::NoTarget => "no datanode can take another replica".to_owned(),
+            Self::RateLimiter => "throttled by repair_bytes_per_sec".to_owned(),
+            Self::Busy => "all suitable datanodes are at their copy limit".to_owned(),
+            Self::NoTarget => "no datanode can accept another replica".to_owned(),
             Self::Failed { failures } => format!("{failures} attempts failed"),
-            Self::UnderWay => "a copy is under way".to_owned(),
+            Self::UnderWay => "a copy is in progress".to_owned(),
             Self::HoldersAway => {
-                "holders are away for a moment; if they stay away they count as dead".to_owned()
+                "datanodes with replicas are offline; they are marked dead if they do not return"
+                    .to_owned()
             }
             Self::Unconfirmed => {
-                "it is not yet confirmed what the holders have; nothing is dropped before"
-                    .to_owned()
+                "the replicas are not yet confirmed; none is deleted until they are".to_owned()
             }
         }
     }
@@ -195,7 +195,7 @@ impl RepairPlanner {
         let unconfirmed = || {
             let is_not = |id: &&NodeId| cluster.node(**id).is_some_and(|node| !node.confirmed);
             let nodes = assessment.live.iter().filter(is_not);
-            nodes.map(|node| (*node, "what it holds is not yet confirmed".to_owned()))
+            nodes.map(|node| (*node, "its block report is not yet confirmed".to_owned()))
         };
         match why {
             WaitReason::NoLiveReplica | WaitReason::HoldersAway => first(holders_away()),
@@ -228,7 +228,7 @@ impl RepairPlanner {
                 return if Some(id) == failed_source {
                     Some("the last copy from it failed".into())
                 } else if !self.budget.may_send(id, block.length) {
-                    Some("sends as much for repair as it may".into())
+                    Some("is at its limit for outgoing repair copies".into())
                 } else {
                     // It can send, and that is all that it can do.
                     Some(RefusalReason::Holder.to_string().into())
@@ -245,10 +245,10 @@ impl RepairPlanner {
                     })
                 }
                 Ok(_) if self.drops.is_ordered(id, block.id) => {
-                    Some("is about to drop an older replica of it".into())
+                    Some("is about to delete an older replica of it".into())
                 }
                 Ok(_) if !self.budget.may_receive(id, block.length) => {
-                    Some("receives as much for repair as it may".into())
+                    Some("is at its limit for incoming repair copies".into())
                 }
                 Ok(_) if Some(id) == failed_target => Some("the last copy to it failed".into()),
                 Ok(_) => None,
@@ -270,7 +270,7 @@ fn first<R: Into<String>>(
 fn state(node: NodeId, around: &PlannerContext<'_>) -> &'static str {
     use crate::engine::cluster::Liveness;
     match around.cluster.standing(node) {
-        Liveness::Awaited => "not heard of since the namenode started",
+        Liveness::Awaited => "no contact since the namenode started",
         Liveness::Joining => "joining",
         Liveness::Live => "live",
         Liveness::Suspect => "suspect",

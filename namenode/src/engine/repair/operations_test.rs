@@ -242,7 +242,7 @@ fn what_cannot_be_spread_waits_for_the_rack_and_for_nothing_else() {
     let explanation = explain(&world, block);
     assert_eq!(explanation.why, WaitReason::NoTarget);
     let reasons: Vec<&str> = explanation.nodes.iter().map(|(_, reason)| reason.as_str()).collect();
-    let holder = "has the block already";
+    let holder = "already has the block";
     assert_eq!(reasons, [holder, holder, holder, "full: 999 bytes free, 1000 needed"]);
     world.set_room(4, LENGTH);
     world.advance_to(PARKED_FOR);
@@ -286,7 +286,7 @@ fn each_reason_to_wait_is_told() {
     assert_eq!(explain(&world, blocks[0]).why, WaitReason::UnderWay);
     let busy = explain(&world, blocks[3]);
     assert_eq!(busy.why, WaitReason::Busy);
-    let source = (NodeId(1), "sends as much for repair as it may".to_owned());
+    let source = (NodeId(1), "is at its limit for outgoing repair copies".to_owned());
     assert!(busy.nodes.contains(&source), "{busy:?}");
 
     let super::Action::Order(node, order) = &actions[0] else { panic!("{actions:?}") };

@@ -134,7 +134,7 @@ fn records_that_do_not_follow_or_fit_are_refused_whole() {
     let (writer, commit_loop) = new_journal(&disk, small());
     let (done, told) = told();
     let error = writer.append(vec![record_of(1, 10), record_of(3, 10)], done(1)).unwrap_err();
-    assert_eq!(error.to_string(), "record 3 was appended where 2 is next");
+    assert_eq!(error.to_string(), "record 3 was appended, expected 2");
     let error = writer.append(vec![record_of(1, 5000)], done(1)).unwrap_err();
     assert!(matches!(error, JournalError::TooLarge { bytes_max: 4096, .. }), "{error}");
     writer.append(vec![record_of(1, 4063)], done(1)).unwrap();

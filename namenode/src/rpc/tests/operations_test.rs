@@ -256,7 +256,7 @@ async fn what_waits_is_told_with_its_file_and_what_stands_against_each_node() {
     assert_eq!(repair.todo_bytes, LENGTH);
     let [waiting] = &repair.blocks[..] else { panic!("{repair:?}") };
     assert_eq!((waiting.block_id, &waiting.path[..], waiting.wanted), (block, "/f", 3));
-    assert_eq!(waiting.why, "no datanode can take another replica");
+    assert_eq!(waiting.why, "no datanode can accept another replica");
     assert!(waiting.retry_ms > 0);
     let none = wire::RepairRequest { blocks_max: 0, copies_max: 0 };
     assert_eq!(answer(server.admin().repair(none).await).unwrap().blocks, []);

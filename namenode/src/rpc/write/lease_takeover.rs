@@ -56,14 +56,14 @@ impl Context {
                 return refuse(RECOVERY_SECS);
             }
         }
-        Err(FsError::Unavailable { why: "others write this path again and again".to_owned() })
+        Err(FsError::Unavailable { why: "other writers keep reopening this path".to_owned() })
     }
 
     /// Takes a visible file from its writer; whether it has to be waited for.
     async fn begin_recovery(&self, writer: &WriteView) -> Result<bool, FsError> {
         info!(
             inode = %writer.inode, path = writer.path, client = %writer.client,
-            "a silent writer is fenced off, and its file recovered"
+            "fencing an unresponsive writer and recovering its file"
         );
         let command = BeginRecoveryCommand { inode_id: writer.inode.0 };
         let outcome = self.driver.propose(None, Change::BeginRecovery(command)).await?;

@@ -20,7 +20,7 @@ impl Context {
         let (asked, client) = request_of(caller, request.request.clone())?;
         check_placement_fields(&request.client_host, &request.excluded_nodes)?;
         if request.survivors.len() > REPLICATION_MAX as usize {
-            let why = format!("{} are more than {REPLICATION_MAX}", request.survivors.len());
+            let why = format!("{} exceed the limit of {REPLICATION_MAX}", request.survivors.len());
             return Err(FsError::InvalidArgument { field: "survivors".to_owned(), why });
         }
         let (inode, block) = (InodeId(request.inode_id), BlockId(request.block_id));

@@ -155,9 +155,9 @@ impl Context {
             let known = cluster.address(*node);
             let node_text = known.map_or_else(|| format!("datanode {node}"), |known| known.address);
             let reason = if excluded.contains(&node.0) {
-                "has the bytes, and the writer excluded it"
+                "has the data, but the writer excluded it"
             } else {
-                "has the bytes, and is not live"
+                "has the data, but is not live"
             };
             doldam_proto::error::PlacementRejection { node: node_text, reason: reason.to_owned() }
         };
@@ -170,7 +170,7 @@ impl Context {
 pub(super) fn check_placement_fields(client_host: &str, excluded: &[u32]) -> Result<(), FsError> {
     check_text("client_host", client_host)?;
     if excluded.len() > EXCLUDED_MAX {
-        let why = format!("{} nodes are more than {EXCLUDED_MAX}", excluded.len());
+        let why = format!("{} nodes exceed the limit of {EXCLUDED_MAX}", excluded.len());
         return Err(FsError::InvalidArgument { field: "excluded_nodes".to_owned(), why });
     }
     Ok(())

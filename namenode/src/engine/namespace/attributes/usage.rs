@@ -149,7 +149,7 @@ impl CycleGuard {
     /// Called with each directory on the way.
     pub(crate) fn pass(&mut self, at: InodeId) -> Result<(), StoreError> {
         if self.marked == Some(at) {
-            return Err(damaged(Table::Inodes, format!("directory {at} is above itself")));
+            return Err(damaged(Table::Inodes, format!("directory {at} is its own ancestor")));
         }
         self.steps += 1;
         if self.steps.is_power_of_two() {

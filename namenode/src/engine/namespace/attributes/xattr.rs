@@ -29,23 +29,24 @@ pub(crate) fn set(
     let path = parse(&command.path)?;
     check_name(&command.name)?;
     if command.value.len() > XATTR_VALUE_BYTES_MAX {
-        let why = format!("{} bytes are more than {XATTR_VALUE_BYTES_MAX}", command.value.len());
+        let why =
+            format!("{} bytes exceed the limit of {XATTR_VALUE_BYTES_MAX}", command.value.len());
         return Err(FsError::InvalidArgument { field: "value".to_owned(), why }.into());
     }
     let inode = lookup(&txn.set, &path)?;
     let is_there = xattrs::get(&txn.set, inode, &command.name)?.is_some();
     match (command.mode(), is_there) {
         (XattrMode::Create, true) => {
-            return Err(refused(&path, &command.name, "is there already").into());
+            return Err(refused(&path, &command.name, "already exists").into());
         }
         (XattrMode::Replace, false) => {
-            return Err(refused(&path, &command.name, "is not there").into());
+            return Err(refused(&path, &command.name, "does not exist").into());
         }
         (_, true) => {}
         (_, false) => {
             let mut record = inodes::require(&txn.set, inode)?;
             if record.xattr_count >= XATTRS_MAX {
-                let why = format!("is one too many: there are {XATTRS_MAX}");
+                let why = format!("exceeds the limit of {XATTRS_MAX} attributes");
                 return Err(refused(&path, &command.name, &why).into());
             }
             record.xattr_count += 1;
@@ -65,7 +66,7 @@ pub(crate) fn remove(
     check_name(&command.name)?;
     let inode = lookup(&txn.set, &path)?;
     if xattrs::get(&txn.set, inode, &command.name)?.is_none() {
-        return Err(refused(&path, &command.name, "is not there").into());
+        return Err(refused(&path, &command.name, "does not exist").into());
     }
     xattrs::delete(&mut txn.set, inode, &command.name);
     let mut record = inodes::require(&txn.set, inode)?;
@@ -123,11 +124,11 @@ pub fn xattrs(
 fn check_name(name: &str) -> Result<(), FsError> {
     let refuse = |why| Err(FsError::InvalidArgument { field: "name".to_owned(), why });
     if name.len() > XATTR_NAME_BYTES_MAX {
-        return refuse(format!("{} bytes are more than {XATTR_NAME_BYTES_MAX}", name.len()));
+        return refuse(format!("{} bytes exceed the limit of {XATTR_NAME_BYTES_MAX}", name.len()));
     }
     let own = name.strip_prefix(PREFIX).unwrap_or_default();
     if own.is_empty() || own.chars().any(char::is_control) {
-        return refuse(format!("{name:?} is not {PREFIX} and a name of one's own"));
+        return refuse(format!("invalid name {name:?}: expected {PREFIX} followed by a name"));
     }
     Ok(())
 }

@@ -19,14 +19,15 @@ pub(crate) fn register(
     txn: &mut Transaction<'_>,
     command: &RegisterNodeCommand,
 ) -> Result<Kind, NamespaceError> {
-    let uuid = NodeUuid::from_slice(&command.node_uuid)
-        .ok_or_else(|| refuse("node_uuid", format!("{} bytes, not 16", command.node_uuid.len())))?;
+    let uuid = NodeUuid::from_slice(&command.node_uuid).ok_or_else(|| {
+        refuse("node_uuid", format!("{} bytes, expected 16", command.node_uuid.len()))
+    })?;
     if command.address.is_empty() {
         return Err(refuse("address", "is empty".to_owned()).into());
     }
     for (field, text) in [("address", &command.address), ("rack", &command.rack)] {
         if text.len() > TEXT_BYTES_MAX {
-            let why = format!("{} bytes are more than {TEXT_BYTES_MAX}", text.len());
+            let why = format!("{} bytes exceed the limit of {TEXT_BYTES_MAX}", text.len());
             return Err(refuse(field, why).into());
         }
     }
@@ -57,7 +58,11 @@ pub(crate) fn set_mode(
     let before = nodes::get(&txn.set, node)?.ok_or_else(unknown)?;
     let is_maintenance = command.mode() == NodeMode::Maintenance;
     if is_maintenance && command.duration_ms == 0 {
-        return Err(refuse("duration_ms", "a maintenance of 0 ms is none".to_owned()).into());
+        return Err(refuse(
+            "duration_ms",
+            "a maintenance period must be longer than 0 ms".to_owned(),
+        )
+        .into());
     }
     let is_another =
         before.mode() != NodeMode::Maintenance || before.until_ms != command.only_if_until_ms;

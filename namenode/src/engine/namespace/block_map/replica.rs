@@ -49,7 +49,7 @@ pub(crate) fn add(
     }
     let Some(Found { inode, index, record: before }) = find(&txn.set, block)? else {
         if may_be_newer(&txn.set, block)? {
-            let why = "is not known here".to_owned();
+            let why = "is unknown".to_owned();
             let (block, generation) = (block.0, generation.0);
             return Err(FsError::BlockMismatch { block, generation, why }.into());
         }
@@ -71,7 +71,11 @@ pub(crate) fn add(
         || before.length != command.length
         || before.chaining_value != command.chaining_value
     {
-        return Err(mismatch(&before, "the replica has another content or generation").into());
+        return Err(mismatch(
+            &before,
+            "the replica has different content or a different generation",
+        )
+        .into());
     }
     let mut after = before.clone();
     after.bad_replicas.retain(|bad| *bad != node);
@@ -103,7 +107,7 @@ pub(crate) fn remove(
         return Ok(UNCHANGED);
     }
     if before.replicas.iter().all(|good| *good == node) {
-        let why = format!("the replica on datanode {node} stays: there is no other good one");
+        let why = format!("the replica on datanode {node} is kept because it is the only good one");
         return Err(mismatch(&before, why).into());
     }
     let mut after = before.clone();
@@ -152,7 +156,7 @@ fn put_if_changed(
 
 fn find(tables: &dyn Tables, block: BlockId) -> Result<Option<Found>, StoreError> {
     let Some((inode, index)) = block_owners::get(tables, block)? else { return Ok(None) };
-    let missing = || damaged(Table::Blocks, format!("block {block} is not where it should be"));
+    let missing = || damaged(Table::Blocks, format!("block {block} is missing from its file"));
     let record = blocks::get(tables, inode, index)?.ok_or_else(missing)?;
     Ok(Some(Found { inode, index, record }))
 }

@@ -115,7 +115,7 @@ fn leave(
     for bucket in [bucket_of(replica.block), WHOLE_NODE] {
         let mut sum = fingerprints::get(&txn.set, node, bucket)?;
         sum.count = sum.count.checked_sub(1).ok_or_else(|| {
-            damaged(Table::Fingerprints, format!("node {node} has fewer than no replicas"))
+            damaged(Table::Fingerprints, format!("node {node} has a negative replica count"))
         })?;
         sum.fingerprint.remove(replica);
         fingerprints::put(&mut txn.set, node, bucket, &sum);
@@ -127,6 +127,6 @@ fn leave(
 fn count(total: &mut u64, was: bool, is: bool) -> Result<(), NamespaceError> {
     *total = (*total + u64::from(is))
         .checked_sub(u64::from(was))
-        .ok_or_else(|| damaged(Table::Meta, "a total falls below 0"))?;
+        .ok_or_else(|| damaged(Table::Meta, "a total is negative"))?;
     Ok(())
 }

@@ -84,7 +84,7 @@ pub(crate) fn skip(
         return Ok(Kind::Done(Done {}));
     }
     let end = (last_block.max(next) / APART + 1).checked_mul(APART).ok_or_else(|| {
-        let why = format!("there is no block {last_block}: no id would be left for new ones");
+        let why = format!("invalid block id {last_block}: no ids would remain for new blocks");
         FsError::InvalidArgument { field: "last_block".to_owned(), why }
     })?;
     let ReservedIdRanges(mut known) = known;

@@ -175,7 +175,7 @@ fn keep_block(
     // The snapshot was made after it was cut. Nothing of the cut was seen yet.
     let is_cut = before.open.as_ref().is_some_and(|open| open.start < before.length);
     if is_cut && before.flushed.is_none() && after.is_some() {
-        let why = "was cut, and a snapshot was made since that sees all of it".to_owned();
+        let why = "was truncated, and a later snapshot includes all of it".to_owned();
         let (block, generation) = (before.block_id, before.generation);
         return Err(FsError::BlockMismatch { block, generation, why }.into());
     }
@@ -275,7 +275,7 @@ pub(crate) fn as_it_was(tables: &dyn Tables, then: BlockRecord) -> Result<BlockR
     let Some((inode, index)) = block_owners::get(tables, BlockId(then.block_id))? else {
         return Ok(then); // Lost since, with the power of all who had it.
     };
-    let missing = || damaged(Table::Blocks, format!("block {} is nowhere", then.block_id));
+    let missing = || damaged(Table::Blocks, format!("block {} belongs to no file", then.block_id));
     let now = blocks::get(tables, inode, index)?.ok_or_else(missing)?;
     let Some(seen) = seen(&now).filter(|seen| seen.length >= then.length) else { return Ok(then) };
     Ok(BlockRecord {

@@ -84,7 +84,8 @@ fn named(table: Table, record: &HistoryRecord) -> Result<Option<InodeId>, StoreE
 /// One reference less; an inode that only waited for the last of them is garbage.
 fn unrefer(txn: &mut Transaction<'_>, id: InodeId) -> Result<(), StoreError> {
     let mut kept = snapshot_refs::get(&txn.set, id)?;
-    let below = || damaged(Table::SnapshotRefs, format!("inode {id} has fewer than no references"));
+    let below =
+        || damaged(Table::SnapshotRefs, format!("inode {id} has a negative reference count"));
     kept.references = kept.references.checked_sub(1).ok_or_else(below)?;
     look_again(txn, id, kept);
     Ok(())

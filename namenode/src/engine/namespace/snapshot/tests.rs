@@ -244,7 +244,7 @@ fn who_has_the_snapshots_that_forbid_a_deletion_is_named() {
     assert_eq!(refusal(&mut world, "/d"), "/d: /d/b/c has snapshots; delete them first");
     assert_eq!(refusal(&mut world, "/d/b/c"), "/d/b/c: it has snapshots; delete them first");
     world.fill((0..1000).map(|name| mkdir(&format!("/d/{name:03}"), false)));
-    let vague = "/d: a directory below /d has snapshots; delete them first";
+    let vague = "/d: a directory under /d has snapshots; delete them first";
     assert_eq!(refusal(&mut world, "/d"), vague, "nobody waits until all is looked through");
 }
 

@@ -45,7 +45,7 @@ pub(crate) fn trash(
         return Err(refuse("the root directory cannot be deleted"));
     };
     if is_in_trash(&path) {
-        return Err(refuse("what is in the trash can only be deleted for good"));
+        return Err(refuse("entries in the trash can only be deleted permanently"));
     }
     let inode = children::get(&txn.set, from.parent, from.name)?.ok_or_else(|| not_found(&path))?;
     let record = inodes::require(&txn.set, inode)?;

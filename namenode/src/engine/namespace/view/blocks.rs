@@ -130,12 +130,13 @@ pub(super) fn seen_blocks(
         })?;
         if found.len() == before {
             let next = first + before as u32;
-            let what = format!("inode {inode} has no block {next} of {end} to show");
+            let what = format!("inode {inode} has no visible block {next} of {end}");
             return Err(damaged(Table::Blocks, what));
         }
     }
     let block = |(index, record): (u32, BlockRecord)| {
-        let shown = seen(&record).ok_or_else(|| damaged(Table::Blocks, "a block shows nothing"))?;
+        let shown =
+            seen(&record).ok_or_else(|| damaged(Table::Blocks, "a block has no visible data"))?;
         of_content(tables, inode, owner, index, &record, &shown)
     };
     found.into_iter().map(block).collect()
@@ -252,7 +253,7 @@ pub(super) fn find(
     id: BlockId,
 ) -> Result<Option<(InodeId, u32, BlockRecord)>, StoreError> {
     let Some((inode, index)) = block_owners::get(tables, id)? else { return Ok(None) };
-    let missing = || damaged(Table::Blocks, format!("block {id} is not where it should be"));
+    let missing = || damaged(Table::Blocks, format!("block {id} is missing from its file"));
     let record = blocks::get(tables, inode, index)?.ok_or_else(missing)?;
     Ok(Some((inode, index, record)))
 }
@@ -277,16 +278,17 @@ fn of_content(
     record: &BlockRecord,
     content: &Seen<'_>,
 ) -> Result<Block, StoreError> {
-    let no_file = || damaged(Table::Inodes, format!("inode {inode} has blocks but is no file"));
+    let no_file = || damaged(Table::Inodes, format!("inode {inode} has blocks but is not a file"));
     let file = owner.file.as_ref().ok_or_else(no_file)?;
-    let wrong =
-        || damaged(Table::Blocks, format!("block {} has no 32-byte value", record.block_id));
+    let wrong = || damaged(Table::Blocks, format!("block {} has no 32-byte hash", record.block_id));
     let chaining_value = ChainingValue::from_slice(content.chaining_value).ok_or_else(wrong)?;
     let index = position(index);
     if index == 0 && FileDigest::from_slice(content.root_value).is_none() {
         return Err(wrong());
     }
-    let beyond = || damaged(Table::Blocks, format!("block {index} of {inode} is beyond any file"));
+    let beyond = || {
+        damaged(Table::Blocks, format!("block {index} of {inode} exceeds the maximum file length"))
+    };
     let offset = u64::from(index).checked_mul(file.block_bytes).ok_or_else(beyond)?;
     let nodes = |ids: &[u32]| ids.iter().map(|node| NodeId(*node)).collect();
     Ok(Block {

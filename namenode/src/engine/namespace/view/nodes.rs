@@ -139,7 +139,7 @@ pub fn blocks_of_node(
 }
 
 fn from_record(id: NodeId, record: NodeRecord) -> Result<Node, StoreError> {
-    let wrong = || damaged(Table::Nodes, format!("the uuid of node {id} has not 16 bytes"));
+    let wrong = || damaged(Table::Nodes, format!("the uuid of node {id} is not 16 bytes long"));
     let uuid = NodeUuid::from_slice(&record.node_uuid).ok_or_else(wrong)?;
     let decision = match record.mode() {
         NodeMode::Unspecified => Decision::InService,

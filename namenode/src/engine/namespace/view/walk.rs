@@ -75,7 +75,7 @@ pub fn walk(
             Place::Then(past, inode) => walk_from(&past, path, || Ok(inode), cursor, max),
             Place::Now(inode) => walk_from(tables, path, || Ok(inode), cursor, max),
             Place::Snapshots(_) => {
-                let why = "a walk is through one snapshot: name it".to_owned();
+                let why = "specify the snapshot to traverse".to_owned();
                 Err(FsError::NotAllowed { path: path.as_str().to_owned(), why }.into())
             }
         };

@@ -274,7 +274,8 @@ pub fn recovering(tables: &dyn Tables, inode: InodeId) -> Result<Option<Recoveri
         }
         if is_open { BREAK } else { CONTINUE }
     })?;
-    let wrong = || damaged(Table::Blocks, format!("{inode} is recovered and has no open block"));
+    let wrong =
+        || damaged(Table::Blocks, format!("{inode} is in lease recovery but has no open block"));
     let (index, record) = open.ok_or_else(wrong)?;
     let (Some(writing), Some(flushed)) = (in_progress(&record), &record.flushed) else {
         return Err(wrong());

@@ -32,7 +32,7 @@ pub(crate) fn append(
     let client = txn.client()?;
     let path = parse(&command.path)?;
     if command.holder.len() > TEXT_BYTES_MAX {
-        let why = format!("{} bytes are more than {TEXT_BYTES_MAX}", command.holder.len());
+        let why = format!("{} bytes exceed the limit of {TEXT_BYTES_MAX}", command.holder.len());
         return Err(FsError::InvalidArgument { field: "holder".to_owned(), why }.into());
     }
     let (id, inode) = closed_file(txn, &path, command)?;
@@ -63,7 +63,9 @@ pub(crate) fn append(
         outcome.targets.clone_from(&command.tail_targets);
         outcome.holders.clone_from(&command.tail_holders);
     } else if command.tail_block_id != 0 && again == 0 {
-        return Err(moved_on(command, "is not written on: nothing ends inside it").into());
+        return Err(
+            moved_on(command, "cannot be appended to: the file does not end inside it").into()
+        );
     }
     let first_cut = goes_on.div_ceil(file.block_bytes) as u32;
     let write = PendingWrite {
@@ -120,7 +122,7 @@ fn end_of(file: &FileRecord, command: &AppendCommand) -> Result<u64, FsError> {
         return Ok(length);
     }
     if cut > length {
-        let why = format!("{cut} is behind the end of a file of {length} bytes");
+        let why = format!("{cut} is beyond the end of the file, which has {length} bytes");
         return Err(FsError::InvalidArgument { field: "truncate_to".to_owned(), why });
     }
     Ok(cut)
@@ -133,7 +135,7 @@ pub(crate) fn tail_of(
     file: &FileRecord,
     length: u64,
 ) -> Result<Option<(u32, BlockRecord)>, StoreError> {
-    let no_size = || damaged(Table::Inodes, format!("inode {id} has blocks of no bytes"));
+    let no_size = || damaged(Table::Inodes, format!("inode {id} has a block size of 0"));
     let index = length.checked_div(file.block_bytes).ok_or_else(no_size)? as u32;
     if length.is_multiple_of(file.block_bytes) {
         return Ok(None);
@@ -151,7 +153,7 @@ fn open_tail(
     before: &BlockRecord,
 ) -> Result<u64, NamespaceError> {
     if (command.tail_block_id, command.tail_generation) != (before.block_id, before.generation) {
-        return Err(mismatch(before, "is what the file ends with by now").into());
+        return Err(mismatch(before, "is now the last block of the file").into());
     }
     let (targets, holders) = (&command.tail_targets, &command.tail_holders);
     if targets.is_empty() || holders.is_empty() {
@@ -161,7 +163,7 @@ fn open_tail(
     check_targets(txn, "tail_targets", targets)?;
     let are_first = targets.starts_with(holders);
     if !are_first || !holders.iter().all(|node| before.replicas.contains(node)) {
-        let why = "are not the first targets, or not all of them have the block".to_owned();
+        let why = "must be the first targets, and must all have the block".to_owned();
         return Err(FsError::InvalidArgument { field: "tail_holders".to_owned(), why }.into());
     }
     Ok(newest(before) + 1)

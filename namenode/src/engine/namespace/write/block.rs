@@ -35,14 +35,14 @@ pub(crate) fn allocate(
     commit_and_note(txn, &mut write, &command.commits)?;
     let index = command.index;
     if index >= FILE_BLOCKS_MAX {
-        let why = format!("{index} is not below {FILE_BLOCKS_MAX}; use larger blocks");
+        let why = format!("{index} must be less than {FILE_BLOCKS_MAX}; use a larger block size");
         return Err(FsError::InvalidArgument { field: "index".to_owned(), why }.into());
     }
     let replaced = command.replaces_block_id;
     match blocks::get(&txn.set, write.id, index)? {
         None if replaced == 0 => {}
         None => {
-            let why = format!("is to be replaced, but there is no block at index {index}");
+            let why = format!("cannot be replaced: there is no block at index {index}");
             return Err(FsError::BlockMismatch { block: replaced, generation: 0, why }.into());
         }
         Some(existing)
@@ -58,7 +58,7 @@ pub(crate) fn allocate(
                 (false, Some(_)) => "flushed",
                 (false, None) => "allocated",
             };
-            let why = format!("is {state} at index {index} already");
+            let why = format!("is already {state} at index {index}");
             return Err(mismatch(&existing, why).into());
         }
     }
@@ -110,7 +110,7 @@ pub(crate) fn commit_all(
     commits: &[wire::BlockCommit],
 ) -> Result<(), NamespaceError> {
     if commits.len() > LOCATE_BLOCKS_MAX as usize {
-        let why = format!("{} are more than {LOCATE_BLOCKS_MAX}", commits.len());
+        let why = format!("{} exceed the limit of {LOCATE_BLOCKS_MAX}", commits.len());
         return Err(FsError::InvalidArgument { field: "commits".to_owned(), why }.into());
     }
     for commit in commits {
@@ -140,7 +140,7 @@ fn commit_one(
     }
     check_content(txn, write, index, commit)?;
     if commit.length < floor(&before) {
-        let why = format!("has fewer than the {} bytes it starts with", floor(&before));
+        let why = format!("is shorter than its initial {} bytes", floor(&before));
         return Err(mismatch_of(commit, why).into());
     }
     let mut after = before.clone();
@@ -172,12 +172,12 @@ fn refuse_unless_same(
         Err(NamespaceError::from(FsError::BlockMismatch { block, generation, why }))
     };
     let Some(earlier) = earlier.filter(|earlier| earlier.generation == generation) else {
-        return refuse(format!("is of generation {} by now", newest(before)));
+        return refuse(format!("now has generation {}", newest(before)));
     };
     let is_same = earlier.length == commit.length
         && earlier.chaining_value == commit.chaining_value
         && earlier.root_value == commit.root_value;
-    if is_same { Ok(()) } else { refuse("was committed with other content".to_owned()) }
+    if is_same { Ok(()) } else { refuse("was committed with different content".to_owned()) }
 }
 
 /// What readers see of a block before its open generation is in force.
@@ -203,11 +203,11 @@ pub(crate) fn own_block(
         Some((owner, index)) if owner == write.id && !is_aside(index) => index,
         Some(_) | None => {
             let (block, generation) = (id.0, generation.0);
-            let why = "is no block of this write".to_owned();
+            let why = "does not belong to this write".to_owned();
             return Err(FsError::BlockMismatch { block, generation, why }.into());
         }
     };
-    let missing = || damaged(Table::Blocks, format!("block {id} is not where it should be"));
+    let missing = || damaged(Table::Blocks, format!("block {id} is missing from its file"));
     let record = blocks::get(&txn.set, write.id, index)?
         .filter(|block| block.block_id == id.0)
         .ok_or_else(missing)?;
@@ -227,7 +227,7 @@ pub(crate) fn check_content(
         return Err(mismatch_of(commit, why));
     }
     if commit.root_value.is_some() != (index == 0) {
-        let why = "the first block, and no other, has a root value".to_owned();
+        let why = "the first block must have a root hash, and no other block may".to_owned();
         return Err(mismatch_of(commit, why));
     }
     let nodes: Vec<u32> = commit.nodes.iter().map(|node| node.0).collect();
@@ -296,11 +296,11 @@ pub(crate) fn check_targets(
 ) -> Result<(), FsError> {
     let refuse = |why| Err(FsError::InvalidArgument { field: field.to_owned(), why });
     if nodes.len() > REPLICATION_MAX as usize {
-        return refuse(format!("{} nodes are more than {REPLICATION_MAX}", nodes.len()));
+        return refuse(format!("{} nodes exceed the limit of {REPLICATION_MAX}", nodes.len()));
     }
     for (position, node) in nodes.iter().enumerate() {
         if nodes[..position].contains(node) {
-            return refuse(format!("datanode {node} is named twice"));
+            return refuse(format!("datanode {node} is specified twice"));
         }
         if !txn.knows_node(*node) {
             return refuse(format!("datanode {node} never registered"));

@@ -67,7 +67,7 @@ pub(crate) fn check_length(write: &Write, length: u64) -> Result<(), FsError> {
     if length >= least {
         return Ok(());
     }
-    let why = format!("{length} bytes are fewer than the {least} the file has already");
+    let why = format!("{length} bytes is less than the file's current length of {least}");
     Err(FsError::InvalidArgument { field: "length".to_owned(), why })
 }
 
@@ -90,7 +90,7 @@ pub(crate) fn path_of_write(
             Err(FsError::NotFound { path: unlinked.for_people() }.into())
         }
         too_deep @ AncestorPath::BeyondLimits(_) => {
-            let why = "a directory above was moved, and no path is as long any more".to_owned();
+            let why = "a parent directory was moved, and the path is now too long".to_owned();
             Err(FsError::InvalidPath { path: too_deep.for_people(), why }.into())
         }
     }

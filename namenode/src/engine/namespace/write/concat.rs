@@ -40,7 +40,7 @@ pub(crate) fn concat(
     check_sources(txn, target.id, &command.sources)?;
     if write.file.block_bytes != target.file.block_bytes || write.pending.visible {
         let why = format!(
-            "the write {} is no end of a file with blocks of {}",
+            "the write {} cannot extend a file with a block size of {}",
             write.id, target.file.block_bytes
         );
         return Err(FsError::InvalidArgument { field: "inode_id".to_owned(), why }.into());
@@ -104,14 +104,14 @@ fn check_sources(
 ) -> Result<(), NamespaceError> {
     let refuse = |why| FsError::InvalidArgument { field: "sources".to_owned(), why };
     if sources.len() > CONCAT_SOURCES_MAX {
-        let why = format!("{} are more than {CONCAT_SOURCES_MAX}", sources.len());
+        let why = format!("{} exceed the limit of {CONCAT_SOURCES_MAX}", sources.len());
         return Err(refuse(why).into());
     }
     let mut seen = BTreeSet::from([target]);
     for source in sources {
         let (path, file) = unchanged(txn, source)?;
         if !seen.insert(file.id) {
-            return Err(refuse(format!("{path} is named twice")).into());
+            return Err(refuse(format!("{path} is specified twice")).into());
         }
     }
     Ok(())

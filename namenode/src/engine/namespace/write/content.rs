@@ -64,7 +64,7 @@ pub(crate) fn settle(
             Step::Promote => {
                 let open = before.open.as_ref();
                 let commit = open.and_then(|open| open.commit.clone());
-                let gone = || damaged(Table::Blocks, "a commit that waited is gone");
+                let gone = || damaged(Table::Blocks, "a pending commit is missing");
                 let commit = commit.ok_or_else(gone)?;
                 txn.committed_late(BlockId(before.block_id));
                 BlockRecord { flushed: None, ..promoted(txn, &before, &commit) }
@@ -110,7 +110,8 @@ fn read(
 ) -> Result<(Reader, FileDigest), NamespaceError> {
     let block_bytes = write.file.block_bytes;
     let too_long = || {
-        let why = format!("{length} bytes are more than {FILE_BLOCKS_MAX} blocks of {block_bytes}");
+        let why =
+            format!("{length} bytes exceed the limit of {FILE_BLOCKS_MAX} blocks of {block_bytes}");
         FsError::InvalidArgument { field: "length".to_owned(), why }
     };
     let block_count = u32::try_from(length.div_ceil(block_bytes))
@@ -168,10 +169,7 @@ impl Reader {
             Err(why) => return Ok(Err(mismatch(&block, why))),
         };
         if length != expected {
-            return Ok(Err(mismatch(
-                &block,
-                format!("has {length} bytes where {expected} belong"),
-            )));
+            return Ok(Err(mismatch(&block, format!("has {length} bytes, expected {expected}"))));
         }
         self.under_replicated += u32::from(match step {
             Some(Step::Promote) => block.open.as_ref().is_some_and(|open| {
@@ -205,9 +203,11 @@ impl Reader {
             (Purpose::Close, Some(_)) if block.flushed.is_some() => {
                 Err("was flushed but not committed")
             }
-            (_, Some(_)) if block.flushed.is_none() && is_cut => Err("was cut but not committed"),
+            (_, Some(_)) if block.flushed.is_none() && is_cut => {
+                Err("was truncated but not committed")
+            }
             (Purpose::Close, Some(content)) => Ok((content, Some(Step::CloseOpen))),
-            (Purpose::Flush, Some(_)) if !is_last => Err("is not the last one, nor committed"),
+            (Purpose::Flush, Some(_)) if !is_last => Err("is neither the last block nor committed"),
             (Purpose::Flush, Some(content)) => Ok((content, None)),
         }
     }
@@ -229,7 +229,7 @@ impl Reader {
 
     fn missing(&self) -> FsError {
         let why = format!(
-            "{} bytes take {} blocks of {}; there is none at index {}",
+            "{} bytes require {} blocks of {}, but the block at index {} is missing",
             self.length, self.block_count, self.block_bytes, self.next
         );
         FsError::InvalidArgument { field: "length".to_owned(), why }

@@ -138,12 +138,12 @@ fn check(command: &CreateCommand) -> Result<Durability, FsError> {
     check_replication(command.replication)?;
     check_block_bytes(command.block_bytes)?;
     if command.holder.len() > TEXT_BYTES_MAX {
-        let why = format!("{} bytes are more than {TEXT_BYTES_MAX}", command.holder.len());
+        let why = format!("{} bytes exceed the limit of {TEXT_BYTES_MAX}", command.holder.len());
         return Err(FsError::InvalidArgument { field: "holder".to_owned(), why });
     }
     let expected = command.expected_digest.len();
     if expected != 0 && (expected != VALUE_BYTES || !command.overwrite) {
-        let why = format!("{expected} bytes, not {VALUE_BYTES} together with overwrite");
+        let why = format!("{expected} bytes; it must have {VALUE_BYTES} and requires overwrite");
         return Err(FsError::InvalidArgument { field: "expected_digest".to_owned(), why });
     }
     if !command.allocate_first && !command.first_targets.is_empty() {
@@ -154,7 +154,7 @@ fn check(command: &CreateCommand) -> Result<Durability, FsError> {
         Ok(Durability::Unspecified) => Ok(Durability::All),
         Ok(known @ (Durability::All | Durability::One | Durability::Memory)) => Ok(known),
         Err(_) => {
-            let why = format!("{} is not known", command.durability);
+            let why = format!("{} is unknown", command.durability);
             Err(FsError::InvalidArgument { field: "durability".to_owned(), why })
         }
     }
@@ -165,7 +165,7 @@ pub(crate) fn check_replication(replication: u32) -> Result<(), FsError> {
     if (1..=REPLICATION_MAX).contains(&replication) {
         return Ok(());
     }
-    let why = format!("{replication} is not from 1 to {REPLICATION_MAX}");
+    let why = format!("{replication} is not between 1 and {REPLICATION_MAX}");
     Err(FsError::InvalidArgument { field: "replication".to_owned(), why })
 }
 
@@ -175,7 +175,7 @@ pub(crate) fn check_block_bytes(block_bytes: u64) -> Result<(), FsError> {
         return Ok(());
     }
     let why =
-        format!("{block_bytes} is no power of two from {BLOCK_BYTES_MIN} to {BLOCK_BYTES_MAX}");
+        format!("{block_bytes} is not a power of two from {BLOCK_BYTES_MIN} to {BLOCK_BYTES_MAX}");
     Err(FsError::InvalidArgument { field: "block_bytes".to_owned(), why })
 }
 
@@ -207,7 +207,7 @@ pub(crate) fn free_the_path(
     let record = inodes::require(&txn.set, other)?;
     let write = record.file.as_ref().and_then(|file| file.pending.as_ref());
     let Some(write) = write else {
-        let what = format!("inode {other} is reserved a path but not being written");
+        let what = format!("inode {other} has a reserved path but is not being written");
         return Err(damaged(Table::Pending, what).into());
     };
     if !take_over && write.client_id != txn.client()?.0.as_slice() {

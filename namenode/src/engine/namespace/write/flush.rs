@@ -73,16 +73,16 @@ fn note_open(
 ) -> Result<(), NamespaceError> {
     let (index, before) = own_block(txn, write, open.id, open.generation)?;
     let Some(writing) = in_progress(&before) else {
-        return Err(mismatch_of(open, "is finished".to_owned()).into());
+        return Err(mismatch_of(open, "is finalized".to_owned()).into());
     };
     if writing.generation != open.generation.0 {
-        let why = format!("is of generation {} by now", writing.generation);
+        let why = format!("now has generation {}", writing.generation);
         return Err(mismatch_of(open, why).into());
     }
     check_content(txn, write, index, open)?;
     let wire = wire::BlockCommit::from(open.clone());
     if let Some(node) = wire.node_ids.iter().find(|node| !writing.targets.contains(node)) {
-        let why = format!("datanode {node} is not written to");
+        let why = format!("datanode {node} is not in the pipeline");
         return Err(mismatch_of(open, why).into());
     }
     let synced = before.synced.as_ref().map_or(&[][..], |synced| &synced.nodes);

@@ -63,11 +63,11 @@ pub(crate) fn expire(
     command: &ExpireLeaseCommand,
 ) -> Result<Kind, NamespaceError> {
     let client = ClientId::from_slice(&command.client_id).ok_or_else(|| {
-        let why = format!("{} bytes, not 16", command.client_id.len());
+        let why = format!("{} bytes, expected 16", command.client_id.len());
         FsError::InvalidArgument { field: "client_id".to_owned(), why }
     })?;
     if client == lease_recovery::NAMENODE {
-        let why = "what the namenode recovers does not expire".to_owned();
+        let why = "a lease that the namenode holds for recovery does not expire".to_owned();
         return Err(FsError::InvalidArgument { field: "client_id".to_owned(), why }.into());
     }
     let mut writes = Vec::new();
@@ -81,7 +81,7 @@ pub(crate) fn expire(
         CONTINUE
     })?;
     for inode in &writes {
-        let none = || damaged(Table::Leases, format!("inode {inode} has a lease and no writer"));
+        let none = || damaged(Table::Leases, format!("inode {inode} has a lease but no writer"));
         let write = find_write(&txn.set, *inode)?.ok_or_else(none)?;
         end(txn, write)?;
     }

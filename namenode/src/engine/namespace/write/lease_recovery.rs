@@ -31,7 +31,7 @@ use crate::engine::tables::{StoreError, Table};
 pub(crate) const NAMENODE: ClientId = ClientId([0; 16]);
 
 /// The holder of such a lease, for people.
-const HOLDER: &str = "the namenode, which closes it after its writer left";
+const HOLDER: &str = "the namenode (lease recovery)";
 
 /// Takes a visible file from its writer: closes it, or hands out a generation of its last block that no writer has.
 /// A file that is being recovered already gets another generation.
@@ -43,7 +43,7 @@ pub(crate) fn begin(
         Some(write) if write.pending.visible => Ok(Kind::Recovery(take(txn, write)?)),
         Some(_) => Err(FsError::InvalidArgument {
             field: "inode_id".to_owned(),
-            why: "an invisible file is given up, not recovered".to_owned(),
+            why: "an invisible file is aborted, not recovered".to_owned(),
         }
         .into()),
         None => Ok(Kind::Recovery(RecoveryOutcome::default())),
@@ -63,7 +63,11 @@ pub(crate) fn finish(
     let commit = BlockCommit::try_from(wire.clone()).map_err(FsError::from)?;
     let (index, before) = own_block(txn, &write, commit.id, commit.generation)?;
     if in_progress(&before).is_none_or(|writing| writing.generation != wire.generation) {
-        return Err(mismatch_of(&commit, "was recovered otherwise".to_owned()).into());
+        return Err(mismatch_of(
+            &commit,
+            "was already recovered with a different result".to_owned(),
+        )
+        .into());
     }
     if command.lost {
         give_up_flush(txn, &write, index, before, &commit)?;
@@ -88,7 +92,7 @@ fn give_up_flush(
         && synced.length == commit.length
         && synced.chaining_value != commit.chaining_value.to_bytes()
     {
-        let why = "is on stable storage with other content".to_owned();
+        let why = "is synced with different content".to_owned();
         return Err(mismatch_of(commit, why).into());
     }
     let after = BlockRecord { flushed: before.synced.clone(), synced: None, ..before };
@@ -107,13 +111,13 @@ fn finish_without(
         return Err(FsError::InvalidArgument { field: "block".to_owned(), why }.into());
     };
     if in_progress(&before).is_none_or(|writing| writing.generation != command.generation) {
-        return Err(mismatch(&before, "was recovered otherwise").into());
+        return Err(mismatch(&before, "was already recovered with a different result").into());
     }
     if before.synced.is_some() {
-        return Err(mismatch(&before, "is on stable storage, a part of it").into());
+        return Err(mismatch(&before, "is partly synced").into());
     }
     if before.committed && before.replicas.is_empty() {
-        return Err(mismatch(&before, "has no good replica of what was committed").into());
+        return Err(mismatch(&before, "has no good replica of its committed data").into());
     }
     let kept = if before.committed { before.length } else { 0 };
     let length = u64::from(index) * write.file.block_bytes + kept;
@@ -136,7 +140,7 @@ pub(crate) fn take(
     let found = look(txn, &write)?;
     let shown = found.open.as_ref().and_then(|(_, block)| block.flushed.as_ref());
     if found.length + shown.map_or(0, |flushed| flushed.length) < write.file.length {
-        let what = format!("inode {} has fewer bytes than readers see", write.id);
+        let what = format!("inode {} has fewer bytes than are visible", write.id);
         return Err(damaged(Table::Blocks, what).into());
     }
     for (index, block) in &found.left_over {

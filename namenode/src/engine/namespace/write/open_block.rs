@@ -139,7 +139,7 @@ pub(crate) fn seen_of_commit(commit: &BlockCommit) -> Seen<'_> {
 impl Seen<'_> {
     /// What identifies the content.
     pub(in crate::engine) fn digest(&self, block: u64) -> Result<BlockDigest, StoreError> {
-        let wrong = || damaged(Table::Blocks, format!("block {block} has no 32-byte value"));
+        let wrong = || damaged(Table::Blocks, format!("block {block} has no 32-byte hash"));
         let chaining_value = ChainingValue::from_slice(self.chaining_value).ok_or_else(wrong)?;
         Ok(BlockDigest { chaining_value, root_value: FileDigest::from_slice(self.root_value) })
     }

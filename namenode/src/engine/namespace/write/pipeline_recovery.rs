@@ -58,10 +58,10 @@ fn check(
         Err(NamespaceError::from(FsError::InvalidArgument { field: field.to_owned(), why }))
     };
     let Some(writing) = in_progress(before) else {
-        return refuse("is finished: there is nothing to go on with".to_owned());
+        return refuse("is finalized and cannot be resumed".to_owned());
     };
     if command.generation > writing.generation {
-        return refuse(format!("generation {} was never handed out", command.generation));
+        return refuse(format!("generation {} was never issued", command.generation));
     }
     if command.targets.is_empty() {
         let path = ascend(&txn.set, write.id, &write.inode)?.for_people();
@@ -69,11 +69,11 @@ fn check(
     }
     check_targets(txn, "targets", &command.targets)?;
     if !command.targets.starts_with(&command.holders) {
-        return wrong("holders", "are not the first of the targets".to_owned());
+        return wrong("holders", "must be the first targets".to_owned());
     }
     let (length, least) = (command.length, floor(before));
     if length < least || length > write.file.block_bytes {
-        return wrong("length", format!("{length} is not from {least} to a whole block"));
+        return wrong("length", format!("{length} is not between {least} and the block size"));
     }
     if (length == 0) != command.holders.is_empty() {
         return wrong("holders", format!("{} have {length} bytes", command.holders.len()));
@@ -81,7 +81,7 @@ fn check(
     let known = floor_holders(before);
     let may_hold = |node: &u32| writing.targets.contains(node) || known.contains(node);
     match command.holders.iter().find(|node| !may_hold(node)) {
-        Some(node) => wrong("holders", format!("datanode {node} was not written to")),
+        Some(node) => wrong("holders", format!("datanode {node} was not in the pipeline")),
         None => Ok(()),
     }
 }

@@ -30,21 +30,21 @@ pub fn in_words(holders: &[NodeId], cluster: &Cluster) -> String {
         }
         (_, Some(SharedDomain::Host(Location { rack, host }))) if is_misplaced => {
             return format!(
-                "all on host {host} in rack {rack}; one moves as soon as a datanode on another host can take it"
+                "all on host {host} in rack {rack}; one moves as soon as a datanode on another host can accept it"
             );
         }
         (_, Some(SharedDomain::Host(Location { rack, .. }) | SharedDomain::Rack(rack))) => rack,
     };
     if is_misplaced {
         return format!(
-            "all on rack {rack}; one moves as soon as a datanode on another can take it"
+            "all on rack {rack}; one moves as soon as a datanode on another rack can accept it"
         );
     }
     let hosts = match cluster.hosts(holders).len() {
         1 => "all on the only host".to_owned(),
         hosts => format!("on {hosts} hosts, of which any one may fail"),
     };
-    format!("all on rack {rack}; no other has a datanode that takes blocks; {hosts}")
+    format!("all on rack {rack}; no other rack has a datanode that accepts blocks; {hosts}")
 }
 
 /// Whether the holders keep at least two racks (or the one they had) and as many hosts if one replica moves.

@@ -145,7 +145,7 @@ impl Deletions {
         let key = key(node, drop);
         let before = self.end(key);
         let is_same = before.as_ref().is_none_or(|before| before.order == order);
-        debug_assert!(is_same, "{key:?} is ordered twice");
+        debug_assert!(is_same, "the deletion of {key:?} is requested twice");
         let times = before.map_or(0, |before| before.times) + 1;
         let ordered = Ordered { order, why: drop.why, until, times, again_at: None };
         self.ordered.insert(key, ordered);

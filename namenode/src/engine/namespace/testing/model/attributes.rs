@@ -66,8 +66,8 @@ impl Inode {
     fn set_xattr(&mut self, command: &SetXattrCommand) -> Result<(), FsError> {
         let SetXattrCommand { path, name, value, .. } = command;
         match (command.mode(), self.xattrs.contains_key(name)) {
-            (XattrMode::Create, true) => return Err(refused(path, name, "is there already")),
-            (XattrMode::Replace, false) => return Err(refused(path, name, "is not there")),
+            (XattrMode::Create, true) => return Err(refused(path, name, "already exists")),
+            (XattrMode::Replace, false) => return Err(refused(path, name, "does not exist")),
             _ => _ = self.xattrs.insert(name.clone(), value.clone()),
         }
         Ok(())
@@ -145,7 +145,7 @@ impl Attributes {
             Change::RemoveXattr(command) => {
                 let (path, name) = (&command.path, &command.name);
                 let gone = self.at(model, path)?.xattrs.remove(name);
-                gone.ok_or_else(|| refused(path, name, "is not there"))?;
+                gone.ok_or_else(|| refused(path, name, "does not exist"))?;
             }
             other => panic!("{other:?} sets nothing"),
         }

@@ -126,7 +126,8 @@ fn a_hole_between_blocks_is_refused() {
     let third = world.allocate(1, write.inode_id, 2).block_id;
     let commits = vec![commit(1, 0, BLOCK, &[1]), commit(third, 2, 7, &[1])];
     let found = world.request(1, complete(write.inode_id, 2 * BLOCK + 7, commits)).unwrap_err();
-    let why = "131079 bytes take 3 blocks of 65536; there is none at index 1".to_owned();
+    let why =
+        "131079 bytes require 3 blocks of 65536, but the block at index 1 is missing".to_owned();
     assert_eq!(found, FsError::InvalidArgument { field: "length".to_owned(), why });
 }
 
