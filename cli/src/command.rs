@@ -180,12 +180,12 @@ impl Command {
     pub(crate) fn resumption(&self) -> Option<&'static str> {
         match self {
             Self::Put(args) if args.is_resumable() => {
-                Some("the same command with --resume sends only what is missing")
+                Some("run the same command with --resume to upload the rest")
             }
             Self::Get(args) if args.is_resumable() => {
-                Some("the same command with --resume fetches only what is missing")
+                Some("run the same command with --resume to download the rest")
             }
-            Self::Sync(_) => Some("the same command does only what is missing"),
+            Self::Sync(_) => Some("run the same command again to transfer the rest"),
             _ => None,
         }
     }

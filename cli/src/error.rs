@@ -163,11 +163,13 @@ impl CommandError {
             Self::Local { action, source, .. } => {
                 hints::for_local(command, action, source).to_owned()
             }
-            Self::NoMatch { .. } => "see what is there with `doldam ls`".to_owned(),
+            Self::NoMatch { .. } => {
+                "list the directory with `doldam ls`, and check the pattern".to_owned()
+            }
             Self::Request { next_step, .. }
             | Self::Server { next_step, .. }
             | Self::Unmet { next_step, .. } => next_step.clone(),
-            Self::Output(_) => "check the disk or program that takes the output".to_owned(),
+            Self::Output(_) => "check the disk or program that receives the output".to_owned(),
         }
     }
 

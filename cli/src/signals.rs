@@ -91,7 +91,7 @@ pub(crate) fn leave_when_stuck() -> Result<(), CommandError> {
 fn cannot_listen(source: io::Error) -> CommandError {
     CommandError::Server {
         what: "cannot listen for signals".to_owned(),
-        next_step: "check the limits of this process".to_owned(),
+        next_step: "check the resource limits of this process".to_owned(),
         source: Some(Box::new(source)),
     }
 }

@@ -75,12 +75,12 @@ impl Tracing {
                 if std::env::var(OTLP_ENDPOINT_VARIABLE).is_ok_and(|set| set == endpoint) =>
             {
                 messages
-                    .warn(&format!("no traces are sent, see {OTLP_ENDPOINT_VARIABLE}: {error}"));
+                    .warn(&format!("traces are disabled; check {OTLP_ENDPOINT_VARIABLE}: {error}"));
                 None
             }
             Err(error) => {
                 let what = format!("cannot send traces to {endpoint}: {error}");
-                let next_step = "give --otlp a URL such as http://127.0.0.1:4317";
+                let next_step = "set --otlp to a URL such as http://127.0.0.1:4317";
                 return Err(CommandError::request(what, next_step));
             }
         };

@@ -111,7 +111,9 @@ impl<'a> Failures<'a> {
         self.tally.add_failure(error.exit_code());
         self.messages.one_of_many(error, self.tally.failed());
         if self.are_hopeless() {
-            self.messages.warn("gave up: nothing but failures of the cluster for a while");
+            self.messages.warn(
+                "aborted after repeated cluster failures; the remaining files were not attempted",
+            );
         }
     }
 

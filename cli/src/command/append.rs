@@ -119,7 +119,7 @@ fn check_sources(sources: &[PathBuf]) -> Result<Option<u64>, CommandError> {
     if sources.iter().filter(|source| is_stdin(source)).count() > 1 {
         return Err(CommandError::request(
             "standard input (`-`) can be read only once",
-            "name it once, or write `./-` for a file of that name",
+            "specify it only once, or write `./-` for a file with that name",
         ));
     }
     let mut bytes = Some(0);
@@ -133,7 +133,7 @@ fn check_sources(sources: &[PathBuf]) -> Result<Option<u64>, CommandError> {
             LocalKind::Directory => {
                 return Err(CommandError::request(
                     format!("cannot append {}: it is a directory", source.display()),
-                    "name its files, in the order that is wanted",
+                    "list its files in the order in which to append them",
                 ));
             }
             LocalKind::Stream => bytes = None,

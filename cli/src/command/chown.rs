@@ -47,7 +47,7 @@ impl FromStr for NewOwner {
     fn from_str(text: &str) -> Result<Self, String> {
         let (owner, group) = text.split_once(':').unwrap_or((text, ""));
         if owner.is_empty() && group.is_empty() {
-            return Err("name an owner, a group as :GROUP, or both".to_owned());
+            return Err("specify an owner, a group as :GROUP, or both".to_owned());
         }
         let name = |name: &str| {
             (!name.is_empty())

@@ -82,8 +82,10 @@ pub(crate) async fn run(session: &mut Session, args: ConcatArgs) -> CommandResul
             }
             if sources.len() > CONCAT_SOURCES_MAX {
                 return Err(CommandError::request(
-                    format!("more than {CONCAT_SOURCES_MAX} files cannot be joined in one step"),
-                    "join them in several steps, each with a narrower pattern",
+                    format!(
+                        "cannot concatenate more than {CONCAT_SOURCES_MAX} files in one operation"
+                    ),
+                    "concatenate them in several steps, each with a narrower pattern",
                 ));
             }
         }

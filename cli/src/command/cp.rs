@@ -157,13 +157,13 @@ fn check(
     if source.status.is_dir() && !recursive {
         return Err(CommandError::request(
             format!("cannot copy {path}: it is a directory"),
-            "add -r to copy it with all that is below it",
+            "add -r to copy it recursively",
         ));
     }
     if source.status.is_dir() && target.starts_with(path) {
         return Err(CommandError::request(
             format!("cannot copy {path} into itself ({target})"),
-            "choose a target outside of it",
+            "choose a target outside the source directory",
         ));
     }
     Ok(source)

@@ -78,7 +78,7 @@ impl fmt::Display for RoomRecord {
 pub(crate) async fn run(session: &mut Session, args: DfArgs) -> CommandResult {
     let client = session.connect().await?;
     let report = client.report().await;
-    let report = report.map_err(CommandError::cluster("ask", session.cluster_name()))?;
+    let report = report.map_err(CommandError::cluster("query", session.cluster_name()))?;
     if !session.output.is_json() {
         let width = if args.bytes { 16 } else { 10 };
         session.output.text(&format!(

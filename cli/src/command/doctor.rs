@@ -103,7 +103,7 @@ async fn ask(
     };
     let client = session.connect_with(hurry).await?;
     let asked = tokio::try_join!(client.cluster_status(), client.repair(0, 0));
-    let (report, repair) = asked.map_err(CommandError::cluster("ask", session.cluster_name()))?;
+    let (report, repair) = asked.map_err(CommandError::cluster("query", session.cluster_name()))?;
     Ok((client, report, repair))
 }
 
@@ -126,12 +126,12 @@ impl fmt::Display for Examination {
         let (version, protocol) = (self.version, self.protocol_version);
         write!(
             formatter,
-            "\nthis is version {version}, and speaks protocol {protocol}, as all do that are reached"
+            "\nclient version {version}, protocol {protocol}; all reachable servers use this protocol"
         )?;
         if let Some(status @ ClusterStatus { report, .. }) = &self.report {
             if report.journal_sync_us > 0 {
                 let sync = human_millis(report.journal_sync_us);
-                write!(formatter, "\nthe journal is synced in {sync}")?;
+                write!(formatter, "\njournal sync time: {sync}")?;
             }
             if !report.datanodes.is_empty() {
                 write!(formatter, "\n\n{}", datanodes(status, &self.datanodes))?;
@@ -140,7 +140,7 @@ impl fmt::Display for Examination {
         if self.findings.is_empty() {
             return formatter.write_str("\n\nNothing needs attention.");
         }
-        formatter.write_str("\n\nWhat to do, the most urgent first:")?;
+        formatter.write_str("\n\nRecommended actions, most urgent first:")?;
         for (number, Alarm { severity, what, next_step }) in (1..).zip(&self.findings) {
             let word = match severity {
                 Severity::Danger => "DANGER",

@@ -90,7 +90,7 @@ impl fmt::Display for UsageRecord {
 pub(crate) async fn run(session: &mut Session, args: DuArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
-    let mut found = expand(&client, "sum up", &args.paths);
+    let mut found = expand(&client, "summarize", &args.paths);
     while let Some(entry) = outcomes.next(session, &mut found).await {
         let shown = show(session, &client, entry, &args, &mut outcomes).await;
         outcomes.take(session, shown)?;

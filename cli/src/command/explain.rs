@@ -92,8 +92,8 @@ async fn explain(
     let count = block_count(&file);
     if args.block.is_some_and(|block| block >= count) {
         let blocks = counted(u64::from(count), "block", "blocks");
-        let what = format!("{path} has {blocks}, and none with the number {next}");
-        return Err(CommandError::request(what, "count them from 0"));
+        let what = format!("{path} has {blocks}, so block {next} does not exist");
+        return Err(CommandError::request(what, "blocks are numbered from 0"));
     }
     if !session.output.is_json() {
         session.output.text(&headline(path, &file, count))?;
@@ -109,7 +109,7 @@ async fn explain(
         let more = counted(u64::from(count - next), "more block", "more blocks");
         session
             .output
-            .text(&format!("\nand {more}: --all shows every one, --block one of them"))?;
+            .text(&format!("\nand {more}: use --all to show all blocks, or --block to show one"))?;
     }
     Ok(())
 }
@@ -129,7 +129,7 @@ fn check_same(path: &str, inode: InodeId, file: &ExplainedFile) -> Result<(), Co
         return Ok(());
     }
     let what = format!("{path} changed while its blocks were listed");
-    Err(CommandError::Unmet { what, next_step: "run it again".to_owned() })
+    Err(CommandError::Unmet { what, next_step: "run the command again".to_owned() })
 }
 
 /// Prints the blocks, and says how many there were.
@@ -152,7 +152,7 @@ fn headline(path: &str, file: &ExplainedFile, count: u32) -> String {
     let blocks = counted(u64::from(count), "block", "blocks");
     let replicas = counted(u64::from(status.replication), "replica", "replicas");
     format!(
-        "{path}: {} in {blocks} of up to {}, {replicas} wanted of each\nplacement: {}",
+        "{path}: {} in {blocks} of up to {}, {replicas} required for each\nplacement: {}",
         human_bytes(status.length),
         human_bytes(status.block_bytes),
         file.rule
@@ -171,19 +171,19 @@ impl fmt::Display for BlockRecord<'_> {
             human_bytes(*length)
         )?;
         write!(formatter, "\n  id         {id}, generation {generation}")?;
-        write!(formatter, "\n  value      {value}")?;
-        write!(formatter, "\n  stands     {}", self.block.placement)?;
+        write!(formatter, "\n  hash       {value}")?;
+        write!(formatter, "\n  spread     {}", self.block.placement)?;
         for node in &self.block.replicas {
             write!(formatter, "\n  replica    {}", holder(node, ""))?;
         }
         for node in &self.block.bad_replicas {
-            let bad = ", BAD: never read, dropped when there are enough good ones";
+            let bad = ", BAD: not read, and deleted once there are enough good replicas";
             write!(formatter, "\n  replica    {}", holder(node, bad))?;
         }
         for copy in &self.block.copies {
             write!(
                 formatter,
-                "\n  copy       from {} to {} for {}, under way for {}",
+                "\n  copy       from {} to {} for {}, running for {}",
                 copy.source.address,
                 copy.target.address,
                 purpose(copy.reason),

@@ -114,7 +114,7 @@ impl FromStr for Days {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let days = text.parse::<u32>().map_err(|_| format!("{text:?} is no number of days"))?;
+        let days = text.parse::<u32>().map_err(|_| format!("invalid number of days: {text:?}"))?;
         Ok(Self(u64::from(days)))
     }
 }
@@ -133,8 +133,9 @@ impl FromStr for Perm {
     fn from_str(text: &str) -> Result<Self, String> {
         let bits = |text| {
             let bits = u32::from_str_radix(text, 8).ok().and_then(Permissions::new);
-            bits.map(Permissions::bits)
-                .ok_or_else(|| format!("{text:?} is not from 0 to 1777 in octal"))
+            bits.map(Permissions::bits).ok_or_else(|| {
+                format!("invalid permissions {text:?}: expected an octal number from 0 to 1777")
+            })
         };
         if let Some(all) = text.strip_prefix('-') {
             bits(all).map(Self::All)

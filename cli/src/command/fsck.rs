@@ -114,7 +114,7 @@ impl Findings {
 
     fn in_words(&self, path: &str) -> String {
         if !self.any() {
-            return format!("{path} is healthy: every block has its replicas");
+            return format!("{path} is healthy: every block is fully replicated");
         }
         let kinds = [
             (self.missing, "missing"),
@@ -125,7 +125,7 @@ impl Findings {
         let found = kinds.iter().filter(|(count, _)| *count > 0);
         let found: Vec<String> = found.map(|(count, word)| format!("{count} {word}")).collect();
         let files = counted(self.count(), "file", "files");
-        format!("{path}: findings in {files}: {}", found.join(", "))
+        format!("{path}: problems in {files}: {}", found.join(", "))
     }
 }
 
@@ -231,13 +231,13 @@ mod tests {
         let mut findings = Findings::default();
         findings.add(BlockHealth::Healthy, false);
         assert!(!findings.any());
-        assert_eq!(findings.in_words("/"), "/ is healthy: every block has its replicas");
+        assert_eq!(findings.in_words("/"), "/ is healthy: every block is fully replicated");
         findings.add(BlockHealth::UnderReplicated, true);
         findings.add(BlockHealth::Missing, false);
         findings.add(BlockHealth::Healthy, true);
         assert_eq!(
             findings.in_words("/a"),
-            "/a: findings in 3 files: 1 missing, 1 under-replicated, 1 mis-replicated"
+            "/a: problems in 3 files: 1 missing, 1 under-replicated, 1 mis-replicated"
         );
     }
 }

@@ -139,7 +139,7 @@ fn resolve(target: &Path) -> Result<PathBuf, CommandError> {
         }
         Ok(_) => Err(CommandError::request(
             format!("cannot write to {}: it is not a regular file", target.display()),
-            "name a file, or `-` for standard output, which can go anywhere",
+            "specify a regular file, or `-` for standard output",
         )),
         // What is wrong with the path shows when it is written to.
         Err(_) => Ok(target.to_owned()),

@@ -37,7 +37,7 @@ struct MadeRecord {
 
 impl fmt::Display for MadeRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verb = if self.created { "created" } else { "already there:" };
+        let verb = if self.created { "created" } else { "already exists:" };
         write!(formatter, "{verb} {}", self.path)
     }
 }

@@ -236,7 +236,7 @@ async fn find_place(
     if !args.is_resumable() && existing == Existing::Directory {
         return Err(CommandError::request(
             format!("{target} is a directory, and standard input has no name"),
-            "name the file to create",
+            "specify the path of the file to create",
         ));
     }
     let may_be_copy = args.resume && existing == Existing::Directory && !args.target.ends_with('/');
@@ -260,13 +260,13 @@ fn expand_sources(args: &PutArgs) -> Result<FoundPaths, CommandError> {
     if args.sources.len() > 1 {
         return Err(CommandError::request(
             "standard input (`-`) cannot be one of several sources",
-            "store it on its own, or write `./-` for a file of that name",
+            "upload it separately, or write `./-` for a file with that name",
         ));
     }
     if args.resume {
         return Err(CommandError::request(
-            "standard input (`-`) cannot be read again, so --resume has nothing to go on with",
-            "leave --resume away, or store it from a file",
+            "standard input (`-`) cannot be read twice, so --resume cannot be used",
+            "omit --resume, or upload from a file",
         ));
     }
     Ok(stream::iter(args.sources.clone()).map(Ok).boxed_local())

@@ -85,7 +85,9 @@ pub(crate) struct LsArgs {
 
 fn parse_space(text: &str) -> Result<u64, String> {
     match parse_bytes(text)? {
-        0 => Err("a quota is at least 1 byte; `doldam quota clear` takes it away".to_owned()),
+        0 => {
+            Err("a quota must be at least 1 byte; use `doldam quota clear` to remove it".to_owned())
+        }
         bytes => Ok(bytes),
     }
 }

@@ -64,7 +64,7 @@ fn parse_value(text: &str) -> Result<Value, String> {
         u8::from_str_radix(pair, 16).ok()
     });
     let bytes: Option<Vec<u8>> = bytes.collect();
-    bytes.map(Value).ok_or_else(|| "behind 0x come pairs of hexadecimal digits".to_owned())
+    bytes.map(Value).ok_or_else(|| "0x must be followed by pairs of hexadecimal digits".to_owned())
 }
 
 /// Does it.

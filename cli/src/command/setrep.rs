@@ -146,7 +146,7 @@ async fn wait(
         let (mut blocks, mut ready) = (0, 0);
         let mut files = client.fsck(path, false);
         while let Some(file) = files.next().await {
-            let file = file.map_err(CommandError::cluster("look at", path))?;
+            let file = file.map_err(CommandError::cluster("inspect", path))?;
             blocks += file.blocks.len();
             ready += file.blocks.iter().filter(|block| block.live == args.replication).count();
         }
@@ -160,8 +160,9 @@ async fn wait(
                     args.replication,
                     human_seconds(args.wait_max.as_secs_f64())
                 ),
-                next_step: "see `doldam admin report`: are there enough live datanodes with room?"
-                    .to_owned(),
+                next_step:
+                    "check in `doldam admin report` that enough live datanodes have free space"
+                        .to_owned(),
             });
         }
         tokio::time::sleep(LOOK_EVERY).await;

@@ -154,7 +154,7 @@ async fn change(
     name: &str,
 ) -> CommandResult {
     let action = match change {
-        Change::Create => "make a snapshot of",
+        Change::Create => "create a snapshot of",
         Change::Delete => "delete a snapshot of",
     };
     let mut outcomes = Outcomes::default();

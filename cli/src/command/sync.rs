@@ -208,7 +208,7 @@ fn find_ends(source: &str, target: &str) -> Result<(PathBuf, FsPath, Towards), C
         (Some(remote), None) => Ok((target.into(), remote_path(remote)?, Towards::ThisMachine)),
         (None, None) => Err(CommandError::request(
             format!("neither {source} nor {target} is in the cluster"),
-            "write the path in the cluster with a colon, such as :/archive/photos",
+            "prefix the cluster path with a colon, such as :/archive/photos",
         )),
         (Some(_), Some(_)) => Err(CommandError::request(
             format!("{source} and {target} are both in the cluster"),

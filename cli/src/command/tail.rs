@@ -77,8 +77,8 @@ pub(crate) async fn run(session: &mut Session, args: TailArgs) -> CommandResult 
             Some(Some(_)) if followed.len() == FOLLOWED_MAX => {
                 sink.finish().await?;
                 return Err(CommandError::request(
-                    format!("more than {FOLLOWED_MAX} files cannot be followed at once"),
-                    "follow fewer, with a narrower pattern",
+                    format!("cannot follow more than {FOLLOWED_MAX} files concurrently"),
+                    "use a narrower pattern",
                 ));
             }
             Some(Some(file)) => followed.push(file),

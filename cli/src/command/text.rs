@@ -89,11 +89,11 @@ async fn print(client: &Client, entry: &RemoteEntry) -> Result<(), CommandError>
     unpacked.map_err(|failure| match failure {
         Failure::Output(error) => CommandError::Output(error),
         Failure::Packed(error) => CommandError::request(
-            format!("cannot unpack {}: {error}", entry.path),
-            "see it as it is with `doldam cat`",
+            format!("cannot decompress {}: {error}", entry.path),
+            "print the raw bytes with `doldam cat`",
         ),
         Failure::Foreign { packer, next_step } => CommandError::request(
-            format!("cannot unpack {}: it is packed with {packer}", entry.path),
+            format!("cannot decompress {}: it is compressed with {packer}", entry.path),
             next_step,
         ),
     })
@@ -161,15 +161,15 @@ fn unpack(path: &str, mut packed: impl Read, output: impl Write) -> Result<(), F
         Packing::Deflate => unpack_deflate(packed, output),
         Packing::Bzip2 => Err(Failure::Foreign {
             packer: "bzip2",
-            next_step: "unpack it on the way: `doldam cat FILE | bzip2 -d`",
+            next_step: "decompress it in a pipe: `doldam cat FILE | bzip2 -d`",
         }),
         Packing::Lz4 => Err(Failure::Foreign {
             packer: "lz4",
-            next_step: "unpack it on the way: `doldam cat FILE | lz4 -d`",
+            next_step: "decompress it in a pipe: `doldam cat FILE | lz4 -d`",
         }),
         Packing::Hadoop(packer) => Err(Failure::Foreign {
             packer,
-            next_step: "fetch it with `doldam get`; `hadoop fs -text file:///DIR/FILE` prints it",
+            next_step: "download it with `doldam get`, and print it with `hadoop fs -text file:///DIR/FILE`",
         }),
     }
 }

@@ -75,7 +75,7 @@ async fn look(
     client: &Client,
 ) -> Result<(ClusterReport, RepairReport), CommandError> {
     let looked = tokio::try_join!(client.report(), client.repair(0, COPIES_MAX));
-    looked.map_err(CommandError::cluster("ask", session.cluster_name()))
+    looked.map_err(CommandError::cluster("query", session.cluster_name()))
 }
 
 async fn once(session: &mut Session, client: &Client, every: Duration) -> CommandResult {

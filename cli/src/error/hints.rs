@@ -8,6 +8,12 @@ use doldam_client::{ClientError, ErrorKind, FsError};
 pub(super) fn for_cluster(command: &str, action: &str, path: &str, error: &ClientError) -> String {
     let specific = match error {
         ClientError::LocalExists { .. } => Some(for_existing_local_file(command)),
+        ClientError::SourceChanged { .. } if command == "append" => Some(
+            "try again when no program is modifying it, or stream it unchecked: `doldam append - PATH < FILE`",
+        ),
+        ClientError::SourceChanged { .. } if command == "sync" => {
+            Some("try again when no program is modifying it, or skip it with --exclude")
+        }
         _ => error.refusal().and_then(|refusal| {
             for_command(command, action, refusal).or_else(|| for_action(action, path, refusal))
         }),
@@ -141,7 +147,7 @@ mod tests {
         assert!(names_option("put", "store", &exists));
         assert!(!names_option("sync", "store", &missing));
         assert!(!names_option("cp", "create the directory", &missing));
-        assert!(!names_option("snapshot", "make a snapshot of", &exists));
+        assert!(!names_option("snapshot", "create a snapshot of", &exists));
     }
 
     #[test]

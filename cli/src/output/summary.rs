@@ -105,7 +105,7 @@ impl VerificationRecord {
         let mut text = String::new();
         if self.failovers > 0 {
             let times = counted(self.failovers, "time", "times");
-            text = format!(", went on from another replica {times}");
+            text = format!(", switched to another replica {times}");
         }
         if self.hedges > 0 {
             let hedges = counted(self.hedges, "hedged read", "hedged reads");
@@ -118,8 +118,8 @@ impl VerificationRecord {
     pub(crate) fn warnings(&self, path: &str) -> Vec<String> {
         let warn = |bad: &BadReplicaRecord| {
             format!(
-                "{path}: datanode {} holds a bad replica of block {} ({}); it was reported, and the \
-                 bytes were read from another one",
+                "{path}: datanode {} has a bad replica of block {} ({}); it was reported, and the data was read from \
+                 another replica",
                 bad.node, bad.block, bad.what
             )
         };
@@ -136,7 +136,7 @@ mod tests {
         let mut record = VerificationRecord::default();
         assert_eq!(record.detours(), "");
         (record.failovers, record.hedges, record.hedges_won) = (1, 2, 1);
-        let told = ", went on from another replica 1 time, 2 hedged reads (1 won)";
+        let told = ", switched to another replica 1 time, 2 hedged reads (1 won)";
         assert_eq!(record.detours(), told);
     }
 

@@ -30,7 +30,9 @@ pub(crate) fn human_age(seconds: u64) -> String {
 /// If it is written otherwise, or there is no such moment since 1970.
 pub(crate) fn parse_utc(text: &str) -> Result<u64, String> {
     let no_moment = || {
-        format!("{text:?} is no moment in UTC; write it as 2026-03-01 12:34:56 or 20260301:123456")
+        format!(
+            "invalid time {text:?}: expected UTC, such as 2026-03-01 12:34:56 or 20260301:123456"
+        )
     };
     let moment = text.strip_suffix('Z').unwrap_or(text);
     let shape: String = moment.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();

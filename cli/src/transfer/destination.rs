@@ -42,12 +42,13 @@ pub(crate) fn place(
         Existing::Directory => Ok(Placement::Into),
         Existing::File | Existing::Nothing if !needs_directory => Ok(Placement::As),
         Existing::File => Err(CommandError::request(
-            format!("{typed} is a file, and a directory is needed"),
-            "name a directory as the target",
+            format!("{typed} is a file, but a directory is required"),
+            "specify a directory as the target",
         )),
         Existing::Nothing => Err(CommandError::request(
             format!("{typed}: no such directory"),
-            "create it first (`doldam mkdir -p` in the cluster), or leave the trailing slash away",
+            "create the directory first (`doldam mkdir -p` in the cluster); for a single source, omit the trailing \
+             slash",
         )),
     }
 }
@@ -74,8 +75,8 @@ pub(crate) fn below(
 pub(crate) fn remote_path(typed: &str) -> Result<FsPath, CommandError> {
     FsPath::parse(typed).map_err(|error| {
         CommandError::request(
-            format!("{typed:?} is no path in the cluster: {error}"),
-            "give an absolute path in the cluster, such as /logs/2026/app.log",
+            format!("invalid cluster path {typed:?}: {error}"),
+            "specify an absolute path in the cluster, such as /logs/2026/app.log",
         )
     })
 }

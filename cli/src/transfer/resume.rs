@@ -70,8 +70,8 @@ impl LeaseWait {
             }
             if !self.has_said.swap(true, Ordering::Relaxed) {
                 self.messages.warn(&format!(
-                    "{path}: waiting for {holder}, which was writing it; if it is gone this goes on in at most \
-                     {ends_in_secs} s"
+                    "{path}: waiting for {holder}, which holds its lease; if that writer is gone, the lease expires in \
+                     at most {ends_in_secs} s"
                 ));
             }
             tokio::time::sleep(left.min(until.saturating_sub(now))).await;

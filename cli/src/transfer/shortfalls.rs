@@ -70,7 +70,7 @@ impl Shortfalls {
         let reached =
             reached.map_or_else(String::new, |reached| format!(" ({reached} of {wanted})"));
         Some(format!(
-            "{path}{others}: stored with fewer replicas than wanted{reached}, because too few datanodes were \
+            "{path}{others}: stored with fewer replicas than requested{reached}, because too few datanodes were \
              available; the cluster re-replicates when it can, and --min-replication makes such a write fail"
         ))
     }

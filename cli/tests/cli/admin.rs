@@ -107,7 +107,7 @@ fn a_load_calls_what_its_mix_says_and_counts_every_call() {
     cluster
         .run(&["bench", "load", "--mix", "fly=1"])
         .expect(2)
-        .says(&["there are stat, list, read, write"]);
+        .says(&["expected stat, list, read or write"]);
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn repair_is_shown_with_what_waits_and_why() {
     assert_eq!(waiting["blocks"][0]["path"], "/file");
     assert_eq!(waiting["at_risk"][0], serde_json::json!({ "live": 2, "blocks": 1 }));
     let text = cluster.run(&["admin", "repair"]).ok();
-    let told = "of /file: 2 of 3 live: no datanode can take another replica; again in ";
+    let told = "of /file: 2 of 3 live: no datanode can accept another replica; retry in ";
     assert!(text.text().contains(told), "{}", text.text());
     assert!(text.text().contains("at risk      1 block with 2 live"), "{}", text.text());
 }

@@ -32,8 +32,8 @@ fn nothing_changes_if_one_of_the_files_cannot_be_joined() {
     cluster.run(&["mkdir", "/d"]).ok();
     cluster.run(&["concat", "/a", "/b", "/none"]).expect(2).says(&["/none", "no such file"]);
     cluster.run(&["concat", "/a", "/b", "/d"]).expect(2).says(&["/d", "directory"]);
-    cluster.run(&["concat", "/a", "/b", "/b"]).expect(2).says(&["/b is named twice"]);
-    cluster.run(&["concat", "/a", "/a"]).expect(2).says(&["/a is named twice"]);
+    cluster.run(&["concat", "/a", "/b", "/b"]).expect(2).says(&["/b is specified twice"]);
+    cluster.run(&["concat", "/a", "/a"]).expect(2).says(&["/a is specified twice"]);
     cluster.run(&["concat", "/new", "/b"]).expect(2).says(&["/new", "no such file"]);
     assert_eq!(cluster.content("/a"), b"a");
     assert_eq!(cluster.content("/b"), b"b");

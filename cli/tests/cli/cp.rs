@@ -94,7 +94,7 @@ fn nothing_is_replaced_unasked() {
         cluster.store(path, path);
     }
     let refused = cluster.run(&["cp", "-f", "/d/*", "/b"]).expect(2);
-    refused.says(&["/d/sub: it is a directory", "/b is a file, and a directory is needed"]);
+    refused.says(&["/d/sub: it is a directory", "/b is a file, but a directory is required"]);
     assert_eq!(cluster.content("/b"), b"a");
     cluster.run(&["mkdir", "/new"]).ok();
     cluster.run(&["cp", "/a", "/none", "/new/"]).expect(4).says(&["/none"]);
@@ -102,7 +102,7 @@ fn nothing_is_replaced_unasked() {
     cluster.store("/e/a", "other");
     for sources in [&["/a", "/e/a"][..], &["/a", "/e/*"]] {
         let refused = cluster.run(&[&["cp", "-f"], sources, &["/new/"]].concat()).expect(4);
-        refused.says(&["cannot copy /e/a to /new/a: /a goes there already"]);
+        refused.says(&["cannot copy /e/a to /new/a: /a has the same destination"]);
         assert_eq!(cluster.content("/new/a"), b"a");
     }
 }

@@ -69,7 +69,9 @@ fn a_file_that_is_gone_is_waited_for() {
     let mut said = BufReader::new(process.stderr.take().unwrap()).lines();
     assert_eq!(lines.next().unwrap().unwrap(), "1");
     cluster.run(&["rm", "/log"]).ok();
-    assert!(said.next().unwrap().unwrap().contains("/log is gone; waiting until it is back"));
+    assert!(
+        said.next().unwrap().unwrap().contains("/log no longer exists; waiting for it to reappear")
+    );
     cluster.store("/log", "back\n");
     assert_eq!(lines.next().unwrap().unwrap(), "back");
     // Whoever reads no more ends it with the next line.

@@ -40,7 +40,7 @@ fn a_local_file_is_replaced_only_on_request() {
     // Nor by another source.
     cluster.store("/d/a", "other");
     let refused = cluster.run(&["get", "-f", "/a", "/d/a", "."]).expect(4);
-    refused.says(&["cannot get /d/a to ./a: /a goes there already"]);
+    refused.says(&["cannot get /d/a to ./a: /a has the same destination"]);
     assert_eq!(std::fs::read(&target).unwrap(), b"new");
 }
 
@@ -51,7 +51,7 @@ fn sources_that_want_one_name_are_told_before_the_first_has_arrived() {
     // Nothing comes, and there is no room for the second file: what is behind it is not looked for.
     let get = ["get", "--parallel", "1", "/a", "/empty", "/d/a", "into"];
     let said = interrupt(stalled.begin(&get));
-    assert!(said.contains("cannot get /d/a to into/a: /a goes there already"), "{said}");
+    assert!(said.contains("cannot get /d/a to into/a: /a has the same destination"), "{said}");
 }
 
 #[test]

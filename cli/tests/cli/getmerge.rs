@@ -73,11 +73,12 @@ fn packed_files_are_printed_as_text() {
     cluster.store("/b", "plain\n");
     assert_eq!(cluster.run(&["text", "/a", "/b"]).ok().text(), "packed\nplain\n");
     cluster.store("/c", b"\x1f\x8bnot gzip at all");
-    cluster.run(&["text", "/c"]).expect(2).says(&["cannot unpack /c", "doldam cat"]);
+    cluster.run(&["text", "/c"]).expect(2).says(&["cannot decompress /c", "doldam cat"]);
     cluster.store("/d", b"BZh91AY&SY and so on");
     let refused = cluster.run(&["text", "/d"]).expect(2);
     assert_eq!(refused.text(), "");
-    refused.says(&["cannot unpack /d: it is packed with bzip2", "doldam cat FILE | bzip2 -d"]);
+    refused
+        .says(&["cannot decompress /d: it is compressed with bzip2", "doldam cat FILE | bzip2 -d"]);
 }
 
 #[test]

@@ -38,7 +38,7 @@ fn nothing_is_replaced_unasked() {
     cluster.store("/x", "first");
     cluster.store("/e/x", "second");
     let refused = cluster.run(&["mv", "-f", "/x", "/e/x", "/d"]).expect(4);
-    refused.says(&["cannot move /e/x to /d/x: /x goes there already"]);
+    refused.says(&["cannot move /e/x to /d/x: /x has the same destination"]);
     assert_eq!(cluster.content("/d/x"), b"first");
     assert_eq!(cluster.content("/e/x"), b"second");
 }

@@ -13,7 +13,7 @@ fn what_is_moved_or_deleted_page_by_page_is_met_once() {
     cluster.run(&["put", "many", "/many"]).ok();
     cluster.run(&["mkdir", "/many/into"]).ok();
     let too_many = cluster.run(&["concat", "/many/n0000", "/many/n*"]).expect(2);
-    too_many.says(&["more than 1000 files cannot be joined", "narrower pattern"]);
+    too_many.says(&["cannot concatenate more than 1000 files", "narrower pattern"]);
 
     let met = |arguments: &[&str], field: &str| -> Vec<String> {
         let records = cluster.run(arguments).ok().json();
@@ -122,7 +122,7 @@ fn fsck_and_explain_look_at_all_that_matches() {
         cluster.store(path, path);
     }
     let checked = cluster.run(&["fsck", "/d/*"]).ok();
-    assert_eq!(checked.text(), "/d/* is healthy: every block has its replicas\n");
+    assert_eq!(checked.text(), "/d/* is healthy: every block is fully replicated\n");
     let all = cluster.run(&["--json", "fsck", "--all", "/d/*"]).ok().json();
     assert_eq!(all.iter().map(|file| &file["path"]).collect::<Vec<_>>(), ["/d/a", "/d/b"]);
     let blocks = cluster.run(&["--json", "explain", "/d/*"]).ok().json();

@@ -39,7 +39,7 @@ fn only_who_may_can_and_others_learn_why_not() {
     assert_eq!(bob(&["cat", "/ann/f"]).ok().text(), "hers");
     let found = cluster.run(&["find", "/", "-user", "bob", "-group", "staff", "-perm", "700"]).ok();
     assert_eq!(found.text(), "/ann/\n");
-    cluster.run(&["--user", "bob", "admin", "balance"]).expect(5).says(&["bob is no superuser"]);
+    cluster.run(&["--user", "bob", "admin", "balance"]).expect(5).says(&["bob is not a superuser"]);
 }
 
 #[test]

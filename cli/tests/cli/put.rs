@@ -57,7 +57,7 @@ fn no_source_replaces_what_another_has_just_brought() {
     // The second time what is there from the first is replaced.
     for option in ["--parents", "--overwrite"] {
         let refused = cluster.run(&["put", option, "a/x", "b/x", "c/y", "/t"]).expect(4);
-        refused.says(&["cannot store b/x to /t/x: a/x goes there already", "help: "]);
+        refused.says(&["cannot store b/x to /t/x: a/x has the same destination", "help: "]);
         assert_eq!(cluster.content("/t/x"), b"a/x");
         assert_eq!(cluster.content("/t/y"), b"c/y");
     }
@@ -67,11 +67,11 @@ fn no_source_replaces_what_another_has_just_brought() {
     cluster.run(&["put", "a/d", "b/d", "/u"]).ok();
     assert_eq!(cluster.run(&["ls", "/u/d"]).ok().text(), "1\n2\n");
     let refused = cluster.run(&["put", "-f", "a/d", "b/d", "/u"]).expect(4);
-    refused.says(&["cannot store b/d to /u/d: a/d goes there already"]);
+    refused.says(&["cannot store b/d to /u/d: a/d has the same destination"]);
     // Nobody knows beforehand what is in a directory whose content is stored.
     for (sources, refused) in [(["a/.", "b/x"], "b/x"), (["b/x", "a/."], "a/.")] {
         let ended = cluster.run(&["put", "-f", sources[0], sources[1], "/t"]).expect(4);
-        ended.says(&[&format!("cannot store {refused} to "), "goes there already"]);
+        ended.says(&[&format!("cannot store {refused} to "), "has the same destination"]);
         assert_eq!(cluster.content("/t/x"), sources[0].replace('.', "x").as_bytes());
     }
 }
@@ -209,7 +209,7 @@ fn with_too_few_datanodes_it_is_stored_and_said_so() {
     let cluster = Cluster::with_datanodes(1);
     cluster.home().write("x", "x");
     let put = ["put", "--replication", "2", "x", "/x"];
-    cluster.run(&put).ok().says(&["warning: /x", "fewer replicas than wanted"]);
+    cluster.run(&put).ok().says(&["warning: /x", "fewer replicas than requested"]);
     assert_eq!(cluster.content("/x"), b"x");
     cluster.run(&["put", "x", "/y"]).ok();
 }

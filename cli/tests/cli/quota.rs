@@ -9,15 +9,10 @@ fn a_quota_refuses_with_its_directory_and_what_to_do() {
     cluster.run(&["quota", "set", "/q", "--names", "3", "--space", "8KiB"]).ok();
     cluster.store("/q/a", vec![b'x'; 1024]);
     let large = cluster.run_with(&["put", "-", "/q/sub/large"], &[b'x'; 2048]);
-    large.expect(2).says(&[
-        "/q: its quota of 8192 bytes",
-        "3072 are used",
-        "superuser",
-        "quota set",
-    ]);
+    large.expect(2).says(&["/q: space quota of 8192 bytes", "3072 used", "superuser", "quota set"]);
     cluster.store("/q/b", vec![b'x'; 1024]);
     let one_more = cluster.run(&["mkdir", "/q/sub/c"]).expect(2);
-    one_more.says(&["/q: its quota of 3 names has no room for 1 more: 3 are used", "help: "]);
+    one_more.says(&["/q: name quota of 3 exceeded: 3 used, 1 more requested", "help: "]);
     cluster.store("/q/b", "shorter");
 
     let counted = &cluster.run(&["--json", "count", "/q"]).ok().json()[0];

@@ -88,7 +88,7 @@ fn an_interrupted_put_of_a_tree_says_how_to_go_on_and_does() {
     cluster.let_through();
     let said = read_all(first.stderr.take().unwrap());
     assert!(said.contains("of 3 files done") || said.contains("of 2 files done"), "{said}");
-    assert!(said.contains("with --resume sends only what is missing"), "{said}");
+    assert!(said.contains("with --resume to upload the rest"), "{said}");
 
     let second = cluster.run(&put).ok();
     assert!(second.text().starts_with("stored 3 files, "), "{}", second.text());
@@ -168,7 +168,7 @@ fn a_tree_that_is_there_in_part_is_completed() {
     cluster.run(&["get", "--resume", "-f", "/t", "back"]).ok();
     assert!(tree(&home.path("t")) == tree(&home.path("back")));
     let refused = cluster.run_with(&["put", "--resume", "-", "/x"], b"x").expect(2);
-    refused.says(&["cannot be read again"]);
+    refused.says(&["cannot be read twice"]);
 }
 
 #[test]

@@ -38,7 +38,7 @@ fn a_snapshot_is_read_by_every_command_and_freed_when_deleted() {
         Some("200002")
     );
 
-    cluster.run(&["rm", "/d/.snapshot/before/h"]).expect(2).says(&["do not change"]);
+    cluster.run(&["rm", "/d/.snapshot/before/h"]).expect(2).says(&["are read-only"]);
     cluster.run(&["cp", "/d/.snapshot/before/h", "/d/h2"]).ok();
     assert_eq!(cluster.content("/d/h2"), b"h");
     cluster.run(&["snapshot", "delete", "/d", "before"]).ok();
@@ -81,7 +81,7 @@ fn a_pattern_means_a_snapshot_of_each_directory() {
     }
     let made = cluster.run(&["snapshot", "create", "/d/*", "monday"]).expect(4);
     assert_eq!(made.text(), "/d/a/.snapshot/monday\n/d/b/.snapshot/monday\n");
-    made.says(&["cannot make a snapshot of /d/file: "]);
+    made.says(&["cannot create a snapshot of /d/file: "]);
     let listed = || {
         let listed = cluster.run(&["snapshot", "ls", "/d/?"]).ok();
         let paths = listed.text().lines().map(|line| line.rsplit(' ').next().unwrap().to_owned());

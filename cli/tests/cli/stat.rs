@@ -148,7 +148,10 @@ fn who_interrupts_a_command_hears_what_it_changed() {
 fn replication_changes_and_fsck_tells_the_debt() {
     let cluster = Cluster::start();
     cluster.run_with(&["put", "--replication", "1", "-", "/a"], b"a").ok();
-    assert_eq!(cluster.run(&["fsck"]).ok().text(), "/ is healthy: every block has its replicas\n");
+    assert_eq!(
+        cluster.run(&["fsck"]).ok().text(),
+        "/ is healthy: every block is fully replicated\n"
+    );
     cluster.run(&["setrep", "-w", "3", "/a"]).ok();
     let block = &cluster.run(&["--json", "stat", "--blocks", "/a"]).ok().json()[0]["blocks"][0];
     assert_eq!(block["live"], 3, "{block}");
@@ -159,7 +162,7 @@ fn replication_changes_and_fsck_tells_the_debt() {
     let found = cluster.run(&["fsck", "/"]).expect(1);
     assert!(found.text().starts_with("/a: under-replicated (1 block, replication 5)\n  under-"));
     assert!(
-        found.text().ends_with("/: findings in 1 file: 1 under-replicated\n"),
+        found.text().ends_with("/: problems in 1 file: 1 under-replicated\n"),
         "{}",
         found.text()
     );

@@ -111,7 +111,7 @@ fn a_silent_collector_costs_a_moment_only() {
     let is_left_behind = |_: u32| {
         let put = ["-vv", "--otlp", &url, "put", "-f", "-", "/file"];
         let done = cluster.run_with(&put, b"content").ok();
-        done.stderr.contains("the collector of traces did not take the last spans in time")
+        done.stderr.contains("timed out sending the last spans to the trace collector")
     };
     // Long before the batch itself is given up, unless the machine stands still for as long: hence another try.
     assert!((0..3).any(is_left_behind));
@@ -125,7 +125,7 @@ fn an_address_for_others_stops_nobody_and_a_typed_one_is_refused() {
         command.args(["completions", "bash"]).env("OTEL_EXPORTER_OTLP_ENDPOINT", address);
         let done = finish(&mut command, b"").ok();
         assert!(done.text().contains("doldam"), "{}", done.text());
-        assert_eq!(done.stderr.matches("warning: no traces are sent").count(), 1);
+        assert_eq!(done.stderr.matches("warning: traces are disabled").count(), 1);
         home.run(&["--otlp", address, "completions", "bash"]).expect(2).says(&["--otlp"]);
     }
 }

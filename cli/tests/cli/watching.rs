@@ -38,13 +38,13 @@ fn a_block_that_waits_says_what_for_and_long_files_are_cut() {
     let cluster = Cluster::with_datanodes(2);
     cluster.run_with(&["put", "--block-size", "64KiB", "-", "/file"], &noise(1, 12 << 16)).ok();
     cluster.run(&["setrep", "3", "/file"]).ok();
-    let why = "repair     no datanode can take another replica; again in ";
+    let why = "repair     no datanode can accept another replica; retry in ";
     let text = until(|| {
         let text = cluster.run(&["explain", "/file"]).ok();
         text.text().contains(why).then_some(text)
     });
     assert!(text.text().contains("block 9: under-replicated, 2 of 3 live"), "{}", text.text());
-    assert!(text.text().contains(": has the block already\n"), "{}", text.text());
+    assert!(text.text().contains(": already has the block\n"), "{}", text.text());
     assert!(text.text().contains("and 2 more blocks: --all shows"), "{}", text.text());
     assert_eq!(cluster.run(&["--json", "explain", "--all", "/file"]).ok().json().len(), 12);
 }
@@ -75,7 +75,7 @@ fn a_healthy_cluster_needs_nobody_and_every_server_is_tried() {
     assert!(folder["capacity"].as_u64() > Some(0), "{folder}");
     let text = cluster.run(&["doctor"]);
     assert!(text.text().contains("reached at"), "{}", text.text());
-    let protocol = format!("speaks protocol {}, as all do", found["protocol_version"]);
+    let protocol = format!("protocol {}; all reachable", found["protocol_version"]);
     assert!(text.text().contains(&protocol), "{}", text.text());
     assert!(!text.text().contains("DANGER"), "{}", text.text());
 }
@@ -87,7 +87,7 @@ fn who_cannot_be_reached_is_named_with_the_step_that_failed_and_what_to_do() {
     let found = home.run(&["--namenode", "127.0.0.1:1", "doctor"]).expect(3);
     assert!(found.text().contains("NO: no connection"), "{}", found.text());
     assert!(found.text().contains("1. DANGER: namenode 127.0.0.1:1: "), "{}", found.text());
-    assert!(found.text().contains("-> start it, or look for a wrong address"), "{}", found.text());
+    assert!(found.text().contains("-> start it, or check the address"), "{}", found.text());
 }
 
 #[test]
@@ -103,11 +103,11 @@ fn a_datanode_that_only_the_namenode_reaches_is_named_with_what_to_do() {
     let found = until(|| {
         // The namenode may not have heard of it yet.
         let found = home.run(&[&at, &["doctor"][..]].concat());
-        found.text().contains("the namenode hears them").then(|| found.expect(1))
+        found.text().contains("unreachable from this machine").then(|| found.expect(1))
     });
-    let what = "DANGER: the namenode hears them, we do not: no connection: 127.0.0.1:1 (";
+    let what = "DANGER: connected to the namenode but unreachable from this machine: no connection: 127.0.0.1:1 (";
     assert!(found.text().contains(what), "{}", found.text());
-    assert!(found.text().contains("-> open the way for clients, or "), "{}", found.text());
+    assert!(found.text().contains("-> open the firewall for clients, or "), "{}", found.text());
     // Unless the namenode has not heard of it for a moment.
     let top = || home.run(&[&at, &["top", "--once"][..]].concat()).ok();
     until(|| top().text().contains("CUT OFF").then_some(()));

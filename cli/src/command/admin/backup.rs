@@ -111,11 +111,11 @@ fn check_target(path: &Path, overwrite: bool) -> Result<(), CommandError> {
         Err(CommandError::request(format!("{}: {what}", path.display()), next_step))
     };
     if path == Path::new("-") {
-        return refuse("a backup cannot be written to standard output", "name a file");
+        return refuse("a backup cannot be written to standard output", "specify a file");
     }
     match path.symlink_metadata() {
         Ok(found) if !found.is_file() => {
-            refuse("not a regular file", "name the backup file itself")
+            refuse("not a regular file", "specify the backup file itself")
         }
         Ok(_) if !overwrite => refuse("already exists", "choose another name, or add --overwrite"),
         Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
@@ -165,14 +165,14 @@ pub(super) fn backup_error(error: BackupError) -> CommandError {
             return CommandError::Local { action, path, source };
         }
         BackupError::NotABackup { .. } => {
-            "name a file that `doldam admin backup` or the namenode wrote"
+            "specify a file written by `doldam admin backup` or by the namenode"
         }
         BackupError::UnknownVersion { .. } => {
             "use the release of Doldam that wrote it, or a newer one"
         }
         BackupError::Damaged { .. } => "use another copy, or an older backup",
         BackupError::NotEmpty { .. } => {
-            "name an empty or new directory; move a damaged one aside, and keep it"
+            "specify an empty or new directory; move a damaged one aside and keep it"
         }
         _ => "check the directory's disk, its free space, and that no namenode uses it",
     };

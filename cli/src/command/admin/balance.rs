@@ -74,7 +74,7 @@ impl fmt::Display for BalanceRecord {
         }
         write!(
             formatter,
-            "; farthest from the mean {}, threshold {}; {} left; {} moving, {} ({}) moved in {}",
+            "; largest deviation from the mean {}, threshold {}; {} left; {} moving, {} ({}) moved in {}",
             percent(balance.farthest_ppm),
             percent(balance.threshold_ppm),
             human_bytes(balance.left_bytes),
@@ -125,7 +125,9 @@ async fn wait(
                     human_seconds(waited.as_secs_f64()),
                     BalanceRecord(report)
                 ),
-                next_step: "it goes on without you; see `doldam admin balance --status`".to_owned(),
+                next_step:
+                    "balancing continues in the background; see `doldam admin balance --status`"
+                        .to_owned(),
             });
         }
         if session.now().saturating_sub(told_at) >= TELL_EVERY {
@@ -148,12 +150,14 @@ fn percent(ppm: u32) -> String {
 #[expect(clippy::cast_sign_loss, reason = "what is cast is at least 1")]
 fn parse_percent(text: &str) -> Result<u32, String> {
     let number = text.strip_suffix('%').unwrap_or(text).trim();
-    let percent: f64 = number.parse().map_err(|_| format!("`{text}` is no number of percent"))?;
+    let percent: f64 = number.parse().map_err(|_| format!("invalid percentage: `{text}`"))?;
     let ppm = (percent * PERCENT_PPM).round();
     if (1.0..100.0 * PERCENT_PPM).contains(&ppm) {
         Ok(ppm as u32)
     } else {
-        Err(format!("{percent} % is not from 0.0001 % to less than 100 %"))
+        Err(format!(
+            "{percent} % is out of range: it must be at least 0.0001 % and less than 100 %"
+        ))
     }
 }
 
@@ -184,7 +188,7 @@ mod tests {
             ..BalanceReport::default()
         };
         let text = BalanceRecord(running).to_string();
-        assert!(text.starts_with("balancing; farthest from the mean 25.0 %"), "{text}");
+        assert!(text.starts_with("balancing; largest deviation from the mean 25.0 %"), "{text}");
         assert!(text.contains("1.0 KiB left; 0 moving, 1 block (0 B) moved"), "{text}");
     }
 }

@@ -34,7 +34,7 @@ impl fmt::Display for DiscardedRecord {
             return formatter.write_str("no unknown replicas were found");
         }
         let replicas = counted(self.replicas, "unknown replica", "unknown replicas");
-        write!(formatter, "{replicas} given up; the datanodes drop them in the background")
+        write!(formatter, "{replicas} discarded; the datanodes delete them in the background")
     }
 }
 

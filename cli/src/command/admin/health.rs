@@ -73,10 +73,10 @@ pub(crate) async fn run(session: &mut Session, args: HealthArgs) -> CommandResul
     let answer = match timeout(limit, ask(session, &args.http, path)).await {
         Ok(Ok(answer)) => answer,
         Ok(Err(error)) => return Err(unmet(&args.http, &error.to_string())),
-        Err(_elapsed) => return Err(unmet(&args.http, &format!("no answer within {limit:?}"))),
+        Err(_elapsed) => return Err(unmet(&args.http, &format!("no response within {limit:?}"))),
     };
     let Some((healthy, details)) = parse(&answer) else {
-        return Err(unmet(&args.http, "what answers is no health page"));
+        return Err(unmet(&args.http, "the response is not a health page"));
     };
     session.output.record(&HealthRecord { address: args.http, healthy, details })?;
     Ok(if healthy { ExitCode::Done } else { ExitCode::AnswerIsNo })
@@ -84,8 +84,8 @@ pub(crate) async fn run(session: &mut Session, args: HealthArgs) -> CommandResul
 
 fn unmet(address: &str, why: &str) -> CommandError {
     CommandError::Unmet {
-        what: format!("cannot ask the health page at {address}: {why}"),
-        next_step: "give the HOST:PORT of the server's --http".to_owned(),
+        what: format!("cannot query the health page at {address}: {why}"),
+        next_step: "specify the HOST:PORT of the server's --http option".to_owned(),
     }
 }
 

@@ -121,8 +121,9 @@ async fn wait_for(
         let name = report.node.to_string();
         if report.mode != mode {
             return Err(CommandError::Unmet {
-                what: format!("{name}: {} meanwhile", progress(&report)),
-                next_step: "someone else decided otherwise, or its time was over; see `doldam admin report`".to_owned(),
+                what: format!("{name}: state changed while waiting: {}", progress(&report)),
+                next_step: "another administrator changed its state, or its maintenance period ended; see `doldam \
+                    admin report`".to_owned(),
             });
         }
         if deadline.is_some_and(|deadline| session.now() >= deadline) {
@@ -130,7 +131,7 @@ async fn wait_for(
             return Err(CommandError::Unmet {
                 what: format!("{name}: {} after {waited}", progress(&report)),
                 next_step:
-                    "it goes on without you; see `doldam admin repair` for what it waits for"
+                    "the operation continues in the background; `doldam admin repair` shows what it is waiting for"
                         .to_owned(),
             });
         }
@@ -150,11 +151,12 @@ async fn look(
     id: NodeId,
 ) -> Result<DatanodeReport, CommandError> {
     let report = client.report().await;
-    let report = report.map_err(CommandError::cluster("ask", session.cluster_name()))?;
+    let report = report.map_err(CommandError::cluster("query", session.cluster_name()))?;
     report.datanodes.into_iter().find(|node| node.node.id == id).ok_or_else(|| {
         CommandError::Unmet {
-            what: format!("the cluster does not know datanode {id} any more"),
-            next_step: "is it the same namenode? see `doldam admin report`".to_owned(),
+            what: format!("datanode {id} is no longer in the cluster"),
+            next_step: "check that this is the same namenode, and see `doldam admin report`"
+                .to_owned(),
         }
     })
 }

@@ -39,7 +39,7 @@ pub(crate) async fn run(session: &mut Session, args: MaintenanceArgs) -> Command
     let (nodes, duration) = (args.nodes.nodes, args.duration);
     change_all(session, &client, &nodes, Some(&args.wait), |client, node| async move {
         let done = client.enter_maintenance(&node, duration).await;
-        done.map_err(CommandError::cluster("maintain", node))
+        done.map_err(CommandError::cluster("start maintenance of", node))
     })
     .await
 }

@@ -60,7 +60,7 @@ pub(crate) async fn run(session: &mut Session, args: RepairArgs) -> CommandResul
     let client = session.connect().await?;
     loop {
         let report = client.repair(args.blocks, args.copies).await;
-        let report = report.map_err(CommandError::cluster("ask", session.cluster_name()))?;
+        let report = report.map_err(CommandError::cluster("query", session.cluster_name()))?;
         session.output.record(&RepairRecord(report))?;
         if !args.watch {
             return Ok(ExitCode::Done);
@@ -87,7 +87,7 @@ impl fmt::Display for RepairRecord {
         writeln!(formatter, "at risk      {risks}")?;
         let estimate = match report.estimate_ms {
             Some(time) if report.todo_bytes > 0 => {
-                format!(", about {} to go", human_seconds(time as f64 / 1000.0))
+                format!(", about {} remaining", human_seconds(time as f64 / 1000.0))
             }
             Some(_) | None => String::new(),
         };
@@ -111,7 +111,7 @@ impl fmt::Display for RepairRecord {
         write!(formatter, "balance      {}", BalanceRecord(report.balance.clone()))?;
         if report.stuck > 0 {
             let files = counted(report.stuck, "file", "files");
-            write!(formatter, "\nstuck        {files} left by their writers, and not closed")?;
+            write!(formatter, "\nstuck        {files} abandoned by their writers and still open")?;
         }
         for node in &report.leaving {
             write!(formatter, "\nleaving      {}", NodeRecord(node.clone()))?;
@@ -121,10 +121,10 @@ impl fmt::Display for RepairRecord {
         }
         for file in &report.stuck_files {
             let why = if file.missing.is_empty() {
-                "not even what was synced of it is there; delete it, or bring a disk back"
+                "even its synced data is missing; restore a disk that has it, or delete the file"
                     .to_owned()
             } else {
-                format!("waits for {}", file.missing.join(", "))
+                format!("waiting for {}", file.missing.join(", "))
             };
             write!(formatter, "\n\nfile {}: {why}", file.path)?;
         }
@@ -182,7 +182,7 @@ pub(crate) fn reasons(
 ) -> fmt::Result {
     formatter.write_str(&block.why)?;
     if let Some(retry) = block.retry_ms {
-        write!(formatter, "; again in {}", human_seconds(retry as f64 / 1000.0))?;
+        write!(formatter, "; retry in {}", human_seconds(retry as f64 / 1000.0))?;
     }
     for node in block.nodes.iter().take(shown_max) {
         write!(formatter, "\n{indent}{}: {}", node.node, node.reason)?;
@@ -238,7 +238,7 @@ mod tests {
             let report = wire::RepairResponse { todo_bytes: 1, estimate_ms, ..Default::default() };
             RepairRecord(report.try_into().unwrap()).to_string()
         };
-        assert!(shown(90_000).contains(" to copy, about 90 s to go\n"), "{}", shown(90_000));
+        assert!(shown(90_000).contains(" to copy, about 90 s remaining\n"), "{}", shown(90_000));
         assert!(shown(0).contains(" to copy\n"), "{}", shown(0));
     }
 }

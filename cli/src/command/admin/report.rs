@@ -33,7 +33,7 @@ struct ReportRecord(ClusterStatus);
 pub(crate) async fn run(session: &mut Session, _args: ReportArgs) -> CommandResult {
     let client = session.connect().await?;
     let report = client.cluster_status().await;
-    let report = report.map_err(CommandError::cluster("ask", session.cluster_name()))?;
+    let report = report.map_err(CommandError::cluster("query", session.cluster_name()))?;
     session.output.record(&ReportRecord(report))?;
     Ok(ExitCode::Done)
 }
@@ -53,7 +53,7 @@ impl fmt::Display for ReportRecord {
         )?;
         writeln!(
             formatter,
-            "room         {} used, {} available of {}",
+            "space        {} used, {} available of {}",
             human_bytes(report.used),
             human_bytes(report.available),
             human_bytes(report.capacity)
@@ -66,7 +66,7 @@ impl fmt::Display for ReportRecord {
             grouped(report.missing)
         )?;
         let paused = if report.repair_paused {
-            ", PAUSED: too many datanodes are gone; see `doldam admin repair`"
+            ", PAUSED: too many datanodes are offline; see `doldam admin repair`"
         } else {
             ""
         };
@@ -109,7 +109,7 @@ fn datanodes(status: &ClusterStatus) -> String {
         "address",
         "rack",
         "state",
-        "silent",
+        "last contact",
         "used",
         "available",
         "use",
@@ -134,7 +134,7 @@ fn datanodes(status: &ClusterStatus) -> String {
             replaced.map_or_else(String::new, |it| format!(", replaced by {}", it.replaced_by));
         let failed = match node.failed_volumes.len() {
             0 => String::new(),
-            count => format!(" ({count} folders failed)"),
+            count => format!(" ({count} directories failed)"),
         };
         [
             node.node.id.to_string(),

@@ -47,7 +47,7 @@ pub(crate) async fn run(session: &mut Session, _args: ResumeRepairArgs) -> Comma
     let client = session.connect().await?;
     let resumed = client.resume_repair().await;
     let missing =
-        resumed.map_err(CommandError::cluster("resume repair of", session.cluster_name()))?;
+        resumed.map_err(CommandError::cluster("resume repair in", session.cluster_name()))?;
     session.output.record(&ResumedRecord { was_paused: !missing.is_empty(), missing })?;
     Ok(ExitCode::Done)
 }

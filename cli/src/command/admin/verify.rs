@@ -142,7 +142,7 @@ fn check_directory(
                     "stop the namenode, or verify a backup from `doldam admin backup`"
                 }
                 StartError::Identity { source: IdentityError::Missing, .. } => {
-                    "name a namenode's directory"
+                    "specify a namenode directory"
                 }
                 StartError::Identity { source: IdentityError::UnknownFormat { .. }, .. } => {
                     "use a newer release"

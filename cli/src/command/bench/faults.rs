@@ -116,7 +116,7 @@ impl fmt::Display for FaultsRecord {
 pub(crate) async fn run(session: &mut Session, args: FaultsArgs) -> CommandResult {
     let parent = args.tmp.clone().unwrap_or_else(std::env::temp_dir);
     let folder = tempfile::Builder::new().prefix("doldam-bench-").tempdir_in(&parent);
-    let folder = folder.map_err(CommandError::local("create a folder in", parent))?;
+    let folder = folder.map_err(CommandError::local("create a directory in", parent))?;
     let settings = format!("[namenode]\ndead_after = \"{}ms\"\n", args.dead_after.as_millis());
     session.progress.start("bench");
     let measured = measure_all(session, &args, folder.path(), &settings).await;

@@ -148,7 +148,7 @@ async fn read_through(path: &Path) -> Result<(), CommandError> {
 fn local_folder(args: &IoArgs) -> Result<tempfile::TempDir, CommandError> {
     let parent = args.tmp.clone().unwrap_or_else(std::env::temp_dir);
     let folder = tempfile::Builder::new().prefix("doldam-bench-").tempdir_in(&parent);
-    folder.map_err(CommandError::local("create a folder in", parent))
+    folder.map_err(CommandError::local("create a directory in", parent))
 }
 
 struct Bench<'a> {

@@ -113,18 +113,19 @@ impl FromStr for Mix {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut mix = BTreeMap::new();
         for part in text.split(',') {
-            let (name, share) =
-                part.split_once('=').ok_or(format!("{part:?} is not NAME=SHARE"))?;
+            let (name, share) = part
+                .split_once('=')
+                .ok_or(format!("invalid entry {part:?}: expected NAME=SHARE"))?;
             let operation = Operation::ALL.into_iter().find(|operation| operation.name() == name);
             let operation = operation
-                .ok_or(format!("{name:?} is no operation; there are stat, list, read, write"))?;
-            let share: u16 = share.parse().map_err(|_| format!("{share:?} is not a share"))?;
+                .ok_or(format!("unknown operation {name:?}: expected stat, list, read or write"))?;
+            let share: u16 = share.parse().map_err(|_| format!("invalid share: {share:?}"))?;
             if mix.insert(operation, u32::from(share)).is_some() {
-                return Err(format!("{name} stands there twice"));
+                return Err(format!("{name} is specified twice"));
             }
         }
         if mix.values().all(|share| *share == 0) {
-            return Err("there must be some of an operation".to_owned());
+            return Err("at least one share must be greater than 0".to_owned());
         }
         Ok(Self(mix))
     }
@@ -139,7 +140,7 @@ impl Mix {
                 None => return *operation,
             }
         }
-        unreachable!("less than all shares was drawn")
+        unreachable!("the random number is below the sum of the shares")
     }
 }
 
@@ -176,7 +177,7 @@ impl fmt::Display for LoadRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             formatter,
-            "{} operations a second for {} s, files of {}; latencies in ms, from when each was due:",
+            "{} operations per second for {} s, files of {}; latencies in ms, from each scheduled start:",
             whole_rate(f64::from(self.rate)),
             self.seconds,
             human_bytes(self.bytes)

@@ -84,7 +84,7 @@ impl fmt::Display for SmallRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             formatter,
-            "{} files of {}, {} at once, durability {}; latencies in ms:",
+            "{} files of {}, {} concurrently, durability {}; latencies in ms:",
             self.files,
             human_bytes(self.bytes),
             self.clients,
@@ -106,7 +106,7 @@ impl fmt::Display for SmallRecord {
 /// If any file cannot be stored or read.
 pub(crate) async fn run(session: &mut Session, args: SmallArgs) -> CommandResult {
     if args.size > SIZE_MAX {
-        let why = format!("--size {} is more than {}", args.size, human_bytes(SIZE_MAX));
+        let why = format!("--size {} exceeds the limit of {}", args.size, human_bytes(SIZE_MAX));
         return Err(CommandError::request(why, "measure large files with `doldam bench io`"));
     }
     let settings = session.settings.clone().with_write(&args.write);

@@ -37,7 +37,7 @@ impl Latencies {
     pub(super) fn add(&mut self, other: &Self) {
         // Fails only for values out of bounds, and both have the same.
         if let Err(error) = self.0.add(&other.0) {
-            tracing::debug!(%error, "latencies of one worker are left out");
+            tracing::debug!(%error, "the latencies of one worker are omitted");
         }
     }
 

@@ -152,5 +152,5 @@ async fn is_directory(
 }
 
 fn too_long(source: &FsPath, error: &doldam_client::PathError) -> CommandError {
-    CommandError::request(format!("cannot copy {source}: {error}"), "choose a shorter target")
+    CommandError::request(format!("cannot copy {source}: {error}"), "choose a shorter target path")
 }

@@ -22,9 +22,9 @@ const NAMES_MAX: usize = 5;
 /// What was tried, in a word.
 pub(super) fn step(step: ProbeStep) -> &'static str {
     match step {
-        ProbeStep::Resolve => "its name is not known here",
+        ProbeStep::Resolve => "its host name cannot be resolved",
         ProbeStep::Connect => "no connection",
-        ProbeStep::Handshake => "no good answer",
+        ProbeStep::Handshake => "invalid response",
     }
 }
 
@@ -37,14 +37,12 @@ pub(super) fn of_namenodes(probes: &[Probe], our_version: &str) -> Vec<Alarm> {
         let address = &probe.address;
         if let Some(ProbeFailure { step: failed, cause }) = &probe.failure {
             let next_step = match failed {
-                ProbeStep::Resolve => {
-                    "correct --namenode, or make the name known to this machine (DNS, /etc/hosts)"
-                }
+                ProbeStep::Resolve => "correct --namenode, or add the name to DNS or /etc/hosts",
                 ProbeStep::Connect => {
-                    "start it, or look for a wrong address in --namenode or a firewall on the way"
+                    "start it, or check the address in --namenode and any firewall in between"
                 }
                 ProbeStep::Handshake => {
-                    "see what listens there, and that it is a namenode of the same release"
+                    "check that the process at this address is a namenode of the same release"
                 }
             };
             let what = format!("namenode {}: {}: {cause}", tried(probe), step(*failed));
@@ -64,7 +62,7 @@ pub(super) fn of_namenodes(probes: &[Probe], our_version: &str) -> Vec<Alarm> {
 }
 
 const SET_CLOCKS: &str =
-    "let NTP set the clocks: times of files and logs are off, stored data does not depend on them";
+    "synchronize the clocks with NTP; this affects timestamps, but not stored data";
 const FINISH_UPGRADE: &str = "use one release everywhere when the upgrade is done";
 
 /// A namenode answers, and yet does not tell how the cluster is.
@@ -124,25 +122,30 @@ fn ways(nodes: &[(&DatanodeReport, &Probe)], found: &mut Vec<Alarm>) {
         let names = barred.map(|(probe, failure)| format!("{} ({})", tried(probe), failure.cause));
         let next_step = match failed {
             ProbeStep::Resolve => {
-                "make their names known to this machine, or have them announce others (--advertise)"
+                "add their names to DNS or /etc/hosts, or make them advertise other addresses (--advertise)"
             }
             ProbeStep::Connect => {
-                "open the way for clients, or have them announce an address that is reached from \
-                 here (--advertise)"
+                "open the firewall for clients, or make them advertise an address that is reachable from here \
+                 (--advertise)"
             }
             ProbeStep::Handshake => {
-                "see what listens at the addresses they announce, and the datanodes' logs"
+                "check which process listens at their advertised addresses, and the datanodes' logs"
             }
         };
         if let Some(names) = listed(names) {
-            let what = format!("the namenode hears them, we do not: {}: {names}", step(failed));
+            let what = format!(
+                "connected to the namenode but unreachable from this machine: {}: \
+                {names}",
+                step(failed)
+            );
             found.push(alarm(severity, what, next_step));
         }
     }
     let unheard = nodes.iter().filter(|(node, probe)| !is_live(node) && probe.is_reached());
     if let Some(names) = listed(unheard.map(|(node, _)| address(node).to_owned())) {
-        let what = format!("they answer us, and the namenode does not hear them: {names}");
-        let next_step = "look at the way from them to the namenode, and at their logs";
+        let what =
+            format!("reachable from this machine but not connected to the namenode: {names}");
+        let next_step = "check their network route to the namenode, and their logs";
         found.push(alarm(Severity::Warning, what, next_step));
     }
 }
@@ -178,15 +181,15 @@ fn speed(nodes: &[(&DatanodeReport, &Probe)], found: &mut Vec<Alarm>) {
         folders.map(move |it| (format!("{} {}", address(node), it.path), it.sync_us))
     });
     if let Some(names) = named(syncs.collect(), SYNC_US_FLOOR) {
-        let what = format!("far slower than the others to put a block on its disk: {names}");
-        let next_step = "check the disk (`smartctl`); `doldam admin decommission` empties the node";
+        let what = format!("much slower than the others to write a block to disk: {names}");
+        let next_step = "check the disk (`smartctl`); `doldam admin decommission` moves the replicas off the datanode";
         found.push(alarm(Severity::Warning, what, next_step));
     }
     let answers =
         nodes.iter().map(|(node, probe)| (address(node).to_owned(), probe.answer_us.unwrap_or(0)));
     if let Some(names) = named(answers.collect(), ANSWER_US_FLOOR) {
-        let what = format!("far slower than the others to answer: {names}");
-        let next_step = "look at the network and the load of that machine; reads go elsewhere";
+        let what = format!("much slower than the others to respond: {names}");
+        let next_step = "check the network and the load of that machine; reads use other replicas";
         found.push(alarm(Severity::Notice, what, next_step));
     }
 }
@@ -202,9 +205,8 @@ fn room(report: &ClusterReport, found: &mut Vec<Alarm>) {
         serving.partition(|node| is_short(node.available, node.capacity));
     let full = full.iter().map(|node| left(address(node), node.available));
     if let Some(names) = listed(full).filter(|_| !others.is_empty()) {
-        let what = format!("nearly full, while other datanodes have room: {names}");
-        let next_step = "see what else is on their disks; `doldam admin balance` moves blocks to \
-                         emptier datanodes";
+        let what = format!("nearly full, while other datanodes have free space: {names}");
+        let next_step = "check what else uses their disks; `doldam admin balance` moves blocks to emptier datanodes";
         found.push(alarm(Severity::Warning, what, next_step));
     }
     let folders = others.iter().flat_map(|node| {
@@ -212,8 +214,10 @@ fn room(report: &ClusterReport, found: &mut Vec<Alarm>) {
         full.map(move |it| left(&format!("{} {}", address(node), it.path), it.available))
     });
     if let Some(names) = listed(folders) {
-        let what = format!("nearly full, while their datanodes have other folders: {names}");
-        let next_step = "see what else is on these disks; new blocks go to the other folders";
+        let what =
+            format!("nearly full, while their datanodes have other data directories: {names}");
+        let next_step =
+            "check what else uses these disks; new blocks go to the other data directories";
         found.push(alarm(Severity::Notice, what, next_step));
     }
 }

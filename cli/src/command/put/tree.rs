@@ -135,7 +135,7 @@ impl Tree {
         below(&self.target, &self.placement, name.as_deref()).map_err(|error| {
             CommandError::request(
                 format!("cannot store {}: {error}", source.display()),
-                "rename it, or name the target in full",
+                "rename it, or specify the full target path",
             )
         })
     }
@@ -207,7 +207,7 @@ fn relative_to(root: &FsPath, entry: &LocalEntry) -> Result<FsPath, CommandError
     FsPath::parse(&format!("{root}/{}", entry.relative)).map_err(|error| {
         CommandError::request(
             format!("cannot store {}: {error}", entry.path.display()),
-            "rename it, or store it on its own under another name",
+            "rename it, or upload it separately under another name",
         )
     })
 }
@@ -236,7 +236,7 @@ pub(super) fn source_name(source: &Path) -> Result<Option<String>, CommandError>
     named.into_string().map(Some).map_err(|_| {
         CommandError::request(
             format!("{}: the name is not UTF-8", source.display()),
-            "name the target in full; names in the cluster are UTF-8",
+            "specify the full target path; names in the cluster must be UTF-8",
         )
     })
 }

@@ -94,7 +94,7 @@ impl Pattern {
                 format!(
                     "invalid pattern {text:?}: `..` matches nothing inside the synchronised directory"
                 ),
-                "give a name, or a path relative to that directory, such as build/cache",
+                "specify a name, or a path relative to that directory, such as build/cache",
             ));
         }
         let mut steps = glob::parse(text)?;
@@ -102,8 +102,8 @@ impl Pattern {
         steps.retain(|step| !matches!(step, Step::Name(name) if name == "."));
         if steps.is_empty() {
             return Err(CommandError::request(
-                format!("{text:?} is no pattern: there is no name in it"),
-                "give a name or a path, such as '*.tmp' or build/cache",
+                format!("invalid pattern {text:?}: it contains no name"),
+                "specify a name or a path, such as '*.tmp' or build/cache",
             ));
         }
         Ok(Self { steps, is_path: text.trim_end_matches('/').contains('/') })

@@ -108,8 +108,8 @@ impl LocalSide {
         if self.open.iter().any(|above| above.identity == open.identity) {
             let folder = below(&self.root, &open.relative);
             return Err(CommandError::request(
-                format!("{} is a link to a directory above it", folder.display()),
-                "leave the link out of the tree, or --exclude it",
+                format!("{} is a link to one of its parent directories", folder.display()),
+                "remove the link, or --exclude it",
             ));
         }
         self.open.push(open);
@@ -157,7 +157,7 @@ fn read_folder(
         let Some(name) = name.to_str() else {
             return Err(CommandError::request(
                 format!("{}: the name is not UTF-8", path.display()),
-                "rename it; names in the cluster are UTF-8",
+                "rename it; names in the cluster must be UTF-8",
             ));
         };
         let found = match links {
@@ -169,7 +169,7 @@ fn read_folder(
         if entry.kind == Kind::Other && links == Links::Follow {
             return Err(CommandError::request(
                 format!("{} is neither a file nor a directory", path.display()),
-                "--exclude it",
+                "skip it with --exclude",
             ));
         }
         Ok(entry)
@@ -246,7 +246,10 @@ mod tests {
         assert_eq!(seen(root, Links::Show, "").await, shown);
         let followed = seen(root, Links::Follow, "").await;
         assert_eq!(followed[2], "a/up=Directory");
-        assert!(followed[3].contains("a/up is a link to a directory above it"), "{followed:?}");
+        assert!(
+            followed[3].contains("a/up is a link to one of its parent directories"),
+            "{followed:?}"
+        );
         assert_eq!(followed[4..], shown[3..]);
         assert_eq!(seen(root, Links::Show, "a").await, ["a=Directory", "a.txt=File", "b=File"]);
     }

@@ -229,7 +229,8 @@ impl Plan {
                 Some(Ok(Change::Deleted(directory)))
             }
             Ok(false) => {
-                let next_step = "move away what is left in it, such as what --exclude names";
+                let next_step =
+                    "move its remaining entries elsewhere, such as those that --exclude matches";
                 successor.map(|source| Err(other_kind(&source, &directory, next_step)))
             }
             Err(error) => Some(Err(error)),
@@ -250,7 +251,7 @@ impl Plan {
         let next = if self.delete {
             self.delete(target).await
         } else {
-            Some(Err(other_kind(&source, &target, "add --delete to have it replaced")))
+            Some(Err(other_kind(&source, &target, "add --delete to replace it")))
         };
         if matches!(next, Some(Ok(_))) {
             self.waiting.push(Place::Source(source));

@@ -60,12 +60,14 @@ impl Followed {
             Seen::Nothing => false,
             Seen::More => true,
             Seen::Anew => {
-                session.messages.note(&format!("{}: another file, or cut", self.path));
+                session.messages.note(&format!("{}: file replaced or truncated", self.path));
                 true
             }
             Seen::Gone => {
                 let path = &self.path;
-                session.messages.warn(&format!("{path} is gone; waiting until it is back"));
+                session
+                    .messages
+                    .warn(&format!("{path} no longer exists; waiting for it to reappear"));
                 false
             }
         }
@@ -75,7 +77,7 @@ impl Followed {
     fn fail(&mut self, session: &Session, error: ClientError) {
         if !std::mem::replace(&mut self.has_failed, true) {
             let error = CommandError::cluster("read", &self.path)(error);
-            session.messages.warn(&format!("{}; still trying", error.one_line()));
+            session.messages.warn(&format!("{}; retrying", error.one_line()));
         }
     }
 }
@@ -100,7 +102,7 @@ pub(super) async fn follow(
         let statuses = match look_at_all(client, &paths).await {
             Err(error) if error.kind() == ErrorKind::Unavailable => {
                 if !std::mem::replace(&mut has_said, true) {
-                    session.messages.warn(&format!("{error}; still trying"));
+                    session.messages.warn(&format!("{error}; retrying"));
                 }
                 continue;
             }

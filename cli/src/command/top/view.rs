@@ -191,7 +191,7 @@ impl TopRecord {
         lines.push(format!("repair     {repair}"));
         if self.repair_todo_bytes > 0 {
             let estimate = self.repair_estimate_ms.map_or_else(String::new, |time| {
-                format!(", about {} to go", human_seconds(time as f64 / 1000.0))
+                format!(", about {} remaining", human_seconds(time as f64 / 1000.0))
             });
             let todo = human_bytes(self.repair_todo_bytes);
             let rate = human_rate(self.repair_minute_bytes, MINUTE);
@@ -314,7 +314,7 @@ pub(super) fn frame(
 ) -> String {
     let mut lines = Vec::new();
     match trouble {
-        Some(trouble) => lines.push((Style::Alarm, format!("{trouble}; trying again"))),
+        Some(trouble) => lines.push((Style::Alarm, format!("{trouble}; retrying"))),
         None => lines.push((Style::Plain, "doldam top, q quits".to_owned())),
     }
     if let Some(look) = look {

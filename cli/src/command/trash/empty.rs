@@ -40,7 +40,7 @@ struct EmptiedRecord {
 
 impl fmt::Display for EmptiedRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let folders = counted(self.folders, "folder", "folders");
+        let folders = counted(self.folders, "trash directory", "trash directories");
         write!(formatter, "deleted {folders} of {}", self.path)
     }
 }

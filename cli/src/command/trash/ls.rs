@@ -76,7 +76,7 @@ async fn bytes_below(client: &Client, entry: &DeletedFile) -> Result<u64, Comman
         return Ok(entry.status.length);
     }
     let path = entry.path.clone();
-    let found = client.try_stat(&path).await.map_err(CommandError::cluster("look at", &path))?;
+    let found = client.try_stat(&path).await.map_err(CommandError::cluster("inspect", &path))?;
     // Without a status it has just expired.
     found.map_or(Ok(0), |status| Ok(usage_of(&RemoteEntry { path, status })?.bytes))
 }

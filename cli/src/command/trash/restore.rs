@@ -139,7 +139,7 @@ async fn restore(
 fn not_there(path: &FsPath) -> CommandError {
     CommandError::request(
         format!("{path} is not in your trash"),
-        "see what is there with `doldam trash ls`",
+        "list the trash with `doldam trash ls`",
     )
 }
 
@@ -161,7 +161,7 @@ async fn newest_matches(
         if newest.len() > MATCHES_MAX {
             return Err(CommandError::request(
                 format!("{pattern} matches more than {MATCHES_MAX} paths in your trash"),
-                "restore them in parts, with narrower patterns",
+                "restore them in several steps, with narrower patterns",
             ));
         }
     }
@@ -186,7 +186,7 @@ async fn newest(client: &Client, path: &FsPath) -> Result<Option<FsPath>, Comman
         }
         let Ok(place) = FsPath::parse(&format!("{}{below}", entry.path)) else { continue };
         let found = client.try_stat(&place).await;
-        if found.map_err(CommandError::cluster("look for", &place))?.is_some() {
+        if found.map_err(CommandError::cluster("search for", &place))?.is_some() {
             newest = Some((entry.deleted_ms, place));
         }
     }

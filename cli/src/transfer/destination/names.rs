@@ -86,8 +86,8 @@ impl Names {
             } else if self.replaces {
                 let (max, target) = (self.max, self.target.display());
                 return Err(CommandError::request(
-                    format!("cannot {action} {shown}: {max} others go to {target} already"),
-                    "take one directory after the other: one file could replace another unseen",
+                    format!("cannot {action} {shown}: {max} other sources already go to {target}"),
+                    "process one directory at a time; otherwise one file could replace another without notice",
                 ));
             }
             return Ok(true);
@@ -101,8 +101,11 @@ impl Names {
         }
         let (first, target) = (first.display(), self.target.join(&name));
         Err(CommandError::request(
-            format!("cannot {action} {shown} to {}: {first} goes there already", target.display()),
-            "give it a command of its own: with another name, or with -f to replace the other",
+            format!(
+                "cannot {action} {shown} to {}: {first} has the same destination",
+                target.display()
+            ),
+            "run a separate command for it, with another name, or with -f to replace the other file",
         ))
     }
 }

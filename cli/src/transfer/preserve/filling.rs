@@ -113,7 +113,7 @@ pub(crate) async fn finish_beside<T>(
                 tally.add_failure(error.exit_code());
                 messages.one_of_many(&error, tally.failed());
                 if has_ended.get() && error.is_cluster_away() {
-                    messages.warn("gave up: other directories may lack permissions and times, too");
+                    messages.warn("aborted: the permissions and times of other directories may not be set either");
                     break;
                 }
             }

@@ -103,7 +103,7 @@ impl<'a> Cluster<'a> {
             command
         };
         let held: io::Result<(Vec<_>, Vec<_>)> = (0..=datanodes).map(|_| hold_port()).collect();
-        let (ports, mut addresses) = held.map_err(CommandError::local("listen at", "127.0.0.1"))?;
+        let (ports, mut addresses) = held.map_err(CommandError::local("listen on", "127.0.0.1"))?;
         let address = addresses.remove(0);
         let mut namenode = command("namenode", "namenode");
         namenode.args(["--listen", &address]);
@@ -141,7 +141,7 @@ impl<'a> Cluster<'a> {
     /// Bytes of the copies that wait or run.
     pub(super) async fn to_be_copied(&self) -> Result<u64, CommandError> {
         let repair = self.client().await?.repair(0, 0).await;
-        Ok(repair.map_err(CommandError::cluster("ask", &self.address))?.todo_bytes)
+        Ok(repair.map_err(CommandError::cluster("query", &self.address))?.todo_bytes)
     }
 
     /// Does `fault` to a datanode.
@@ -183,7 +183,7 @@ impl<'a> Cluster<'a> {
     /// Waits until no block lacks a replica.
     pub(super) async fn wait_until_whole(&self) -> Result<(), CommandError> {
         let whole = |report: &ClusterReport| report.under_replicated + report.missing == 0;
-        self.until("every block has its replicas", whole).await.map(drop)
+        self.until("every block is fully replicated", whole).await.map(drop)
     }
 
     /// Waits until nothing is copied, and nothing waits to be.
@@ -192,7 +192,7 @@ impl<'a> Cluster<'a> {
             let lacking = report.under_replicated + report.missing;
             lacking + report.repairs_running + report.repairs_waiting == 0
         };
-        self.until("nothing is repaired", idle).await.map(drop)
+        self.until("no repair is running", idle).await.map(drop)
     }
 
     /// Waits until a report of the namenode says so; returns when that was.
@@ -210,7 +210,7 @@ impl<'a> Cluster<'a> {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         Err(CommandError::Unmet {
-            what: format!("not within {TRUE_WITHIN:?}: {what}"),
+            what: format!("timed out after {TRUE_WITHIN:?} waiting until {what}"),
             next_step: format!("see the logs in {}", self.folder.display()),
         })
     }

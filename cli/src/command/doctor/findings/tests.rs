@@ -72,10 +72,11 @@ fn a_datanode_that_is_reached_from_one_side_only_is_named() {
         found
     };
     let barred = told(NodeState::Live, &failed("dn1:8030", ProbeStep::Resolve));
-    let what = "the namenode hears them, we do not: its name is not known here: dn1:8030 (so)";
+    let what = "connected to the namenode but unreachable from this machine: its host name cannot be resolved: \
+                dn1:8030 (so)";
     assert_eq!((severities(&barred), barred[0].what.as_str()), (vec![Severity::Danger], what));
     let unheard = told(NodeState::Dead, &reached("dn1:8030"));
-    let what = "they answer us, and the namenode does not hear them: dn1:8030";
+    let what = "reachable from this machine but not connected to the namenode: dn1:8030";
     assert_eq!((severities(&unheard), unheard[0].what.as_str()), (vec![Severity::Warning], what));
     assert_eq!(told(NodeState::Live, &reached("dn1:8030")), []);
     assert_eq!(told(NodeState::Dead, &failed("dn1:8030", ProbeStep::Connect)), []);
@@ -104,7 +105,7 @@ fn one_slow_disk_among_many_is_named() {
     let (probe, mut found) = (Probe::default(), Vec::new());
     let probed: Vec<_> = nodes.iter().map(|node| (node, &probe)).collect();
     speed(&probed, &mut found);
-    let what = "far slower than the others to put a block on its disk: dn1:8030 /disk2 (900 ms)";
+    let what = "much slower than the others to write a block to disk: dn1:8030 /disk2 (900 ms)";
     let said: Vec<&str> = found.iter().map(|finding| finding.what.as_str()).collect();
     assert_eq!(said, [what]);
 }
