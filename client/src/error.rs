@@ -223,9 +223,10 @@ impl ClientError {
             Self::DigestMismatch { path, .. } => {
                 Some(format!("keep the original, run `doldam fsck {path}`, and report a bug"))
             }
-            Self::SourceChanged { .. } => {
-                Some("try again when no program is modifying it, or stream it unchecked: `doldam put - PATH < FILE`".to_owned())
-            }
+            Self::SourceChanged { .. } => Some(
+                "try again when no program is modifying it, or stream it unchecked: `doldam put - PATH < FILE`"
+                    .to_owned(),
+            ),
             Self::LocalExists { .. } => Some("choose another name, or allow overwriting".to_owned()),
             Self::Local { action, source, .. } => Some(local_next_step(action, source.kind()).to_owned()),
             Self::Earlier(cause) => cause.next_step(),

@@ -186,7 +186,7 @@ pub async fn run_with(
     let who = CallerContext { callers, audit };
     let context = Arc::new(Context::new(driver, cluster_state, metrics, seams, config, who, tasks));
     serve(&context, listener, tasks);
-    info!(address = local_addr, %cluster, "the namenode serves requests");
+    info!(address = local_addr, %cluster, "the namenode is ready");
     Ok(NamenodeHandle {
         local_addr,
         http_addr,

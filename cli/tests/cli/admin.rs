@@ -145,7 +145,12 @@ fn what_cannot_be_done_with_a_datanode_says_what_to_do_and_the_rest_is_done() {
     let cluster = Cluster::start();
     cluster.store("/file", "content");
     let refused = cluster.run(&["admin", "decommission", "1"]).expect(2);
-    refused.says(&["datanode 1 (", "3 replicas", "2 datanodes are in service", "add --force"]);
+    refused.says(&[
+        "datanode 1 (",
+        "3 replicas",
+        "2 other datanodes are in service",
+        "add --force",
+    ]);
     let unknown = cluster.run(&["admin", "recommission", "nowhere", "2"]).expect(4);
     assert!(unknown.text().contains("in service"), "{}", unknown.text());
     unknown.says(&["cannot recommission nowhere", "no datanode", "3 (127.0.0.1:", "admin report"]);

@@ -82,6 +82,6 @@ fn each_line_of_a_log_for_collectors_is_an_object() {
         assert_eq!(process.wait().unwrap().code(), Some(0), "{log}");
         let read = |line| serde_json::from_str(line).unwrap_or_else(|_| panic!("{line}"));
         let lines: Vec<serde_json::Value> = log.lines().map(read).collect();
-        assert!(lines.iter().any(|line| line["message"] == "the namenode serves"), "{log}");
+        assert!(lines.iter().any(|line| line["message"] == "the namenode is ready"), "{log}");
     }
 }

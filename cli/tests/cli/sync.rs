@@ -166,7 +166,7 @@ fn what_is_left_out_is_neither_copied_nor_deleted() {
     );
     assert!(dry.text().contains("delete  dir2\n") && !dry.text().contains("delete  dir\n"));
     let copied = cluster.run(&exclude).ok();
-    assert!(copied.text().ends_with("; 0 up to date, 4 would be deleted\n"), "{}", copied.text());
+    assert!(copied.text().ends_with("; 0 up to date, 4 deleted\n"), "{}", copied.text());
     let listed = cluster.run(&["ls", "-R", "/t"]).ok();
     let expected = "/t/a.txt\n/t/dir/\n/t/dir/kept.tmp\n/t/kept.tmp\n/t/sub/\n/t/sub/b.txt\n";
     assert_eq!(listed.text(), expected);
@@ -242,7 +242,7 @@ fn nothing_outside_of_the_target_is_changed_through_a_link() {
     let refused = cluster.run(&["sync", ":/t", "t"]).expect(2);
     refused.says(&["link is a directory in the source and a link", "file is a file in the source"]);
     let refused = cluster.run(&["sync", "--exclude", "*", "--include", "new", ":/t", "t"]);
-    refused.expect(2).says(&["t/link is a link in the way to t/link/new"]);
+    refused.expect(2).says(&["t/link is a link, and links in the target are not followed"]);
     cluster.run(&["sync", "--delete", ":/t", "t"]).ok();
     let names: Vec<String> = tree(&home.path("t")).into_iter().map(|(name, _)| name).collect();
     assert_eq!(names, ["file", "link/", "link/new"]);

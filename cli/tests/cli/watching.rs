@@ -24,10 +24,10 @@ fn each_block_is_explained_with_its_replicas_and_what_it_is_verified_against() {
         assert!(block["waiting"].is_null(), "{block}");
     }
     let one = cluster.run(&["explain", "--block", "2", "/file"]).ok();
-    assert!(one.text().contains("in 3 blocks of up to 64.0 KiB, 3 replicas wanted"));
+    assert!(one.text().contains("in 3 blocks of up to 64.0 KiB, 3 replicas required"));
     assert!(one.text().contains("block 2: healthy, 3 of 3 live, 18.5 KiB"), "{}", one.text());
     assert!(!one.text().contains("block 1:"), "{}", one.text());
-    assert!(one.text().contains("stands     all on rack /"), "{}", one.text());
+    assert!(one.text().contains("spread     all on rack /"), "{}", one.text());
     cluster.run(&["explain", "--block", "3", "/file"]).expect(2).says(&["3 blocks", "from 0"]);
     cluster.run(&["explain", "/nothing"]).expect(2).says(&["/nothing", "no such file"]);
     cluster.run(&["explain", "/"]).expect(2).says(&["directory"]);
@@ -45,7 +45,7 @@ fn a_block_that_waits_says_what_for_and_long_files_are_cut() {
     });
     assert!(text.text().contains("block 9: under-replicated, 2 of 3 live"), "{}", text.text());
     assert!(text.text().contains(": already has the block\n"), "{}", text.text());
-    assert!(text.text().contains("and 2 more blocks: --all shows"), "{}", text.text());
+    assert!(text.text().contains("and 2 more blocks: use --all"), "{}", text.text());
     assert_eq!(cluster.run(&["--json", "explain", "--all", "/file"]).ok().json().len(), 12);
 }
 

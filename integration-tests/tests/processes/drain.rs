@@ -132,7 +132,7 @@ async fn a_drain_that_cannot_be_is_refused_and_one_that_is_taken_back_leaves_no_
     let refused = cluster.doldam(&["admin", "decommission", &address]);
     assert_eq!(refused.status.code(), Some(2));
     let errors = String::from_utf8(refused.stderr).unwrap();
-    for part in [&address[..], "3 replicas", "2 datanodes are in service", "--force"] {
+    for part in [&address[..], "3 replicas", "2 other datanodes are in service", "--force"] {
         assert!(errors.contains(part), "no {part} in {errors}");
     }
     admin(&cluster, &["decommission", "--force", &address]);
