@@ -154,6 +154,6 @@ mod tests {
             ..Default::default()
         };
         let text = scrubbed(&position, 3 * 3_600_000);
-        assert_eq!(text, "3 times, under way: 500 bytes, all within 2 h");
+        assert_eq!(text, "3 passes, in progress: 500 bytes, all within 2 h");
     }
 }

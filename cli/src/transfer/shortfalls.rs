@@ -88,7 +88,7 @@ mod tests {
             shortfalls.add(Worst { path: path.to_owned(), reached, wanted: 3, files: 1 });
         }
         let warning = shortfalls.warning().unwrap();
-        let start = "/b and 2 more files: stored with fewer replicas than wanted (1 of 3)";
+        let start = "/b and 2 more files: stored with fewer replicas than requested (1 of 3)";
         assert!(warning.starts_with(start), "{warning}");
     }
 }

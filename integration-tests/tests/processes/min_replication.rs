@@ -33,7 +33,7 @@ async fn every_writing_command_reports_its_replicas_and_obeys_the_option() {
     ] {
         expect(&cluster, &format!("--min-replication 3 {line}"), 3, "minimum replication is 3");
         expect(&cluster, unchanged, 1, "");
-        expect(&cluster, &line, 0, "fewer replicas than wanted (2 of 3)");
+        expect(&cluster, &line, 0, "fewer replicas than requested (2 of 3)");
     }
     let append = format!("append {dir}/file /file");
     expect(&cluster, &format!("--min-replication 3 {append}"), 3, "minimum replication is 3");

@@ -59,7 +59,7 @@ mod tests {
     fn nothing_to_give_up_is_told_from_something() {
         let text = |replicas| DiscardedRecord { replicas }.to_string();
         assert_eq!(text(0), "no unknown replicas were found");
-        assert!(text(1).starts_with("1 unknown replica given up"));
-        assert!(text(2000).starts_with("2,000 unknown replicas given up"));
+        assert!(text(1).starts_with("1 unknown replica discarded"));
+        assert!(text(2000).starts_with("2,000 unknown replicas discarded"));
     }
 }

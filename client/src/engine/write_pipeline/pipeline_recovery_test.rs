@@ -324,7 +324,7 @@ fn bytes_that_nobody_has_any_more_end_the_write_and_it_says_so() {
     let found = after(&mut pipeline, [WriteEvent::Gone { index: 0, kept_from: 40 }]);
     let [WriteAction::Fail { index: 0, tried }] = &found[..] else { panic!("{found:?}") };
     assert_eq!(tried[0], failure(1));
-    assert!(tried[1].cause.contains("first 40 bytes"), "{tried:?}");
+    assert!(tried[1].cause.contains("first 40 acknowledged bytes"), "{tried:?}");
 }
 
 /// A file of a block and 100 bytes that is written on.

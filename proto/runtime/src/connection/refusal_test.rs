@@ -23,7 +23,7 @@ async fn a_peer_that_is_not_ours_is_refused_by_either_side_and_both_know_why() {
     newer[4] += 1;
     let mut reserved = handshake::encode(OURS);
     reserved[7] = 1;
-    let version = format!("version {} where {STREAM_VERSION}", STREAM_VERSION + 1);
+    let version = format!("version {}, expected {STREAM_VERSION}", STREAM_VERSION + 1);
     let cluster = format!("cluster {THEIRS}, not {OURS}");
     for (greeting, why) in [
         (handshake::encode(THEIRS).to_vec(), cluster.as_str()),

@@ -135,9 +135,9 @@ fn said_of_room(available: &[&[u64]]) -> Vec<(Severity, String)> {
 #[test]
 fn a_full_datanode_or_folder_is_named_while_others_have_room() {
     assert_eq!(said_of_room(&[&[50, 10], &[10]]), []);
-    let what = "nearly full, while other datanodes have room: dn1:8030 (9.0 GiB left)";
+    let what = "nearly full, while other datanodes have free space: dn1:8030 (9.0 GiB left)";
     assert_eq!(said_of_room(&[&[9], &[50]]), [(Severity::Warning, what.to_owned())]);
-    let what = "nearly full, while their datanodes have other folders: dn2:8030 /disk2 (0 B left)";
+    let what = "nearly full, while their datanodes have other data directories: dn2:8030 /disk2 (0 B left)";
     assert_eq!(said_of_room(&[&[50], &[50, 0]]), [(Severity::Notice, what.to_owned())]);
     assert_eq!(said_of_room(&[&[9, 0], &[1]]), [], "nobody has room");
 }

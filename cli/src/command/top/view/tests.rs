@@ -148,7 +148,7 @@ fn a_frame_fits_its_terminal() {
 fn trouble_is_told_above_what_was_seen_last() {
     let look = look(&[node(1, NodeState::Suspect)]);
     let shown = frame(Some(&look), Some("cannot ask"), (24, 80), true);
-    assert!(shown.starts_with("\x1b[H\x1b[31mcannot ask; trying again\x1b[0m"), "{shown}");
+    assert!(shown.starts_with("\x1b[H\x1b[31mcannot ask; retrying\x1b[0m"), "{shown}");
     assert!(shown.contains("suspect"), "{shown}");
     assert!(frame(None, Some("cannot ask"), (1, 6), false).contains("cannot\x1b[K"));
 }
