@@ -126,7 +126,7 @@ pub(crate) async fn run(session: &mut Session, args: GetmergeArgs) -> CommandRes
     session.progress.finish();
     if session.output.is_json() || !session.global.quiet {
         let target = args.target.display().to_string();
-        session.output.record(&MergedRecord { target, files, bytes })?;
+        session.output.line(&MergedRecord { target, files, bytes })?;
     }
     Ok(ExitCode::Done)
 }
@@ -139,7 +139,7 @@ fn resolve(target: &Path) -> Result<PathBuf, CommandError> {
         }
         Ok(_) => Err(CommandError::request(
             format!("cannot write to {}: it is not a regular file", target.display()),
-            "name a file, or `-` for standard output, which can go anywhere",
+            "specify a regular file, or `-` for standard output",
         )),
         // What is wrong with the path shows when it is written to.
         Err(_) => Ok(target.to_owned()),

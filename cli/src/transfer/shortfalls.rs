@@ -70,7 +70,7 @@ impl Shortfalls {
         let reached =
             reached.map_or_else(String::new, |reached| format!(" ({reached} of {wanted})"));
         Some(format!(
-            "{path}{others}: stored with fewer replicas than wanted{reached}, because too few datanodes were \
+            "{path}{others}: stored with fewer replicas than requested{reached}, because too few datanodes were \
              available; the cluster re-replicates when it can, and --min-replication makes such a write fail"
         ))
     }
@@ -88,7 +88,7 @@ mod tests {
             shortfalls.add(Worst { path: path.to_owned(), reached, wanted: 3, files: 1 });
         }
         let warning = shortfalls.warning().unwrap();
-        let start = "/b and 2 more files: stored with fewer replicas than wanted (1 of 3)";
+        let start = "/b and 2 more files: stored with fewer replicas than requested (1 of 3)";
         assert!(warning.starts_with(start), "{warning}");
     }
 }

@@ -107,7 +107,7 @@ fn a_load_calls_what_its_mix_says_and_counts_every_call() {
     cluster
         .run(&["bench", "load", "--mix", "fly=1"])
         .expect(2)
-        .says(&["there are stat, list, read, write"]);
+        .says(&["expected stat, list, read or write"]);
 }
 
 #[test]
@@ -145,7 +145,12 @@ fn what_cannot_be_done_with_a_datanode_says_what_to_do_and_the_rest_is_done() {
     let cluster = Cluster::start();
     cluster.store("/file", "content");
     let refused = cluster.run(&["admin", "decommission", "1"]).expect(2);
-    refused.says(&["datanode 1 (", "3 replicas", "2 datanodes are in service", "add --force"]);
+    refused.says(&[
+        "datanode 1 (",
+        "3 replicas",
+        "2 other datanodes are in service",
+        "add --force",
+    ]);
     let unknown = cluster.run(&["admin", "recommission", "nowhere", "2"]).expect(4);
     assert!(unknown.text().contains("in service"), "{}", unknown.text());
     unknown.says(&["cannot recommission nowhere", "no datanode", "3 (127.0.0.1:", "admin report"]);
@@ -187,7 +192,7 @@ fn repair_is_shown_with_what_waits_and_why() {
     assert_eq!(waiting["blocks"][0]["path"], "/file");
     assert_eq!(waiting["at_risk"][0], serde_json::json!({ "live": 2, "blocks": 1 }));
     let text = cluster.run(&["admin", "repair"]).ok();
-    let told = "of /file: 2 of 3 live: no datanode can take another replica; again in ";
+    let told = "of /file: 2 of 3 live: no datanode can accept another replica; retry in ";
     assert!(text.text().contains(told), "{}", text.text());
     assert!(text.text().contains("at risk      1 block with 2 live"), "{}", text.text());
 }

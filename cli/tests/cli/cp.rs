@@ -94,7 +94,7 @@ fn nothing_is_replaced_unasked() {
         cluster.store(path, path);
     }
     let refused = cluster.run(&["cp", "-f", "/d/*", "/b"]).expect(2);
-    refused.says(&["/d/sub: it is a directory", "/b is a file, and a directory is needed"]);
+    refused.says(&["/d/sub: it is a directory", "/b is a file, but a directory is required"]);
     assert_eq!(cluster.content("/b"), b"a");
     cluster.run(&["mkdir", "/new"]).ok();
     cluster.run(&["cp", "/a", "/none", "/new/"]).expect(4).says(&["/none"]);
@@ -102,7 +102,7 @@ fn nothing_is_replaced_unasked() {
     cluster.store("/e/a", "other");
     for sources in [&["/a", "/e/a"][..], &["/a", "/e/*"]] {
         let refused = cluster.run(&[&["cp", "-f"], sources, &["/new/"]].concat()).expect(4);
-        refused.says(&["cannot copy /e/a to /new/a: /a goes there already"]);
+        refused.says(&["cannot copy /e/a to /new/a: /a has the same destination"]);
         assert_eq!(cluster.content("/new/a"), b"a");
     }
 }
@@ -120,4 +120,17 @@ fn an_interrupted_copy_of_a_tree_leaves_no_file_and_keeps_no_path() {
     assert!(said.contains("interrupted: 0 of 1 file done"), "{said}");
     assert_eq!(stalled.run(&["ls", "-R", "/copy"]).ok().text(), "");
     assert_eq!(stalled.names(), before + 1);
+}
+
+#[test]
+fn a_copy_has_the_configured_durability_or_else_that_of_its_source() {
+    let cluster = Cluster::start();
+    cluster.run_with(&["put", "--durability", "memory", "-", "/a"], b"a").ok();
+    cluster.home().write("durable.toml", "[client]\ndurability = 'all'\n");
+    cluster.run(&["cp", "/a", "/plain"]).ok();
+    cluster.run(&["--config", "durable.toml", "cp", "/a", "/configured"]).ok();
+    cluster.run(&["--config", "durable.toml", "cp", "--durability", "one", "/a", "/typed"]).ok();
+    for (path, durability) in [("/plain", "memory"), ("/configured", "all"), ("/typed", "one")] {
+        assert_eq!(cluster.run(&["--json", "stat", path]).ok().json()[0]["durability"], durability);
+    }
 }

@@ -88,7 +88,7 @@ fn an_interrupted_put_of_a_tree_says_how_to_go_on_and_does() {
     cluster.let_through();
     let said = read_all(first.stderr.take().unwrap());
     assert!(said.contains("of 3 files done") || said.contains("of 2 files done"), "{said}");
-    assert!(said.contains("with --resume sends only what is missing"), "{said}");
+    assert!(said.contains("with --resume to upload the rest"), "{said}");
 
     let second = cluster.run(&put).ok();
     assert!(second.text().starts_with("stored 3 files, "), "{}", second.text());
@@ -168,7 +168,7 @@ fn a_tree_that_is_there_in_part_is_completed() {
     cluster.run(&["get", "--resume", "-f", "/t", "back"]).ok();
     assert!(tree(&home.path("t")) == tree(&home.path("back")));
     let refused = cluster.run_with(&["put", "--resume", "-", "/x"], b"x").expect(2);
-    refused.says(&["cannot be read again"]);
+    refused.says(&["cannot be read twice"]);
 }
 
 #[test]
@@ -194,4 +194,24 @@ fn a_directory_is_never_taken_for_a_part_of_a_file() {
     assert_eq!(tree(&home.path("back")), tree(&home.path("t")));
     cluster.run(&["put", "t/*", "/matched"]).ok();
     assert_eq!(cluster.content("/matched/b"), b"1");
+}
+
+#[test]
+fn an_identical_target_is_replaced_if_its_durability_differs() {
+    let cluster = cluster();
+    cluster.home().write("a", "content");
+    cluster.run(&["put", "--durability", "memory", "a", "/a"]).ok();
+    let stored = cluster.run(&["--json", "put", "-f", "--resume", "a", "/a"]).ok().json();
+    assert_eq!(stored[0]["durability"], "all");
+}
+
+#[test]
+fn a_partial_file_is_used_with_the_block_size_of_the_directory() {
+    let cluster = Wired::start(home());
+    cluster.home.write("big", noise(1, 8 * MIB));
+    cluster.run(&["mkdir", "/d"]).ok();
+    cluster.run(&["defaults", "set", "/d", "--block-size", "1MiB"]).ok();
+    let put = ["put", "--resume", "--parallel", "1", "big", "/d/big"];
+    begin_and_kill(&cluster, &put, || is_there(&cluster, "/d/.big.doldam-part"));
+    assert!(!is_there(&cluster, "/d/big"));
 }

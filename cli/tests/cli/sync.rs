@@ -160,7 +160,10 @@ fn what_is_left_out_is_neither_copied_nor_deleted() {
     }
     let exclude = ["sync", "--delete", "--exclude", "*.tmp", "--exclude", "target", "t", ":/t"];
     let dry = cluster.run(&[&exclude[..], &["--dry-run"]].concat()).ok();
-    assert!(dry.text().ends_with("would copy 2 files, 2 B; 0 up to date, 4 deleted\n"), "{dry:?}");
+    assert!(
+        dry.text().ends_with("would copy 2 files, 2 B; 0 up to date, 4 would be deleted\n"),
+        "{dry:?}"
+    );
     assert!(dry.text().contains("delete  dir2\n") && !dry.text().contains("delete  dir\n"));
     let copied = cluster.run(&exclude).ok();
     assert!(copied.text().ends_with("; 0 up to date, 4 deleted\n"), "{}", copied.text());
@@ -239,7 +242,7 @@ fn nothing_outside_of_the_target_is_changed_through_a_link() {
     let refused = cluster.run(&["sync", ":/t", "t"]).expect(2);
     refused.says(&["link is a directory in the source and a link", "file is a file in the source"]);
     let refused = cluster.run(&["sync", "--exclude", "*", "--include", "new", ":/t", "t"]);
-    refused.expect(2).says(&["t/link is a link in the way to t/link/new"]);
+    refused.expect(2).says(&["t/link is a link, and links in the target are not followed"]);
     cluster.run(&["sync", "--delete", ":/t", "t"]).ok();
     let names: Vec<String> = tree(&home.path("t")).into_iter().map(|(name, _)| name).collect();
     assert_eq!(names, ["file", "link/", "link/new"]);
@@ -257,7 +260,7 @@ fn an_interrupted_sync_tells_what_it_has_deleted_too() {
     let has_begun = || !extra.exists() && !stalled.begun().is_empty();
     let said = interrupt(stalled.begin_until(&sync, has_begun));
     assert!(said.contains("interrupted: 0 of 1 file done, "), "{said}");
-    assert!(said.contains("; 1 path changed so far; the same command does only what"), "{said}");
+    assert!(said.contains("; 1 path changed so far; run the same command again"), "{said}");
     assert!(stalled.begun().is_empty());
 }
 

@@ -1,5 +1,6 @@
 //! `put_file`: stores a local file.
 
+mod prefix;
 mod resumed;
 
 use std::fmt;
@@ -19,20 +20,21 @@ use crate::write::create::{WriteOptions, check_options};
 use crate::write::driver::{BlockProvider, OpenWrite, WriteDriver};
 use crate::write::source::{BlockSource, LocalFile};
 use crate::write::writer::WriteReport;
+pub use prefix::SourcePrefix;
 
 /// How a local file is stored.
 #[derive(Clone)]
 pub struct PutOptions {
     /// What the file in the cluster is like.
     pub create: WriteOptions,
-    /// Blocks sent at the same time, 1 to 64; the next one starts in any case while the last one is synced.
+    /// Blocks sent concurrently, 1 to 64. The next block always starts while the previous one is being synced.
     /// Default 2: a little faster than 1, while more only compete.
     pub parallel: usize,
-    /// Whether it may leave a part behind and go on with one. Default no. Otherwise a file of more than one block is
-    /// written beside the target, and renamed at the end; not with [`shared`](WriteOptions::shared) or
-    /// [`replaces`](WriteOptions::replaces), which only a write of the target itself can keep.
+    /// Whether the upload may leave a partial file, and resume from one. Default no. If it may, a file of more than one
+    /// block is written next to the target and renamed at the end. Ignored with [`shared`](WriteOptions::shared) or
+    /// [`replaces`](WriteOptions::replaces), which require writing the target directly.
     pub resume: Resume,
-    /// Told of every acknowledged byte.
+    /// Called with the number of newly acknowledged bytes.
     pub progress: Option<Progress>,
 }
 
@@ -47,6 +49,13 @@ impl Default for PutOptions {
     }
 }
 
+impl PutOptions {
+    fn check(&self) -> Result<(), ClientError> {
+        check_parallel(self.parallel)?;
+        check_options(&self.create)
+    }
+}
+
 impl fmt::Debug for PutOptions {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter
@@ -58,12 +67,12 @@ impl fmt::Debug for PutOptions {
     }
 }
 
-/// Checks a number of blocks at the same time.
+/// Validates the number of concurrent blocks.
 pub(crate) fn check_parallel(parallel: usize) -> Result<(), ClientError> {
     if (1..=64).contains(&parallel) {
         return Ok(());
     }
-    let why = format!("{parallel} is not in 1..=64");
+    let why = format!("{parallel} is not between 1 and 64");
     Err(ClientError::InvalidOption { option: "parallel", why })
 }
 
@@ -73,9 +82,16 @@ pub(crate) async fn put_file(
     target: FsPath,
     options: PutOptions,
 ) -> Result<WriteReport, ClientError> {
-    check_parallel(options.parallel)?;
-    check_options(&options.create)?;
-    let file = Arc::new(LocalFile::open(source.to_owned())?);
+    options.check()?;
+    put_opened(inner, Arc::new(LocalFile::open(source.to_owned())?), target, options).await
+}
+
+async fn put_opened(
+    inner: &Arc<Inner>,
+    file: Arc<LocalFile>,
+    target: FsPath,
+    options: PutOptions,
+) -> Result<WriteReport, ClientError> {
     let is_plain = !options.create.shared && options.create.replaces.is_none();
     if options.resume != Resume::Never && is_plain {
         return resumed::put(inner, file, target, options).await;
@@ -83,7 +99,7 @@ pub(crate) async fn put_file(
     put_at_once(inner, file, target, options).await
 }
 
-/// Stores a file whole or not at all.
+/// Writes the target directly, without a partial file.
 async fn put_at_once(
     inner: &Arc<Inner>,
     file: Arc<LocalFile>,
@@ -93,7 +109,12 @@ async fn put_at_once(
     let allocate_first = file.bytes() > 0;
     let created = OpenWrite::create(inner, target, &options.create, allocate_first);
     let (write, first) = created.await?;
-    let supply = FileBlockProvider { file, block_bytes: write.block_bytes.get(), kept: None };
+    let supply = FileBlockProvider {
+        file,
+        block_bytes: write.block_bytes.get(),
+        kept: None,
+        is_partial: false,
+    };
     send(write, WriteStart::New { first }, supply, options).await
 }
 
@@ -114,6 +135,8 @@ struct FileBlockProvider {
     block_bytes: u64,
     /// If the cluster is to keep what is finished, whatever happens: how far it has come.
     kept: Option<Kept>,
+    /// Whether the blocks go to a partial file. The source is then verified later, before that file is renamed.
+    is_partial: bool,
 }
 
 /// What the namenode is to know of a put that may break off. It keeps the finished blocks that it knows of once a part
@@ -174,6 +197,7 @@ impl Kept {
 
 impl BlockProvider for FileBlockProvider {
     fn poll_events(&self) -> Result<Vec<WriteEvent>, ClientError> {
+        self.check()?;
         let length = self.file.bytes();
         let blocks = length.div_ceil(self.block_bytes) as u32;
         let mut events = vec![WriteEvent::Available { started: blocks, whole: blocks, filled: 0 }];
@@ -212,7 +236,7 @@ impl BlockProvider for FileBlockProvider {
     }
 
     fn check(&self) -> Result<(), ClientError> {
-        self.file.check_unchanged()
+        if self.is_partial { Ok(()) } else { self.file.check_unchanged() }
     }
 }
 

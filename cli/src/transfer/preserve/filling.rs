@@ -47,12 +47,22 @@ impl<T> DirectoryStack<T> {
     /// Returns what the entry is to hold until it is there.
     pub(crate) fn go_to(&mut self, relative: &str) -> Option<DirectoryGuard> {
         while self.open.pop_if(|(directory, _)| !is_in(relative, directory)).is_some() {}
+        self.guard()
+    }
+
+    /// A guard of the innermost directory that the walk is in.
+    pub(crate) fn guard(&self) -> Option<DirectoryGuard> {
         self.open.last().map(|(_, inside)| inside.clone())
+    }
+
+    /// The path of the innermost directory that the walk is in.
+    pub(crate) fn innermost(&self) -> Option<&str> {
+        self.open.last().map(|(directory, _)| directory.as_str())
     }
 
     /// Enters the directory at `relative`, to which it has gone; `kept` is what it is finished with.
     pub(crate) fn enter(&mut self, relative: &str, kept: T) {
-        let above = self.open.last().map(|(_, inside)| inside.clone());
+        let above = self.guard();
         let (inside, everybody) = mpsc::channel(1);
         self.open.push((relative.to_owned(), inside));
         // Where nobody finishes it any more the command is about to end.
@@ -103,7 +113,7 @@ pub(crate) async fn finish_beside<T>(
                 tally.add_failure(error.exit_code());
                 messages.one_of_many(&error, tally.failed());
                 if has_ended.get() && error.is_cluster_away() {
-                    messages.warn("gave up: other directories may lack permissions and times, too");
+                    messages.warn("aborted: the permissions and times of other directories may not be set either");
                     break;
                 }
             }

@@ -164,7 +164,10 @@ async fn a_drain_for_which_too_few_nodes_are_left_is_refused_unless_it_is_forced
     let refusal = server.decide("1", NodeMode::Draining).await.unwrap_err();
     let FsError::NotAllowed { path, why } = refusal else { panic!("{refusal:?}") };
     assert_eq!(path, "datanode 1 (h1:9000)");
-    assert!(why.contains("2 replicas") && why.contains("1 datanodes are in service"), "{why}");
+    assert!(
+        why.contains("2 replicas") && why.contains("1 other datanodes are in service"),
+        "{why}"
+    );
     let request = wire::SetNodeModeRequest {
         node: "1".to_owned(),
         mode: NodeMode::Draining as i32,
@@ -256,7 +259,7 @@ async fn what_waits_is_told_with_its_file_and_what_stands_against_each_node() {
     assert_eq!(repair.todo_bytes, LENGTH);
     let [waiting] = &repair.blocks[..] else { panic!("{repair:?}") };
     assert_eq!((waiting.block_id, &waiting.path[..], waiting.wanted), (block, "/f", 3));
-    assert_eq!(waiting.why, "no datanode can take another replica");
+    assert_eq!(waiting.why, "no datanode can accept another replica");
     assert!(waiting.retry_ms > 0);
     let none = wire::RepairRequest { blocks_max: 0, copies_max: 0 };
     assert_eq!(answer(server.admin().repair(none).await).unwrap().blocks, []);

@@ -8,6 +8,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::time::SystemTime;
 
 use super::LossyWriter;
+use crate::printable::EscapedLog;
 
 /// Variable that overrides the level: a level, or directives such as `info,doldam_datanode=debug`.
 pub const LOG_VARIABLE: &str = "DOLDAM_LOG";
@@ -30,7 +31,7 @@ impl FromStr for LogFormat {
         match text {
             "text" => Ok(Self::Text),
             "json" => Ok(Self::Json),
-            _ => Err(format!("{text:?} is no log format; known are text and json")),
+            _ => Err(format!("invalid log format {text:?}: expected text or json")),
         }
     }
 }
@@ -71,7 +72,7 @@ impl LogOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// The directives cannot be read.
-    #[error("{filter:?} is no log filter")]
+    #[error("invalid log filter {filter:?}")]
     BadFilter {
         /// As given.
         filter: String,
@@ -79,7 +80,7 @@ pub enum LogError {
         source: tracing_subscriber::filter::ParseError,
     },
     /// This process logs already.
-    #[error("the log is set up already")]
+    #[error("logging is already initialized")]
     AlreadySet,
 }
 
@@ -127,8 +128,8 @@ pub fn init_logging_with_traces(
 }
 
 /// The subscriber must never see a write error: it reports one with `eprintln!`, which panics if that fails too.
-fn stderr() -> LossyWriter<io::Stderr> {
-    LossyWriter::new(io::stderr())
+fn stderr() -> EscapedLog<LossyWriter<io::Stderr>> {
+    EscapedLog(LossyWriter::new(io::stderr()))
 }
 
 fn parse_filter(filter: &str) -> Result<EnvFilter, LogError> {
@@ -147,7 +148,7 @@ mod tests {
             assert!(parse_filter(&options.filter).is_ok(), "{options:?}");
         }
         let refusal = parse_filter("info,doldam=loud").unwrap_err();
-        assert_eq!(refusal.to_string(), "\"info,doldam=loud\" is no log filter");
+        assert_eq!(refusal.to_string(), "invalid log filter \"info,doldam=loud\"");
     }
 
     #[test]

@@ -72,10 +72,11 @@ fn a_datanode_that_is_reached_from_one_side_only_is_named() {
         found
     };
     let barred = told(NodeState::Live, &failed("dn1:8030", ProbeStep::Resolve));
-    let what = "the namenode hears them, we do not: its name is not known here: dn1:8030 (so)";
+    let what = "connected to the namenode but unreachable from this machine: its host name cannot be resolved: \
+                dn1:8030 (so)";
     assert_eq!((severities(&barred), barred[0].what.as_str()), (vec![Severity::Danger], what));
     let unheard = told(NodeState::Dead, &reached("dn1:8030"));
-    let what = "they answer us, and the namenode does not hear them: dn1:8030";
+    let what = "reachable from this machine but not connected to the namenode: dn1:8030";
     assert_eq!((severities(&unheard), unheard[0].what.as_str()), (vec![Severity::Warning], what));
     assert_eq!(told(NodeState::Live, &reached("dn1:8030")), []);
     assert_eq!(told(NodeState::Dead, &failed("dn1:8030", ProbeStep::Connect)), []);
@@ -104,7 +105,7 @@ fn one_slow_disk_among_many_is_named() {
     let (probe, mut found) = (Probe::default(), Vec::new());
     let probed: Vec<_> = nodes.iter().map(|node| (node, &probe)).collect();
     speed(&probed, &mut found);
-    let what = "far slower than the others to put a block on its disk: dn1:8030 /disk2 (900 ms)";
+    let what = "much slower than the others to write a block to disk: dn1:8030 /disk2 (900 ms)";
     let said: Vec<&str> = found.iter().map(|finding| finding.what.as_str()).collect();
     assert_eq!(said, [what]);
 }
@@ -134,9 +135,9 @@ fn said_of_room(available: &[&[u64]]) -> Vec<(Severity, String)> {
 #[test]
 fn a_full_datanode_or_folder_is_named_while_others_have_room() {
     assert_eq!(said_of_room(&[&[50, 10], &[10]]), []);
-    let what = "nearly full, while other datanodes have room: dn1:8030 (9.0 GiB left)";
+    let what = "nearly full, while other datanodes have free space: dn1:8030 (9.0 GiB left)";
     assert_eq!(said_of_room(&[&[9], &[50]]), [(Severity::Warning, what.to_owned())]);
-    let what = "nearly full, while their datanodes have other folders: dn2:8030 /disk2 (0 B left)";
+    let what = "nearly full, while their datanodes have other data directories: dn2:8030 /disk2 (0 B left)";
     assert_eq!(said_of_room(&[&[50], &[50, 0]]), [(Severity::Notice, what.to_owned())]);
     assert_eq!(said_of_room(&[&[9, 0], &[1]]), [], "nobody has room");
 }
