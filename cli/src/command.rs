@@ -21,6 +21,7 @@ pub(crate) mod cp;
 pub(crate) mod datanode;
 pub(crate) mod defaults;
 pub(crate) mod df;
+pub(crate) mod dfs;
 pub(crate) mod doctor;
 pub(crate) mod du;
 pub(crate) mod explain;
@@ -96,6 +97,7 @@ pub(crate) enum Command {
     Getfattr(getfattr::GetfattrArgs),
     Setfattr(setfattr::SetfattrArgs),
     Checksum(checksum::ChecksumArgs),
+    Dfs(dfs::DfsArgs),
     Fsck(fsck::FsckArgs),
     Explain(explain::ExplainArgs),
     Doctor(doctor::DoctorArgs),
@@ -151,6 +153,7 @@ impl Command {
             Self::Getfattr(_) => "getfattr",
             Self::Setfattr(_) => "setfattr",
             Self::Checksum(_) => "checksum",
+            Self::Dfs(_) => "dfs",
             Self::Fsck(_) => "fsck",
             Self::Explain(_) => "explain",
             Self::Doctor(_) => "doctor",
@@ -246,6 +249,7 @@ impl Command {
             Self::Getfattr(args) => getfattr::run(session, args).await,
             Self::Setfattr(args) => setfattr::run(session, args).await,
             Self::Checksum(args) => checksum::run(session, args).await,
+            Self::Dfs(args) => Box::pin(dfs::run(session, args, syntax)).await,
             Self::Fsck(args) => fsck::run(session, args).await,
             Self::Explain(args) => explain::run(session, args).await,
             Self::Doctor(args) => doctor::run(session, args).await,

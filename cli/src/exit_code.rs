@@ -17,6 +17,8 @@ pub(crate) enum ExitCode {
     Denied = 5,
     /// Ctrl-C, SIGTERM or the end of the terminal, as shells report the first.
     Interrupted = 130,
+    /// Invalid arguments to `doldam dfs`, as `hdfs dfs` reports them.
+    DfsUsage = 255,
 }
 
 /// Printed below `doldam --help`.

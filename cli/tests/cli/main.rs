@@ -10,6 +10,8 @@ mod command_line;
 mod completion;
 mod concat;
 mod cp;
+mod dfs;
+mod dfs_changes;
 mod find;
 mod follow;
 mod get;

@@ -1,0 +1,160 @@
+//! Verbs for permissions, owners, replication factors and extended attributes.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use doldam_client::XattrMode;
+use doldam_proto::limits::REPLICATION_MAX;
+use futures::StreamExt;
+
+use super::failure::{Failure, Outcome};
+use super::ls::account;
+use super::shell::{Item, Purpose, Shell};
+use super::verbs::Call;
+use crate::tree::tree_change::CHANGES_MAX;
+
+/// `-chmod`, `-chown` and `-chgrp`.
+pub(super) async fn change_access(shell: &mut Shell<'_>, call: &Call) -> Outcome {
+    let (change, operands) = call.operands.split_at(1);
+    let found = shell.locate(operands).await?.find(Purpose::Names);
+    let mut options = vec![shell.verb];
+    options.extend(call.has("R").then_some("-R"));
+    shell.forward(&options, change, found).await
+}
+
+/// Sets the replication factor of all files at and below each match.
+pub(super) async fn setrep(shell: &mut Shell<'_>, call: &Call) -> Outcome {
+    let (typed, operands) = (&call.operands[0], &call.operands[1..]);
+    let count = typed.parse().ok().filter(|count| (1..=REPLICATION_MAX).contains(count));
+    let invalid = || format!("Invalid replication: `{typed}' is not from 1 to {REPLICATION_MAX}");
+    let count: u32 = count.ok_or_else(|| Failure::Usage(invalid()))?;
+    let paths = shell.locate(operands).await?;
+    let client = &paths.client;
+    let changes = paths.walk(true).map(|item| async move {
+        let Item { path, status, shown } = item?;
+        if status.is_dir() {
+            return Ok(None);
+        }
+        client.set_replication(&path, count).await.map_err(Failure::of(&shown))?;
+        Ok::<_, Failure>(Some(shown))
+    });
+    let mut changes = changes.buffered(CHANGES_MAX);
+    while let Some(changed) = changes.next().await {
+        let Some(changed) = changed.transpose() else { continue };
+        if let Some(shown) = shell.changed(changed)? {
+            shell.print(&format!("Replication {count} set: {shown}"))?;
+        }
+    }
+    if !call.has("w") {
+        return Ok(());
+    }
+    // The files are listed again, because there may be too many to remember.
+    let mut found = paths.walk(true);
+    while let Some(item) = found.next().await {
+        let item = match item {
+            // These were reported above.
+            Err(Failure::Missing(_) | Failure::Message(_)) if shell.has_failed() => continue,
+            item => item?,
+        };
+        let operands = vec![typed.into(), item.path.as_str().into()];
+        if item.status.replication == count && shell.native(&["setrep", "-w"], operands).await? {
+            shell.print(&format!("Waiting for {} ... done", item.shown))?;
+        }
+    }
+    Ok(())
+}
+
+/// Prints the permissions as the three entries of a minimal ACL.
+pub(super) async fn getfacl(shell: &mut Shell<'_>, call: &Call) -> Outcome {
+    let mut found = shell.locate(&call.operands).await?.walk(call.has("R"));
+    while let Some(Item { status, shown, .. }) = shell.next(&mut found).await? {
+        shell.print(&format!("# file: {shown}"))?;
+        shell.print(&format!("# owner: {}", account(&status.owner)))?;
+        shell.print(&format!("# group: {}", account(&status.group)))?;
+        let letters = status.permissions.to_string();
+        if status.permissions.is_sticky() {
+            shell.print(&format!("# flags: --{}", &letters[8..]))?;
+        }
+        let letters = letters.replace('t', "x").replace('T', "-");
+        for (class, at) in [("user", 0), ("group", 3), ("other", 6)] {
+            shell.print(&format!("{class}::{}", &letters[at..at + 3]))?;
+        }
+        shell.print("")?;
+    }
+    Ok(())
+}
+
+/// Prints one extended attribute, or all of them.
+pub(super) async fn getfattr(shell: &mut Shell<'_>, call: &Call) -> Outcome {
+    if !call.has("d") && !call.has("n") {
+        return Err(Failure::usage("Either -n NAME or -d is required"));
+    }
+    let encoding = call.value("e").unwrap_or("text").to_ascii_lowercase();
+    let encode: fn(&[u8]) -> String = match encoding.as_str() {
+        "text" => |value| format!("\"{}\"", String::from_utf8_lossy(value)),
+        "hex" => {
+            |value| value.iter().fold("0x".to_owned(), |hex, byte| hex + &format!("{byte:02x}"))
+        }
+        "base64" => |value| format!("0s{}", BASE64_STANDARD.encode(value)),
+        _ => return Err(Failure::usage("The encoding must be text, hex or base64")),
+    };
+    let wanted = call.value("n").filter(|_| !call.has("d"));
+    let paths = shell.locate(&call.operands).await?;
+    let mut found = paths.walk(call.has("R"));
+    while let Some(Item { path, shown, .. }) = shell.next(&mut found).await? {
+        shell.print(&format!("# file: {shown}"))?;
+        let all = paths.client.xattrs(&path).await.map_err(Failure::of(&shown));
+        let Some(mut all) = shell.check(all)? else { continue };
+        if let Some(wanted) = wanted {
+            all.retain(|name, _| name == wanted);
+            if all.is_empty() {
+                shell.fail(&Failure::at(&shown, format!("No such attribute: {wanted}")));
+            }
+        }
+        for (name, value) in all {
+            shell.print(&if value.is_empty() {
+                name
+            } else {
+                format!("{name}={}", encode(&value))
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Sets or removes an extended attribute.
+pub(super) async fn setfattr(shell: &mut Shell<'_>, call: &Call) -> Outcome {
+    let (name, value) = match (call.value("n"), call.value("v"), call.value("x")) {
+        (Some(name), value, None) => (name, Some(decode(value.unwrap_or_default())?)),
+        (None, None, Some(name)) => (name, None),
+        _ => return Err(Failure::usage("Either -n NAME [-v VALUE] or -x NAME is required")),
+    };
+    if !name.starts_with("user.") {
+        return Err(Failure::usage("The name of an attribute must start with `user.'"));
+    }
+    let paths = shell.locate(&call.operands).await?;
+    let mut found = paths.find(Purpose::Names);
+    while let Some(Item { path, shown, .. }) = shell.next(&mut found).await? {
+        let changed = match value.clone() {
+            Some(value) => paths.client.set_xattr(&path, name, value, XattrMode::Any).await,
+            None => paths.client.remove_xattr(&path, name).await,
+        };
+        shell.changed(changed.map_err(Failure::of(&shown)))?;
+    }
+    Ok(())
+}
+
+/// Decodes a value that is text, quoted text, hexadecimal after `0x`, or base64 after `0s`.
+fn decode(text: &str) -> Outcome<Vec<u8>> {
+    let hex_byte = |pair: &[u8]| {
+        let digit = |at: usize| char::from(*pair.get(at)?).to_digit(16);
+        Some((digit(0)? * 16 + digit(1)?) as u8)
+    };
+    let decoded = match text.split_at_checked(2) {
+        Some(("0x" | "0X", hex)) => hex.as_bytes().chunks(2).map(hex_byte).collect(),
+        Some(("0s" | "0S", base64)) => BASE64_STANDARD.decode(base64).ok(),
+        _ => {
+            let quoted = text.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
+            Some(quoted.unwrap_or(text).as_bytes().to_vec())
+        }
+    };
+    decoded.ok_or_else(|| Failure::Message(format!("Invalid hexadecimal or base64 value: {text}")))
+}

@@ -1,0 +1,114 @@
+//! Steps after a transfer that the native commands do not have: `-cp -p`, and deleting the source of `-moveFromLocal`.
+
+use std::fs;
+use std::path::Path;
+
+use doldam_client::{Client, ClientError, XattrMode, is_partial};
+use doldam_proto::path::FsPath;
+use futures::{StreamExt, TryStreamExt};
+
+use super::failure::{Failure, Outcome};
+use super::location::show_below;
+use super::ls::access_ms;
+use super::shell::{Item, Shell};
+use crate::error::CommandError;
+use crate::transfer::preserve::writable;
+use crate::tree::local_tree::{self, LocalKind};
+use crate::tree::tree_change::CHANGES_MAX;
+
+/// The letters of `-cp -p`: times, ownership, permissions, ACLs (which are only permissions) and extended attributes.
+pub(super) struct Preserved(String);
+
+impl Preserved {
+    /// Parses the letters after `-p`.
+    pub(super) fn parse(letters: &str) -> Outcome<Self> {
+        if !letters.chars().all(|letter| "topax".contains(letter)) {
+            return Err(Failure::Usage(format!("Illegal option -p{letters}")));
+        }
+        Ok(Self(if letters.is_empty() { "top" } else { letters }.to_owned()))
+    }
+
+    /// Gives the tree at `to` the attributes of the tree at `from`, which it is a copy of.
+    pub(super) async fn apply(
+        &self,
+        shell: &mut Shell<'_>,
+        client: &Client,
+        from: &FsPath,
+        to: &FsPath,
+    ) -> Outcome {
+        let status = client.stat(from).await.map_err(Failure::of(from.as_str()))?;
+        // Printed as the copy, so the printed form of each source below is the path of its copy.
+        let root = Item { path: from.clone(), status, shown: to.to_string() };
+        let changes = root.walk(client, usize::MAX).map(|source| async move {
+            let source = source?;
+            // `cp` skips unfinished uploads below its source.
+            let is_skipped = source.path != *from
+                && !source.status.is_dir()
+                && source.path.name().is_some_and(is_partial);
+            if !is_skipped {
+                self.set(client, &source).await.map_err(Failure::of(&source.shown))?;
+            }
+            Ok::<_, Failure>(())
+        });
+        let mut changes = changes.buffered(CHANGES_MAX);
+        while let Some(changed) = changes.next().await {
+            shell.check(changed)?;
+        }
+        Ok(())
+    }
+
+    async fn set(&self, client: &Client, source: &Item) -> Result<(), ClientError> {
+        let (wanted, path) = (&source.status, &source.shown);
+        let copy = client.stat(path).await?;
+        // Setting times and extended attributes needs write access.
+        let current = writable(copy.permissions);
+        if current != copy.permissions {
+            client.set_permissions(path, current).await?;
+        }
+        if self.0.contains('x') {
+            for (name, value) in client.xattrs(&source.path).await? {
+                client.set_xattr(path, &name, value, XattrMode::Any).await?;
+            }
+        }
+        if self.0.contains('t') {
+            client.set_modified(path, wanted.modified_ms).await?;
+            if access_ms(wanted) > 0 {
+                client.set_accessed(path, access_ms(wanted)).await?;
+            }
+        }
+        let last = if self.0.contains(['p', 'a']) { wanted.permissions } else { copy.permissions };
+        if last != current {
+            client.set_permissions(path, last).await?;
+        }
+        let (owner, group) =
+            (change(&copy.owner, &wanted.owner), change(&copy.group, &wanted.group));
+        if self.0.contains('o') && owner.or(group).is_some() {
+            client.set_owner(path, owner, group).await?;
+        }
+        Ok(())
+    }
+}
+
+fn change<'a>(current: &str, wanted: &'a str) -> Option<&'a str> {
+    (current != wanted && !wanted.is_empty()).then_some(wanted)
+}
+
+/// Deletes the local `source`, unless a file in it is missing from its copy at `target` or has another length there.
+/// That happens if it was created or grew during the upload.
+pub(super) async fn remove_uploaded(client: &Client, source: &Path, target: &FsPath) -> Outcome {
+    let mut entries = local_tree::walk(source.to_owned());
+    while let Some(entry) = entries.try_next().await? {
+        let LocalKind::File(length) = entry.kind else { continue };
+        let path = show_below(target.as_str(), &entry.relative);
+        let copy = client.try_stat(&path).await.map_err(Failure::of(&path))?;
+        if copy.is_none_or(|copy| copy.length != length) {
+            let why =
+                format!("Not deleted, because {path} is not a complete copy of the local file");
+            return Err(Failure::at(&source.to_string_lossy(), why));
+        }
+    }
+    // A symbolic link is deleted, and what it points to is kept.
+    let is_dir = source.symlink_metadata().is_ok_and(|found| found.is_dir());
+    let removed = if is_dir { fs::remove_dir_all(source) } else { fs::remove_file(source) };
+    Ok(removed.map_err(CommandError::local("delete", source))?)
+}
