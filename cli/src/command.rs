@@ -249,7 +249,7 @@ impl Command {
             Self::Getfattr(args) => getfattr::run(session, args).await,
             Self::Setfattr(args) => setfattr::run(session, args).await,
             Self::Checksum(args) => checksum::run(session, args).await,
-            Self::Dfs(args) => Box::pin(dfs::run(session, args, syntax)).await,
+            Self::Dfs(args) => Ok(Box::pin(dfs::run(session, args, syntax)).await),
             Self::Fsck(args) => fsck::run(session, args).await,
             Self::Explain(args) => explain::run(session, args).await,
             Self::Doctor(args) => doctor::run(session, args).await,

@@ -21,7 +21,6 @@ mod verbs;
 use self::failure::{Failure, Outcome};
 use self::shell::Shell;
 use self::verbs::{Call, Verb};
-use crate::error::CommandResult;
 use crate::exit_code::ExitCode;
 use crate::session::Session;
 
@@ -45,13 +44,12 @@ pub(crate) struct DfsArgs {
 
 /// Runs the verb. `syntax` describes the native commands.
 ///
-/// # Errors
-/// Never: failures are printed in Hadoop's format and turned into its exit codes.
+/// Failures are printed in Hadoop's format and turned into its exit codes.
 pub(crate) async fn run(
     session: &mut Session,
     args: DfsArgs,
     syntax: fn() -> clap::Command,
-) -> CommandResult {
+) -> ExitCode {
     let parsed = generic::apply(session, &args.words).and_then(|(storage, words)| {
         let (name, words) = words.split_first().ok_or_else(|| Failure::usage("No verb given"))?;
         Ok((storage, Verb::named(name)?, words))
@@ -61,7 +59,7 @@ pub(crate) async fn run(
         Err(failure) => {
             shell::say(session, &failure.to_string());
             verbs::overview().iter().for_each(|line| shell::say(session, line));
-            return Ok(ExitCode::DfsUsage);
+            return ExitCode::DfsUsage;
         }
     };
     let mut shell = Shell::new(session, verb.name, storage, syntax);
@@ -74,12 +72,12 @@ pub(crate) async fn run(
         Err(Failure::Usage(why)) => {
             shell.say(&format!("-{}: {why}", verb.name));
             shell.say(&verb.usage());
-            return Ok(ExitCode::DfsUsage);
+            return ExitCode::DfsUsage;
         }
         Err(Failure::Command(error)) if error.is_closed_pipe() => {}
         Err(failure) => shell.fail(&failure),
     }
-    Ok(if shell.has_failed() { ExitCode::AnswerIsNo } else { ExitCode::Done })
+    if shell.has_failed() { ExitCode::AnswerIsNo } else { ExitCode::Done }
 }
 
 async fn dispatch(shell: &mut Shell<'_>, mut call: Call) -> Outcome {

@@ -42,6 +42,9 @@ pub(crate) fn sample() -> Cluster {
 #[test]
 fn invalid_arguments_exit_with_255_before_connecting() {
     let home = Home::new();
+    let namenode = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let config = format!("[client]\nnamenodes = ['{}']", namenode.local_addr().unwrap());
+    home.write(".config/doldam/config.toml", config);
     for (line, message) in [
         ("dfs", "No verb given"),
         ("dfs -nope", "-nope: Unknown command"),
@@ -73,6 +76,8 @@ fn invalid_arguments_exit_with_255_before_connecting() {
     assert_eq!(usage.text(), "Usage: doldam dfs [generic options] -mkdir [-p] PATH...\n");
     let help = home.run(&["dfs", "-help"]).ok();
     assert_eq!(help.text().matches("\n  -").count(), 46);
+    namenode.set_nonblocking(true).unwrap();
+    assert!(namenode.accept().is_err(), "a command connected");
 }
 
 #[test]
@@ -143,7 +148,7 @@ fn generic_options_and_the_user_name_are_honoured() {
     dfs(&cluster, &format!("{options} -put site.xml /x")).ok();
     dfs(&cluster, &format!("{options} -touchz /y")).ok();
     assert_eq!(prints(&cluster, "-stat %r,%o,%a,%u /x /y"), "1,2097152,600,ann\n".repeat(2));
-    dfs(&cluster, "--user bob -cat /x").expect(1).says(&["Permission denied"]);
+    dfs(&cluster, "--user bob -cat /x").expect(1).says(&["cat: Permission denied"]);
     dfs(&cluster, "--user bob -mkdir /d/x").expect(1).says(&["mkdir: Permission denied"]);
 }
 

@@ -45,6 +45,8 @@ fn move_from_local_deletes_only_what_was_uploaded() {
     let skipped = home.write("other/.z.doldam-part", "z");
     dfs(&cluster, "-moveFromLocal other /d").expect(1).says(&["Not deleted"]);
     assert!(skipped.exists());
+    std::os::unix::fs::symlink("/dev/null", home.path("device")).unwrap();
+    dfs(&cluster, "-moveFromLocal device /d").expect(1).says(&["not a regular file"]);
 }
 
 #[test]
@@ -141,6 +143,7 @@ fn rm_uses_the_trash_unless_told_otherwise() {
     let trash = || cluster.run(&["--user", "ann", "trash", "ls"]).ok().text().to_owned();
     fails(&cluster, "-rm /d/sub", "rm: `/d/sub': Is a directory");
     fails(&cluster, "-rm -r -skipTrash /", "rm: `/': Cannot delete the root directory");
+    fails(&cluster, "-rm -r ./", "rm: `.': Cannot move your home directory to the trash");
     fails(&cluster, "-rmdir /d", "rmdir: `/d': Directory is not empty");
     fails(&cluster, "-rmdir /d/a", "rmdir: `/d/a': Is not a directory");
     dfs(&cluster, "-rmdir --ignore-fail-on-non-empty /d /user/ann").ok();

@@ -69,7 +69,8 @@ pub(super) async fn touch(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let touch = async |slot: Slot| match slot {
         Slot::Free(..) if call.has("c") => Ok(()),
         Slot::Free(path, shown) => {
-            client.create_empty(&path, options.clone()).await.map_err(Failure::of(&shown))?;
+            let created = Box::pin(client.create_empty(&path, options.clone())).await;
+            created.map_err(Failure::of(&shown))?;
             if call.has("t") { set_times(&client, call, &path, at_ms).await } else { Ok(()) }
         }
         Slot::Existing(item) => {
@@ -124,8 +125,8 @@ pub(super) async fn truncate(shell: &mut Shell<'_>, call: &Call) -> Outcome {
             let why = format!("`{shown}': Cannot truncate {} bytes to {length}", status.length);
             return Err(Failure::Usage(why));
         }
-        let truncated = paths.client.truncate(&path, length).await.map_err(Failure::of(&shown));
-        if shell.changed(truncated)?.is_some() {
+        let truncated = Box::pin(paths.client.truncate(&path, length)).await;
+        if shell.changed(truncated.map_err(Failure::of(&shown)))?.is_some() {
             shell.print(&format!("Truncated {shown} to length: {length}"))?;
         }
     }
@@ -136,12 +137,12 @@ pub(super) async fn truncate(shell: &mut Shell<'_>, call: &Call) -> Outcome {
 pub(super) async fn rm(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let Paths { client, locations } = shell.locate(&call.operands).await?;
     let uses_trash = shell.session.settings.trash && !call.has("skipTrash");
-    let (client, uri) = (&client, shell.uri());
+    let (client, uri, home) = (&client, shell.uri(), &shell.home());
     // One argument at a time, because a later one may name the parent of an earlier one.
     for location in locations {
         let removals = matches(client, location, Purpose::Names).map(|item| async move {
             let item = item?;
-            let trash_path = remove(client, call, &item, uses_trash).await?;
+            let trash_path = remove(client, call, &item, home, uses_trash).await?;
             Ok::<_, Failure>((item, trash_path))
         });
         let mut removals = removals.buffered(CHANGES_MAX);
@@ -169,6 +170,7 @@ async fn remove(
     client: &Client,
     call: &Call,
     Item { path, status, shown }: &Item,
+    home: &str,
     uses_trash: bool,
 ) -> Outcome<Option<FsPath>> {
     let is_recursive = call.has("r") || call.has("R");
@@ -177,6 +179,10 @@ async fn remove(
     }
     if path.is_root() {
         return Err(Failure::at(shown, "Cannot delete the root directory"));
+    }
+    // Hadoop refuses this because its trash is there, which protects scripts from `-rm -r ./$UNSET`.
+    if uses_trash && FsPath::parse(home).is_ok_and(|home| home.starts_with(path)) {
+        return Err(Failure::at(shown, "Cannot move your home directory to the trash"));
     }
     if uses_trash && !is_in_trash(path) {
         return client.trash(path, is_recursive).await.map(Some).map_err(Failure::of(shown));

@@ -81,7 +81,8 @@ pub(super) async fn append(shell: &mut Shell<'_>, call: &Call) -> Outcome {
         (Err(Failure::Missing(shown)), Some(path)) => {
             let path = path?;
             let options = WriteOptions { parents: true, ..write_options(&shell.session.settings) };
-            paths.client.create_empty(&path, options).await.map_err(Failure::of(&shown))?;
+            let created = Box::pin(paths.client.create_empty(&path, options)).await;
+            created.map_err(Failure::of(&shown))?;
             path
         }
         (found, _) => found?.path,

@@ -98,7 +98,14 @@ fn change<'a>(current: &str, wanted: &'a str) -> Option<&'a str> {
 pub(super) async fn remove_uploaded(client: &Client, source: &Path, target: &FsPath) -> Outcome {
     let mut entries = local_tree::walk(source.to_owned());
     while let Some(entry) = entries.try_next().await? {
-        let LocalKind::File(length) = entry.kind else { continue };
+        let length = match entry.kind {
+            LocalKind::File(length) => length,
+            LocalKind::Directory => continue,
+            LocalKind::Stream => {
+                let why = "Not deleted, because it is not a regular file";
+                return Err(Failure::at(&entry.path.to_string_lossy(), why));
+            }
+        };
         let path = show_below(target.as_str(), &entry.relative);
         let copy = client.try_stat(&path).await.map_err(Failure::of(&path))?;
         if copy.is_none_or(|copy| copy.length != length) {

@@ -182,10 +182,14 @@ impl<'a> Shell<'a> {
         Self { session, verb, storage, syntax, default_namenodes, cluster, is_terminal, has_failed }
     }
 
+    /// The directory that relative paths start at.
+    pub(super) fn home(&self) -> String {
+        format!("/user/{}", self.session.settings.user.clone().unwrap_or_else(system_user))
+    }
+
     /// Resolves `operands` and connects to their cluster. All paths of a command must be in one cluster.
     pub(super) async fn locate(&mut self, operands: &[String]) -> Outcome<Paths> {
-        let user = self.session.settings.user.clone().unwrap_or_else(system_user);
-        let home = format!("/user/{user}");
+        let home = self.home();
         let locations = operands.iter().map(|typed| Location::parse(typed, &home));
         let locations: Vec<Location> = locations.collect::<Outcome<_>>()?;
         let mut client = None;
@@ -304,7 +308,12 @@ impl<'a> Shell<'a> {
             })?;
         self.flush()?;
         let result = Box::pin(command.run(self.session, self.syntax)).await;
-        let is_done = self.check(result.map_err(Failure::from))? == Some(ExitCode::Done);
+        let code = self.check(result.map_err(Failure::from))?;
+        if code == Some(ExitCode::Denied) {
+            // The details are printed already, but scripts look for these words.
+            self.say(&format!("{}: Permission denied", self.verb));
+        }
+        let is_done = code == Some(ExitCode::Done);
         self.has_failed |= !is_done;
         Ok(is_done)
     }
