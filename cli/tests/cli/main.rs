@@ -11,6 +11,8 @@ mod completion;
 mod concat;
 mod cp;
 mod escaping;
+mod dfs;
+mod dfs_changes;
 mod find;
 mod follow;
 mod get;
