@@ -11,6 +11,7 @@ use doldam_proto::id::ClusterId;
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::{Access, Permissions};
 use doldam_runtime::Seams;
+use doldam_runtime::address::namenode_address;
 use doldam_runtime::connection::Deadlines;
 use doldam_runtime::pool::{ConnectionPool, PoolLimits};
 use tokio_util::task::TaskTracker;
@@ -67,7 +68,7 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Adds namenodes, as `HOST:PORT`; the first that answers is used, the others stand by.
+    /// Adds namenodes, as `HOST[:PORT]` (default port 8020); the first that answers is used, the others stand by.
     pub fn namenodes<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
         self.namenodes.extend(addresses.into_iter().map(Into::into));
         self
@@ -94,7 +95,7 @@ impl ClientBuilder {
         self.config.validate()?;
         let seams = self.seams.unwrap_or_else(Seams::system);
         let mut namenodes = Vec::new();
-        for address in self.namenodes {
+        for address in self.namenodes.iter().map(|text| namenode_address(text)) {
             if !address.is_empty() && !namenodes.contains(&address) {
                 namenodes.push(address);
             }

@@ -1,4 +1,4 @@
-//! Settings of a client: deadlines, bounds and who it says it is.
+//! Client settings: timeouts, limits and identity.
 
 use std::time::Duration;
 
@@ -9,74 +9,69 @@ use tonic::metadata::AsciiMetadataValue;
 
 use crate::error::ClientError;
 
-/// How a client behaves. The defaults suit a cluster in one place.
+/// Client settings. The defaults suit a cluster in one data centre.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientConfig {
     /// How long [`connect`](crate::Client::connect) tries to reach any of the namenodes. Default 5 s.
     pub connect_timeout: Duration,
     /// How long one metadata operation may take, all retries included. Default 30 s.
     pub operation_timeout: Duration,
-    /// How long one try of a metadata operation may take before it is made again. Default 10 s.
+    /// The timeout of one attempt of a metadata operation, after which it is retried. Default 10 s.
     pub attempt_timeout: Duration,
-    /// How long to go on asking for a block while no datanode can take one, as right after a start of the
-    /// cluster. Default 5 s.
+    /// How long to retry allocating a block while no datanode can take one, as just after the cluster starts. Default 5
+    /// s.
     pub placement_timeout: Duration,
     /// How long a datanode may take to accept a connection. Default 3 s.
     pub datanode_connect_timeout: Duration,
-    /// How long a datanode that owes bytes may be silent before the read goes on from another. Default 5 s.
+    /// How long a datanode may send nothing before the read fails over to another replica. Default 5 s.
     pub read_timeout: Duration,
-    /// How long a pipeline that owes acknowledgements may be silent, for each of its datanodes: one that waits for
-    /// another behind it times out before we do, and says which. Default 10 s.
+    /// The timeout for a pipeline's acknowledgements, per datanode in the pipeline. A datanode therefore times out on
+    /// its successor before the client does, and reports which one failed. Default 10 s.
     pub write_timeout: Duration,
     /// How long a pipeline may take to put a block on stable storage after its last byte was sent, for each of its
     /// datanodes. Default 60 s.
     pub sync_timeout: Duration,
-    /// How long a pipeline that owes an acknowledgement may be silent before each of its datanodes is asked whether
-    /// it is alive. One that does not answer within eight times what the others took, and within 1 to 3 s, is replaced,
-    /// and gets no new blocks of this client for a while. Not 0. Default 500 ms.
+    /// How long to wait for an acknowledgement before probing each datanode of the pipeline. A datanode that does not
+    /// respond within eight times the others' latency (limited to between 1 and 3 s) is replaced, and temporarily gets
+    /// no new blocks from this client. Must not be 0. Default 500 ms.
     pub probe_after: Duration,
-    /// How many times slower than the median of the others a datanode may be, in what it can take, before a pipeline
-    /// that waits for it goes on without it. 0: no datanode is ever too slow. Default 8.
+    /// A datanode whose throughput is this many times below the median of the others is removed from a pipeline that it
+    /// delays. 0 turns this off. Default 8.
     pub slow_node_factor: u32,
-    /// For how long it has to be so slow. Default 5 s.
+    /// How long a datanode must be that slow before it is removed. Default 5 s.
     pub slow_node_after: Duration,
-    /// How long a pipeline is kept open for an application that writes nothing; then it is closed, and another goes
-    /// on with the block when there is more. Below `write_timeout`. Default 5 s.
+    /// How long an idle pipeline stays open. The next write resumes the block with a new pipeline. Must be below
+    /// `write_timeout`. Default 5 s.
     pub stall_timeout: Duration,
     /// HTTP/2 connections to the namenode. More than one helps with dozens of calls in flight. Default 1.
     pub metadata_channels: usize,
-    /// Most bytes a [`FileWriter`](crate::FileWriter) keeps of what it has sent, so that a block can be written again
-    /// elsewhere even if all its datanodes are lost. Of larger blocks the start is given up once all datanodes of the
-    /// pipeline have it; the block then survives the loss of all but one of them. At least 8 MiB (the window) and
-    /// 64 KiB. Default 160 MiB.
+    /// The maximum number of sent bytes that a [`FileWriter`](crate::FileWriter) retains, so that it can rewrite a
+    /// block even if all its datanodes fail. The start of a larger block is released once the whole pipeline has it;
+    /// that block then needs one surviving datanode. At least 8 MiB (the write window) plus 64 KiB. Default 160 MiB.
     pub retained_bytes_max: u64,
-    /// How many pipelines of one block may fail in a row before its write does: with no new byte acknowledged in
-    /// between. Default 8.
+    /// How many consecutive pipelines may fail without progress before the write of a block fails. Default 8.
     pub block_attempts_max: u32,
-    /// Ranges of one [`read_ranges`](crate::FileReader::read_ranges) that are fetched at once. Default 4.
+    /// The number of ranges that one [`read_ranges`](crate::FileReader::read_ranges) fetches concurrently. Default 4.
     pub read_parallel: usize,
-    /// On whose behalf calls are made, which decides what the namenode lets them do. Nothing proves it. By default the
-    /// user that runs this process.
+    /// The user for permission checks. The name is not authenticated. Defaults to the user that runs this process.
     pub user: Option<String>,
-    /// Permissions that new files and directories do not get, of 0666 and 0777. Default 022: only their owner may
-    /// change them.
+    /// The permission bits to clear from 0666 for new files, and from 0777 for new directories. Default 022.
     pub umask: u32,
-    /// Who is writing, for people who meet the lease: by default the host and the process id.
+    /// The lease holder's name, shown to other writers. Defaults to the host name and the process id.
     pub holder: Option<String>,
-    /// Whether a second replica is asked for what another one owes when that is late. Default yes.
+    /// Whether to read from a second replica when the first is slow. Default true.
     pub hedged_reads: bool,
-    /// The earliest and ...
+    /// The minimum delay before a hedged read. Default 50 ms.
     pub hedge_delay_min: Duration,
-    /// ... the latest time after which a replica that owes bytes is late; between the two it is three times what nearly
-    /// all reads took lately. Twice the latest is about the longest stall when two of three nodes are silent.
-    /// Default 50 and 400 ms.
+    /// The maximum delay before a hedged read. Within these limits, the delay is three times a high percentile of
+    /// recent read latency. If two of three replicas are unresponsive, a read stalls for about twice this value.
+    /// Default 400 ms.
     pub hedge_delay_max: Duration,
-    /// The host this client runs on as a datanode there is called by others, or several such names with commas:
-    /// replicas on it are preferred. By default the name of this machine and its address on the way to the namenode;
-    /// an empty text stands for nowhere.
+    /// The comma-separated names under which datanodes on this host are known; their replicas are preferred. Defaults
+    /// to the host name and the local address of the connection to the namenode. An empty string prefers no host.
     pub client_host: Option<String>,
-    /// The rack this client is on: replicas there come after those on its host. By default that of a datanode on its
-    /// host, if there is one.
+    /// The rack of this client, whose replicas are preferred after local ones. Defaults to the rack of a datanode on
+    /// this host, if there is one.
     pub client_rack: Option<String>,
     /// Fewest replicas that each block written by this client must reach, 1 to 16. A write that reaches fewer fails
     /// with [`ClientError::BlockUnwritable`]. The cluster's own minimum applies too. Default 1.
@@ -116,7 +111,7 @@ impl Default for ClientConfig {
 }
 
 impl ClientConfig {
-    /// The user as each call carries it.
+    /// The user name that is sent with each request.
     pub(crate) fn user_name(&self) -> Result<AsciiMetadataValue, ClientError> {
         let name = self.user.clone().unwrap_or_else(system_user);
         let refuse = |why: String| ClientError::InvalidOption { option: "user", why };
@@ -124,7 +119,7 @@ impl ClientConfig {
         name.parse().map_err(|bad| refuse(format!("{name:?}: {bad}")))
     }
 
-    /// Checks what cannot work.
+    /// Rejects invalid settings.
     pub(crate) fn validate(&self) -> Result<(), ClientError> {
         let refuse = |option, why: String| Err(ClientError::InvalidOption { option, why });
         if self.metadata_channels == 0 || self.metadata_channels > 64 {
@@ -141,11 +136,11 @@ impl ClientConfig {
             return refuse("min_replication", why);
         }
         if self.block_attempts_max == 0 {
-            return refuse("block_attempts_max", "0 would never write anything".to_owned());
+            return refuse("block_attempts_max", "must be at least 1".to_owned());
         }
         let needed = BLOCK_BYTES_MIN + WRITE_WINDOW_BYTES;
         if self.retained_bytes_max < needed {
-            let why = format!("{} is below the {needed} any block needs", self.retained_bytes_max);
+            let why = format!("{} is below the minimum of {needed}", self.retained_bytes_max);
             return refuse("retained_bytes_max", why);
         }
         let texts = [
@@ -156,24 +151,24 @@ impl ClientConfig {
         for (option, text) in texts {
             let bytes = text.as_ref().map_or(0, String::len);
             if bytes > TEXT_BYTES_MAX {
-                return refuse(option, format!("{bytes} bytes are more than {TEXT_BYTES_MAX}"));
+                return refuse(option, format!("has {bytes} bytes; the limit is {TEXT_BYTES_MAX}"));
             }
         }
         if self.umask > 0o777 {
             return refuse("umask", format!("{:o} is not from 0 to 777", self.umask));
         }
         if self.slow_node_factor == 1 {
-            let why = "1 would give up half of all datanodes; 0 gives up none".to_owned();
+            let why = "must be at least 2, or 0 to keep slow datanodes".to_owned();
             return refuse("slow_node_factor", why);
         }
         if self.probe_after.is_zero() {
-            return refuse("probe_after", "0 would ask without end".to_owned());
+            return refuse("probe_after", "must not be 0".to_owned());
         }
         if self.hedge_delay_min > self.hedge_delay_max || self.hedge_delay_max.is_zero() {
             let (min, max) = (self.hedge_delay_min, self.hedge_delay_max);
             return refuse(
                 "hedge_delay_max",
-                format!("{max:?} is 0 or below {min:?}, the shortest"),
+                format!("{max:?} is 0 or below hedge_delay_min, {min:?}"),
             );
         }
         if self.stall_timeout >= self.write_timeout {

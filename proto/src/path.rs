@@ -1,15 +1,14 @@
-//! Paths of the namespace, checked once.
+//! Validated paths in the namespace.
 //!
-//! The rules: a path is UTF-8 and starts with `/`. Repeated slashes count as one and a trailing slash
-//! is dropped. Components are at most 255 bytes, paths at most 4096 bytes and 256 components. `.` and `..`
-//! are refused, not resolved, and so are NUL and other control characters: a path means what it says.
-//! Case and Unicode normal form are kept and told apart.
+//! A path is UTF-8 and starts with `/`. Repeated slashes count as one, and a trailing slash is dropped. A component has
+//! at most 255 bytes, and a path at most 4096 bytes and 256 components. `.`, `..` and control characters are refused.
+//! Paths are case-sensitive and are not Unicode-normalized.
 
 use std::fmt;
 
 use crate::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX, PATH_DEPTH_MAX};
 
-/// Where the snapshots of a directory are, by name, to be read. Nothing can be given this name.
+/// The reserved name under which the snapshots of a directory can be read.
 pub const SNAPSHOT_DIR: &str = ".snapshot";
 
 /// A valid absolute path in its one normal form, such as `/`, `/logs` or `/logs/2026/app.log`.
@@ -23,13 +22,13 @@ pub enum PathError {
     #[error("a path in the cluster starts with `/`")]
     NotAbsolute,
     /// Longer than [`PATH_BYTES_MAX`].
-    #[error("{bytes} bytes are more than the {PATH_BYTES_MAX} a path may have")]
+    #[error("the path has {bytes} bytes; the limit is {PATH_BYTES_MAX}")]
     TooLong {
         /// Its length.
         bytes: usize,
     },
     /// A component longer than [`NAME_BYTES_MAX`].
-    #[error("a name of {bytes} bytes is longer than {NAME_BYTES_MAX}")]
+    #[error("a name has {bytes} bytes; the limit is {NAME_BYTES_MAX}")]
     NameTooLong {
         /// The length of the component.
         bytes: usize,
@@ -46,7 +45,7 @@ pub enum PathError {
 }
 
 impl FsPath {
-    /// Whether it leads, or would lead, into a snapshot.
+    /// Whether any component is [`SNAPSHOT_DIR`].
     pub fn has_snapshot(&self) -> bool {
         self.components().any(|name| name == SNAPSHOT_DIR)
     }
@@ -102,7 +101,7 @@ impl FsPath {
         self.components().next_back()
     }
 
-    /// The directory this is in; `None` for `/`.
+    /// The parent directory; `None` for `/`.
     pub fn parent(&self) -> Option<Self> {
         let cut = if self.is_root() { return None } else { self.0.rfind('/')? };
         Some(if cut == 0 { Self::root() } else { Self(self.0[..cut].to_owned()) })

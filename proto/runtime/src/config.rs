@@ -1,35 +1,40 @@
-//! Settings: files of TOML, and the values in them that carry units.
+//! Reads TOML configuration files, and values with units.
 //!
-//! A file is read into a struct with `deny_unknown_fields`, so a misspelt key is an error that names it. What
-//! environment and flags put on top is the command line's affair.
+//! A file is deserialized into a struct with `deny_unknown_fields`, so a misspelt key is an error. The command line
+//! applies environment variables and flags on top.
 
 mod byte_size;
+mod decimal;
 mod human_duration;
 
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
+use toml::Spanned;
+use toml::de::{DeTable, Deserializer};
 
 pub use byte_size::ByteSize;
 pub use human_duration::HumanDuration;
 
-/// Variable that names the configuration file.
+/// The environment variable that names the configuration file.
 pub const CONFIG_VARIABLE: &str = "DOLDAM_CONFIG";
-/// Largest configuration file.
+/// The maximum size of a configuration file.
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
-/// A quantity could not be read: what it is and what would be right.
+/// An invalid size or duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no {what}")]
+#[error("invalid {kind} {text:?}: {advice}")]
 pub struct BadQuantity {
     text: String,
-    what: &'static str,
+    kind: &'static str,
+    advice: &'static str,
 }
 
-/// Why the settings of a file are not to be had.
+/// A configuration file could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
@@ -37,59 +42,79 @@ pub enum ConfigError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The cause.
         source: io::Error,
     },
-    /// The file is none of ours.
-    #[error("the configuration file {} has {bytes} bytes; {max} are allowed", path.display())]
+    /// The file exceeds the size limit.
+    #[error("the configuration file {} is larger than the limit of {max} bytes", path.display())]
     TooLarge {
         /// The file.
         path: PathBuf,
-        /// Its length, or a lower bound of it.
+        /// A lower bound of its size.
         bytes: u64,
         /// The limit.
         max: u64,
     },
-    /// A line cannot be understood, a key is unknown or missing, or its value is wrong.
+    /// The file has a syntax error, an unknown or missing key, or an invalid value.
     #[error("{}:{line}: {why}", path.display())]
     Invalid {
         /// The file.
         path: PathBuf,
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// Which key, and what is wrong with it.
+        /// The key and the cause.
         why: String,
     },
 }
 
-/// Reads the settings in the file at `path`.
+/// Loads the file at `path`, which is UTF-8, or UTF-16 with a byte order mark.
 ///
 /// # Errors
-/// If the file cannot be read, or anything in it is not understood.
+/// If the file cannot be read or is invalid.
 pub fn load_toml<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
-    parse_toml(path, &read_text(path)?)
+    load_toml_with(path, |_| Ok(()))
 }
 
-/// Reads settings from `text`; `path` is named in errors.
+/// As [`load_toml`], but lets `normalize` rewrite or reject the parsed document before it is deserialized.
 ///
 /// # Errors
-/// If anything in it is not understood.
+/// If the file cannot be read or is invalid. An error from `normalize` is reported with the line of its span.
+pub fn load_toml_with<T: DeserializeOwned>(
+    path: &Path,
+    normalize: impl FnOnce(&mut DeTable<'_>) -> Result<(), Spanned<String>>,
+) -> Result<T, ConfigError> {
+    parse_toml_with(path, &read_text(path)?, normalize)
+}
+
+/// Parses `text`. `path` is used only in errors.
+///
+/// # Errors
+/// If `text` is invalid.
 pub fn parse_toml<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, ConfigError> {
-    toml::from_str(text).map_err(|cause: toml::de::Error| {
-        let start = cause.span().map_or(0, |span| span.start.min(text.len()));
-        let line = text[..start].split('\n').count();
-        let key = key_of_line(text.lines().nth(line - 1).unwrap_or_default());
-        let why = match key {
-            Some(key) if !cause.message().contains(&format!("`{key}`")) => {
-                format!("{key}: {}", cause.message())
-            }
-            _ => cause.message().to_owned(),
+    parse_toml_with(path, text, |_| Ok(()))
+}
+
+fn parse_toml_with<T: DeserializeOwned>(
+    path: &Path,
+    text: &str,
+    normalize: impl FnOnce(&mut DeTable<'_>) -> Result<(), Spanned<String>>,
+) -> Result<T, ConfigError> {
+    let invalid = |span: Range<usize>, message: &str| {
+        let line = 1 + text.bytes().take(span.start).filter(|byte| *byte == b'\n').count();
+        let why = match key_of_line(text.lines().nth(line - 1).unwrap_or_default()) {
+            Some(key) if !message.contains(&format!("`{key}`")) => format!("{key}: {message}"),
+            _ => message.to_owned(),
         };
         ConfigError::Invalid { path: path.to_owned(), line, why }
-    })
+    };
+    let from_toml =
+        |cause: toml::de::Error| invalid(cause.span().unwrap_or_default(), cause.message());
+    let mut document = DeTable::parse(text).map_err(from_toml)?;
+    normalize(document.get_mut()).map_err(|cause| invalid(cause.span(), cause.get_ref()))?;
+    T::deserialize(Deserializer::from(document)).map_err(from_toml)
 }
 
-/// `key` of a line `key = value`.
+/// The key of a `key = value` line.
 fn key_of_line(line: &str) -> Option<&str> {
     let (key, _value) = line.split_once('=')?;
     Some(key.trim()).filter(|key| !key.is_empty())
@@ -97,20 +122,33 @@ fn key_of_line(line: &str) -> Option<&str> {
 
 fn read_text(path: &Path) -> Result<String, ConfigError> {
     let failed = |source| ConfigError::Read { path: path.to_owned(), source };
-    let mut text = String::new();
+    let mut content = Vec::new();
     let file = File::open(path).map_err(failed)?;
-    let read = file.take(CONFIG_BYTES_MAX + 1).read_to_string(&mut text).map_err(failed)? as u64;
-    if read > CONFIG_BYTES_MAX {
-        let (bytes, max) = (read, CONFIG_BYTES_MAX);
-        return Err(ConfigError::TooLarge { path: path.to_owned(), bytes, max });
+    let bytes = file.take(CONFIG_BYTES_MAX + 1).read_to_end(&mut content).map_err(failed)? as u64;
+    if bytes > CONFIG_BYTES_MAX {
+        return Err(ConfigError::TooLarge { path: path.to_owned(), bytes, max: CONFIG_BYTES_MAX });
     }
-    Ok(text)
+    let why = "it is not valid UTF-8; save it with that encoding";
+    decode(&content).ok_or_else(|| failed(io::Error::new(io::ErrorKind::InvalidData, why)))
 }
 
-/// The configuration file to read; `None` if there is none, which is well.
+/// Decodes UTF-8 or UTF-16, and removes the byte order mark.
+fn decode(content: &[u8]) -> Option<String> {
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        let (pairs, []) = bytes.as_chunks::<2>() else { return None };
+        char::decode_utf16(pairs.iter().copied().map(unit)).map(Result::ok).collect()
+    };
+    match content {
+        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xEF, 0xBB, 0xBF, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
+    }
+}
+
+/// Finds the configuration file. Returns `None` if there is none, which is not an error.
 ///
-/// In this order: what [`CONFIG_VARIABLE`] names (whether it exists or not: a named file must be there),
-/// `$XDG_CONFIG_HOME/doldam/config.toml` (by default under `~/.config`), `/etc/doldam/config.toml`.
+/// The search order is [`CONFIG_VARIABLE`] (returned even if the file does not exist),
+/// `$XDG_CONFIG_HOME/doldam/config.toml` (by default under `~/.config`), and `/etc/doldam/config.toml`.
 pub fn find_config(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     find_config_among(variable, Path::is_file)
 }
@@ -123,7 +161,7 @@ fn find_config_among(
     if let Some(named) = variable(CONFIG_VARIABLE).filter(|named| !named.is_empty()) {
         return Some(named.into());
     }
-    // The XDG rules: a relative path in the variable is to be ignored.
+    // The XDG specification says to ignore a relative path.
     let home = folder("XDG_CONFIG_HOME").or_else(|| Some(folder("HOME")?.join(".config")));
     let candidates = home.into_iter().chain([PathBuf::from("/etc")]);
     candidates.map(|folder| folder.join("doldam/config.toml")).find(|path| exists(path))

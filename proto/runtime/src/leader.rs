@@ -1,39 +1,42 @@
-//! Which namenode leads, as far as this process knows. Pure.
+//! Tracks which namenode is the leader, as far as this process knows. Performs no I/O.
 
-/// The known namenodes, and the one to ask next.
+use crate::address::namenode_address;
+
+/// The configured namenodes, and the one to contact next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
     addresses: Vec<String>,
     current: usize,
 }
 
-/// No namenode was named.
+/// The list of namenodes is empty.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("no namenode address given")]
+#[error("no namenode address specified")]
 pub struct NoNamenode;
 
 impl Leader {
-    /// Starts with the first of `addresses`. A hint may name others later, but only these are kept for ever.
+    /// Starts with the first of `addresses`. An address without a port gets the default port.
     ///
     /// # Errors
-    /// If there is none.
+    /// If `addresses` is empty.
     pub fn new(addresses: Vec<String>) -> Result<Self, NoNamenode> {
+        let addresses: Vec<String> = addresses.iter().map(|text| namenode_address(text)).collect();
         if addresses.is_empty() { Err(NoNamenode) } else { Ok(Self { addresses, current: 0 }) }
     }
 
-    /// The namenode to ask, `HOST:PORT`.
+    /// The `HOST:PORT` of the namenode to contact.
     pub fn current(&self) -> &str {
         &self.addresses[self.current]
     }
 
-    /// All that are known.
+    /// All configured addresses.
     pub fn addresses(&self) -> &[String] {
         &self.addresses
     }
 
-    /// The namenode at `asked` did not answer: ask the next one. Says whether that is another one.
+    /// Moves to the next namenode because `asked` did not respond. Returns whether that is a different namenode.
     ///
-    /// Nothing changes if `asked` is not the current one any more: somebody else was faster.
+    /// Does nothing if a concurrent request has already moved away from `asked`.
     pub fn handle_silence(&mut self, asked: &str) -> bool {
         if asked != self.current() {
             return true;
@@ -42,10 +45,9 @@ impl Leader {
         self.addresses.len() > 1
     }
 
-    /// The namenode at `asked` said that the one at `leader` leads (empty: it does not know).
+    /// Follows a redirect from `asked` to `leader`, which is empty if `asked` does not know the leader.
     ///
-    /// Only a configured address is believed: a namenode that was never named by the user is not followed.
-    /// Says whether there is another one to ask.
+    /// Only a redirect to a configured address is followed. Returns whether there is another namenode to contact.
     pub fn handle_redirect(&mut self, asked: &str, leader: &str) -> bool {
         match self.addresses.iter().position(|address| address == leader) {
             Some(found) if leader != asked => {
@@ -89,9 +91,9 @@ mod tests {
 
     #[test]
     fn a_single_namenode_has_no_other() {
-        let mut leader = Leader::new(vec!["a:1".to_owned()]).unwrap();
-        assert!(!leader.handle_silence("a:1"));
-        assert_eq!(leader.current(), "a:1");
+        let mut leader = Leader::new(vec!["a".to_owned()]).unwrap();
+        assert!(!leader.handle_silence("a:8020"));
+        assert_eq!(leader.current(), "a:8020");
         assert_eq!(Leader::new(Vec::new()), Err(NoNamenode));
     }
 }

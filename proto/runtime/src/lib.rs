@@ -7,9 +7,11 @@
 //! * [`descriptors`], `admission`: the file descriptor budget, and the connection limit of a server.
 //! * [`leader`], [`retry`]: which namenode leads; budget and backoff. Pure.
 //! * [`tasks`], [`config`], [`telemetry`]: life cycle, settings, logs and traces; [`user`]: who runs this.
+//! * [`address`]: default ports and cluster URIs.
 //! * [`recent`]: how long something took of late.
 //! * [`planted`]: bugs by which a simulator is tested; not in a production build.
 
+pub mod address;
 #[cfg(feature = "server")]
 pub mod admission;
 pub mod clock;

@@ -1,4 +1,4 @@
-//! Sizes as people write them.
+//! Parses and prints sizes with units.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,55 +7,45 @@ use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::BadQuantity;
+use super::decimal::{multiply, split_number};
 
 /// A number of bytes: `131072`, `128KiB`, `1.5G`, `2GB`.
 ///
-/// `K`, `M`, `G`, `T` alone or with `iB` count in steps of 1024; with `B` (`KB`, `MB`, ...) in steps of 1000.
-/// Upper and lower case mean the same. Printed in the largest unit that loses nothing.
+/// `K`, `M`, `G`, `T` and `P` are powers of 1024, alone or followed by `i` or `iB`. Followed by `B`, they are powers of
+/// 1000. Letter case is ignored. A size is printed in the largest unit that represents it exactly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ByteSize(pub u64);
 
 const IEC_UNITS: [(&str, u64); 4] =
     [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-const WHAT: &str = "size: write 64KiB, 128MiB, 1GiB or a number of bytes";
+const ADVICE: &str = "write a whole number of bytes, or a size such as 64KiB, 128MiB or 1.5GiB";
 
 impl FromStr for ByteSize {
     type Err = BadQuantity;
 
     fn from_str(text: &str) -> Result<Self, BadQuantity> {
-        parse(text).map(Self).ok_or_else(|| BadQuantity { text: text.to_owned(), what: WHAT })
+        let invalid = || BadQuantity { text: text.to_owned(), kind: "size", advice: ADVICE };
+        parse(text).map(Self).ok_or_else(invalid)
     }
 }
 
 fn parse(text: &str) -> Option<u64> {
-    let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let unit: u128 = match unit.trim_start().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "kib" => 1 << 10,
-        "m" | "mib" => 1 << 20,
-        "g" | "gib" => 1 << 30,
-        "t" | "tib" => 1 << 40,
+    let (number, unit) = split_number(text.trim());
+    let unit = match unit.trim_start().to_ascii_lowercase().as_str() {
+        "" | "b" | "byte" | "bytes" => 1,
+        "k" | "ki" | "kib" => 1 << 10,
+        "m" | "mi" | "mib" => 1 << 20,
+        "g" | "gi" | "gib" => 1 << 30,
+        "t" | "ti" | "tib" => 1 << 40,
+        "p" | "pi" | "pib" => 1 << 50,
         "kb" => 1_000,
         "mb" => 1_000_000,
         "gb" => 1_000_000_000,
         "tb" => 1_000_000_000_000,
+        "pb" => 1_000_000_000_000_000,
         _ => return None,
     };
-    let (whole, fraction) = match number.split_once('.') {
-        Some((whole, fraction)) if !fraction.is_empty() && fraction.len() <= 12 => {
-            (whole, fraction)
-        }
-        Some(_) => return None,
-        None => (number, "0"),
-    };
-    let scale = 10_u128.pow(fraction.len() as u32);
-    let numerator = whole.parse::<u64>().ok().map(u128::from)? * scale
-        + u128::from(fraction.parse::<u64>().ok()?);
-    let bytes = numerator.checked_mul(unit)?;
-    // A fraction of a byte is a mistake.
-    if bytes.is_multiple_of(scale) { u64::try_from(bytes / scale).ok() } else { None }
+    multiply(number, unit)
 }
 
 impl fmt::Display for ByteSize {
@@ -118,6 +108,9 @@ mod tests {
             ("128m", 128 << 20),
             ("1.5G", 3 << 29),
             ("2GB", 2_000_000_000),
+            ("128Mi", 128 << 20),
+            (".5 pib", 1 << 49),
+            ("512 bytes", 512),
             ("16777215TiB", 16_777_215 << 40),
         ] {
             assert_eq!(text.parse(), Ok(ByteSize(bytes)), "{text}");

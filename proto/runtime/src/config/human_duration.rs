@@ -1,4 +1,4 @@
-//! Durations as people write them.
+//! Parses and prints durations with units.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,47 +8,63 @@ use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::BadQuantity;
+use super::decimal::{multiply, split_number};
 
-/// A span of time: `500ms`, `10s`, `1h30m`; a bare number counts seconds.
+/// A duration such as `500ms`, `1.5s`, `5 sec` or `1h30m`. A number without a unit is in seconds.
 ///
-/// Units are `ms`, `s`, `m`, `h` and `d`. Printed exactly, to the millisecond.
+/// The units are `ms`, `s`, `m`, `h`, `d` and `w`, or their English names, in any letter case. A lone `M` is refused,
+/// because it may mean months. The resolution is one millisecond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct HumanDuration(pub Duration);
 
-/// Milliseconds of each unit, largest first.
+/// The units that are printed, in milliseconds, largest first.
 const UNITS: [(&str, u64); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
-const WHAT: &str = "duration: write 500ms, 10s, 5m, 1h30m or a number of seconds";
+const ADVICE: &str = "write a number of seconds, or a duration such as 500ms, 1.5s, 5m or 1h30m";
+const MONTH_ADVICE: &str = "`M` could mean minutes or months; use `m` for minutes or `d` for days";
 
 impl FromStr for HumanDuration {
     type Err = BadQuantity;
 
     fn from_str(text: &str) -> Result<Self, BadQuantity> {
-        let bad = || BadQuantity { text: text.to_owned(), what: WHAT };
-        let millis = parse_millis(text.trim()).ok_or_else(bad)?;
+        let invalid = |advice| BadQuantity { text: text.to_owned(), kind: "duration", advice };
+        // Reading a month as a minute would make `trash empty --older-than 1M` delete nearly everything.
+        if split_number(text.trim()).1.trim_start() == "M" {
+            return Err(invalid(MONTH_ADVICE));
+        }
+        let millis = parse_millis(text.trim()).ok_or_else(|| invalid(ADVICE))?;
         Ok(Self(Duration::from_millis(millis)))
     }
 }
 
 fn parse_millis(text: &str) -> Option<u64> {
-    if let Ok(secs) = text.parse::<u64>() {
-        return secs.checked_mul(1000);
+    if let Some(millis) = multiply(text, 1000) {
+        return Some(millis);
     }
-    let (mut rest, mut total, mut above) = (text, 0_u64, u64::MAX);
+    let (mut rest, mut total, mut previous_unit) = (text, 0_u64, u64::MAX);
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let (number, tail) = rest.split_at(digits);
+        let (number, tail) = split_number(rest);
+        let tail = tail.trim_start();
         let letters = tail.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(letters);
-        let (_, unit) = UNITS.iter().find(|(name, _)| *name == unit)?;
-        // `1m1h` and `1s1s` are mistakes more likely than wishes.
-        if *unit >= above {
-            return None;
-        }
-        total = total.checked_add(number.parse::<u64>().ok()?.checked_mul(*unit)?)?;
-        (rest, above) = (tail, *unit);
+        let (name, tail) = tail.split_at(letters);
+        // Units must decrease: `1m1h` and `1s1s` are probably typing errors.
+        let unit = unit_millis(name).filter(|unit| *unit < previous_unit)?;
+        total = total.checked_add(multiply(number, unit)?)?;
+        (rest, previous_unit) = (tail.trim_start(), unit);
     }
-    (above != u64::MAX).then_some(total)
+    (previous_unit != u64::MAX).then_some(total)
+}
+
+fn unit_millis(name: &str) -> Option<u64> {
+    Some(match name.to_ascii_lowercase().as_str() {
+        "ms" | "msec" | "msecs" | "millis" | "millisecond" | "milliseconds" => 1,
+        "s" | "sec" | "secs" | "second" | "seconds" => 1_000,
+        "m" | "min" | "mins" | "minute" | "minutes" => 60_000,
+        "h" | "hr" | "hrs" | "hour" | "hours" => 3_600_000,
+        "d" | "day" | "days" => 86_400_000,
+        "w" | "week" | "weeks" => 604_800_000,
+        _ => return None,
+    })
 }
 
 impl fmt::Display for HumanDuration {
@@ -96,6 +112,10 @@ impl Visitor<'_> for HumanDurationVisitor {
         Ok(HumanDuration(Duration::from_secs(secs)))
     }
 
+    fn visit_f64<E: de::Error>(self, secs: f64) -> Result<HumanDuration, E> {
+        self.visit_str(&secs.to_string())
+    }
+
     fn visit_i64<E: de::Error>(self, secs: i64) -> Result<HumanDuration, E> {
         let refused = |_| E::invalid_value(de::Unexpected::Signed(secs), &self);
         u64::try_from(secs).map(Duration::from_secs).map(HumanDuration).map_err(refused)
@@ -117,6 +137,14 @@ mod tests {
             ("10s", 10_000),
             ("1h30m", 5_400_000),
             ("1d1ms", 86_400_001),
+            ("5 s", 5_000),
+            ("5sec", 5_000),
+            ("1.5s", 1_500),
+            ("0.25", 250),
+            ("500MS", 500),
+            ("1H30M", 5_400_000),
+            (" 1 hour 30 Minutes ", 5_400_000),
+            ("2weeks", 14 * 86_400_000),
         ] {
             let expected = HumanDuration(Duration::from_millis(millis));
             assert_eq!(text.parse(), Ok(expected), "{text}");
@@ -125,9 +153,8 @@ mod tests {
 
     #[test]
     fn what_is_no_duration_is_refused() {
-        let refused =
-            ["", "s", "-1s", "1.5s", "1m1h", "1s1s", "10 parsecs", "1s2", "99999999999999999d"];
-        for text in refused {
+        let refused = ["", "s", "-1s", "1m1h", "1s1s", "10 parsecs", "1s2", "99999999999999999d"];
+        for text in refused.into_iter().chain(["1M", "1 month", "1,5s", "0.5ms", "1 5s", "1.s"]) {
             assert!(text.parse::<HumanDuration>().is_err(), "{text}");
         }
     }
