@@ -3,6 +3,8 @@
 //! A flag overrides the environment (`DOLDAM_*`), which overrides the configuration file ([`crate::config`]), which
 //! overrides the defaults.
 
+pub(crate) mod cluster_path;
+pub(crate) mod environment;
 pub(crate) mod hedge;
 pub(crate) mod permission_change;
 
@@ -14,9 +16,10 @@ use doldam_proto::account::{BadAccount, check_account};
 use doldam_proto::block::BlockBytes;
 use doldam_proto::file::Durability;
 use doldam_proto::limits::REPLICATION_MAX;
-use doldam_proto::path::{FsPath, PathError};
+use doldam_runtime::address::{namenode_address, strip_cluster_scheme, with_default_port};
 use doldam_runtime::config::{ByteSize, HumanDuration};
 
+use crate::args::cluster_path::ClusterPath;
 use crate::args::hedge::HedgeChoice;
 
 /// The standard OpenTelemetry variable that names the trace collector.
@@ -26,13 +29,18 @@ pub(crate) const OTLP_ENDPOINT_VARIABLE: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 /// Options shared by all subcommands.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub(crate) struct GlobalArgs {
     /// Connect to the namenode at this address; separate several addresses with commas.
     ///
-    /// Defaults to the configuration file's setting, then to 127.0.0.1:8020.
-    #[arg(long, global = true, env = "DOLDAM_NAMENODE", value_name = "HOST:PORT[,HOST:PORT]")]
-    #[arg(value_delimiter = ',', value_parser = parse_address)]
+    /// The default port is 8020. Defaults to the configuration file's setting, then to 127.0.0.1:8020.
+    #[arg(long, global = true, env = "DOLDAM_NAMENODE", value_name = "HOST[:PORT]")]
+    #[arg(value_delimiter = ',', value_parser = parse_namenode)]
     pub(crate) namenode: Vec<String>,
+
+    /// Whether `namenode` came from the command line, rather than from the environment.
+    #[arg(skip)]
+    pub(crate) namenode_is_flag: bool,
 
     /// Act as this user; the name is not authenticated [default: the current user].
     #[arg(long, global = true, env = "DOLDAM_USER", value_name = "NAME", value_parser = parse_account)]
@@ -47,6 +55,14 @@ pub(crate) struct GlobalArgs {
     /// Defaults to `$XDG_CONFIG_HOME/doldam/config.toml`, then to /etc/doldam/config.toml, if they exist.
     #[arg(long, global = true, env = "DOLDAM_CONFIG", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
+
+    /// Treat `*`, `?`, `[` and `{` in paths as ordinary characters, never as a pattern.
+    ///
+    /// Use this in scripts that handle arbitrary file names. Without it, a path that does not exist is expanded as a
+    /// pattern. It does not affect `find -name` or `sync --exclude`.
+    #[arg(long, global = true, env = "DOLDAM_LITERAL")]
+    #[arg(value_parser = clap::builder::FalseyValueParser::new())]
+    pub(crate) literal: bool,
 
     /// Print results and errors as JSON, one object per line.
     #[arg(long, global = true, env = "DOLDAM_JSON")]
@@ -100,6 +116,10 @@ pub(crate) struct GlobalArgs {
     #[arg(long, global = true, env = "DOLDAM_THREADS", value_name = "COUNT", hide = true)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) threads: Option<u8>,
+
+    /// The subcommand's options that were read from the environment: the name of each, and its variable.
+    #[arg(skip)]
+    pub(crate) from_environment: Vec<(String, String)>,
 
     /// Whether standard error carries a JSON log, which must not be mixed with other output.
     #[arg(skip)]
@@ -174,35 +194,60 @@ pub(crate) struct RecursiveFlag {
     _recursive: bool,
 }
 
-/// `HOST:PORT`.
+/// Parses `HOST:PORT`.
 pub(crate) fn parse_address(text: &str) -> Result<String, String> {
     let text = text.trim();
+    if text.contains('/') {
+        return Err("expected HOST:PORT, without a scheme or a path".to_owned());
+    }
     let Some((host, port)) = text.rsplit_once(':') else {
-        return Err("an address is HOST:PORT, such as 127.0.0.1:8020".to_owned());
+        return Err("expected HOST:PORT; this address has no default port".to_owned());
     };
-    if host.is_empty() || host.chars().any(|c| c.is_whitespace() || c == '/') {
-        return Err("the host is missing or not a name: an address is HOST:PORT".to_owned());
+    if host.is_empty() || host.contains(|c: char| c.is_whitespace() || ",;@\"'".contains(c)) {
+        return Err("the host is missing or invalid; expected HOST:PORT".to_owned());
     }
     match port.parse::<u16>() {
         Ok(_) => Ok(text.to_owned()),
-        Err(_) => Err(format!("`{port}` is no port; an address is HOST:PORT")),
+        Err(_) => Err(format!("invalid port `{port}`; expected HOST:PORT with a port up to 65535")),
     }
 }
 
-/// The name of a user or group.
+/// Parses `HOST[:PORT]` into `HOST:PORT`.
+pub(crate) fn parse_address_or_host(text: &str, default_port: u16) -> Result<String, String> {
+    refuse_bare_port(text)?;
+    parse_address(&with_default_port(text, default_port))
+}
+
+/// Parses `HOST[:PORT]` or `hdfs://HOST[:PORT]` into `HOST:PORT`.
+pub(crate) fn parse_namenode(text: &str) -> Result<String, String> {
+    refuse_bare_port(text)?;
+    parse_address(&namenode_address(text))
+}
+
+/// Refuses a lone number, which the resolver would read as an IPv4 address, and an empty address.
+fn refuse_bare_port(text: &str) -> Result<(), String> {
+    if text.trim().bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err("the host is missing; expected HOST or HOST:PORT".to_owned());
+    }
+    Ok(())
+}
+
+/// Parses a user or group name.
 pub(crate) fn parse_account(text: &str) -> Result<String, BadAccount> {
     check_account(text).map(|()| text.to_owned())
 }
 
-/// Permissions that are not given, in octal.
+/// Parses an octal umask.
 pub(crate) fn parse_umask(text: &str) -> Result<u32, String> {
-    let bits = u32::from_str_radix(text, 8).ok().filter(|bits| *bits <= 0o777);
-    bits.ok_or_else(|| format!("{text:?} is not from 0 to 777 in octal"))
+    let bits = u32::from_str_radix(text.trim(), 8).ok().filter(|bits| *bits <= 0o777);
+    bits.ok_or_else(|| format!("invalid umask {text:?}: expected an octal number from 0 to 777"))
 }
 
-/// A path in the cluster, kept as typed: a slash at its end may matter.
-pub(crate) fn parse_remote(text: &str) -> Result<String, PathError> {
-    FsPath::parse(text).map(|_| text.to_owned())
+/// Validates a cluster path, which may be relative or a URI, and returns it unchanged.
+///
+/// The argument must also be listed in `command/paths.rs`, which resolves it before the command runs.
+pub(crate) fn parse_remote(text: &str) -> Result<String, String> {
+    ClusterPath::parse(text).map(|_| text.to_owned())
 }
 
 /// Parses a local path. A URI is refused, because it would create a directory named after its scheme.
@@ -218,7 +263,8 @@ pub(crate) fn local_path(path: PathBuf) -> Result<PathBuf, String> {
             && scheme.chars().all(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter))
     };
     let is_uri = |(scheme, rest): (&str, &str)| {
-        is_scheme(scheme) && (rest.starts_with('/') || scheme == "file")
+        let is_known = scheme.eq_ignore_ascii_case("file") || strip_cluster_scheme(&text).is_some();
+        is_scheme(scheme) && (rest.starts_with('/') || is_known)
     };
     if text.split_once(":/").is_some_and(is_uri) {
         return Err("a URI is not a local path; give a plain path, or start it with ./".to_owned());
@@ -226,12 +272,12 @@ pub(crate) fn local_path(path: PathBuf) -> Result<PathBuf, String> {
     Ok(path)
 }
 
-/// A size with its unit, such as `64KiB`, `128MiB` or `1000`.
+/// Parses a size, such as `64KiB`, `128MiB` or `1000`.
 pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
     text.parse::<ByteSize>().map(|size| size.0).map_err(|error| error.to_string())
 }
 
-/// A duration with its unit, such as `10s` or `500ms`.
+/// Parses a positive duration, such as `10s` or `500ms`.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     match text.parse::<HumanDuration>() {
         Ok(HumanDuration(Duration::ZERO)) => Err("must be longer than 0".to_owned()),
@@ -240,13 +286,12 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// A size that a block can have.
+/// Parses a block size. As in the HDFS documentation, `128MB` means 128 MiB: the decimal reading is never valid.
 pub(crate) fn parse_block_bytes(text: &str) -> Result<u64, String> {
     let bytes = parse_bytes(text)?;
-    match BlockBytes::new(bytes) {
-        Some(block_bytes) => Ok(block_bytes.get()),
-        None => {
-            Err(format!("{bytes} bytes is no block size: it is a power of two from 64KiB to 1GiB"))
-        }
-    }
+    let binary = || parse_bytes(text.trim().strip_suffix(['B', 'b'])?).ok();
+    let size = BlockBytes::new(bytes).or_else(|| BlockBytes::new(binary()?));
+    size.map(BlockBytes::get).ok_or_else(|| {
+        "the block size must be a power of two from 64KiB to 1GiB, such as 128MiB".to_owned()
+    })
 }

@@ -1,10 +1,11 @@
-//! The subcommands: one file each, with its arguments, its run and its output.
+//! The subcommands. Each has a file with its arguments, its implementation and its output.
 
 use clap::Subcommand;
 
 use crate::error::CommandResult;
 use crate::server::LogFormatChoice;
 use crate::session::Session;
+use crate::tree::resolution;
 
 pub(crate) mod admin;
 pub(crate) mod append;
@@ -36,6 +37,7 @@ pub(crate) mod man;
 pub(crate) mod mkdir;
 pub(crate) mod mv;
 pub(crate) mod namenode;
+mod paths;
 pub(crate) mod put;
 pub(crate) mod quota;
 pub(crate) mod rm;
@@ -54,7 +56,7 @@ pub(crate) mod trash;
 pub(crate) mod truncate;
 pub(crate) mod web;
 
-/// What to do.
+/// A subcommand and its arguments.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Put(put::PutArgs),
@@ -113,7 +115,7 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// The word it was called by.
+    /// The name of the subcommand.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Put(_) => "put",
@@ -166,7 +168,7 @@ impl Command {
         }
     }
 
-    /// Whether this is a server, which stops on a signal by its own means and logs.
+    /// Whether this is a server, which writes a log and handles signals itself.
     pub(crate) fn is_server(&self) -> bool {
         matches!(self, Self::Local(_) | Self::Namenode(_) | Self::Datanode(_) | Self::Web(_))
     }
@@ -176,7 +178,7 @@ impl Command {
         matches!(self, Self::Local(_))
     }
 
-    /// What to do after an interruption, if some of it need not be done again.
+    /// How to resume after an interruption, if the command can.
     pub(crate) fn resumption(&self) -> Option<&'static str> {
         match self {
             Self::Put(args) if args.is_resumable() => {
@@ -190,7 +192,7 @@ impl Command {
         }
     }
 
-    /// How a server is to log.
+    /// The log format of a server.
     pub(crate) fn log_format(&self) -> Option<LogFormatChoice> {
         match self {
             Self::Local(args) => Some(args.server.log_format),
@@ -201,15 +203,24 @@ impl Command {
         }
     }
 
-    /// Runs the command. `syntax` describes the whole command line, for the manual pages.
+    /// Resolves the command's paths and runs it. `syntax` describes the whole command line, for the manual pages.
     ///
     /// # Errors
     /// As the subcommand.
     pub(crate) async fn run(
-        self,
+        mut self,
         session: &mut Session,
         syntax: fn() -> clap::Command,
     ) -> CommandResult {
+        let home = Box::pin(paths::resolve(session, &mut self)).await?;
+        let result = Box::pin(self.dispatch(session, syntax)).await;
+        if let Some(home) = home {
+            resolution::warn_if_home_is_missing(session, &home, &result).await;
+        }
+        result
+    }
+
+    async fn dispatch(self, session: &mut Session, syntax: fn() -> clap::Command) -> CommandResult {
         match self {
             Self::Put(args) => put::run(session, args).await,
             Self::Append(args) => append::run(session, args).await,

@@ -1,16 +1,17 @@
-//! The configuration file: what `[client]`, `[namenode]` and `[datanode]` may say.
+//! The configuration file, with its sections `[client]`, `[namenode]` and `[datanode]`.
 //!
 //! ```toml
 //! [client]
-//! namenodes = ["nn1:8020"]   # also: user, umask, timeout, replication, block_size, durability, parallel, hedge, host,
-//!                            # rack, trash
+//! namenode = "nn1"
 //!
-//! [namenode]                 # every setting of the server, by the names of its documentation
+//! [namenode]
 //! dead_after = "30s"
 //!
 //! [datanode]
 //! rack = "/r1"
 //! ```
+
+mod normalize;
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,24 +19,25 @@ use std::time::Duration;
 use doldam_client::Durability;
 use doldam_datanode::DatanodeConfig;
 use doldam_namenode::NamenodeConfig;
-use doldam_proto::account::check_account;
-use doldam_proto::block::BlockBytes;
-use doldam_proto::limits::REPLICATION_MAX;
-use doldam_runtime::config::{ByteSize, HumanDuration, find_config, load_toml};
+use doldam_runtime::config::{
+    ByteSize, CONFIG_VARIABLE, ConfigError, HumanDuration, find_config, load_toml_with,
+};
 use serde::Deserialize;
 
 use crate::args::hedge::HedgeChoice;
-use crate::args::{GlobalArgs, ParallelArgs, WriteArgs, parse_address, parse_umask};
+use crate::args::{GlobalArgs, ParallelArgs, WriteArgs, parse_umask};
 use crate::error::CommandError;
 
-/// Where the namenode is if nobody says.
+/// The namenode address that is used if none is configured.
 pub(crate) const NAMENODE_DEFAULT: &str = "127.0.0.1:8020";
+/// The port on which a datanode listens if its address has none.
+pub(crate) const DATANODE_PORT_DEFAULT: u16 = 8030;
 
 /// The whole file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct ConfigFile {
-    /// What client commands go by.
+    /// Settings of client commands.
     pub(crate) client: ClientSection,
     /// Settings of `doldam namenode` and `doldam local`.
     pub(crate) namenode: NamenodeConfig,
@@ -43,136 +45,101 @@ pub(crate) struct ConfigFile {
     pub(crate) datanode: DatanodeConfig,
 }
 
-/// What client commands go by.
+/// Settings of client commands.
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct ClientSection {
-    /// `HOST:PORT` of each namenode.
+    /// `HOST[:PORT]` of each namenode, as a list or a string. `namenode` is an alias. Default: `127.0.0.1:8020`.
     pub(crate) namenodes: Vec<String>,
-    /// On whose behalf to act.
+    /// User to act as. Default: the current user.
     pub(crate) user: Option<String>,
-    /// Permissions that new files and directories do not get, in octal.
+    /// Permission bits to clear on new files and directories, as an octal string. Default: `"022"`.
     pub(crate) umask: Option<String>,
-    /// Longest wait for one answer.
+    /// Maximum wait for each server response.
     pub(crate) timeout: Option<HumanDuration>,
-    /// Replicas of new files.
+    /// Replication factor of new files. Default: the directory's or the cluster's setting.
     pub(crate) replication: Option<u32>,
-    /// Fewest replicas that each written block must reach.
+    /// Minimum number of replicas that each written block must reach. Default: the cluster's minimum.
     pub(crate) min_replication: Option<u32>,
-    /// Block size of new files.
+    /// Block size of new files. Default: the directory's or the cluster's setting.
     pub(crate) block_size: Option<ByteSize>,
-    /// When a new file counts as stored.
+    /// Replicas that are synced to disk before a write is acknowledged: `all` (the default), `one` or `memory`.
     pub(crate) durability: Option<Durability>,
-    /// Blocks and files in flight.
+    /// Number of files, and of blocks of each file, to transfer concurrently.
     pub(crate) parallel: Option<u16>,
-    /// When to ask a second replica.
+    /// Minimum and maximum delay before a hedged read, or `off`. Default: `"50ms..400ms"`.
     pub(crate) hedge: Option<HedgeChoice>,
-    /// Names of this host, with commas.
+    /// Comma-separated names of this host, used to prefer local replicas.
     pub(crate) host: Option<String>,
-    /// Rack of this host.
+    /// Rack of this host, used to prefer nearby replicas.
     pub(crate) rack: Option<String>,
-    /// Whether `rm` and `sync --delete` move to the trash.
+    /// Whether `rm` and `sync --delete` move entries to the trash. Default: `true`.
     pub(crate) trash: Option<bool>,
 }
 
-/// What a client command goes by, after flags, environment and file have been merged.
+/// The result of merging flags, environment variables and [`ClientSection`], which documents the fields in detail.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Settings {
-    /// `HOST:PORT` of each namenode, never empty.
+    /// `HOST:PORT` of each namenode; never empty.
     pub(crate) namenodes: Vec<String>,
-    /// On whose behalf to act, if not that of who runs this.
+    /// User to act as, if not the current user.
     pub(crate) user: Option<String>,
-    /// Permissions that new files and directories do not get.
+    /// Permission bits to clear on new files and directories.
     pub(crate) umask: Option<u32>,
-    /// Longest wait for one answer.
+    /// Maximum wait for each server response.
     pub(crate) timeout: Option<Duration>,
-    /// Replicas of new files.
+    /// Replication factor of new files.
     pub(crate) replication: Option<u32>,
-    /// Fewest replicas that each written block must reach.
+    /// Minimum number of replicas that each written block must reach.
     pub(crate) min_replication: Option<u32>,
     /// Block size of new files.
     pub(crate) block_bytes: Option<u64>,
-    /// When a new file counts as stored.
+    /// Replicas that are synced before a write is acknowledged.
     pub(crate) durability: Durability,
-    /// Blocks and files in flight.
+    /// Number of concurrent files, and of concurrent blocks per file.
     pub(crate) parallel: Option<usize>,
-    /// When to ask a second replica.
+    /// When to read from a second replica.
     pub(crate) hedge: Option<HedgeChoice>,
-    /// Names of this host, with commas.
+    /// Comma-separated names of this host.
     pub(crate) host: Option<String>,
     /// Rack of this host.
     pub(crate) rack: Option<String>,
-    /// Whether `rm` and `sync --delete` move to the trash.
+    /// Whether `rm` and `sync --delete` move entries to the trash.
     pub(crate) trash: bool,
 }
 
 impl ConfigFile {
-    /// Reads `explicit`, else the first file there is, else nothing.
+    /// Loads `explicit`, or else the first default file that exists. Without a file, returns the defaults.
     ///
     /// # Errors
-    /// If `explicit` is not there, or a file does not parse or says what cannot be.
+    /// If `explicit` does not exist, or the file is invalid.
     pub(crate) fn load(explicit: Option<&Path>) -> Result<Self, CommandError> {
         let found = match explicit {
             Some(path) => Some(path.to_owned()),
             None => find_config(|name| std::env::var_os(name)),
         };
         let Some(path) = found else { return Ok(Self::default()) };
-        let file: Self = load_toml(&path).map_err(|error| {
-            CommandError::request(
-                format!("cannot use the configuration file {}: {error}", path.display()),
-                "correct the file, or name another with --config",
-            )
-        })?;
-        file.client.check(&path)?;
-        Ok(file)
-    }
-}
-
-impl ClientSection {
-    fn check(&self, path: &Path) -> Result<(), CommandError> {
-        let refuse = |key: &str, why: String| {
-            Err(CommandError::request(
-                format!("{}: [client] {key}: {why}", path.display()),
-                "correct the file, or name another with --config",
-            ))
-        };
-        for address in &self.namenodes {
-            if let Err(why) = parse_address(address) {
-                return refuse("namenodes", why);
-            }
-        }
-        if let Some(Err(why)) = self.user.as_deref().map(check_account) {
-            return refuse("user", why.to_string());
-        }
-        if let Some(Err(why)) = self.umask.as_deref().map(parse_umask) {
-            return refuse("umask", why);
-        }
-        if let Some(min) = self.min_replication.filter(|min| !(1..=REPLICATION_MAX).contains(min)) {
-            return refuse("min_replication", format!("{min} is not in 1..={REPLICATION_MAX}"));
-        }
-        match (self.replication, self.block_size, self.parallel) {
-            (Some(replication), ..) if !(1..=REPLICATION_MAX).contains(&replication) => {
-                refuse("replication", format!("{replication} is not in 1..={REPLICATION_MAX}"))
-            }
-            (_, Some(size), _) if BlockBytes::new(size.0).is_none() => {
-                refuse("block_size", format!("{} is no power of two from 64KiB to 1GiB", size.0))
-            }
-            (.., Some(parallel)) if !(1..=64).contains(&parallel) => {
-                refuse("parallel", format!("{parallel} is not in 1..=64"))
-            }
-            _ => Ok(()),
-        }
+        load_toml_with(&path, normalize::document).map_err(|error| {
+            let is_from_variable = std::env::var_os(CONFIG_VARIABLE).is_some_and(|set| set == path);
+            let origin = if is_from_variable { CONFIG_VARIABLE } else { "--config" };
+            let what = match &error {
+                ConfigError::Read { source, .. } => format!("{error}: {source}"),
+                ConfigError::TooLarge { .. } => error.to_string(),
+                ConfigError::Invalid { .. } => format!("invalid configuration: {error}"),
+            };
+            CommandError::request(what, format!("fix the file, or name another one with {origin}"))
+        })
     }
 }
 
 impl Settings {
-    /// Merges what was typed or set in the environment with the file.
+    /// Merges the flags and environment variables with the file.
     pub(crate) fn merge(global: &GlobalArgs, file: &ClientSection) -> Self {
         let namenodes = [&global.namenode, &file.namenodes].into_iter().find(|n| !n.is_empty());
         Self {
             namenodes: namenodes.cloned().unwrap_or_else(|| vec![NAMENODE_DEFAULT.to_owned()]),
             user: global.user.clone().or_else(|| file.user.clone()),
-            // Checked when the file was read.
+            // Validated when the file was loaded.
             umask: global.umask.or_else(|| parse_umask(file.umask.as_deref()?).ok()),
             timeout: global.timeout.or(file.timeout.map(|timeout| timeout.0)),
             replication: file.replication,
@@ -187,7 +154,7 @@ impl Settings {
         }
     }
 
-    /// With what was typed for one command.
+    /// Applies a command's own options.
     pub(crate) fn with_write(mut self, typed: &WriteArgs) -> Self {
         self.replication = typed.replication.or(self.replication);
         self.block_bytes = typed.block_size.or(self.block_bytes);
@@ -195,7 +162,7 @@ impl Settings {
         self
     }
 
-    /// With what was typed for one command.
+    /// Applies a command's own options.
     pub(crate) fn with_parallel(mut self, typed: &ParallelArgs) -> Self {
         self.parallel = typed.parallel.map(usize::from).or(self.parallel);
         self

@@ -1,40 +1,40 @@
-//! What the exit code says; the table in `--help` is made of the same words.
+//! Exit codes, and their description in `--help`.
 
-/// How a command ended, as scripts see it.
+/// How a command ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ExitCode {
-    /// All that was asked for is done.
+    /// Success.
     Done = 0,
-    /// The answer is no: `test` is false, `fsck`, `doctor` or `checksum --check` has findings.
+    /// `test` is false, or `fsck`, `doctor` or `checksum --check` found problems.
     AnswerIsNo = 1,
-    /// The request is wrong, or a local file is: a retry gives the same answer.
+    /// An argument, path or local file is invalid. A retry fails in the same way.
     BadRequest = 2,
-    /// The cluster could not, or could not be reached: a later retry may succeed.
+    /// The cluster failed or is unreachable. A retry may succeed.
     ClusterFailed = 3,
-    /// Some of several files are done; each of the others has its line on standard error.
+    /// Some files succeeded. Each failure is reported on standard error.
     Partial = 4,
-    /// The permissions in the cluster do not let this user do it.
+    /// The cluster denied permission.
     Denied = 5,
-    /// Ctrl-C, SIGTERM or the end of the terminal, as shells report the first.
+    /// Interrupted by SIGINT, SIGTERM or SIGHUP. Shells use this code for SIGINT.
     Interrupted = 130,
 }
 
-/// Printed below `doldam --help`.
+/// Printed after the list of commands in `doldam --help`.
 pub(crate) const EXIT_CODES_HELP: &str = "\
-Exit codes:
-  0    done
-  1    the answer is no (test), or there are findings (fsck, doctor, checksum --check, admin verify)
-  2    the request is wrong: arguments, paths, local files
-  3    the cluster could not, or could not be reached
-  4    done in part; what failed is on standard error
-  5    you may not: the permissions of a file or directory say so
-  130  interrupted; no file is there half under its name
-
 Examples:
-  doldam local --dir ~/doldam-data         a whole cluster on this machine
-  doldam put backup.tar /backups/          store a file
-  doldam get /backups/backup.tar .         fetch it, every byte verified
-  doldam checksum /backups/backup.tar      what b3sum prints, without reading the data";
+  doldam local --dir ~/doldam-data      run a whole cluster on this machine
+  doldam put backup.tar /               upload a file
+  doldam get /backup.tar copy.tar       download and verify it
+  doldam checksum /backup.tar           print its BLAKE3 digest without reading the data
+
+Exit codes:
+  0    success
+  1    test is false, or fsck, doctor, checksum --check or admin verify found problems
+  2    invalid argument, path or local file
+  3    the cluster is unreachable or failed; a retry may succeed
+  4    partial success; the failures are listed on standard error
+  5    permission denied by the cluster
+  130  interrupted; no partially written file has its final name";
 
 impl From<ExitCode> for std::process::ExitCode {
     fn from(code: ExitCode) -> Self {
@@ -42,8 +42,7 @@ impl From<ExitCode> for std::process::ExitCode {
     }
 }
 
-/// Counts what became of several files, so that one failure neither stops the rest nor goes
-/// unnoticed.
+/// Counts the successes and failures of a command that continues after a failure.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Tally {
     done: u64,
@@ -52,18 +51,18 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// One more is done.
+    /// Counts a success.
     pub(crate) fn add_done(&mut self) {
         self.done += 1;
     }
 
-    /// One more failed, with the code it would have had on its own.
+    /// Counts a failure that would exit with `code` on its own.
     pub(crate) fn add_failure(&mut self, code: ExitCode) {
         self.failed += 1;
         self.worst = self.worst.max(Some(code));
     }
 
-    /// Both together.
+    /// Adds two tallies.
     pub(crate) fn plus(self, other: Self) -> Self {
         Self {
             done: self.done + other.done,
@@ -72,12 +71,12 @@ impl Tally {
         }
     }
 
-    /// How many failed.
+    /// The number of failures.
     pub(crate) fn failed(&self) -> u64 {
         self.failed
     }
 
-    /// The code of the whole.
+    /// The exit code of the whole command.
     pub(crate) fn exit_code(&self) -> ExitCode {
         match (self.done, self.worst) {
             (_, None) => ExitCode::Done,

@@ -35,11 +35,15 @@ use self::session::Session;
 use self::signals::Signals;
 use self::traces::Tracing;
 
-/// Threads that a client command uses at most: more would not fill a network any faster.
+/// The maximum number of threads for a client command. More do not increase throughput.
 const CLIENT_THREADS_MAX: usize = 4;
 
 /// Runs the command line of this process and returns its exit code.
 pub fn main() -> std::process::ExitCode {
+    if let Err(cause) = args::environment::normalize() {
+        eprintln!("doldam: {cause}");
+        return ExitCode::BadRequest.into();
+    }
     completion::complete_if_asked();
     let Cli { mut global, command } = Cli::from_command_line();
     global.logs_json = command.log_format() == Some(LogFormatChoice::Json);
@@ -53,10 +57,10 @@ pub fn main() -> std::process::ExitCode {
         if let Err(cause) = descriptors::raise_limit() {
             messages.warn(&format!("cannot raise the limit on open files: {cause}"));
         }
-        // Not dropped by a panic either: that would wait for the thread that listens for signals.
+        // A panic must not drop the runtime, which would wait for the signal thread.
         let runtime = std::mem::ManuallyDrop::new(runtime(&command, &global)?);
         let result = runtime.block_on(tracing.during(&messages, run(command, &global, &progress)));
-        // What blocks for ever, such as a read of standard input, is left behind.
+        // Abandons tasks that block indefinitely, such as a read of standard input.
         std::mem::ManuallyDrop::into_inner(runtime).shutdown_background();
         result
     });
@@ -64,15 +68,15 @@ pub fn main() -> std::process::ExitCode {
     exit(&messages, result).into()
 }
 
-/// Starts the log: warnings for client commands, what happens for servers; -v says more. With a collector also the
-/// traces, which are to be sent to it.
+/// Starts logging: warnings for client commands, informational messages for servers, and more with -v. Also starts
+/// tracing if a collector is configured.
 ///
 /// # Errors
-/// If `DOLDAM_LOG` is no filter.
+/// If `DOLDAM_LOG` is invalid.
 fn init_logging(global: &GlobalArgs, command: &Command) -> Result<Tracing, CommandError> {
     let mut options = match (command.is_server(), command.is_cluster() || global.quiet) {
         (true, false) => LogOptions::server(),
-        // A whole cluster in one process would talk over what it prints.
+        // The logs of a whole cluster would bury the output of `doldam local`.
         (true, true) | (false, _) => LogOptions::quiet(),
     };
     match global.verbose {
@@ -97,7 +101,7 @@ fn init_logging(global: &GlobalArgs, command: &Command) -> Result<Tracing, Comma
     })
 }
 
-/// Says what is to be said about a failure.
+/// Reports a failure and returns the exit code.
 fn exit(messages: &Messages, result: CommandResult) -> ExitCode {
     match result {
         Ok(code) => code,
@@ -113,7 +117,8 @@ async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> Comm
     let mut session = Session::open(command.name(), global, progress)?;
     if command.is_server() {
         session.output.treat_as_log()?;
-        return Box::pin(command.run(&mut session, Cli::command)).await;
+        let result = Box::pin(command.run(&mut session, Cli::command)).await;
+        return result.inspect_err(|error| name_variables(&session, error));
     }
     let mut signals = Signals::listen()?;
     signals::leave_when_stuck()?;
@@ -124,7 +129,7 @@ async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> Comm
             progress.finish();
             let done = progress.what_is_done().into_iter();
             let told: Vec<String> = done.chain(resumption.map(ToOwned::to_owned)).collect();
-            // Silent if nothing was changed: who ends `tail -f` needs to hear nothing.
+            // Stay silent if nothing was changed, as when `tail -f` is stopped.
             if !told.is_empty() {
                 messages.warn(&format!("{signal}: {}", told.join("; ")));
             }
@@ -132,20 +137,32 @@ async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> Comm
         }
     };
     if !matches!(result, Some(Ok(ExitCode::Done))) {
-        // Leaving the command has dropped it, and with it what it was writing. It may also have given up by itself.
+        // Dropping the command aborted its writes, and a failed command may have aborted them itself.
         session.wait_for_cleanup().await;
     }
     let Some(result) = result else { return Ok(ExitCode::Interrupted) };
-    // What the command came to does not change if nobody reads the end of what it says.
+    // A closed pipe during the final flush does not change the exit code.
     session.output.outlive_reader();
     let flushed = session.output.flush();
     let code = match result {
-        // Who has read enough does not make good what failed until then.
+        // A closed pipe must not hide earlier failures.
         Err(error) if error.is_closed_pipe() && messages.have_told_error() => ExitCode::Partial,
         result => result?,
     };
     flushed?;
     Ok(code)
+}
+
+/// A server's `error` names settings by their keys in the configuration file. Names the variables that overrode them.
+fn name_variables(session: &Session, error: &CommandError) {
+    let text = error.one_line();
+    for (setting, variable) in &session.global.from_environment {
+        if text.split([' ', ':', ',', '`']).any(|word| word == setting) {
+            session
+                .messages
+                .warn(&format!("`{setting}` was set by the environment variable {variable}"));
+        }
+    }
 }
 
 /// The executor for `command`.
@@ -166,7 +183,7 @@ fn runtime(
     };
     builder.enable_all().build().map_err(|source| CommandError::Server {
         what: "cannot start threads".to_owned(),
-        next_step: "raise the limit of processes (`ulimit -u`)".to_owned(),
+        next_step: "raise the process limit (`ulimit -u`)".to_owned(),
         source: Some(Box::new(source)),
     })
 }

@@ -1,25 +1,37 @@
 //! Parses the command line into the global options and one [`Command`].
 
 pub(crate) mod completion;
+mod errors;
 pub(crate) mod help;
 
 use std::cell::LazyCell;
 use std::ffi::OsString;
 
-use clap::{CommandFactory, FromArgMatches, Parser};
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{Arg, CommandFactory, FromArgMatches, Parser};
+use doldam_runtime::address::NAMENODE_PORT_DEFAULT;
 
-use crate::args::GlobalArgs;
+use crate::args::{GlobalArgs, parse_address_or_host};
 use crate::command::Command;
+use crate::config::DATANODE_PORT_DEFAULT;
 use crate::error::ErrorRecord;
 use crate::exit_code::EXIT_CODES_HELP;
+
+/// The default port of `doldam web --listen`.
+const WEB_PORT_DEFAULT: u16 = 8080;
 
 /// Doldam, a distributed file system: upload, download and manage files, and run the servers.
 ///
 /// Data is checksummed end to end: what `get` writes is verified against what `put` read. Results go to standard
 /// output; progress and errors go to standard error.
+///
+/// A cluster path is absolute (/logs/app.log), relative to /user/NAME (logs/app.log), or a URI
+/// (`hdfs://HOST:PORT/logs/app.log`). Quote patterns, so that the shell does not expand them.
 #[derive(Debug, Parser)]
-#[command(name = "doldam", version, after_help = EXIT_CODES_HELP, max_term_width = 100)]
+#[command(name = "doldam", version, after_help = EXIT_CODES_HELP, max_term_width = help::WIDTH_MAX)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
+#[command(mut_args = ignore_case, mut_subcommands = accept_common_spellings)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: GlobalArgs,
@@ -29,7 +41,7 @@ pub(crate) struct Cli {
 }
 
 impl Cli {
-    /// Reads the process's command line; prints help or what is wrong with it and leaves.
+    /// Parses the process's command line. For help or a usage error, prints it and exits.
     pub(crate) fn from_command_line() -> Self {
         let arguments: Vec<OsString> = std::env::args_os().collect();
         let wants_json = arguments.iter().any(|argument| argument == "--json");
@@ -43,15 +55,58 @@ impl Cli {
     }
 
     fn from_arguments(arguments: Vec<OsString>) -> Result<Self, clap::Error> {
-        Self::from_arg_matches(&help::command().try_get_matches_from(arguments)?)
+        let mut command = help::command();
+        let matches = command.try_get_matches_from_mut(&arguments).or_else(|error| {
+            match error.kind() {
+                // Laying out the help is slow, so it is done only on request.
+                ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+                    help::with_global_options_last(help::command()).try_get_matches_from(&arguments)
+                }
+                // -v overrides DOLDAM_QUIET.
+                ErrorKind::ArgumentConflict => help::command()
+                    .mut_arg("quiet", |quiet| quiet.env(None))
+                    .try_get_matches_from(&arguments),
+                _ => Err(error),
+            }
+        });
+        let name = subcommand_position(&arguments).map(|position| &*arguments[position]);
+        let matches = matches.map_err(|error| errors::clarify(error, &command, name))?;
+        let mut cli = Self::from_arg_matches(&matches)?;
+        cli.global.namenode_is_flag =
+            matches.value_source("namenode") == Some(ValueSource::CommandLine);
+        cli.global.from_environment = errors::options_from_environment(&command, &matches);
+        Ok(cli)
     }
 }
 
-/// What other tools of the same name call by one dash, as the parser wants it: `-skipTrash` is `--skipTrash`.
+/// Accepts enumerated values in any letter case.
+fn ignore_case(argument: Arg) -> Arg {
+    let takes_values = argument.get_action().takes_values();
+    argument.ignore_case(takes_values)
+}
+
+/// Accepts enumerated values in any letter case, and a host without a port in `--listen`.
+fn accept_common_spellings(command: clap::Command) -> clap::Command {
+    let port = match command.get_name() {
+        "local" | "namenode" => Some(NAMENODE_PORT_DEFAULT),
+        "datanode" => Some(DATANODE_PORT_DEFAULT),
+        "web" => Some(WEB_PORT_DEFAULT),
+        _ => None,
+    };
+    let command = command.mut_args(|argument| match port {
+        Some(port) if argument.get_id() == "listen" => {
+            argument.value_parser(move |text: &str| parse_address_or_host(text, port))
+        }
+        _ => ignore_case(argument),
+    });
+    command.mut_subcommands(accept_common_spellings)
+}
+
+/// Adds a second dash to long options that other tools spell with one: `-skipTrash` becomes `--skipTrash`.
 pub(crate) fn spell_out(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let Some(at) = subcommand_position(&arguments) else { return arguments };
     let name = arguments[at].clone();
-    // Made only when it is asked: few lines have such a word.
+    // Built lazily, because few command lines have such an option.
     let commands = LazyCell::new(Cli::command);
     let is_option =
         |word: &str| commands.find_subcommand(&name).is_some_and(|command| has_long(command, word));
@@ -60,7 +115,7 @@ pub(crate) fn spell_out(mut arguments: Vec<OsString>) -> Vec<OsString> {
             continue;
         };
         let long = match (name.to_str(), word) {
-            // `--user` says who asks, and `-v` says more.
+            // `--user` and `-v` are global options with other meanings.
             (Some("find"), "user") => "owner",
             (Some("setfattr"), "v") => "value",
             _ if word.len() > 1 && !word.starts_with('-') && is_option(word) => word,
@@ -71,9 +126,9 @@ pub(crate) fn spell_out(mut arguments: Vec<OsString>) -> Vec<OsString> {
     arguments
 }
 
-/// Whether `command` has the option `--word`, and `-word` is not one letter after another.
+/// Whether `command` has the option `--word`, and `-word` is not a group of short options.
 fn has_long(command: &clap::Command, word: &str) -> bool {
-    let is_long = |option: &clap::Arg| {
+    let is_long = |option: &Arg| {
         let is_alias = option.get_all_aliases().is_some_and(|aliases| aliases.contains(&word));
         is_alias || option.get_long() == Some(word)
     };
@@ -82,7 +137,7 @@ fn has_long(command: &clap::Command, word: &str) -> bool {
     command.get_arguments().any(is_long) && !word.chars().all(is_short)
 }
 
-/// The first argument that is neither an option nor an option's value.
+/// The index of the first argument that is neither an option nor an option's value.
 fn subcommand_position(arguments: &[OsString]) -> Option<usize> {
     let mut is_value = false;
     for (index, argument) in arguments.iter().enumerate().skip(1) {
@@ -180,17 +235,17 @@ mod tests {
             ("doldam put --block-size 100000 a /a", "power of two"),
             ("doldam put --block-size 32KiB a /a", "power of two from 64KiB to 1GiB"),
             ("doldam put --durability some a /a", "possible values: all, one, memory"),
-            ("doldam --namenode nowhere ls", "HOST:PORT"),
+            ("doldam --namenode 8020 ls", "HOST:PORT"),
             ("doldam --namenode :1 ls", "HOST:PORT"),
-            ("doldam --namenode a:99999 ls", "is no port"),
+            ("doldam --namenode a:99999 ls", "invalid port"),
             ("doldam --timeout 0s ls", "longer than 0"),
             ("doldam --user a:b ls", "without `:` and `,`"),
             ("doldam get --hedge 1s /a .", "50ms..400ms"),
             ("doldam test /a", "required"),
             ("doldam truncate 1parsec /a", "parsec"),
             ("doldam append /a", "required"),
-            ("doldam mkdir relative", "starts with `/`"),
-            ("doldam get /a/../b .", "`.` and `..` are not resolved"),
+            ("doldam mkdir s3a://bucket/a", "hdfs://"),
+            ("doldam get /a/../../b .", "above the root"),
         ] {
             let refusal = Cli::try_parse_from(line.split(' ')).unwrap_err().to_string();
             assert!(refusal.contains(reason), "{line}: {refusal}");
@@ -228,13 +283,13 @@ mod tests {
         let commands = commands_for_switchers(&table);
         assert!(commands.len() > 40, "{commands:?}");
         for line in commands {
-            // Quotes hold what a shell would take apart.
+            // Quoted text is one word.
             let words = line.split('\'').enumerate().flat_map(|(index, part)| {
                 let parts = if index % 2 == 1 { vec![part] } else { part.split(' ').collect() };
                 parts.into_iter().filter(|word| !word.is_empty()).map(OsString::from)
             });
             if let Err(error) = Cli::from_arguments(spell_out(words.collect())) {
-                let is_help = error.kind() == clap::error::ErrorKind::DisplayHelp;
+                let is_help = error.kind() == ErrorKind::DisplayHelp;
                 assert!(is_help, "{line}: {error}");
             }
         }

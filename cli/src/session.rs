@@ -1,4 +1,4 @@
-//! What a command has at hand: its settings, its ways out, and the way to the cluster.
+//! A running command's settings, output streams and cluster connection.
 
 use std::fmt;
 use std::io::{self, IsTerminal};
@@ -17,15 +17,16 @@ use crate::output::messages::{Messages, no_color};
 use crate::output::progress::Progress;
 use crate::output::{Format, Output};
 use crate::transfer::shortfalls::Shortfalls;
+use crate::tree::glob;
 
-/// How long an interrupted command may take to give up what it was writing.
+/// How long an interrupted command may take to abort its writes.
 const SETTLE_WITHIN: Duration = Duration::from_secs(2);
 
 /// One run of one command.
 pub(crate) struct Session {
-    /// As typed, for what is not a setting.
+    /// The global options.
     pub(crate) global: GlobalArgs,
-    /// Merged settings.
+    /// The merged flags, environment variables and configuration file.
     pub(crate) settings: Settings,
     /// The configuration file.
     pub(crate) file: ConfigFile,
@@ -33,13 +34,24 @@ pub(crate) struct Session {
     pub(crate) output: Output,
     /// Standard error.
     pub(crate) messages: Messages,
-    /// Bars on standard error.
+    /// Progress bars on standard error.
     pub(crate) progress: Progress,
     /// Files that this command stored with too few replicas.
     pub(crate) shortfalls: Shortfalls,
-    /// Clock, chance, disk, network.
+    /// The clock, randomness, disk and network.
     pub(crate) seams: Seams,
     client: OnceLock<Client>,
+    /// The cluster that earlier paths in this session referred to.
+    selected: Option<Cluster>,
+}
+
+/// The cluster that a path refers to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Cluster {
+    /// The cluster in the settings.
+    Configured,
+    /// A different one, named by the `HOST:PORT` of a URI.
+    Other(String),
 }
 
 impl Session {
@@ -53,6 +65,9 @@ impl Session {
         progress: &Progress,
     ) -> Result<Self, CommandError> {
         let file = ConfigFile::load(global.config.as_deref())?;
+        if global.literal {
+            glob::disable_in_paths();
+        }
         let format = if global.json { Format::Json } else { Format::Text };
         Ok(Self {
             global: global.clone(),
@@ -64,21 +79,76 @@ impl Session {
             seams: Seams::system(),
             shortfalls: Shortfalls::default(),
             client: OnceLock::new(),
+            selected: None,
         })
     }
 
-    /// Reaches the cluster.
+    /// Selects the cluster of the path `typed`, whose URI names `namenode`. Other paths are in the configured one.
+    ///
+    /// A URI overrides the environment and the configuration file, as it overrides `fs.defaultFS` in Hadoop.
     ///
     /// # Errors
-    /// If no namenode answers in time.
-    pub(crate) async fn connect(&self) -> Result<Client, CommandError> {
-        self.connect_with(|_| {}).await
+    /// If `namenode` contradicts `--namenode`, or the session already uses a different cluster.
+    pub(crate) fn select_cluster(
+        &mut self,
+        typed: &str,
+        namenode: Option<&str>,
+    ) -> Result<(), CommandError> {
+        let current = self.selected.clone().or(self.client.get().map(|_| Cluster::Configured));
+        let is_in_use = |namenode: &str| {
+            self.settings.namenodes.iter().any(|known| known.eq_ignore_ascii_case(namenode))
+        };
+        let wanted = match namenode {
+            None => Cluster::Configured,
+            Some(namenode) if is_in_use(namenode) => current.clone().unwrap_or(Cluster::Configured),
+            Some(namenode) => Cluster::Other(namenode.to_owned()),
+        };
+        let in_use = self.settings.namenodes.join(",");
+        if current.is_some_and(|current| current != wanted) {
+            let named = namenode.map_or("the default cluster".to_owned(), |namenode| {
+                format!("the cluster at {namenode}")
+            });
+            return Err(CommandError::request(
+                format!("{typed:?} is in {named}, but another path is in the cluster at {in_use}"),
+                "a command works on one cluster: start every path with the same hdfs://HOST:PORT, or use \
+                 --namenode and plain paths",
+            ));
+        }
+        if let Cluster::Other(namenode) = &wanted {
+            if self.global.namenode_is_flag {
+                return Err(CommandError::request(
+                    format!(
+                        "{typed:?} is in the cluster at {namenode}, but --namenode is {in_use}"
+                    ),
+                    "remove --namenode, or give the path without hdfs://HOST:PORT",
+                ));
+            }
+            self.settings.namenodes = vec![namenode.clone()];
+        }
+        self.selected = Some(wanted);
+        Ok(())
     }
 
-    /// Reaches the cluster with settings of this command's own.
+    /// The connection to the cluster, if one has been made.
+    pub(crate) fn connection(&self) -> Option<&Client> {
+        self.client.get()
+    }
+
+    /// Connects to the cluster, or returns the existing connection.
     ///
     /// # Errors
-    /// If no namenode answers in time.
+    /// If no namenode responds in time.
+    pub(crate) async fn connect(&self) -> Result<Client, CommandError> {
+        match self.client.get() {
+            Some(client) => Ok(client.clone()),
+            None => self.connect_with(|_| {}).await,
+        }
+    }
+
+    /// Connects to the cluster with an adjusted client configuration.
+    ///
+    /// # Errors
+    /// If no namenode responds in time.
     pub(crate) async fn connect_with(
         &self,
         adjust: impl FnOnce(&mut ClientConfig),
@@ -93,7 +163,7 @@ impl Session {
         Ok(self.client.get_or_init(|| client).clone())
     }
 
-    /// How a client behaves that is set as the user wants it.
+    /// The client configuration for the user's settings.
     pub(crate) fn client_config(&self) -> ClientConfig {
         let mut config = ClientConfig::default();
         if let Some(timeout) = self.settings.timeout {
@@ -110,23 +180,22 @@ impl Session {
         config
     }
 
-    /// Lets the cluster know of writes that were given up half-way, for a moment at the most.
+    /// Waits briefly until the cluster has been notified of aborted writes.
     pub(crate) async fn wait_for_cleanup(&self) {
         if let Some(client) = self.client.get() {
             client.wait_for_cleanup(SETTLE_WITHIN).await;
         }
     }
 
-    /// The cluster as the user named it.
+    /// Describes the cluster in messages.
     pub(crate) fn cluster_name(&self) -> String {
         format!("the cluster at {}", self.settings.namenodes.join(","))
     }
 
-    /// Counts what a command changed, for who interrupts it; prints it where silence would mean the same: with `--json`
-    /// or `-v`.
+    /// Counts a change for the summary after an interruption, and prints it with `--json` or `-v`.
     ///
     /// # Errors
-    /// If standard output does not take it.
+    /// If standard output cannot be written.
     pub(crate) fn changed<R: Serialize + fmt::Display>(
         &mut self,
         record: &R,
@@ -159,7 +228,7 @@ impl Session {
     }
 }
 
-/// One answer takes no longer than `timeout`, and neither does reaching the cluster.
+/// Limits the time to connect, and the wait for each response, to `timeout`.
 fn apply_timeout(config: &mut ClientConfig, timeout: Duration) {
     config.connect_timeout = timeout;
     config.operation_timeout = timeout;

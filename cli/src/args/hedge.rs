@@ -1,4 +1,4 @@
-//! When a second replica is asked for what another one owes, as users write it: `50ms..400ms`, or `off`.
+//! Parses the hedged read setting: `50ms..400ms` or `off`.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -7,15 +7,15 @@ use doldam_client::ClientConfig;
 use doldam_runtime::config::HumanDuration;
 use serde::Deserialize;
 
-const RULE: &str = "hedge is `off`, or the shortest and the longest delay, such as 50ms..400ms";
+const RULE: &str = "expected `off`, or the minimum and maximum delay, such as 50ms..400ms";
 
-/// Whether, and from when to when.
+/// When to read from a second replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) enum HedgeChoice {
     /// Never.
     Off,
-    /// After so long at the earliest, and at the latest.
+    /// After an adaptive delay between `min` and `max`.
     After { min: Duration, max: Duration },
 }
 
@@ -23,7 +23,7 @@ impl FromStr for HedgeChoice {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text == "off" {
+        if text.trim().eq_ignore_ascii_case("off") {
             return Ok(Self::Off);
         }
         let (min, max) = text.split_once("..").ok_or(RULE)?;
@@ -33,7 +33,7 @@ impl FromStr for HedgeChoice {
         };
         let (min, max) = (delay(min)?, delay(max)?);
         if min > max || max.is_zero() {
-            return Err(format!("{max:?} is 0 or below {min:?}; {RULE}"));
+            return Err(format!("the maximum, {max:?}, is 0 or below the minimum; {RULE}"));
         }
         Ok(Self::After { min, max })
     }
@@ -48,7 +48,7 @@ impl TryFrom<String> for HedgeChoice {
 }
 
 impl HedgeChoice {
-    /// Puts it into the settings of a client.
+    /// Applies the choice to a client configuration.
     pub(crate) fn apply(self, config: &mut ClientConfig) {
         match self {
             Self::Off => config.hedged_reads = false,

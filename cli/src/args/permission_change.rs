@@ -9,31 +9,31 @@ const STICKY: u32 = 0o1000;
 /// All that `rwx` stand for, of owner, group and others.
 const EVERYBODY: u32 = 0o777;
 
-/// What permissions are to become.
+/// A new mode, or a change of the current one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PermissionChange {
-    /// These.
+    /// An octal mode.
     To(Permissions),
-    /// What they are, changed step by step.
+    /// Symbolic changes, applied in order.
     By(Vec<Step>),
 }
 
 /// One step, such as `g+w`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Step {
-    /// Whose bits may change, as a mask.
+    /// The mask of the affected classes: owner, group and others.
     whose: u32,
-    /// Adds, takes away or sets.
+    /// `+`, `-` or `=`.
     sign: char,
-    /// Bits of one of the three.
+    /// The `rwx` bits for one class.
     bits: u32,
-    /// `X`: to enter directories, and to run what somebody may run already.
+    /// `X`: execute permission for directories, and for files that are already executable.
     enters: bool,
     sticky: bool,
 }
 
 impl PermissionChange {
-    /// What `before` becomes, of a directory or a file.
+    /// Applies the change to the permissions of a file or directory.
     pub(crate) fn apply(&self, before: Permissions, is_dir: bool) -> Permissions {
         let steps = match self {
             Self::To(permissions) => return *permissions,
@@ -103,14 +103,12 @@ impl FromStr for PermissionChange {
         if text.starts_with(|first: char| first.is_ascii_digit()) {
             let bits = u32::from_str_radix(text, 8).ok().and_then(Permissions::new);
             return bits.map(Self::To).ok_or_else(|| {
-                format!(
-                    "{text} is not from 0 to 1777 in octal: rwx of owner, group, others; 1: sticky"
-                )
+                format!("invalid mode {text}: expected an octal number from 0 to 1777, without setuid or setgid")
             });
         }
         let steps: Option<Vec<Vec<Step>>> = text.split(',').map(Step::parse).collect();
         steps.map(|steps| Self::By(steps.concat())).ok_or_else(|| {
-            format!("{text:?} is neither octal, such as 644, nor changes, such as u+rwX,go-w")
+            format!("invalid mode {text:?}: expected octal, such as 644, or symbolic, such as u+rwX,go-w")
         })
     }
 }

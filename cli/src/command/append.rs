@@ -36,7 +36,7 @@ pub(crate) struct AppendArgs {
 
     /// File in the cluster; it must exist.
     #[arg(value_name = "REMOTE", value_parser = parse_remote)]
-    target: String,
+    pub(crate) target: String,
 }
 
 /// The result of an append.

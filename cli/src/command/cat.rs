@@ -20,7 +20,7 @@ Examples:
 pub(crate) struct CatArgs {
     /// Files or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 }
 
 /// Does it.

@@ -1,35 +1,28 @@
-//! `checksum`: the digests that the cluster keeps, as `b3sum` prints them.
+//! `checksum`: prints and checks the digests that the cluster stores, in the format of `b3sum`.
+
+mod list;
 
 use std::fmt;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 
 use doldam_client::{Client, ClientError, FsPath};
-use doldam_proto::digest::FileDigest;
-use doldam_proto::limits::{PATH_BYTES_MAX, STAT_BATCH_MAX};
+use doldam_proto::limits::STAT_BATCH_MAX;
 use futures::StreamExt;
 use serde::Serialize;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 
 use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
-use crate::output::raw_stdin;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
 use crate::tree::expansion::expand_files;
 use crate::tree::remote_tree::{RemoteEntry, RemoteWalk, look_at_all};
 use crate::tree::sources::{Outcomes, must_be_file};
+use list::Listed;
 
-/// Longest line of a list: a path, of which every byte may be escaped, behind a digest.
-const LINE_BYTES_MAX: u64 = 2 * PATH_BYTES_MAX as u64 + 100;
-/// How much is shown of a line that cannot be used.
-const SHOWN_CHARS_MAX: usize = 100;
-/// Questions under way at once, each about as many files as one can take.
-const QUESTIONS_MAX: usize = 4;
+/// The maximum number of concurrent batch requests.
+const REQUESTS_MAX: usize = 4;
 
 /// Print the BLAKE3 digests of files, exactly as `b3sum` does.
 ///
@@ -39,11 +32,12 @@ const QUESTIONS_MAX: usize = 4;
 Examples:
   doldam checksum /backups/backup.tar
   doldam checksum -r /archive > archive.b3
-  doldam checksum --check archive.b3     check a saved list; exit with 1 on a mismatch")]
+  doldam checksum --check archive.b3     check a saved list; exit with 1 on a mismatch
+  doldam checksum --check local.b3 --base /archive     check an upload against b3sum's output")]
 pub(crate) struct ChecksumArgs {
     /// Files or patterns in the cluster.
     #[arg(required_unless_present = "check", value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Process all files in directories recursively.
     #[arg(long, short = 'r', visible_short_alias = 'R')]
@@ -52,6 +46,11 @@ pub(crate) struct ChecksumArgs {
     /// Check files in the cluster against the digests listed in FILE (`-` for standard input).
     #[arg(long, short = 'c', value_name = "FILE", conflicts_with = "paths")]
     check: Option<PathBuf>,
+
+    /// With --check, resolve the relative names in FILE under this directory in the cluster.
+    #[arg(long, value_name = "DIR", requires = "check", conflicts_with = "paths")]
+    #[arg(value_parser = parse_remote)]
+    pub(crate) base: Option<String>,
 }
 
 /// The digest of a file.
@@ -65,7 +64,7 @@ struct ChecksumRecord {
 
 impl fmt::Display for ChecksumRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // As b3sum: a name with a backslash is escaped, and the line says so with its first byte.
+        // As in b3sum, a leading backslash marks a line whose name is escaped.
         if self.path.contains('\\') {
             write!(formatter, "\\{}  {}", self.digest, self.path.replace('\\', "\\\\"))
         } else {
@@ -99,13 +98,14 @@ impl fmt::Display for CheckRecord {
     }
 }
 
-/// Does it.
+/// Prints or checks the digests.
 ///
 /// # Errors
 /// If the list cannot be opened, the cluster cannot be reached or standard output fails.
 pub(crate) async fn run(session: &mut Session, args: ChecksumArgs) -> CommandResult {
     if let Some(list) = &args.check {
-        return check(session, list).await;
+        let base = args.base.as_deref().map(remote_path).transpose()?;
+        return check(session, list, base).await;
     }
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -121,7 +121,7 @@ pub(crate) async fn run(session: &mut Session, args: ChecksumArgs) -> CommandRes
     Ok(outcomes.exit_code())
 }
 
-/// Prints the files at and below `root`. What fails is said and counted, and the others go on.
+/// Prints the digests of all files under `root`. Failures are reported and counted.
 async fn print_tree(
     session: &mut Session,
     client: &Client,
@@ -150,29 +150,28 @@ fn record(entry: &RemoteEntry) -> Result<ChecksumRecord, CommandError> {
     match entry.status.digest {
         Some(digest) => Ok(ChecksumRecord { digest: digest.to_string(), path }),
         None => Err(CommandError::Unmet {
-            what: format!("the cluster sent no digest of {path}"),
-            next_step: "use the same release on both sides".to_owned(),
+            what: format!("the namenode sent no digest for {path}"),
+            next_step: "use the same release for the client and the servers".to_owned(),
         }),
     }
 }
 
-/// Compares the cluster's files with the list at `path`, as it is read, however long it is. What cannot be compared is
-/// said and counted, and the others go on.
-async fn check(session: &mut Session, path: &Path) -> CommandResult {
-    let lines = read_list(path)?;
+/// Streams the list at `path` and compares it with the cluster. Invalid lines are reported and counted.
+async fn check(session: &mut Session, path: &Path, base: Option<FsPath>) -> CommandResult {
+    let lines = list::read(path, base)?;
     let client = session.connect().await?;
-    // The exit code is an answer, too.
+    // The exit code must be right even if standard output is closed early.
     session.output.outlive_reader();
     let (mut outcomes, mut compared, mut failed) = (Outcomes::default(), 0_u64, 0_u64);
     let answers = lines.chunks(STAT_BATCH_MAX).map(|listed| compare(&client, listed));
-    let mut answers = pin!(answers.buffered(QUESTIONS_MAX));
+    let mut answers = pin!(answers.buffered(REQUESTS_MAX));
     while let Some(answer) = answers.next().await {
         let records = match answer {
             Ok(records) => records,
             Err(error) => {
-                let error = CommandError::cluster("ask", session.cluster_name())(error);
+                let error = CommandError::cluster("query", session.cluster_name())(error);
                 outcomes.fail(session, &error);
-                break; // It would not answer for the rest either.
+                break; // The remaining requests would fail too.
             }
         };
         for record in records {
@@ -184,10 +183,10 @@ async fn check(session: &mut Session, path: &Path) -> CommandResult {
         }
     }
     if compared == 0 && outcomes.tally().failed() == 0 {
-        // Who lost the list must not take that for intact files.
+        // An empty list must not look like a successful check.
         return Err(CommandError::request(
-            format!("{} lists no file: nothing was compared", path.display()),
-            "make the list with `doldam checksum -r DIR`",
+            format!("{} lists no files, so nothing was compared", path.display()),
+            "create the list with `b3sum` or `doldam checksum -r DIR`",
         ));
     }
     if failed > 0 {
@@ -199,7 +198,7 @@ async fn check(session: &mut Session, path: &Path) -> CommandResult {
     })
 }
 
-/// Asks for all files of some lines together.
+/// Looks up a batch of listed files in one request.
 async fn compare(
     client: &Client,
     listed: Vec<Result<Listed, CommandError>>,
@@ -218,111 +217,4 @@ async fn compare(
         })
     });
     Ok(records.collect())
-}
-
-/// A line of a list.
-#[derive(Debug)]
-struct Listed {
-    path: FsPath,
-    expected: FileDigest,
-}
-
-impl Listed {
-    /// Reads `line`, the `number`th of the list at `list`.
-    fn parse(line: &[u8], list: &Path, number: u64) -> Result<Self, CommandError> {
-        let Some((expected, name)) = std::str::from_utf8(line).ok().and_then(parse_line) else {
-            let line = String::from_utf8_lossy(line);
-            let shown: String = line.chars().take(SHOWN_CHARS_MAX).collect();
-            return Err(CommandError::request(
-                format!("{}:{number}: no line of b3sum: {shown:?}", list.display()),
-                "give a file as `doldam checksum` prints it: DIGEST, two spaces, PATH",
-            ));
-        };
-        Ok(Self { path: remote_path(&name)?, expected })
-    }
-}
-
-/// The lines of the list at `path`, read as they are needed.
-fn read_list(path: &Path) -> Result<ReceiverStream<Result<Listed, CommandError>>, CommandError> {
-    let opened = if path.as_os_str() == "-" { raw_stdin() } else { File::open(path) };
-    let mut list = BufReader::new(opened.map_err(CommandError::local("read", path))?);
-    let (lines, receiver) = mpsc::channel(STAT_BATCH_MAX);
-    let path = path.to_owned();
-    tokio::task::spawn_blocking(move || {
-        for number in 1.. {
-            let (listed, is_last) = match next_line(&mut list) {
-                Ok(None) => return,
-                Ok(Some(line)) if line.is_empty() => continue,
-                Ok(Some(line)) => (Listed::parse(&line, &path, number), false),
-                Err(error) => (Err(CommandError::local("read", &path)(error)), true),
-            };
-            if lines.blocking_send(listed).is_err() || is_last {
-                return;
-            }
-        }
-    });
-    Ok(ReceiverStream::new(receiver))
-}
-
-/// The next line of `list` without its end; `None` behind the last one.
-fn next_line(list: &mut impl BufRead) -> io::Result<Option<Vec<u8>>> {
-    let mut line = Vec::new();
-    if list.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {
-        return Ok(None);
-    }
-    if line.pop_if(|last| *last == b'\n').is_none() {
-        // It is too long for any path, or the last one. No more of it is held.
-        list.skip_until(b'\n')?;
-    }
-    if line.ends_with(b"\r") {
-        line.pop();
-    }
-    Ok(Some(line))
-}
-
-/// Reads what [`ChecksumRecord`] prints.
-fn parse_line(line: &str) -> Option<(FileDigest, String)> {
-    let (line, escaped) = match line.strip_prefix('\\') {
-        Some(rest) => (rest, true),
-        None => (line, false),
-    };
-    let (digest, name) = line.split_once("  ")?;
-    let name = if escaped { name.replace("\\\\", "\\") } else { name.to_owned() };
-    Some((FileDigest::from_hex(digest)?, name))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lines_are_read_as_they_are_printed_and_printed_as_b3sum_does() {
-        let digest = FileDigest::empty().to_string();
-        for (path, line) in [
-            ("/a b", format!("{digest}  /a b")),
-            ("/a\\b", format!("\\{digest}  /a\\\\b")),
-            ("/two  spaces", format!("{digest}  /two  spaces")),
-        ] {
-            let record = ChecksumRecord { digest: digest.clone(), path: path.to_owned() };
-            assert_eq!(record.to_string(), line);
-            assert_eq!(parse_line(&line), Some((FileDigest::empty(), path.to_owned())));
-        }
-    }
-
-    #[test]
-    fn a_line_that_is_too_long_is_one_line_and_not_held() {
-        let endless = "x".repeat(3 * LINE_BYTES_MAX as usize);
-        let mut list = io::Cursor::new(format!("a\r\n{endless}\n\nb"));
-        let lines = std::iter::from_fn(|| next_line(&mut list).unwrap());
-        let lengths: Vec<usize> = lines.map(|line| line.len()).collect();
-        assert_eq!(lengths, [1, LINE_BYTES_MAX as usize, 0, 1]);
-    }
-
-    #[test]
-    fn other_lines_are_refused() {
-        let digest = FileDigest::empty().to_string();
-        for line in ["", "abc  /a", &digest, &format!("{digest} /a"), &format!("x{digest}  /a")] {
-            assert_eq!(parse_line(line), None, "{line}");
-        }
-    }
 }

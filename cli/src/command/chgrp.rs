@@ -20,7 +20,7 @@ pub(crate) struct ChgrpArgs {
     group: String,
 
     #[command(flatten)]
-    tree: TreeArgs,
+    pub(crate) tree: TreeArgs,
 }
 
 /// Does it.

@@ -27,7 +27,7 @@ pub(crate) struct ChmodArgs {
     change: PermissionChange,
 
     #[command(flatten)]
-    tree: TreeArgs,
+    pub(crate) tree: TreeArgs,
 }
 
 /// A file or directory whose permissions were set.

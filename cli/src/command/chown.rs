@@ -24,7 +24,7 @@ pub(crate) struct ChownArgs {
     to: NewOwner,
 
     #[command(flatten)]
-    tree: TreeArgs,
+    pub(crate) tree: TreeArgs,
 }
 
 /// Whose something is to be.

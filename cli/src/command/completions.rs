@@ -1,4 +1,4 @@
-//! `completions`: what a shell needs to complete command lines.
+//! `completions`: prints the script that sets up tab completion in a shell.
 
 use clap_complete::Shell;
 use clap_complete::env::Shells;
@@ -7,8 +7,8 @@ use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::session::Session;
 
-/// The end of what bash calls. It quotes names with blanks and the like only if they are said to be names of files.
-/// That is not said of all words, for it would take the command `get` for a folder here that is called so.
+/// The end of the bash completion function. Bash quotes special characters only in candidates that are marked as file
+/// names. Marking all candidates would turn the command `get` into `get/` if a local directory has that name.
 const QUOTING_IN_BASH: &str = r#"
     local candidate quoted
     for candidate in "${COMPREPLY[@]}"; do
@@ -36,7 +36,7 @@ pub(crate) struct CompletionsArgs {
     shell: Shell,
 }
 
-/// Does it.
+/// Prints the script.
 ///
 /// # Errors
 /// If standard output fails.
@@ -49,9 +49,9 @@ pub(crate) fn run(session: &mut Session, args: CompletionsArgs) -> CommandResult
     Ok(ExitCode::Done)
 }
 
-/// What registers the completions with a shell; `None` if it is not one of those that can.
+/// The registration script, or `None` if the shell is not supported.
 fn registration(shell: &str) -> Option<Vec<u8>> {
-    // Called by its name if it was found by that, so that the next release is found as well.
+    // A binary that was found in `PATH` is called by name, so that the script survives an upgrade.
     let called = std::env::args().next().unwrap_or_default();
     let binary = match std::env::current_exe() {
         Ok(path) if called.contains('/') => path.display().to_string(),

@@ -29,11 +29,11 @@ Examples:
 pub(crate) struct ConcatArgs {
     /// File to append to; it must exist.
     #[arg(value_name = "TARGET", value_parser = parse_remote)]
-    target: String,
+    pub(crate) target: String,
 
     /// Files or patterns in the cluster, in order; at most 1000 files.
     #[arg(required = true, value_name = "SOURCE", value_parser = parse_remote)]
-    sources: Vec<String>,
+    pub(crate) sources: Vec<String>,
 
     #[command(flatten)]
     parallel: ParallelArgs,

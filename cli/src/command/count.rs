@@ -31,7 +31,7 @@ Examples:
 pub(crate) struct CountArgs {
     /// Directories, files or patterns in the cluster.
     #[arg(default_value = "/", value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Also show quotas and remaining quotas.
     #[arg(long, short = 'Q')]

@@ -39,11 +39,11 @@ Examples:
 pub(crate) struct CpArgs {
     /// Files, directories or patterns in the cluster.
     #[arg(required = true, num_args = 1.., value_name = "SOURCE", value_parser = parse_remote)]
-    sources: Vec<String>,
+    pub(crate) sources: Vec<String>,
 
     /// Path of the copy, or a directory to copy into.
     #[arg(value_name = "TARGET", value_parser = parse_remote)]
-    target: String,
+    pub(crate) target: String,
 
     /// Copy directories recursively.
     #[arg(long, short = 'r', visible_short_alias = 'R')]
@@ -51,7 +51,7 @@ pub(crate) struct CpArgs {
 
     /// Replace existing files.
     #[arg(long, short = 'f')]
-    overwrite: bool,
+    pub(crate) overwrite: bool,
 
     #[command(flatten)]
     write: WriteArgs,

@@ -1,4 +1,4 @@
-//! `defaults`: what new files below a directory are created with.
+//! `defaults`: manages the replication factor and block size that new files in a directory inherit.
 
 use std::fmt;
 
@@ -45,7 +45,7 @@ Examples:
 #[derive(Debug, clap::Args)]
 pub(crate) struct SetArgs {
     #[command(flatten)]
-    directories: PathArgs,
+    pub(crate) directories: PathArgs,
 
     /// Store this many replicas of new files.
     #[arg(long, value_name = "COUNT", required_unless_present = "block_size")]
@@ -62,7 +62,7 @@ pub(crate) struct SetArgs {
 pub(crate) struct PathArgs {
     /// Directories or patterns in the cluster.
     #[arg(required = true, value_name = "DIR", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 }
 
 /// The defaults that a directory sets for new files.
@@ -96,7 +96,7 @@ impl DefaultsRecord {
     }
 }
 
-/// Does it.
+/// Runs the subcommand.
 ///
 /// # Errors
 /// If the cluster cannot be reached or standard output fails.

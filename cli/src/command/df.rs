@@ -25,7 +25,7 @@ Examples:
 pub(crate) struct DfArgs {
     /// Accepted for compatibility: all paths share the same storage.
     #[arg(value_name = "PATH", value_parser = parse_remote)]
-    _paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Print sizes in bytes.
     #[arg(long, short = 'B', conflicts_with = "human")]

@@ -30,7 +30,7 @@ Examples:
 pub(crate) struct DuArgs {
     /// Directories, files or patterns in the cluster.
     #[arg(default_value = "/", value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Print only one total for each PATH.
     #[arg(long, short = 's', conflicts_with_all = ["max_depth", "all"])]

@@ -32,7 +32,7 @@ Examples:
 pub(crate) struct ExplainArgs {
     /// File or pattern in the cluster.
     #[arg(value_name = "PATH", value_parser = parse_remote)]
-    path: String,
+    pub(crate) path: String,
 
     /// Only this block; the first one is 0.
     #[arg(long, short = 'b', value_name = "NUMBER", conflicts_with = "all")]

@@ -33,7 +33,7 @@ Examples:
 pub(crate) struct FindArgs {
     /// Starting points: directories, files or patterns in the cluster.
     #[arg(default_value = "/", value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Match the name against this pattern, which may use `*`, `?`, `[a-z]` and `{a,b}`.
     #[arg(long, value_name = "PATTERN")]

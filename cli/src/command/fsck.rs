@@ -36,7 +36,7 @@ Examples:
 pub(crate) struct FsckArgs {
     /// File, directory or pattern in the cluster.
     #[arg(default_value = "/", value_name = "PATH", value_parser = parse_remote)]
-    path: String,
+    pub(crate) path: String,
 
     /// Healthy files too, with all their blocks.
     #[arg(long, short = 'a')]

@@ -1,16 +1,16 @@
-//! `get`: fetches files, trees of them, or their content to standard output.
+//! `get`: downloads files and directories, or writes files to standard output.
 
+mod operands;
 pub(crate) mod tree;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use clap::builder::{PathBufValueParser, TypedValueParser};
 use doldam_client::{Client, GetOptions, ReadReport};
 use doldam_runtime::Seams;
 use serde::Serialize;
 
-use crate::args::{ParallelArgs, RecursiveFlag, parse_remote};
+use crate::args::{ParallelArgs, RecursiveFlag};
 use crate::command::cat;
 use crate::error::{CommandError, CommandResult};
 use crate::output::progress::Progress;
@@ -24,6 +24,7 @@ use crate::transfer::{self, SLOTS_DEFAULT};
 use crate::tree::expansion::expand_files;
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
+use operands::Operands;
 use tree::{GetJob, Tree};
 
 /// Download files and directories from the cluster.
@@ -32,25 +33,21 @@ use tree::{GetJob, Tree};
 /// atomically. As with `cp`, if LOCAL is an existing directory, the sources are copied into it.
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
+#[command(override_usage = "doldam get [OPTIONS] <REMOTE>... [LOCAL]")]
 #[command(after_help = "\
 Examples:
-  doldam get /backups/backup.tar .             into the current directory
+  doldam get /backups/backup.tar               into the current directory
   doldam get /archive/2026/photos photos       a directory, recursively
   doldam get '/logs/2026-*/*.gz' logs/         files that match a pattern
   doldam get /data.tar - | tar x               to standard output
   doldam get --resume /images/disk.img .       resume an interrupted download")]
 pub(crate) struct GetArgs {
-    /// Files, directories or patterns in the cluster.
-    #[arg(required = true, num_args = 1.., value_name = "REMOTE", value_parser = parse_remote)]
-    sources: Vec<String>,
-
-    /// Destination: an existing directory, the path of the new file or directory, or `-` for standard output.
-    #[arg(value_name = "LOCAL", value_parser = PathBufValueParser::new().try_map(crate::args::local_path))]
-    target: PathBuf,
+    #[command(flatten)]
+    pub(crate) operands: Operands,
 
     /// Replace existing local files.
     #[arg(long, short = 'f')]
-    overwrite: bool,
+    pub(crate) overwrite: bool,
 
     /// Preserve the permissions and modification times of files and directories.
     ///
@@ -77,9 +74,9 @@ pub(crate) struct GetArgs {
 }
 
 impl GetArgs {
-    /// Whether what arrived is still there after an interruption.
+    /// Whether downloaded data is kept after an interruption.
     pub(crate) fn is_resumable(&self) -> bool {
-        self.target.as_os_str() != "-"
+        self.operands.target.as_os_str() != "-"
     }
 }
 
@@ -121,34 +118,34 @@ impl fmt::Display for FetchedRecord {
     }
 }
 
-/// Does it.
+/// Downloads the sources.
 ///
 /// # Errors
-/// If nothing could even be tried; what fails of several sources is counted instead.
+/// If the download cannot start. Failures of individual files are reported and counted instead.
 pub(crate) async fn run(session: &mut Session, args: GetArgs) -> CommandResult {
     if !args.is_resumable() {
-        return cat::pour(session, &args.sources).await;
+        return cat::pour(session, &args.operands.sources).await;
     }
     let start = session.now();
     let settings = session.settings.clone().with_parallel(&args.parallel);
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
-    let mut sources = expand_files(&client, "get", &args.sources);
+    let mut sources = expand_files(&client, "get", &args.operands.sources);
     let first = outcomes.look_ahead(session, &mut sources).await;
     if first.is_empty() {
         return Ok(outcomes.exit_code());
     }
-    let count = outcomes.count_sources(&args.sources, &first);
+    let count = outcomes.count_sources(&args.operands.sources, &first);
     let placement = find_place(&client, &args, &first, count).await?;
-    let names = Names::new("get", &args.target, args.overwrite);
-    outcomes.keep_apart(session, &mut sources, count, &args.sources, names).await;
+    let names = Names::new("get", &args.operands.target, args.overwrite);
+    outcomes.keep_apart(session, &mut sources, count, &args.operands.sources, names).await;
     let several = count > 1 || first[0].status.is_dir();
 
     session.progress.start("get");
     session.output.outlive_reader();
     let (way, filling) = preserve::way();
     let way = args.preserve.then_some(way);
-    let tree = Tree::new(&client, sources, args.target.clone(), placement, way);
+    let tree = Tree::new(&client, sources, args.operands.target.clone(), placement, way);
     let jobs = tree.into_jobs(session.progress.clone());
     let slots = settings.parallel.unwrap_or(SLOTS_DEFAULT);
     let fetch = Fetch {
@@ -192,15 +189,16 @@ pub(crate) async fn run(session: &mut Session, args: GetArgs) -> CommandResult {
     Ok(outcomes.exit_code())
 }
 
-/// Whether the sources, of which two are enough, go into the target or become it.
+/// Decides whether the sources are copied into the target or become the target. `sources` holds at most the first two.
 async fn find_place(
     client: &Client,
     args: &GetArgs,
     sources: &[RemoteEntry],
     count: usize,
 ) -> Result<Placement, CommandError> {
-    let (typed, existing) = (args.target.to_string_lossy(), existing(&args.target));
-    // A directory may get a new name that ends with a slash.
+    let (typed, existing) =
+        (args.operands.target.to_string_lossy(), existing(&args.operands.target));
+    // A directory's new name may end with a slash.
     let is_dir = sources.first().is_some_and(|source| source.status.is_dir());
     let name = if is_dir { typed.trim_end_matches('/') } else { &typed };
     let placement = place(name, existing, count)?;
@@ -209,7 +207,7 @@ async fn find_place(
         && count == 1
         && may_be_copy
         && source.status.is_dir()
-        && earlier_copy::on_this_machine(client, source, &args.target).await?
+        && earlier_copy::on_this_machine(client, source, &args.operands.target).await?
     {
         return Ok(Placement::As);
     }
@@ -233,7 +231,7 @@ fn get_options(parallel: Option<usize>, args: &GetArgs) -> GetOptions {
     }
 }
 
-/// Fetches one file after another.
+/// The state shared by all file downloads.
 struct Fetch {
     client: Client,
     options: GetOptions,
@@ -245,7 +243,7 @@ struct Fetch {
 impl Fetch {
     async fn fetch(&self, job: GetJob) -> Result<FetchedRecord, CommandError> {
         let start = self.seams.clock.now();
-        // Its directory waits until this ends.
+        // The parent directory's attributes are set after this guard is dropped.
         let GetJob { entry: RemoteEntry { path, status }, target, inside: _inside } = job;
         let progress = self.progress.start_file(path.as_str(), Some(status.length));
         let mut options = self.options.clone();

@@ -32,7 +32,7 @@ pub(crate) struct GetfattrArgs {
     dump: bool,
 
     #[command(flatten)]
-    tree: TreeArgs,
+    pub(crate) tree: TreeArgs,
 }
 
 /// The extended attributes of a file or directory.

@@ -34,7 +34,7 @@ Examples:
 pub(crate) struct GetmergeArgs {
     /// Files, directories or patterns in the cluster.
     #[arg(required = true, num_args = 1.., value_name = "REMOTE", value_parser = parse_remote)]
-    sources: Vec<String>,
+    pub(crate) sources: Vec<String>,
 
     /// Local file, or `-` for standard output.
     #[arg(value_name = "LOCAL", value_parser = PathBufValueParser::new().try_map(crate::args::local_path))]

@@ -38,7 +38,7 @@ Examples:
 pub(crate) struct LsArgs {
     /// Directories, files or patterns in the cluster.
     #[arg(default_value = "/", value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Use the long listing format.
     #[arg(long, short = 'l')]

@@ -1,4 +1,4 @@
-//! `man`: the manual, generated from the same words as `--help`.
+//! `man`: generates manual pages from the text of `--help`.
 
 use std::fs;
 use std::io;
@@ -20,10 +20,10 @@ pub(crate) struct ManArgs {
     dir: Option<PathBuf>,
 }
 
-/// Does it.
+/// Prints or writes the pages.
 ///
 /// # Errors
-/// If standard output or the directory does not take the pages.
+/// If the pages cannot be written.
 pub(crate) fn run(
     session: &mut Session,
     args: ManArgs,

@@ -19,7 +19,7 @@ Examples:
 pub(crate) struct MkdirArgs {
     /// Directories to create.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Create missing parent directories, and ignore directories that already exist.
     #[arg(long, short = 'p')]

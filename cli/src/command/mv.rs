@@ -30,11 +30,11 @@ Examples:
 pub(crate) struct MvArgs {
     /// Files, directories or patterns in the cluster.
     #[arg(required = true, num_args = 1.., value_name = "SOURCE", value_parser = parse_remote)]
-    sources: Vec<String>,
+    pub(crate) sources: Vec<String>,
 
     /// New path, or a directory to move into.
     #[arg(value_name = "TARGET", value_parser = parse_remote)]
-    target: String,
+    pub(crate) target: String,
 
     /// Replace an existing file or an empty directory.
     #[arg(long, short = 'f')]

@@ -45,15 +45,15 @@ Examples:
 pub(crate) struct PutArgs {
     /// Local files, directories or patterns; `-` is standard input.
     #[arg(required = true, num_args = 1.., value_name = "LOCAL")]
-    sources: Vec<PathBuf>,
+    pub(crate) sources: Vec<PathBuf>,
 
     /// Destination: an existing directory, or the path of the new file or directory.
     #[arg(value_name = "REMOTE", value_parser = parse_remote)]
-    target: String,
+    pub(crate) target: String,
 
     /// Replace existing files.
     #[arg(long, short = 'f')]
-    overwrite: bool,
+    pub(crate) overwrite: bool,
 
     /// Create missing parent directories of REMOTE.
     #[arg(long, short = 'p')]

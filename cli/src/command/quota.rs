@@ -47,7 +47,7 @@ Examples:
 pub(crate) struct SetArgs {
     /// Directories or patterns in the cluster.
     #[arg(required = true, value_name = "DIR", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Limit the number of files and directories under DIR, including unfinished writes.
     #[arg(long, value_name = "COUNT", required_unless_present = "space")]
@@ -64,7 +64,7 @@ pub(crate) struct SetArgs {
 pub(crate) struct ClearArgs {
     /// Directories or patterns in the cluster.
     #[arg(required = true, value_name = "DIR", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Remove only the name quota.
     #[arg(long)]
@@ -80,7 +80,7 @@ pub(crate) struct ClearArgs {
 pub(crate) struct LsArgs {
     /// Directories or patterns in the cluster.
     #[arg(default_value = "/", value_name = "DIR", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 }
 
 fn parse_space(text: &str) -> Result<u64, String> {

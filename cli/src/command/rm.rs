@@ -22,17 +22,19 @@ use crate::tree::tree_change::change_all;
 ///
 /// Deleted entries move to the trash, where `doldam trash restore` can recover them until they expire. Deleting from
 /// the trash, or with --skip-trash, is permanent, and the blocks are freed in the background. Directories require -r.
+/// A path that ends in `.` or `..` is refused.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam rm /logs/old.log
   doldam rm -r /scratch
   doldam rm -r --skip-trash /scratch    delete permanently and free the space
-  doldam rm -f '/tmp/*.part'            succeed even if nothing matches")]
+  doldam rm -f '/tmp/*.part'            succeed even if nothing matches
+  doldam rm -f --literal '/x[1].txt'    exactly this name, never /x1.txt")]
 pub(crate) struct RmArgs {
     /// Files, directories or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Delete directories recursively.
     #[arg(long, short = 'r', visible_short_alias = 'R')]
@@ -66,7 +68,7 @@ impl fmt::Display for DeletedRecord {
     }
 }
 
-/// Does it.
+/// Deletes the paths.
 ///
 /// # Errors
 /// If the cluster cannot be reached or standard output fails.
@@ -75,7 +77,7 @@ pub(crate) async fn run(session: &mut Session, args: RmArgs) -> CommandResult {
     let trash = session.settings.trash && !args.skip_trash;
     let (mut outcomes, mut moved) = (Outcomes::default(), Moved::default());
     let delete = async |entry: &RemoteEntry| delete(&client, entry, &args, trash).await;
-    // One after the other: what is in a directory may be named before the directory is.
+    // Arguments are processed in order, because an entry may be listed before its directory.
     for typed in &args.paths {
         let found = expand(&client, "delete", slice::from_ref(typed));
         let mut deletions = pin!(change_all(found, &delete));
@@ -89,7 +91,7 @@ pub(crate) async fn run(session: &mut Session, args: RmArgs) -> CommandResult {
             }
         }
     }
-    if let Some(text) = moved.way_back()
+    if let Some(text) = moved.restore_hint()
         && io::stderr().is_terminal()
     {
         session.messages.note(&text);
@@ -97,7 +99,7 @@ pub(crate) async fn run(session: &mut Session, args: RmArgs) -> CommandResult {
     Ok(outcomes.exit_code())
 }
 
-/// What can be had back.
+/// The entries that were moved to the trash.
 #[derive(Debug, Default)]
 struct Moved {
     count: u64,
@@ -114,15 +116,16 @@ impl Moved {
         }
     }
 
-    /// How, on one line.
-    fn way_back(&self) -> Option<String> {
+    /// A one-line hint on how to restore them.
+    fn restore_hint(&self) -> Option<String> {
         match self.count {
             0 => None,
-            1 => {
-                Some(format!("in the trash; to have it back: doldam trash restore {}", self.first))
-            }
+            1 => Some(format!(
+                "moved to the trash; to restore it: doldam trash restore {}",
+                self.first
+            )),
             count => Some(format!(
-                "{count} paths are in the trash; to have one back: doldam trash restore {}",
+                "{count} paths are in the trash; to restore one: doldam trash restore {}",
                 self.first
             )),
         }
@@ -145,7 +148,7 @@ async fn delete(
     if entry.status.is_dir() && !args.recursive {
         return Err(CommandError::request(
             format!("cannot delete {path}: it is a directory"),
-            "add -r to delete it with all that is below it",
+            "add -r to delete it recursively",
         ));
     }
     if trash && !is_in_trash(path) {
@@ -164,17 +167,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_way_back_is_told_for_what_has_one() {
+    fn the_restore_hint_counts_only_trashed_entries() {
         let record = |path: &str, trash_path: Option<&str>| DeletedRecord {
             path: path.to_owned(),
             trash_path: trash_path.map(ToOwned::to_owned),
         };
         let mut moved = Moved::default();
         moved.add(&record("/gone", None));
-        assert_eq!(moved.way_back(), None);
+        assert_eq!(moved.restore_hint(), None);
         moved.add(&record("/a", Some("/.trash/ann/then/a")));
-        assert!(moved.way_back().unwrap().ends_with("doldam trash restore /a"));
+        assert!(moved.restore_hint().unwrap().ends_with("doldam trash restore /a"));
         moved.add(&record("/b", Some("/.trash/ann/then/b")));
-        assert!(moved.way_back().unwrap().starts_with("2 paths are in the trash"));
+        assert!(moved.restore_hint().unwrap().starts_with("2 paths are in the trash"));
     }
 }

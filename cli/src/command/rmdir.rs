@@ -25,7 +25,7 @@ Examples:
 pub(crate) struct RmdirArgs {
     /// Directories or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Skip directories that are not empty, without an error.
     #[arg(long)]

@@ -32,7 +32,7 @@ pub(crate) struct SetfattrArgs {
     remove: Option<String>,
 
     #[command(flatten)]
-    tree: TreeArgs,
+    pub(crate) tree: TreeArgs,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -37,7 +37,7 @@ pub(crate) struct SetrepArgs {
 
     /// Files or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Change all files in directories recursively.
     #[arg(long, short = 'R', visible_short_alias = 'r')]

@@ -60,14 +60,14 @@ Examples:
 pub(crate) struct DirArgs {
     /// Directory or pattern in the cluster.
     #[arg(value_name = "DIR", value_parser = parse_remote)]
-    path: String,
+    pub(crate) path: String,
 }
 
 /// Arguments of `snapshot create`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
-    directory: DirArgs,
+    pub(crate) directory: DirArgs,
 
     /// Name of the snapshot; defaults to the current time, such as 2026-03-01T12-34-56Z.
     #[arg(value_name = "NAME")]
@@ -78,7 +78,7 @@ pub(crate) struct CreateArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct NameArgs {
     #[command(flatten)]
-    directory: DirArgs,
+    pub(crate) directory: DirArgs,
 
     /// Name of the snapshot.
     #[arg(value_name = "NAME")]
@@ -90,7 +90,7 @@ pub(crate) struct NameArgs {
 pub(crate) struct DiffArgs {
     /// Directory in the cluster.
     #[arg(value_name = "DIR", value_parser = parse_remote)]
-    path: String,
+    pub(crate) path: String,
 
     /// Older snapshot.
     #[arg(value_name = "FROM")]

@@ -29,7 +29,7 @@ Examples:
 pub(crate) struct StatArgs {
     /// Files, directories or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Also show each block and its replicas.
     #[arg(long, short = 'b')]

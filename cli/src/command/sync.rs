@@ -28,10 +28,11 @@ use plan::Plan;
 
 /// Synchronise a directory to or from the cluster.
 ///
-/// Prefix the cluster path with a colon: `:/archive`. Files with the same size and modification time are assumed to be
-/// identical. If only the times differ, the digests are compared, and the file is copied only if they differ. Copies
-/// get the modification time of their source, and interrupted copies are resumed. Local symbolic links are followed in
-/// SOURCE, but never in TARGET.
+/// Prefix the cluster path with a colon (`:/archive`), or write it as a URI (`hdfs://HOST:PORT/archive`).
+///
+/// Files with the same size and modification time are assumed to be identical. If only the times differ, the digests
+/// are compared, and the file is copied only if they differ. Copies get the modification time of their source, and
+/// interrupted copies are resumed. Local symbolic links are followed in SOURCE, but never in TARGET.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -44,11 +45,11 @@ Examples:
 pub(crate) struct SyncArgs {
     /// Directory to copy from.
     #[arg(value_name = "SOURCE")]
-    source: String,
+    pub(crate) source: String,
 
     /// Directory to update; created if it does not exist.
     #[arg(value_name = "TARGET")]
-    target: String,
+    pub(crate) target: String,
 
     /// Compare the content of all files, regardless of their modification times.
     #[arg(long)]
@@ -59,7 +60,7 @@ pub(crate) struct SyncArgs {
     ///
     /// Entries deleted in the cluster move to the trash, as with `doldam rm`.
     #[arg(long)]
-    delete: bool,
+    pub(crate) delete: bool,
 
     /// With --delete, delete permanently instead of moving to the trash.
     #[arg(long, alias = "skipTrash", requires = "delete")]

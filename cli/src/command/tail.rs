@@ -35,7 +35,7 @@ Examples:
 pub(crate) struct TailArgs {
     /// Files or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Print this many lines.
     #[arg(long, short = 'n', default_value_t = 10, value_name = "COUNT")]

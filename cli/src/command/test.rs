@@ -30,7 +30,7 @@ pub(crate) struct TestArgs {
 
     /// Path or pattern in the cluster.
     #[arg(value_name = "PATH", value_parser = parse_remote)]
-    path: String,
+    pub(crate) path: String,
 }
 
 /// The condition to test.

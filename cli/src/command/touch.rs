@@ -1,4 +1,4 @@
-//! `touch`: makes empty files, or sets the time of last change.
+//! `touch`: creates empty files, or sets modification and access times.
 
 use std::pin::pin;
 use std::slice;
@@ -14,25 +14,27 @@ use crate::output::time::parse_utc;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
 use crate::tree::expansion::expand;
-use crate::tree::glob::is_pattern;
+use crate::tree::glob::unescape;
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
 use crate::tree::tree_change::change_all;
 
 /// Create empty files, or update the modification time of existing ones.
 ///
-/// A pattern matches only existing entries and never creates a file.
+/// A pattern matches only existing entries. To create a file with `*`, `?`, `[` or `{` in its name, use --literal or
+/// escape these characters with a backslash.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam touch /jobs/done
   doldam touch '/logs/*.log'            all existing matches
+  doldam touch --literal '/done [1]'    a name that looks like a pattern
   doldam touch -c /logs/app.log         do not create it if it is missing
   doldam touch -t '2026-03-01 12:00:00' /reports/march")]
 pub(crate) struct TouchArgs {
     /// Files, directories or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Set the access time instead of the modification time.
     #[arg(long, short = 'a')]
@@ -46,7 +48,7 @@ pub(crate) struct TouchArgs {
     #[arg(long, short = 'c')]
     no_create: bool,
 
-    /// Use this UTC time instead of the current time.
+    /// Use this UTC time, such as '2026-03-01 12:00:00' or 20260301:120000, instead of the current time.
     #[arg(long, short = 't', value_name = "TIME", value_parser = parse_utc)]
     time: Option<u64>,
 
@@ -54,7 +56,7 @@ pub(crate) struct TouchArgs {
     write: WriteArgs,
 }
 
-/// Does it.
+/// Touches the paths.
 ///
 /// # Errors
 /// If the cluster cannot be reached or standard output fails.
@@ -70,9 +72,7 @@ pub(crate) async fn run(session: &mut Session, args: TouchArgs) -> CommandResult
             let is_missing = touched.as_ref().is_err_and(CommandError::is_not_found);
             let touched = match touched {
                 Err(_) if is_missing && args.no_create => continue,
-                Err(_) if is_missing && !is_pattern(typed) => {
-                    Box::pin(create(session, &client, typed, &args)).await
-                }
+                Err(_) if is_missing => Box::pin(create(session, &client, typed, &args)).await,
                 touched => touched,
             };
             if let Some(record) = outcomes.take(session, touched)? {
@@ -89,14 +89,20 @@ async fn create(
     typed: &str,
     args: &TouchArgs,
 ) -> Result<EntryRecord, CommandError> {
-    let path = remote_path(typed)?;
+    let name = unescape(typed).ok_or_else(|| {
+        CommandError::request(
+            format!("{typed}: nothing in the cluster matches"),
+            "a pattern never creates a file; add --literal to create a file with exactly this name",
+        )
+    })?;
+    let path = remote_path(&name)?;
     let settings = session.settings.clone().with_write(&args.write);
     let created = client.create_empty(&path, write_options(&settings)).await;
     created.map_err(CommandError::cluster("touch", &path))?;
     renew(client, &path, args, args.time).await
 }
 
-/// Sets the times that are asked for to `at_ms`, if there is any.
+/// Sets the requested times to `at_ms`, if given, and returns the updated entry.
 async fn renew(
     client: &Client,
     path: &FsPath,

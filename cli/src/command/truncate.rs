@@ -37,7 +37,7 @@ pub(crate) struct TruncateArgs {
 
     /// Files or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 }
 
 /// A truncated file.

@@ -1,9 +1,10 @@
-//! What the Tab key shows: commands, options, local paths, and paths in the cluster.
+//! Tab completion of commands, options, local paths and cluster paths.
 //!
-//! The shell calls this binary for each word ([`clap_complete::CompleteEnv`]); what `doldam completions` prints only
-//! registers that. The cluster is asked for one directory. Whatever goes wrong, nothing is shown and nothing is said.
+//! The script from `doldam completions` makes the shell call this binary for each completion
+//! ([`clap_complete::CompleteEnv`]). A completion lists one cluster directory. A failure yields no candidates.
 
 use std::ffi::{OsStr, OsString};
+use std::path::Path;
 use std::time::Duration;
 
 use clap::{Arg, Command};
@@ -11,34 +12,36 @@ use clap_complete::engine::{
     ArgValueCompleter, CompletionCandidate, PathCompleter, ValueCompleter,
 };
 use clap_complete::env::CompleteEnv;
-use doldam_client::{Client, ClientConfig, ClientError, is_partial};
+use doldam_client::{Client, ClientConfig, is_partial};
+use doldam_runtime::address::strip_cluster_scheme;
 use futures::StreamExt;
 
-use crate::args::{parse_address, parse_duration};
-use crate::config::{ConfigFile, NAMENODE_DEFAULT};
+use crate::args::cluster_path::{ClusterPath, home_directory, is_marked};
+use crate::args::{parse_duration, parse_namenode};
+use crate::config::{ClientSection, ConfigFile, NAMENODE_DEFAULT};
 use crate::parser::help;
 
-/// How long the cluster may take if nobody says: longer, and one would have typed the path.
+/// The default wait for the cluster. After that, typing the path is faster.
 const TIMEOUT: Duration = Duration::from_millis(1500);
-/// Who says otherwise, for clusters that are far away.
+/// Overrides [`TIMEOUT`], for distant clusters.
 const TIMEOUT_VARIABLE: &str = "DOLDAM_COMPLETE_TIMEOUT";
-/// More are of no help.
+/// The maximum number of candidates.
 const CANDIDATES_MAX: usize = 500;
 
-/// Answers the shell and leaves, if that is why this process was started.
+/// Prints completions and exits, if the shell started this process for that.
 pub(crate) fn complete_if_asked() {
     let words = std::env::args_os().enumerate();
     let words = words.map(|(place, word)| if place == 0 { word } else { unquoted(word) });
-    let folder = std::env::current_dir().ok();
+    let directory = std::env::current_dir().ok();
     let asked = CompleteEnv::with_factory(command).bin("doldam");
-    let answered = asked.try_complete(words, folder.as_deref());
+    let answered = asked.try_complete(words, directory.as_deref());
     if answered.unwrap_or_else(|error| error.exit()) {
         std::process::exit(0);
     }
 }
 
-/// A word as a command would get it: shells hand it over as it was typed. A quote that is not closed belongs to the
-/// name, since bash leaves out the one that a word begins with.
+/// Removes shell quoting from a word. An unclosed quote is part of the name, because bash itself removes a quote that
+/// opens the word.
 fn unquoted(word: OsString) -> OsString {
     let Some(text) = word.to_str() else { return word };
     let (mut plain, mut open, mut letters) = (String::new(), None, text.chars());
@@ -56,9 +59,44 @@ fn unquoted(word: OsString) -> OsString {
     plain.into()
 }
 
-/// The command line, with somebody to ask for each path.
+/// The command line definition, with a completer for each path.
 fn command() -> Command {
-    help::command().mut_subcommands(with_paths)
+    let Some(prefix) = split_prefix(&words()) else {
+        return help::command().mut_subcommands(with_paths);
+    };
+    // The pieces of the path would be counted as separate arguments, so the real definition does not fit.
+    let complete = move |current: &OsStr| {
+        let found = cluster_paths(&format!("{prefix}{}", current.to_string_lossy()));
+        let endings = found.iter().filter_map(|path| path.strip_prefix(prefix.as_str()));
+        endings.map(CompletionCandidate::new).collect::<Vec<_>>()
+    };
+    let any = Arg::new("words").num_args(1..).allow_hyphen_values(true);
+    Command::new("doldam").disable_help_flag(true).arg(any.add(ArgValueCompleter::new(complete)))
+}
+
+/// The arguments of this process.
+fn words() -> Vec<String> {
+    std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect()
+}
+
+/// The part of the current path that bash has split off, because it treats each colon as a separate word.
+fn split_prefix(words: &[String]) -> Option<String> {
+    let is_scheme = |word: &str| strip_cluster_scheme(&format!("{word}:")).is_some();
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    match words[..] {
+        [.., scheme, ":", host, ":", _] if is_scheme(scheme) && is_host(host) => {
+            Some(format!("{scheme}:{host}:"))
+        }
+        [.., scheme, ":", _] if is_scheme(scheme) => Some(format!("{scheme}:")),
+        [.., "--namenode", _, ":", _] => None,
+        [.., ":", _] => Some(":".to_owned()),
+        _ => None,
+    }
+}
+
+/// Whether `word` is `//HOST`, without a path.
+fn is_host(word: &str) -> bool {
+    word.strip_prefix("//").is_some_and(|host| !host.contains('/'))
 }
 
 fn with_paths(command: Command) -> Command {
@@ -70,10 +108,12 @@ fn with_paths(command: Command) -> Command {
     command.mut_args(|argument| {
         let name = argument.get_value_names().and_then(<[_]>::first).map(ToString::to_string);
         let name = name.unwrap_or_default();
-        if !argument.is_positional() {
+        if argument.get_id() == "base" {
+            argument.add(ArgValueCompleter::new(remote_paths))
+        } else if !argument.is_positional() {
             argument
         } else if name == "LOCAL" || name == "REMOTE" {
-            // Of several paths in a row the parser of words cannot tell which is the last.
+            // It is not known yet which of several paths will be the last.
             argument.add(ArgValueCompleter::new(Either { local_first: name == "LOCAL" }))
         } else if is_copy || name == "PATH" || name == "DIR" {
             argument.add(ArgValueCompleter::new(remote_paths))
@@ -83,34 +123,30 @@ fn with_paths(command: Command) -> Command {
     })
 }
 
-/// For `sync`, which has the paths in the cluster marked by a colon.
+/// Completes `sync`, whose cluster paths are URIs or start with a colon.
 fn with_marked_paths(command: Command) -> Command {
     let asked = |argument: Arg| argument.add(ArgValueCompleter::new(marked_paths));
-    let command = command
-        .mut_args(|argument| if argument.is_positional() { asked(argument) } else { argument });
-    // To bash a colon is a word of its own: there are more words than arguments.
-    command.arg(asked(Arg::new("more").num_args(1..)))
+    command
+        .mut_args(|argument| if argument.is_positional() { asked(argument) } else { argument })
+        // To bash, a colon is a separate word, so there are more words than arguments.
+        .arg(asked(Arg::new("more").num_args(1..)))
 }
 
 fn marked_paths(current: &OsStr) -> Vec<CompletionCandidate> {
-    if let Some(path) = current.to_str().and_then(|text| text.strip_prefix(':')) {
-        let found = remote_paths(OsStr::new(path)).into_iter();
-        return found.map(|candidate| candidate.add_prefix(":")).collect();
-    }
-    if std::env::args().nth_back(1).is_some_and(|before| before == ":") {
+    if current.to_str().is_some_and(is_marked) {
         return remote_paths(current);
     }
     PathCompleter::any().complete(current)
 }
 
-/// For `put` and `get`: the first word is on one side, the others may be on either.
+/// Completes `put` and `get`, whose first path is on a known side. Later paths may be local or in the cluster.
 struct Either {
     local_first: bool,
 }
 
 impl ValueCompleter for Either {
     fn complete(&self, current: &OsStr) -> Vec<CompletionCandidate> {
-        let is_first = is_first_path(std::env::args());
+        let is_first = is_first_path(words().into_iter());
         let mut found = Vec::new();
         if self.local_first || !is_first {
             found.extend(PathCompleter::any().complete(current));
@@ -122,73 +158,97 @@ impl ValueCompleter for Either {
     }
 }
 
-/// Whether the last word is the first path of its command, for all that can be told without knowing the options: the
-/// shell calls with `-- doldam put WORD...`.
+/// Guesses, without knowing the options, whether the last word is the command's first path. The shell passes
+/// `-- doldam put WORD...`.
 fn is_first_path(arguments: impl Iterator<Item = String>) -> bool {
     let words = arguments.skip_while(|word| word != "--").skip(1);
     words.filter(|word| word.is_empty() || !word.starts_with('-')).count() <= 3
 }
 
-/// The entries of the cluster that `current` may become.
 fn remote_paths(current: &OsStr) -> Vec<CompletionCandidate> {
-    let Some(current) = current.to_str().filter(|text| text.is_empty() || text.starts_with('/'))
-    else {
-        return Vec::new();
-    };
+    let found = current.to_str().map(cluster_paths).unwrap_or_default();
+    found.into_iter().map(CompletionCandidate::new).collect()
+}
+
+/// The cluster paths that complete `current`, spelled in the same way.
+fn cluster_paths(current: &str) -> Vec<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return Vec::new() };
     let timeout = parse_timeout(std::env::var(TIMEOUT_VARIABLE).ok().as_deref());
     let listing = async { tokio::time::timeout(timeout, list(current, timeout)).await };
     let found = runtime.block_on(listing);
     runtime.shutdown_background();
-    let found = found.unwrap_or(Ok(Vec::new())).unwrap_or_default();
-    found.into_iter().map(CompletionCandidate::new).collect()
+    found.ok().flatten().unwrap_or_default()
 }
 
-/// How long the cluster may take, given what the environment says; what cannot be read counts as nothing.
+/// Parses the timeout from the environment. An invalid value is ignored.
 fn parse_timeout(set: Option<&str>) -> Duration {
     set.and_then(|text| parse_duration(text).ok()).unwrap_or(TIMEOUT)
 }
 
-async fn list(current: &str, timeout: Duration) -> Result<Vec<String>, ClientError> {
-    let (folder, start) = current.rsplit_once('/').unwrap_or_default();
-    let config = ClientConfig { connect_timeout: timeout, ..ClientConfig::default() };
-    let client = Client::builder().namenodes(namenodes()).config(config).connect().await?;
-    let mut entries = client.list(if folder.is_empty() { "/" } else { folder });
+/// Splits `current` into its directory, as typed, and the start of a name. Returns `None` for an option, or for a URI
+/// whose host may be incomplete.
+fn split_name(current: &str) -> Option<(String, &str)> {
+    let authority = strip_cluster_scheme(current).and_then(|rest| rest.strip_prefix("//"));
+    if current.starts_with('-') || authority.is_some_and(|rest| !rest.contains('/')) {
+        return None;
+    }
+    let start = current.rfind('/').map_or(usize::from(current.starts_with(':')), |slash| slash + 1);
+    let (directory, name) = current.split_at(start);
+    let root = if matches!(current, "" | ":") { "/" } else { "" };
+    Some((format!("{directory}{root}"), name))
+}
+
+async fn list(current: &str, timeout: Duration) -> Option<Vec<String>> {
+    let (typed, start) = split_name(current)?;
+    let directory = format!("{typed}.");
+    let directory = ClusterPath::parse(&directory).ok()?;
+    let file = option("--config", "DOLDAM_CONFIG");
+    let file = ConfigFile::load(file.as_deref().map(Path::new)).unwrap_or_default().client;
+    let user = option("--user", "DOLDAM_USER").or_else(|| file.user.clone());
+    let path = directory.resolve(|| home_directory(user.as_deref())).ok()?;
+    let namenodes = match directory.namenode() {
+        Some(namenode) => vec![namenode.to_owned()],
+        None => namenodes(file)?,
+    };
+    let config = ClientConfig { connect_timeout: timeout, user, ..ClientConfig::default() };
+    let client = Client::builder().namenodes(namenodes).config(config).connect().await.ok()?;
+    let mut entries = client.list(path.as_str());
     let mut found = Vec::new();
     while let Some(entry) = entries.next().await {
-        let entry = entry?;
+        let entry = entry.ok()?;
         if !entry.path.starts_with(start) || is_partial(&entry.path) {
             continue;
         }
         let slash = if entry.is_dir() { "/" } else { "" };
-        found.push(format!("{folder}/{}{slash}", entry.path));
+        found.push(format!("{typed}{}{slash}", entry.path));
         if found.len() == CANDIDATES_MAX {
             break;
         }
     }
-    Ok(found)
+    Some(found)
 }
 
-/// Where the cluster is: as typed so far, else as the environment or the configuration file says.
-fn namenodes() -> Vec<String> {
-    let words: Vec<String> = std::env::args().collect();
-    let typed = words.iter().enumerate().find_map(|(index, word)| match word.as_str() {
-        "--namenode" => words.get(index + 1).cloned(),
-        word => word.strip_prefix("--namenode=").map(ToOwned::to_owned),
-    });
-    let named = typed.or_else(|| std::env::var("DOLDAM_NAMENODE").ok());
-    let named =
-        named.map(|text| text.split(',').filter_map(|one| parse_address(one).ok()).collect());
-    let named: Vec<String> = named.unwrap_or_default();
-    if !named.is_empty() {
-        return named;
-    }
-    let file = std::env::var_os("DOLDAM_CONFIG").map(std::path::PathBuf::from);
-    let configured = ConfigFile::load(file.as_deref()).map(|file| file.client.namenodes);
-    match configured {
-        Ok(namenodes) if !namenodes.is_empty() => namenodes,
-        _ => vec![NAMENODE_DEFAULT.to_owned()],
+/// The value of a global option, from the words typed so far or else from its environment variable.
+fn option(flag: &str, variable: &str) -> Option<String> {
+    let words = words();
+    let typed =
+        words.iter().enumerate().find_map(|(index, word)| match word.strip_prefix(flag)? {
+            "" => match &words[index + 1..] {
+                [host, colon, port, ..] if colon == ":" => Some(format!("{host}:{port}")),
+                rest => rest.first().cloned(),
+            },
+            rest => rest.strip_prefix('=').map(ToOwned::to_owned),
+        });
+    typed.or_else(|| std::env::var(variable).ok())
+}
+
+/// The configured namenodes, or `None` if an address is invalid.
+fn namenodes(file: ClientSection) -> Option<Vec<String>> {
+    match option("--namenode", "DOLDAM_NAMENODE") {
+        Some(text) => text.split(',').map(|address| parse_namenode(address).ok()).collect(),
+        None if file.namenodes.is_empty() => Some(vec![NAMENODE_DEFAULT.to_owned()]),
+        None => Some(file.namenodes),
     }
 }
 

@@ -1,8 +1,8 @@
-//! `doldam --help`: lists the commands in groups, which are easier to scan than one long list.
+//! The layout of `--help`: commands in groups, and a command's own options and examples before the global options.
 
 use std::collections::BTreeMap;
 
-use clap::{Command, CommandFactory};
+use clap::{Arg, Command, CommandFactory};
 
 use crate::parser::Cli;
 
@@ -28,6 +28,9 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Help and shell integration", &["help", "completions", "man"]),
 ];
 
+/// The maximum width of the help, in columns.
+pub(super) const WIDTH_MAX: usize = 100;
+
 /// The title for ungrouped commands.
 const OTHERS: &str = "Other commands";
 
@@ -35,9 +38,39 @@ const OTHERS: &str = "Other commands";
 pub(crate) fn command() -> Command {
     let command = Cli::command();
     let commands = grouped(&command);
+    let commands = commands.trim_end();
     command.help_template(format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{commands}Options:\n{{options}}{{after-help}}"
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{commands}{{after-help}}\n\n\
+         Global options:\n{{options}}"
     ))
+}
+
+/// Moves the global options after the examples in the help of every subcommand.
+///
+/// clap prints all options before `after_help`. So each subcommand gets hidden copies of the global options, and their
+/// short help is appended to its `after_help`.
+pub(super) fn with_global_options_last(root: Command) -> Command {
+    let globals: Vec<Arg> =
+        root.get_arguments().filter(|argument| argument.is_global_set()).cloned().collect();
+    let text = Command::new("doldam")
+        .args(globals.iter().map(|argument| argument.clone().next_line_help(true)))
+        .disable_help_flag(true)
+        .max_term_width(WIDTH_MAX)
+        .help_template("{all-args}")
+        .render_help();
+    let text = text.ansi().to_string();
+    root.mut_subcommands(|command| {
+        let hidden = globals.iter().map(|argument| argument.clone().hide(true));
+        append_to_help(command, &text).args(hidden)
+    })
+}
+
+fn append_to_help(command: Command, text: &str) -> Command {
+    let help = match command.get_after_help() {
+        Some(examples) => format!("{}\n\n{text}", examples.ansi()),
+        None => text.to_owned(),
+    };
+    command.after_help(help).mut_subcommands(|command| append_to_help(command, text))
 }
 
 fn grouped(command: &Command) -> String {

@@ -1,7 +1,7 @@
-//! The references of commands, settings and records in `docs/`: the words of the parser, and the documentation of the
-//! structs that are read from the configuration file, with their defaults, or printed with `--json`.
+//! Generates the references of commands, settings and JSON records in `docs/`, from the parser and from the doc
+//! comments of the configuration and record structs.
 //!
-//! A test compares them with what is committed. `DOLDAM_WRITE_DOCS=1 cargo test -p doldam reference` writes them anew.
+//! Tests compare them with the committed files. `DOLDAM_WRITE_DOCS=1 cargo test -p doldam reference` rewrites them.
 
 mod records;
 
@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use crate::parser::Cli;
 
-/// Said above what is made.
+/// The marker above generated text.
 const GENERATED: &str =
     "<!-- Made from the code: DOLDAM_WRITE_DOCS=1 cargo test -p doldam reference -->";
 
@@ -32,7 +32,7 @@ fn compare(name: &str, expected: &str) {
     let found = fs::read_to_string(&path).unwrap_or_default();
     assert!(
         found == expected,
-        "docs/{name} is not what the code says: DOLDAM_WRITE_DOCS=1 cargo test -p doldam reference"
+        "docs/{name} is out of date; run: DOLDAM_WRITE_DOCS=1 cargo test -p doldam reference"
     );
 }
 
@@ -41,8 +41,7 @@ fn the_reference_of_commands_is_what_the_parser_says() {
     let mut root = Cli::command();
     root.build();
     let mut page = format!("# Commands\n\n{GENERATED}\n\n");
-    page.push_str("What `doldam COMMAND --help` says, in one page. ");
-    page.push_str("Every command also takes the [global options](#global-options).\n");
+    page.push_str(include_str!("reference/cli_introduction.txt"));
     for command in root.get_subcommands() {
         describe(&mut page, command);
     }
@@ -56,7 +55,7 @@ fn the_reference_of_commands_is_what_the_parser_says() {
     compare("cli.md", &page);
 }
 
-/// A command, and those below it.
+/// Describes a command and its subcommands.
 fn describe(page: &mut String, command: &Command) {
     if command.is_hide_set() || command.get_name() == "help" {
         return;
@@ -123,12 +122,7 @@ fn option(page: &mut String, arg: &Arg) {
 #[test]
 fn the_reference_of_settings_is_what_the_structs_say() {
     let mut page = format!("# Settings\n\n{GENERATED}\n\n");
-    page.push_str(
-        "All that the configuration file may say: `--config FILE`, else\n\
-         `$XDG_CONFIG_HOME/doldam/config.toml`, else `/etc/doldam/config.toml`. Flags and the environment win\n\
-         over it. An unknown name is an error. Sizes and durations have units, such as `64MiB` and `30s`. What\n\
-         they are for stands in [operations.md](operations.md).\n",
-    );
+    page.push_str(include_str!("reference/configuration_introduction.txt"));
     let namenode = toml_of(&NamenodeConfig::default());
     let datanode = toml_of(&DatanodeConfig::default());
     section(&mut page, "client", "cli/src/config.rs", "ClientSection", &toml::Table::new());
@@ -143,7 +137,8 @@ fn toml_of(config: &impl Serialize) -> toml::Table {
 
 /// The fields of a struct with their documentation, as a table.
 fn section(page: &mut String, name: &str, file: &str, of: &str, defaults: &toml::Table) {
-    write!(page, "\n## `[{name}]`\n\n| setting | default | |\n|---|---|---|\n").unwrap();
+    write!(page, "\n## `[{name}]`\n\n| Setting | Default | Description |\n|---|---|---|\n")
+        .unwrap();
     let source = fs::read_to_string(root().join(file)).unwrap();
     let (_, body) = source.split_once(&format!("pub struct {of} {{")).unwrap_or_else(|| {
         source.split_once(&format!("pub(crate) struct {of} {{")).expect("the struct is there")

@@ -1,7 +1,6 @@
-//! What the paths and patterns of a command line mean in the cluster.
+//! Looks up cluster paths and expands patterns.
 //!
-//! Patterns are expanded while the command goes on, as far as it has come: however much they match, memory holds one
-//! page of names for each level.
+//! Patterns are expanded lazily. Memory holds one page of names for each directory level, however many entries match.
 
 use std::future::ready;
 
@@ -15,29 +14,29 @@ use crate::transfer::destination::remote_path;
 use crate::tree::glob::{self, Step};
 use crate::tree::remote_tree::{RemoteEntry, is_trash, joined};
 
-/// Sources that are held at once where patterns look into the target too; some 500 bytes each.
+/// The maximum number of sources, of about 500 bytes each, that are buffered if a pattern also covers the target.
 const SOURCES_MAX: usize = 1_000_000;
 
-/// Entries, one after the other, and failures to find some. Behind a failure there may be more.
+/// A stream of entries and lookup failures. It may continue after a failure.
 pub(crate) type Found = LocalBoxStream<'static, Result<RemoteEntry, CommandError>>;
 
-/// What is at each path in `typed`, or everything that it matches as a pattern: directories before what is in them,
-/// names in byte order. A name that is there goes before what it would match.
+/// The entry at each path in `typed`, or its matches as a pattern if it does not exist. A directory comes before its
+/// contents, and names are in byte order.
 pub(crate) fn expand(client: &Client, action: &'static str, typed: &[String]) -> Found {
     look_up_all(client, action, typed, true)
 }
 
-/// As [`expand`], for commands that take the content of what they find. What a `put` is still at, or has left, is no
-/// whole file: it matches only patterns that end as its name does, such as `/in/.*.doldam-part`.
+/// As [`expand`], for commands that read file contents. The partial file of a `put` matches only a pattern with its
+/// suffix, such as `/in/.*.doldam-part`.
 pub(crate) fn expand_files(client: &Client, action: &'static str, typed: &[String]) -> Found {
     look_up_all(client, action, typed, false)
 }
 
-/// What was `found` for `typed` and goes to `target`. If a pattern looks there too, all is found beforehand: what has
-/// just arrived would be taken for another source.
+/// Buffers all of `found` if a pattern in `typed` also covers `target`. Otherwise an entry that has just been copied
+/// would be taken for another source.
 ///
 /// # Errors
-/// If that is too much.
+/// If there are too many matches.
 pub(crate) async fn for_target(
     found: Found,
     typed: &[String],
@@ -50,7 +49,7 @@ pub(crate) async fn for_target(
     Ok(found)
 }
 
-/// What another look at the same paths finds. What is not there, or closed to this user, was told at the first.
+/// Filters a second expansion of the same paths: missing and forbidden paths were reported by the first.
 pub(crate) fn second_look(
     found: impl Stream<Item = Result<RemoteEntry, CommandError>>,
 ) -> impl Stream<Item = Result<RemoteEntry, CommandError>> {
@@ -64,7 +63,7 @@ pub(crate) fn second_look(
 fn looks_into(typed: &str, target: &FsPath, is_alone: bool) -> bool {
     let Ok(steps) = glob::parse(typed) else { return false };
     let names = steps.iter().take_while(|step| matches!(step, Step::Name(_))).count();
-    // What comes out of a directory below the target cannot take its place. What other sources bring may.
+    // A single source below the target cannot replace its own directory. Other sources can.
     glob::is_pattern(typed)
         && (!is_alone || names <= target.components().count())
         && glob::descend_all(&steps, target.components()).iter().any(|steps| !steps.is_empty())
@@ -78,8 +77,8 @@ async fn found_beforehand(
     let all: Vec<_> = found.take(max + 1).collect().await;
     if all.len() > max {
         return Err(CommandError::request(
-            format!("more than {max} paths match, and a pattern looks into {target} as well"),
-            "choose a target that the patterns leave out, or take one directory after the other",
+            format!("more than {max} paths match, and a pattern also covers the target {target}"),
+            "choose a target outside the patterns, or process one directory at a time",
         ));
     }
     Ok(stream::iter(all).boxed_local())
@@ -98,7 +97,7 @@ fn look_up_all(
     found.boxed_local()
 }
 
-/// What is at `typed`, or the search for what it matches.
+/// The entry at `typed`, or a search for its matches.
 async fn look_up(
     client: Client,
     action: &'static str,
@@ -120,25 +119,25 @@ async fn look_up(
 
 type Entries = LocalBoxStream<'static, Result<FileStatus, CommandError>>;
 
-/// The way down to all that a pattern matches.
+/// A depth-first search for the matches of a pattern.
 struct Search {
     client: Client,
     action: &'static str,
     pattern: FsPath,
     steps: Vec<Step>,
     open: Vec<(Directory, Entries)>,
-    /// Opened when more is asked for: whoever got the last entry may have moved it by then, or made it readable.
+    /// Opened only when the next entry is requested, because the caller may first move it or make it readable.
     next: Option<Directory>,
-    /// Whether files match that a `put` has not finished.
+    /// Whether the partial files of `put` match.
     takes_partial: bool,
-    /// Whether there was a match, or a reason why nobody can tell.
+    /// Whether a match or an error has been returned.
     has_answered: bool,
 }
 
-/// A directory in which, or below which, something may match.
+/// A directory whose subtree may contain matches.
 struct Directory {
     path: FsPath,
-    /// The steps of the pattern that go on from here, by their positions. Several, where `**` may end or go on.
+    /// The positions in the pattern at which matching continues. `**` makes several possible.
     steps: Vec<usize>,
 }
 
@@ -182,7 +181,7 @@ impl Search {
                     if error.exit_code() == ExitCode::ClusterFailed {
                         self.open.clear(); // Each further step would wait for the same failure.
                     }
-                    // What is gone by now matches no more.
+                    // An entry that was deleted in the meantime is not an error.
                     (!error.is_not_found()).then_some(Err(error))
                 }
                 None => {
@@ -197,8 +196,8 @@ impl Search {
         }
     }
 
-    /// What is in `directory`. If the pattern has a name there, only that is asked for: the others may be many, or not
-    /// for this user to see.
+    /// The candidates in `directory`. A literal name is looked up directly, because the directory may be large or not
+    /// listable.
     fn entries(&self, directory: &Directory) -> Entries {
         let folder = directory.path.clone();
         if let [step] = directory.steps[..]
@@ -215,7 +214,7 @@ impl Search {
         }
         let entries = self.client.list(&folder).filter_map(move |found| {
             ready(match found {
-                Ok(status) if is_trash(&folder, &status) => None, // No pattern means it.
+                Ok(status) if is_trash(&folder, &status) => None, // Patterns never match the trash.
                 Ok(status) => Some(Ok(status)),
                 Err(error) => Some(Err(CommandError::cluster("list", &folder)(error))),
             })
@@ -223,7 +222,7 @@ impl Search {
         entries.boxed_local()
     }
 
-    /// The entry of the innermost directory, if it matches. If something below may match it is opened next.
+    /// Returns an entry of the innermost directory if it matches, and queues it if its subtree may match.
     fn visit(&mut self, status: FileStatus) -> Option<Result<RemoteEntry, CommandError>> {
         let (directory, _) = self.open.last()?;
         let (steps, is_match) = glob::advance(&self.steps, &directory.steps, &status.path);

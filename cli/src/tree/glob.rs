@@ -1,43 +1,89 @@
-//! Patterns in paths: `*`, `?`, `[a-z]`, `{a,b}` within a name, `**` for any number of directories.
+//! Glob patterns: `*`, `?`, `[a-z]` and `{a,b}` within a name, and `**` for any number of directory levels.
 //!
-//! A path with such characters that names an existing file means that file: the caller looks for it
-//! first. Names that start with a dot are matched like any other.
+//! Callers first look for an entry with exactly the given path, and expand the pattern only if there is none. Names
+//! that start with a dot are matched like any other.
 
 pub(crate) mod name_pattern;
+
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use name_pattern::NamePattern;
 
 use crate::error::CommandError;
 
-/// One step of a pattern on its way down the tree.
+/// The characters that make a name a pattern.
+const SPECIAL: [char; 4] = ['*', '?', '[', '{'];
+
+/// Set by `--literal`. It is process-wide, so that no command can expand a path without honouring it.
+static IS_DISABLED_IN_PATHS: AtomicBool = AtomicBool::new(false);
+
+/// One component of a pattern.
 #[derive(Debug, Clone)]
 pub(crate) enum Step {
     /// Exactly this name.
     Name(String),
     /// Any name that matches.
     Pattern(NamePattern),
-    /// This directory and all below.
+    /// Any number of directory levels.
     AnyDepth,
 }
 
-/// Whether `path` holds any character that a pattern may have.
-pub(crate) fn is_pattern(path: &str) -> bool {
-    path.contains(['*', '?', '[', '{'])
+/// Makes [`is_pattern`] false for every path. Explicit patterns, such as filters, are not affected.
+pub(crate) fn disable_in_paths() {
+    IS_DISABLED_IN_PATHS.store(true, Ordering::Relaxed);
 }
 
-/// Cuts `pattern` into its steps.
+/// Whether the path argument `path` is expanded as a pattern if it does not exist.
+pub(crate) fn is_pattern(path: &str) -> bool {
+    path.contains(SPECIAL) && !IS_DISABLED_IN_PATHS.load(Ordering::Relaxed)
+}
+
+/// Whether `path` is a pattern with a component that looks like an ordinary name, such as `x[1].txt` or `{id}`.
+///
+/// A `*`, or a comma between braces, shows that a component is meant as a pattern.
+pub(crate) fn has_bracketed_name(path: &str) -> bool {
+    let is_bracketed = |name: &str| {
+        let has = |wanted| characters(name).any(|found| found == (wanted, false));
+        !has('*') && (has('[') || (has('{') && !has(',')))
+    };
+    is_pattern(path) && path.split('/').any(is_bracketed)
+}
+
+/// The only path that `path` can match, if all its special characters are escaped.
+pub(crate) fn unescape(path: &str) -> Option<String> {
+    let unescape_name = |name: &str| -> Option<String> {
+        if !is_pattern(name) {
+            return Some(name.to_owned());
+        }
+        let literal = |(char, is_escaped)| (is_escaped || !SPECIAL.contains(&char)).then_some(char);
+        characters(name).map(literal).collect()
+    };
+    let names: Option<Vec<String>> = path.split('/').map(unescape_name).collect();
+    names.map(|names| names.join("/"))
+}
+
+/// The characters of `name`, each with whether a backslash escapes it.
+fn characters(name: &str) -> impl Iterator<Item = (char, bool)> {
+    let mut chars = name.chars();
+    std::iter::from_fn(move || match chars.next()? {
+        '\\' => Some((chars.next().unwrap_or('\\'), true)),
+        char => Some((char, false)),
+    })
+}
+
+/// Splits `pattern` into steps.
 ///
 /// # Errors
-/// If a step is malformed, such as an open bracket.
+/// If a step is malformed, such as an unclosed bracket.
 pub(crate) fn parse(pattern: &str) -> Result<Vec<Step>, CommandError> {
     let mut steps: Vec<Step> = Vec::new();
     for name in pattern.split('/').filter(|name| !name.is_empty()) {
         if name == "**" {
-            // Several in a row mean the same as one, and would find everything several times.
+            // Consecutive `**` steps are merged, to avoid duplicate matches.
             if !matches!(steps.last(), Some(Step::AnyDepth)) {
                 steps.push(Step::AnyDepth);
             }
-        } else if is_pattern(name) {
+        } else if name.contains(SPECIAL) {
             steps.push(Step::Pattern(matcher(name, pattern)?));
         } else {
             steps.push(Step::Name(name.to_owned()));
@@ -46,7 +92,7 @@ pub(crate) fn parse(pattern: &str) -> Result<Vec<Step>, CommandError> {
     Ok(steps)
 }
 
-/// A matcher of single names, as `find -name` needs it.
+/// Parses a pattern for single names, as used by `find -name`.
 ///
 /// # Errors
 /// If the pattern is malformed.
@@ -57,15 +103,15 @@ pub(crate) fn name_matcher(pattern: &str) -> Result<NamePattern, CommandError> {
 fn matcher(name: &str, whole: &str) -> Result<NamePattern, CommandError> {
     NamePattern::parse(name).map_err(|error| {
         CommandError::request(
-            format!("{whole:?} is no pattern: {error}"),
-            "write `\\` before a character that is meant as it is",
+            format!("invalid pattern {whole:?}: {error}"),
+            "escape special characters with `\\`; for a path, --literal turns patterns off",
         )
     })
 }
 
-/// The steps that are left below an entry called `name`, reached with `steps` left.
+/// Matches `name` against the start of `steps`, and returns each possible remainder.
 ///
-/// Each element is one way to go on; an empty one means that the entry itself matches.
+/// An empty remainder means that the entry itself matches.
 pub(crate) fn descend<'a>(steps: &'a [Step], name: &str) -> Vec<&'a [Step]> {
     match steps {
         [] => Vec::new(),
@@ -92,8 +138,8 @@ pub(crate) fn descend<'a>(steps: &'a [Step], name: &str) -> Vec<&'a [Step]> {
     }
 }
 
-/// How a pattern goes on below an entry called `name`, which was reached with the steps from each position in `ways`
-/// left: the positions that are next, in order and each once, and whether the entry itself matches.
+/// Matches `name` against `steps` at each position in `ways`. Returns the sorted, distinct positions at which matching
+/// continues inside the entry, and whether the entry itself matches.
 pub(crate) fn advance(steps: &[Step], ways: &[usize], name: &str) -> (Vec<usize>, bool) {
     let rests = ways.iter().flat_map(|way| descend(&steps[*way..], name));
     let mut ways: Vec<usize> = rests.map(|rest| steps.len() - rest.len()).collect();
@@ -103,7 +149,7 @@ pub(crate) fn advance(steps: &[Step], ways: &[usize], name: &str) -> (Vec<usize>
     (ways, is_match)
 }
 
-/// The steps that are left below `names`, each in the one before; otherwise as [`descend`].
+/// Applies [`descend`] to each component of a path.
 pub(crate) fn descend_all<'a, 'n>(
     steps: &'a [Step],
     names: impl Iterator<Item = &'n str>,
@@ -111,7 +157,7 @@ pub(crate) fn descend_all<'a, 'n>(
     names.fold(vec![steps], |ways, name| {
         let mut ways: Vec<&'a [Step]> =
             ways.into_iter().flat_map(|steps| descend(steps, name)).collect();
-        // With each further `**` there are more ways to the same steps. Their number tells them apart.
+        // Each `**` adds duplicate remainders. A remainder is identified by its length.
         ways.sort_unstable_by_key(|steps| steps.len());
         ways.dedup_by_key(|steps| steps.len());
         ways

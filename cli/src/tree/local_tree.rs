@@ -1,7 +1,7 @@
-//! Local files as sources: patterns that the shell left alone, and whole trees.
+//! Expands local patterns and walks local directory trees.
 //!
-//! Symbolic links are followed, since the cluster has none; one that leads back above itself is an
-//! error of its own. Everything here blocks and runs on a blocking thread.
+//! Symbolic links are followed, because the cluster has none. A link to one of its own ancestors is an error. All I/O
+//! here runs on a blocking thread.
 
 mod search;
 
@@ -17,12 +17,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::error::CommandError;
 pub(crate) use search::{FoundPaths, expand};
 
-/// Entries that may be found before anyone wants them.
+/// The number of entries that are buffered ahead of the consumer.
 const FOUND_AHEAD_MAX: usize = 1024;
-/// Names of one directory that are held at once.
+/// The maximum number of names of one directory that are held in memory.
 const NAMES_MAX: usize = 100_000;
 
-/// What is at a local path.
+/// The type of a local entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LocalKind {
     /// A directory.
@@ -33,7 +33,7 @@ pub(crate) enum LocalKind {
     Stream,
 }
 
-/// Something found in a tree.
+/// An entry of a local tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LocalEntry {
     /// Where it is.
@@ -44,10 +44,10 @@ pub(crate) struct LocalEntry {
     pub(crate) kind: LocalKind,
 }
 
-/// What is at `path`, through symbolic links.
+/// The type of `path`, following symbolic links.
 ///
 /// # Errors
-/// If nothing is, or it may not be looked at.
+/// If it does not exist or is not accessible.
 pub(crate) fn kind(path: &Path) -> Result<LocalKind, CommandError> {
     let metadata = fs::metadata(path).map_err(CommandError::local("read", path))?;
     Ok(kind_of(&metadata))
@@ -63,11 +63,10 @@ fn kind_of(metadata: &Metadata) -> LocalKind {
     }
 }
 
-/// Names in a directory, one after the other. What cannot be read is an error in its place.
+/// An iterator over the names in a directory, and read errors.
 type Names = Box<dyn Iterator<Item = Result<OsString, CommandError>>>;
 
-/// The names in `folder`, in order. Of more than `sorted_max` only so many are held and sorted; the others follow as
-/// the system gives them.
+/// The names in `folder`. The first `sorted_max` are sorted, and the rest follow in the system's order.
 fn names(folder: &Path, sorted_max: usize) -> Result<Names, CommandError> {
     let folder = shown(folder).to_owned();
     let read = || -> io::Result<_> {
@@ -77,7 +76,7 @@ fn names(folder: &Path, sorted_max: usize) -> Result<Names, CommandError> {
             first.push(entry?.file_name());
         }
         first.sort();
-        // Closed if nothing is left in it: a walk holds one of these for each level.
+        // Close an exhausted directory, because a walk holds one for each level.
         let rest = (first.len() == sorted_max).then_some(entries);
         Ok((first, rest))
     };
@@ -89,19 +88,19 @@ fn names(folder: &Path, sorted_max: usize) -> Result<Names, CommandError> {
     Ok(Box::new(first.into_iter().map(Ok).chain(rest)))
 }
 
-/// The directory that this process is in has a name only where one is needed.
+/// Spells the empty path as `.`.
 fn shown(folder: &Path) -> &Path {
     if folder.as_os_str().is_empty() { Path::new(".") } else { folder }
 }
 
-/// Everything at and below `root`, directories before what is in them, in order of names unless there are very many.
+/// Walks `root` recursively, each directory before its contents. Names are sorted, except in very large directories.
 ///
-/// What cannot be read is an error in its place; the walk goes on beside it.
+/// An unreadable entry yields an error, and the walk continues.
 pub(crate) fn walk(root: PathBuf) -> ReceiverStream<Result<LocalEntry, CommandError>> {
     let (found, receiver) = mpsc::channel(FOUND_AHEAD_MAX);
     tokio::task::spawn_blocking(move || {
         let mut walk = Walk { found, above: Vec::new() };
-        // Ends early if nobody listens any more.
+        // Ends early if the receiver is dropped.
         walk.visit(root, String::new());
     });
     ReceiverStream::new(receiver)
@@ -114,7 +113,7 @@ struct Walk {
 }
 
 impl Walk {
-    /// Returns whether to go on.
+    /// Returns whether to continue.
     fn visit(&mut self, path: PathBuf, relative: String) -> bool {
         let metadata = match fs::metadata(&path) {
             Ok(metadata) => metadata,
@@ -125,13 +124,13 @@ impl Walk {
         if kind == LocalKind::Stream && !relative.is_empty() {
             return self.fail(CommandError::request(
                 format!("{} is neither a file nor a directory", path.display()),
-                "leave it out, or name it as a source of its own to read it to its end",
+                "move it out of the directory, or pass it as a separate source to upload its stream",
             ));
         }
         if kind == LocalKind::Directory && self.above.contains(&identity) {
             return self.fail(CommandError::request(
                 format!("{} is a link to a directory above it", path.display()),
-                "leave the link out of the tree",
+                "remove the link, which forms a loop",
             ));
         }
         let entry = LocalEntry { path: path.clone(), relative: relative.clone(), kind };

@@ -1,4 +1,4 @@
-//! Files in the cluster, and whole trees of them, page by page.
+//! Lists and walks cluster directories, page by page.
 
 mod external_sort;
 mod order;
@@ -12,16 +12,16 @@ use futures::{StreamExt, TryStreamExt};
 use crate::error::CommandError;
 pub(crate) use order::{Order, SortKey};
 
-/// Something in the cluster, with its whole path.
+/// A file or directory in the cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct RemoteEntry {
-    /// Where it is.
+    /// Its absolute path.
     pub(crate) path: FsPath,
-    /// What it is.
+    /// Its status.
     pub(crate) status: FileStatus,
 }
 
-/// Whether this entry of `folder` is the trash, which is left out wherever it is not named.
+/// Whether this entry of `folder` is the trash, which is skipped unless it is named explicitly.
 pub(crate) fn is_trash(folder: &FsPath, entry: &FileStatus) -> bool {
     folder.is_root() && entry.path == TRASH_NAME
 }
@@ -29,15 +29,15 @@ pub(crate) fn is_trash(folder: &FsPath, entry: &FileStatus) -> bool {
 /// The path of the entry `name` of `folder`.
 ///
 /// # Errors
-/// If the cluster sent a name that is none.
+/// If the namenode sent an invalid name.
 pub(crate) fn joined(folder: &FsPath, name: &str) -> Result<FsPath, CommandError> {
     folder.join(name).map_err(|error| CommandError::Unmet {
-        what: format!("{folder} has an entry {name:?} that is no name: {error}"),
-        next_step: "use the same release on both sides".to_owned(),
+        what: format!("invalid name {name:?} in {folder}: {error}"),
+        next_step: "use the same release for the client and the servers".to_owned(),
     })
 }
 
-/// What is at each of `paths`, in order, or why this user may not know. One that is closed does not hide the others.
+/// The status of each of `paths`, in order. A permission error affects only its own path.
 ///
 /// # Errors
 /// If the cluster does not answer.
@@ -53,7 +53,7 @@ pub(crate) async fn look_at_all<P: AsRef<str>>(
             Err(error) if error.kind() != ErrorKind::Denied => return Err(error),
             Err(error) if paths.len() == 1 => found.push(Err(error)),
             Err(_) => {
-                // All are refused for one. It is in either half.
+                // One forbidden path fails the whole batch, so bisect to find it.
                 let (first, second) = paths.split_at(paths.len() / 2);
                 waiting.extend([second, first]);
             }
@@ -65,7 +65,7 @@ pub(crate) async fn look_at_all<P: AsRef<str>>(
 /// The entries of a directory; their paths are their names.
 type Entries = BoxStream<'static, Result<FileStatus, CommandError>>;
 
-/// What is in `folder`, in this order.
+/// The entries of `folder` in the given order.
 pub(crate) fn entries_of(client: &Client, folder: &FsPath, order: Order) -> Entries {
     let (entries, folder) = (client.list(folder), folder.clone());
     order
@@ -73,10 +73,10 @@ pub(crate) fn entries_of(client: &Client, folder: &FsPath, order: Order) -> Entr
         .boxed()
 }
 
-/// A walk through everything at and below one entry: directories before what is in them, in order.
+/// A depth-first walk of a subtree, with each directory before its contents.
 ///
-/// Holds one page per level, however large the directories are; if they are sorted otherwise than by name, one sorted
-/// run per level. The trash is left out unless the walk starts there.
+/// Holds one page for each level, or one sorted run if the order is not by name. Skips the trash unless the walk starts
+/// there.
 pub(crate) struct RemoteWalk {
     client: Client,
     start: Option<RemoteEntry>,
@@ -99,26 +99,25 @@ impl RemoteWalk {
         }
     }
 
-    /// Does not go further down than `levels` below the start.
+    /// Descends at most `levels` below the start.
     pub(crate) fn levels_max(mut self, levels: usize) -> Self {
         self.levels_max = levels;
         self
     }
 
-    /// Sorts each directory by itself.
+    /// Sorts the entries of each directory separately.
     pub(crate) fn sorted(mut self, order: Order) -> Self {
         self.order = order;
         self
     }
 
-    /// Goes through the trash too, if `shows` says so.
+    /// Includes the trash if `shows` is true.
     pub(crate) fn with_trash(mut self, shows: bool) -> Self {
         self.shows_trash = shows;
         self
     }
 
-    /// The next entry with its level; `None` at the end. After an error in one directory the walk
-    /// goes on with the next.
+    /// The next entry and its level, or `None` at the end. The walk continues after an error.
     pub(crate) async fn next(&mut self) -> Option<Result<(RemoteEntry, usize), CommandError>> {
         if let Some(entry) = self.start.take() {
             self.enter(&entry);
@@ -147,7 +146,7 @@ impl RemoteWalk {
         }
     }
 
-    /// Does not go below the entry that came last, which is a directory.
+    /// Skips the subtree of the directory that was returned last.
     pub(crate) fn leave(&mut self) {
         self.open.pop();
     }

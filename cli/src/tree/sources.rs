@@ -1,4 +1,4 @@
-//! The paths of a command line, each on its own: one that is wrong does not stop the others.
+//! Processes the paths of a command line independently, so that one failure does not stop the others.
 
 use std::path::Path;
 
@@ -10,17 +10,17 @@ use crate::session::Session;
 use crate::transfer::destination::{Names, Source, are_apart, end_alike};
 use crate::tree::remote_tree::RemoteEntry;
 
-/// What became of several paths; prints failures as they come.
+/// Counts the results for several paths, and reports each failure immediately.
 #[derive(Default)]
 pub(crate) struct Outcomes {
     tally: Tally,
 }
 
 impl Outcomes {
-    /// Counts `result`; a failure is said on standard error. Returns the value, if there is one.
+    /// Counts `result`, and returns its value. Reports a failure on standard error.
     ///
     /// # Errors
-    /// If standard output failed, since then nothing else makes sense.
+    /// If standard output failed, which ends the command.
     pub(crate) fn take<T>(
         &mut self,
         session: &Session,
@@ -39,20 +39,20 @@ impl Outcomes {
         }
     }
 
-    /// Says and counts a failure.
+    /// Reports and counts a failure.
     pub(crate) fn fail(&mut self, session: &Session, error: &CommandError) {
         self.tally.add_failure(error.exit_code());
         session.messages.one_of_many(error, self.tally.failed());
     }
 
-    /// Counts a directory as done, be it empty, unless something failed since there were `failed` failures.
+    /// Counts a directory, even an empty one, as a success if the number of failures is still `failed`.
     pub(crate) fn done_unless_failed_since(&mut self, failed: u64) {
         if self.tally.failed() == failed {
             self.tally.add_done();
         }
     }
 
-    /// The next entry that is `found`. What is not there, and where a pattern cannot be followed, is said and counted.
+    /// The next entry of `found`. Missing paths and failed expansions are reported and counted.
     pub(crate) async fn next<T>(
         &mut self,
         session: &Session,
@@ -66,8 +66,7 @@ impl Outcomes {
         }
     }
 
-    /// The first two entries that are `found`, or as many as there are; they stay in it. Two tell whether there are
-    /// several.
+    /// Peeks at up to two entries of `found`, which is enough to tell whether there are several.
     pub(crate) async fn look_ahead<T: Clone + 'static>(
         &mut self,
         session: &Session,
@@ -94,14 +93,14 @@ impl Outcomes {
         first
     }
 
-    /// How many sources go to one target: one, or several, for which it must be a directory. They are `typed`, and
-    /// `first` is what [`look_ahead`](Self::look_ahead) found of them; what failed until then may be another.
+    /// A lower bound of the number of sources; several require the target to be a directory. `first` is the result of
+    /// [`look_ahead`](Self::look_ahead) for the arguments `typed`. An earlier failure counts as a source.
     pub(crate) fn count_sources<S, T>(&self, typed: &[S], first: &[T]) -> usize {
         typed.len().max(first.len() + usize::from(self.tally.failed() > 0))
     }
 
-    /// Of the `count` sources that are `found`, leaves those that have a name of their own among the `names` in the
-    /// target. If two that are `typed` end alike the others are told before anything is done, else when they are met.
+    /// Turns each source in `found` whose name collides with another one in the target into an error. If two arguments
+    /// have the same last component, collisions are reported before anything is copied.
     pub(crate) async fn keep_apart<S: Source + Clone + 'static>(
         &mut self,
         session: &Session,
@@ -110,7 +109,7 @@ impl Outcomes {
         typed: &[impl AsRef<Path>],
         names: Names,
     ) {
-        // One source may well have a name that the target could not take.
+        // A single source may be renamed, so its own name need not be valid in the target.
         if count == 1 || are_apart(typed) {
             return;
         }
@@ -126,18 +125,18 @@ impl Outcomes {
         self.tally = self.tally.plus(tally);
     }
 
-    /// So far.
+    /// The counts so far.
     pub(crate) fn tally(&self) -> Tally {
         self.tally
     }
 
-    /// The code of the whole.
+    /// The exit code of the whole command.
     pub(crate) fn exit_code(&self) -> ExitCode {
         self.tally.exit_code()
     }
 }
 
-/// A file where a file is needed.
+/// Checks that `entry` is a file.
 ///
 /// # Errors
 /// If it is a directory.

@@ -1,4 +1,4 @@
-//! Changing files and directories, with `-R` everything below them.
+//! Applies a change to files and directories, recursively with `-R`.
 
 use std::fmt;
 use std::pin::pin;
@@ -13,7 +13,7 @@ use crate::tree::expansion::{Found, expand};
 use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 use crate::tree::sources::Outcomes;
 
-/// Changes under way at once: one sync of the namenode's journal is enough for all of them.
+/// The number of concurrent changes. They share one sync of the namenode's journal.
 pub(crate) const CHANGES_MAX: usize = 32;
 
 /// The paths to operate on.
@@ -28,8 +28,8 @@ pub(crate) struct TreeArgs {
     pub(crate) recursive: bool,
 }
 
-/// Calls `change` with each entry that `args` name, as [`change_all`] does, and prints what it answers. What fails is
-/// said and counted, and the others go on.
+/// Applies `change` to each entry that `args` name, using [`change_all`], and prints the results. Failures are reported
+/// and counted.
 ///
 /// # Errors
 /// If the cluster cannot be reached or standard output fails.
@@ -51,8 +51,8 @@ pub(crate) async fn change_each<R: Serialize + fmt::Display>(
     Ok(outcomes.exit_code())
 }
 
-/// All that is `found`, with `recursive` each with all that is below it: a directory before what is in it. Holds one
-/// page of names for each level.
+/// The entries of `found`, and with `recursive` their subtrees, each directory before its contents. Holds one page of
+/// names for each level.
 pub(crate) fn walk_all(
     client: &Client,
     found: Found,
@@ -69,13 +69,13 @@ pub(crate) fn walk_all(
     walks.try_flatten()
 }
 
-/// Calls `change` with all that is `found`, many at a time, and answers in the same order. A directory is changed
-/// before the next entry is looked for: that may be in it, and closed to us until then.
+/// Applies `change` to the entries concurrently, and returns the results in order. A directory is changed before the
+/// search continues, because the change may be what makes it accessible.
 pub(crate) fn change_all<R>(
     found: impl Stream<Item = Result<RemoteEntry, CommandError>>,
     change: &impl AsyncFn(&RemoteEntry) -> Result<R, CommandError>,
 ) -> impl Stream<Item = Result<R, CommandError>> {
-    // From here on an `Err` holds what is settled already, be it done or failed.
+    // From here on, `Err` holds a finished result, successful or not.
     let begun = found.then(move |found| async move {
         match found {
             Ok(entry) if entry.status.is_dir() => Err(change(&entry).await),
@@ -91,9 +91,8 @@ pub(crate) fn change_all<R>(
     changes.buffered(CHANGES_MAX)
 }
 
-/// Calls `change` with all that is `found`, directories as well, `changes_max` at a time, and answers in the same
-/// order. Several are for entries that are apart: none is in another, or in its way. With one at a time each is looked
-/// for when the one before is changed.
+/// Applies `change` to up to `changes_max` entries at a time, including directories, and returns the results in order.
+/// Use more than 1 only if no entry contains or collides with another.
 pub(crate) fn change_apart<R>(
     found: impl Stream<Item = Result<RemoteEntry, CommandError>>,
     changes_max: usize,

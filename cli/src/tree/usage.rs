@@ -1,5 +1,4 @@
-//! What a file or directory comes to, as the namenode keeps it, and what is set for directories: for `du`, `count`,
-//! `quota` and `defaults`.
+//! Reads the usage totals and sets the policies of directories, for `du`, `count`, `quota` and `defaults`.
 
 use std::fmt::Display;
 use std::pin::pin;
@@ -16,10 +15,10 @@ use crate::tree::remote_tree::{RemoteEntry, joined};
 use crate::tree::sources::Outcomes;
 use crate::tree::tree_change::{CHANGES_MAX, change_apart};
 
-/// The entry itself and all that is below it.
+/// The usage of the entry and its subtree.
 ///
 /// # Errors
-/// If the namenode does not tell, as older ones.
+/// If the namenode is too old to report it.
 pub(crate) fn usage_of(entry: &RemoteEntry) -> Result<DirectoryTotals, CommandError> {
     let status = &entry.status;
     if !status.is_dir() {
@@ -35,24 +34,24 @@ pub(crate) fn usage_of(entry: &RemoteEntry) -> Result<DirectoryTotals, CommandEr
     Ok(DirectoryTotals { directories: below.directories.saturating_add(1), ..below })
 }
 
-/// What is below a directory, itself not counted.
+/// The usage of a directory's subtree, excluding the directory itself.
 ///
 /// # Errors
 /// If it is a file, and as [`usage_of`].
 pub(crate) fn below(entry: &RemoteEntry) -> Result<DirectoryTotals, CommandError> {
     if !entry.status.is_dir() {
         return Err(CommandError::request(
-            format!("{} is not a directory: nothing can be below it", entry.path),
-            "name a directory, such as the one that it is in",
+            format!("{} is not a directory", entry.path),
+            "specify a directory, such as its parent",
         ));
     }
     entry.status.below.ok_or_else(|| CommandError::Unmet {
-        what: format!("the namenode does not tell what is below {}", entry.path),
-        next_step: "use the same release on both sides".to_owned(),
+        what: format!("the namenode did not report the usage of {}", entry.path),
+        next_step: "use the same release for the client and the servers".to_owned(),
     })
 }
 
-/// What the root comes to without the trash, which is left out wherever it is not named; of others `usage` as it is.
+/// Subtracts the trash from the `usage` of the root. Returns the usage of other entries unchanged.
 ///
 /// # Errors
 /// If the cluster does not answer.
@@ -69,7 +68,7 @@ pub(crate) async fn without_trash(
     let found = found.map_err(CommandError::cluster("look at", &path))?;
     let Some(status) = found else { return Ok(usage) };
     let trash = usage_of(&RemoteEntry { path, status })?;
-    // The two were asked for one after the other.
+    // The totals come from two separate requests.
     Ok(DirectoryTotals {
         files: usage.files.saturating_sub(trash.files),
         directories: usage.directories.saturating_sub(trash.directories),
@@ -79,7 +78,7 @@ pub(crate) async fn without_trash(
     })
 }
 
-/// The directories above an entry, from the root down.
+/// The ancestors of an entry, starting with the root.
 ///
 /// # Errors
 /// If the cluster does not answer.
@@ -100,7 +99,7 @@ pub(crate) async fn above(
     Ok(entries.filter_map(|(path, status)| Some(RemoteEntry { path, status: status? })).collect())
 }
 
-/// Changes what is set for directories, and prints the `record` of each as it is then.
+/// Changes the policy of directories, and prints the resulting `record` of each.
 ///
 /// # Errors
 /// If the cluster cannot be reached or standard output fails.
@@ -120,7 +119,7 @@ pub(crate) async fn set_policy<R: Serialize + Display>(
         let status = client.stat(path).await.map_err(failed())?;
         record(&RemoteEntry { path: path.clone(), status })
     };
-    // Each gets the same, whichever is first.
+    // The order does not matter, because every directory gets the same change.
     let mut changes = pin!(change_apart(expand(&client, action, paths), CHANGES_MAX, &set));
     while let Some(changed) = changes.next().await {
         if let Some(record) = outcomes.take(session, changed)? {

@@ -10,9 +10,14 @@ const NOBODY: &str = "127.0.0.1:1";
 fn the_overview_explains_the_exit_codes() {
     let home = Home::new();
     let overview = home.run(&["--help"]).ok();
-    for code in
-        ["0    done", "1    the answer is no", "2    the request", "3    the cluster", "4 ", "5 "]
-    {
+    for code in [
+        "0    success",
+        "1    test is false",
+        "2    invalid argument",
+        "3    the cluster",
+        "4 ",
+        "5 ",
+    ] {
         assert!(overview.text().contains(code), "{code:?} is not in {}", overview.text());
     }
 }
@@ -26,14 +31,14 @@ fn wrong_arguments_are_named_and_end_with_2() {
         (&["ls", "--frobnicate"], "unexpected argument"),
         (&["put", "--replication", "0", "a", "/a"], "0 is not in 1..=16"),
         (&["put", "--block-size", "100000", "a", "/a"], "power of two"),
-        (&["mkdir", "relative"], "starts with `/`"),
-        (&["mkdir", "/a/../b"], "`.` and `..` are not resolved"),
+        (&["mkdir", ""], "the path is empty"),
+        (&["mkdir", "/a/../../b"], "above the root"),
         (&["test", "/a"], "required"),
         (&["test", "-e", "-f", "/a"], "cannot be used with"),
         (&["datanode"], "data folders"),
         (&["namenode"], "--dir"),
         (&["checksum", "--check", "missing.b3"], "missing.b3"),
-        (&["find", "/", "-name", "[x"], "is no pattern"),
+        (&["find", "/", "-name", "[x"], "invalid pattern"),
         (&["put", "missing", "/a"], "cannot read missing"),
         (&["put", "-", "other", "/a"], "standard input"),
     ] {
@@ -54,9 +59,9 @@ fn an_unreachable_namenode_is_named_with_the_next_step_and_soon() {
         "help: ",
         "--namenode or DOLDAM_NAMENODE",
     ]);
-    let wrong = home.run(&["--json", "mkdir", "relative"]).expect(2);
+    let wrong = home.run(&["--json", "mkdir", ""]).expect(2);
     let error: serde_json::Value = serde_json::from_str(wrong.stderr.trim()).unwrap();
-    assert!(error["error"].as_str().unwrap().contains("starts with `/`"), "{error}");
+    assert!(error["error"].as_str().unwrap().contains("the path is empty"), "{error}");
     let finished = home.run(&[&["--json"], &command[..]].concat()).expect(3);
     let error: serde_json::Value = serde_json::from_str(finished.stderr.trim()).unwrap();
     assert_eq!(error["command"], "ls");
@@ -95,7 +100,7 @@ fn flag_wins_over_environment_over_file_over_default() {
 fn a_configuration_file_with_a_mistake_is_refused_with_its_line() {
     let home = Home::new();
     for (text, reasons) in [
-        ("[client]\nnamenode = [\"a:1\"]\n", ["bad.toml:2", "unknown field"]),
+        ("[client]\nnamenod = [\"a:1\"]\n", ["bad.toml:2", "unknown field"]),
         ("[client]\nreplication = 99\n", ["replication", "1..=16"]),
         ("[client]\nblock_size = \"3MiB\"\n", ["block_size", "power of two"]),
         ("[client]\ntimeout = \"soon\"\n", ["bad.toml:2", "soon"]),

@@ -52,6 +52,28 @@ fn paths_in_the_cluster_are_completed_step_by_step() {
 }
 
 #[test]
+fn uris_and_relative_paths_are_completed_as_they_are_spelled() {
+    let cluster = Cluster::start();
+    cluster.store("/user/ann/logs/a", "");
+    let complete = |namenode: &str, words: &[&str]| {
+        let mut command = cluster.command();
+        command.env("DOLDAM_COMPLETE_TIMEOUT", LONG).env("DOLDAM_NAMENODE", namenode);
+        completed(command, &[&["doldam", "--user", "ann"], words].concat())
+    };
+    assert_eq!(complete(&cluster.address, &["ls", "lo"]), ["logs/"]);
+    assert_eq!(complete(&cluster.address, &["cat", "./logs/"]), ["./logs/a"]);
+    assert_eq!(complete(&cluster.address, &["ls", "hdfs", ":", "///u"]), ["///user/"]);
+    let uri = format!("hdfs://{}/u", cluster.address);
+    for command in ["get", "sync"] {
+        assert_eq!(complete("127.0.0.1:1", &[command, &uri]), [format!("{uri}ser/")]);
+    }
+    // Bash splits a word at each colon.
+    let last = format!("{}/u", cluster.address.rsplit_once(':').unwrap().1);
+    let words = ["fsck", "hdfs", ":", "//127.0.0.1", ":", &last];
+    assert_eq!(complete("127.0.0.1:1", &words), [format!("{last}ser/")]);
+}
+
+#[test]
 fn without_a_cluster_nothing_is_shown_and_nothing_is_said() {
     let home = Home::new();
     let mut command = home.command();

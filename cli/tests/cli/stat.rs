@@ -92,7 +92,7 @@ fn checksums_are_those_of_b3sum() {
     cluster
         .run_with(&["checksum", "-c", "-"], b"what\n")
         .expect(2)
-        .says(&["-:1: no line of b3sum"]);
+        .says(&["-:1: invalid checksum line"]);
     cluster.run_with(&["checksum", "-c", "-"], b"\n").expect(2).says(&["nothing was compared"]);
 }
 
@@ -108,7 +108,7 @@ fn a_list_of_checksums_is_checked_line_by_line_as_it_comes() {
     let check = ["--user", "bob", "checksum", "--check", "-"];
     let checked = cluster.run_with(&check, list.as_bytes()).expect(4);
     assert_eq!(checked.text(), "/a: OK\n/c: OK\n");
-    checked.says(&["cannot checksum /closed/b: ", "bob may not", "-:3: no line of b3sum"]);
+    checked.says(&["cannot checksum /closed/b: ", "bob may not", "-:3: invalid checksum line"]);
 
     // The first answers are there before the list has ended.
     let path = format!("/{}", "n".repeat(200));

@@ -42,7 +42,7 @@ pub(crate) struct IoArgs {
 
     /// Work in this cluster directory.
     #[arg(long, default_value = "/", value_name = "PATH", value_parser = parse_remote)]
-    path: String,
+    pub(crate) path: String,
 
     /// Keep the local files in this directory [default: the system's temporary directory].
     #[arg(long, value_name = "DIR")]

@@ -75,7 +75,7 @@ pub(crate) struct LoadArgs {
 
     /// Work in this cluster directory.
     #[arg(long, default_value = "/", value_name = "PATH", value_parser = parse_remote)]
-    path: String,
+    pub(crate) path: String,
 
     #[command(flatten)]
     write: WriteArgs,

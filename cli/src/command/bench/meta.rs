@@ -48,7 +48,7 @@ pub(crate) struct MetaArgs {
 
     /// Work in this cluster directory.
     #[arg(long, default_value = "/", value_name = "PATH", value_parser = parse_remote)]
-    path: String,
+    pub(crate) path: String,
 }
 
 /// Results of the metadata benchmark.

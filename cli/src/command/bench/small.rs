@@ -47,7 +47,7 @@ pub(crate) struct SmallArgs {
 
     /// Work in this cluster directory.
     #[arg(long, default_value = "/", value_name = "PATH", value_parser = parse_remote)]
-    path: String,
+    pub(crate) path: String,
 
     #[command(flatten)]
     write: WriteArgs,

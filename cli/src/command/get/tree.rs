@@ -1,4 +1,4 @@
-//! The files of a `get`, found while the first of them are on their way.
+//! Finds the files of a `get` while the first ones are already downloading.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -17,14 +17,14 @@ use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, PreservedAttribu
 use crate::tree::expansion::Found;
 use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 
-/// One file to fetch.
+/// One file to download.
 #[derive(Debug)]
 pub(crate) struct GetJob {
-    /// In the cluster.
+    /// The source in the cluster.
     pub(crate) entry: RemoteEntry,
-    /// On this machine.
+    /// The local destination.
     pub(crate) target: PathBuf,
-    /// The directory that waits for it, with `--preserve`.
+    /// With `--preserve`, delays setting the parent directory's attributes.
     pub(crate) inside: Option<DirectoryGuard>,
 }
 
@@ -34,7 +34,7 @@ impl Job for GetJob {
     }
 }
 
-/// Sources with all that is below them; makes local directories on the way.
+/// Walks the sources recursively, and creates the local directories.
 pub(crate) struct Tree {
     client: Client,
     sources: Found,
@@ -50,15 +50,15 @@ struct Current {
     source: FsPath,
     target: PathBuf,
     walk: RemoteWalk,
-    /// Not if the target only takes its content.
+    /// Unset if only the contents of the source are copied into the target.
     is_copied: bool,
-    /// A directory that could not be made: nothing below it is tried.
+    /// A directory that could not be created. Its subtree is skipped.
     unmade: Option<FsPath>,
 }
 
 impl Tree {
-    /// Sources that go to `target` as `placement` says. With a `way` the directories on it are to be finished with what
-    /// they keep.
+    /// Prepares to copy the sources to `target` according to `placement`. With `way`, directories are queued to have
+    /// their attributes preserved.
     pub(crate) fn new(
         client: &Client,
         sources: Found,
@@ -114,8 +114,7 @@ impl Tree {
 }
 
 impl Current {
-    /// A file becomes a job; a directory is made and becomes nothing, and neither does what a `put` has left
-    /// unfinished.
+    /// Turns a file into a job. Creates a directory, and skips the partial file of a `put`.
     async fn visit(
         &mut self,
         entry: RemoteEntry,
@@ -135,12 +134,12 @@ impl Current {
         if !entry.status.is_dir() {
             return Some(Ok(GetJob { entry, target, inside }));
         }
-        // What is private is so from the start; its owner has to fill it.
+        // A private directory is private from the start, but its owner must be able to fill it.
         let mode = if way.is_some() { entry.status.permissions.bits() | 0o700 } else { 0o777 };
         let is_kept = way.is_some() && (self.is_copied || !relative.is_empty());
         let mut made = make_directory(&target, mode).await;
         if made.is_ok() && is_kept && mode != entry.status.permissions.bits() {
-            // One that was there already, an earlier copy, is as closed.
+            // An existing directory from an earlier copy gets the same restriction.
             let opened = fs::set_permissions(&target, Permissions::from_mode(mode)).await;
             made = opened.map_err(CommandError::local("set the permissions of", &target));
         }
@@ -155,7 +154,7 @@ impl Current {
     }
 }
 
-/// Where a source called `name` goes; the root directory has no name, so its content does.
+/// The destination of the source `name`. The root has no name, so its contents go into the target.
 fn root_of(target: &Path, placement: &Placement, name: Option<&str>) -> PathBuf {
     match (placement, name) {
         (Placement::Into, Some(name)) => target.join(name),
@@ -163,7 +162,7 @@ fn root_of(target: &Path, placement: &Placement, name: Option<&str>) -> PathBuf 
     }
 }
 
-/// Makes one directory, with `mode` less what the umask takes; one that is there already will do.
+/// Creates a directory with `mode` minus the umask. An existing directory is accepted.
 async fn make_directory(path: &Path, mode: u32) -> Result<(), CommandError> {
     match DirBuilder::new().mode(mode).create(path).await {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),

@@ -21,7 +21,7 @@ use crate::tree::sources::Outcomes;
 #[derive(Debug, clap::Args)]
 pub(crate) struct LsArgs {
     #[command(flatten)]
-    directory: DirArgs,
+    pub(crate) directory: DirArgs,
 
     /// List the snapshots of subdirectories recursively, with full paths; makes a request for each directory.
     #[arg(long, short = 'R', visible_short_alias = 'r')]

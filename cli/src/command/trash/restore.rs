@@ -16,6 +16,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
 use crate::tree::glob::{self, Step};
+use crate::tree::resolution::warn_if_name_is_pattern;
 use crate::tree::sources::Outcomes;
 use crate::tree::tree_change::CHANGES_MAX;
 
@@ -37,7 +38,7 @@ Examples:
 pub(crate) struct RestoreArgs {
     /// Original paths, patterns that match original paths, or paths in the trash.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
-    paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 
     /// Replace a file that now exists at the original path.
     #[arg(long, short = 'f')]
@@ -74,6 +75,9 @@ pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResu
                 continue;
             }
         };
+        if let Some((_, first)) = found.first().filter(|_| args.overwrite) {
+            warn_if_name_is_pattern(session, typed, first.as_str());
+        }
         let restores_max = if are_apart(&found) { CHANGES_MAX } else { 1 };
         let back = RefCell::new(BTreeSet::<FsPath>::new());
         let restores = stream::iter(found).map(async |(from, to): (FsPath, FsPath)| {

@@ -1,4 +1,4 @@
-//! The reference of what `--json` prints: the records, by the documentation of their structs.
+//! Generates the reference of `--json` records from the doc comments of their structs.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -12,15 +12,15 @@ use clap::{Command, CommandFactory};
 use super::{GENERATED, compare, root};
 use crate::parser::Cli;
 
-/// Said of a record that a command prints any number of times, ...
-const LINES: &str = " A line for each.";
-/// ... exactly once, ...
+/// The note for a record that a command prints any number of times.
+const LINES: &str = " One object per line.";
+/// The note for a record that is printed exactly once.
 const ONE: &str = " One object.";
-/// ... and of what is no command's.
+/// The note for a type that does not belong to one command.
 const OTHER: &str = "";
 
-/// Commands with what they print, in the order of the page; what begins with a capital is no command. Of a struct that
-/// is named more than once the last section has the fields, and the others lead there.
+/// The commands and their records, in page order. A capitalized title is not a command. If a struct appears several
+/// times, its last section lists the fields and the others link to it.
 const RECORDS: &[(&str, &str, &str)] = &[
     ("Errors", OTHER, "ErrorRecord"),
     ("Warnings", OTHER, "WarningRecord<'a>"),
@@ -101,7 +101,7 @@ fn the_reference_of_records_is_what_the_structs_say() {
     let written = fs::read_to_string(root().join("docs/json.md")).unwrap();
     let (by_hand, _) = written.split_once(GENERATED).expect("what is written by hand ends there");
     let mut page = format!("{by_hand}{GENERATED}\n\n");
-    writeln!(page, "{} print the same with `--json` as without.", heading(CONTENT)).unwrap();
+    writeln!(page, "{} ignore `--json` for their results.", heading(CONTENT)).unwrap();
     let sources = Sources::read();
     for (title, prints, name) in RECORDS {
         sources.section(&mut page, title, prints, name);
@@ -121,7 +121,7 @@ fn every_command_is_in_the_reference_of_records() {
     assert_eq!(told, commands);
 }
 
-/// Adds the commands below `command` that have none below them.
+/// Adds the leaf subcommands of `command`.
 fn add_commands(found: &mut BTreeSet<String>, command: &Command, above: &str) {
     for command in command.get_subcommands().filter(|command| !command.is_hide_set()) {
         let name = format!("{above}{}", command.get_name());
@@ -151,13 +151,13 @@ fn section_of(name: &str) -> Option<&'static str> {
     RECORDS.iter().rev().find(|(.., of)| *of == name).map(|(title, ..)| *title)
 }
 
-/// A struct or enum as its source has it.
+/// The source of a struct or enum.
 struct Definition<'a> {
     /// The whole file: the types of its fields are looked for there first.
     file: &'a str,
     is_enum: bool,
     words: String,
-    /// What stands between its braces.
+    /// The text between its braces.
     body: &'a str,
 }
 
@@ -169,7 +169,7 @@ struct Member<'a> {
     words: String,
 }
 
-/// All files that may define what is in a record.
+/// The source files that may define a record or its field types.
 struct Sources(Vec<String>);
 
 impl Sources {
@@ -194,7 +194,7 @@ impl Sources {
         }
     }
 
-    /// What `name` means in the file `near`.
+    /// Finds the definition of `name`, preferring the file `near`.
     fn find<'a>(&'a self, near: &'a str, name: &str) -> Definition<'a> {
         let define = |file: &'a str| {
             ["struct", "enum"].iter().find_map(|word| {
@@ -215,18 +215,18 @@ impl Sources {
         if let Some(other) = section_of(name).filter(|other| *other != title) {
             writeln!(page, " See {}.", link(other)).unwrap();
         } else if record.is_enum {
-            page.push_str("\n\n| value | |\n|---|---|\n");
+            page.push_str("\n\n| Value | Description |\n|---|---|\n");
             for value in members(record.body) {
                 writeln!(page, "| `{}` | {} |", in_snake_case(value.name), value.words).unwrap();
             }
         } else {
-            page.push_str("\n\n| field | type | |\n|---|---|---|\n");
+            page.push_str("\n\n| Field | Type | Description |\n|---|---|---|\n");
             self.fields(page, &record, "");
         }
     }
 
-    /// Adds a row for each field of `record`, and for those of what is in it and has no section. The names begin with
-    /// `above`.
+    /// Adds a row for each field of `record`, and of nested types without their own section. `above` prefixes the
+    /// names.
     fn fields(&self, page: &mut String, record: &Definition<'_>, above: &str) {
         for Member { name, kind, attributes, words } in members(record.body) {
             let (kind, may_be_null) = inside(kind, "Option<");
@@ -275,7 +275,7 @@ fn members(body: &str) -> Vec<Member<'_>> {
         } else if let Some(member) = line.strip_suffix(',') {
             let (name, kind) = member.split_once(": ").unwrap_or((member, ""));
             members.push(Member {
-                // Behind `pub`, if it is.
+                // Strip the visibility.
                 name: name.rsplit_once(' ').map_or(name, |(_, name)| name),
                 kind,
                 attributes: take(&mut attributes),
@@ -286,14 +286,14 @@ fn members(body: &str) -> Vec<Member<'_>> {
     members
 }
 
-/// The first paragraph of a documentation, for a cell of a table.
+/// The first paragraph of a doc comment, for a table cell.
 fn words(documentation: &[&str]) -> String {
     let lines = documentation.iter().map(|line| line.trim_start_matches('/').trim());
     let lines: Vec<&str> = lines.take_while(|line| !line.is_empty()).collect();
     lines.join(" ").replace('|', "\\|").replace("`None`", "`null`")
 }
 
-/// The documentation of what begins behind `above`.
+/// The doc comment at the end of `above`.
 fn words_above(above: &str) -> String {
     let lines = above.lines().rev();
     let lines = lines.skip_while(|line| !line.starts_with("///") && !line.is_empty());
@@ -302,13 +302,13 @@ fn words_above(above: &str) -> String {
     words(&lines)
 }
 
-/// What the type `around` holds, if `kind` is one, and whether it is.
+/// The type inside the wrapper `around`, and whether `kind` has that wrapper.
 fn inside<'a>(kind: &'a str, around: &str) -> (&'a str, bool) {
     let inner = kind.strip_prefix(around).and_then(|rest| rest.strip_suffix('>'));
     (inner.unwrap_or(kind), inner.is_some())
 }
 
-/// What JSON makes of a type that none of our structs or enums is.
+/// The JSON type of a primitive Rust type.
 fn scalar(kind: &str) -> Option<&'static str> {
     match kind {
         "bool" => Some("boolean"),
@@ -316,7 +316,7 @@ fn scalar(kind: &str) -> Option<&'static str> {
         "String" | "&'static str" | "&'a str" => Some("string"),
         "BTreeMap<String, String>" | "Value" => Some("object"),
         "u8" | "u16" | "u32" | "u64" | "i64" | "i128" | "usize" => Some("integer"),
-        // Each is a number with a type of its own.
+        // Newtypes of integers.
         "BlockId" | "Generation" | "NodeId" => scalar("u64"),
         _ => None,
     }

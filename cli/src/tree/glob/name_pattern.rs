@@ -1,11 +1,10 @@
-//! Patterns of single names, matched by character: `*`, `?`, `[a-z]`, `[!a-z]`, `{a,b}`, `\` before
-//! a character that is meant as it is.
+//! Patterns for single names, matched by character: `*`, `?`, `[a-z]`, `[!a-z]`, `{a,b}`, and `\` to escape.
 
-/// Most alternatives that braces may stand for, lest `{a,b}{a,b}...` fills the memory.
+/// The maximum number of alternatives, which grows exponentially in `{a,b}{a,b}...`.
 const ALTERNATIVES_MAX: usize = 1000;
-/// Longest pattern: each of its alternatives may be as long, and names have 255 bytes.
+/// The maximum length of a pattern, which bounds the memory of each alternative.
 const PATTERN_CHARS_MAX: usize = 1024;
-/// Deepest braces within braces: each level takes a part of the stack.
+/// The maximum nesting of braces, which bounds the recursion.
 const NESTING_MAX: usize = 32;
 
 /// A pattern, ready to match names.
@@ -26,7 +25,7 @@ enum Token {
     Class { negated: bool, ranges: Vec<(char, char)> },
 }
 
-/// What is wrong with a pattern.
+/// A syntax error in a pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadPattern {
     /// `[` without its end.
@@ -35,20 +34,20 @@ pub(crate) enum BadPattern {
     /// `{` without its end.
     #[error("`{{` without `}}`")]
     OpenBrace,
-    /// A backslash with nothing behind it.
+    /// A trailing backslash.
     #[error("nothing after `\\`")]
     OpenEscape,
     /// A range from a later to an earlier character.
-    #[error("`{0}-{1}` runs backwards")]
+    #[error("the range `{0}-{1}` is reversed")]
     BackwardRange(char, char),
     /// More than [`ALTERNATIVES_MAX`].
-    #[error("braces stand for more than {ALTERNATIVES_MAX} alternatives")]
+    #[error("braces expand to more than {ALTERNATIVES_MAX} alternatives")]
     TooManyAlternatives,
     /// More than [`PATTERN_CHARS_MAX`].
-    #[error("{0} characters are more than {PATTERN_CHARS_MAX}")]
+    #[error("it has {0} characters; the limit is {PATTERN_CHARS_MAX}")]
     TooLong(usize),
     /// More than [`NESTING_MAX`].
-    #[error("braces within braces, more than {NESTING_MAX} deep")]
+    #[error("braces are nested more than {NESTING_MAX} levels deep")]
     TooDeep,
 }
 
@@ -79,7 +78,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Reads to the end, or, that many braces `deep`, to their end, where a comma separates alternatives.
+    /// Parses to the end of the pattern, or to the closing brace if `deep` is not 0.
     fn alternatives(&mut self, deep: usize) -> Result<Vec<Vec<Token>>, BadPattern> {
         if deep > NESTING_MAX {
             return Err(BadPattern::TooDeep);
@@ -119,7 +118,7 @@ impl Reader<'_> {
         let mut ranges = Vec::new();
         loop {
             let from = self.next().ok_or(BadPattern::OpenClass)?;
-            // As the first of its class `]` means itself.
+            // `]` is literal at the start of a class.
             if from == ']' && !ranges.is_empty() {
                 return Ok(Token::Class { negated, ranges });
             }
@@ -164,8 +163,7 @@ fn product(heads: &[Vec<Token>], tails: &[Vec<Token>]) -> Result<Vec<Vec<Token>>
     Ok(pairs.map(|(head, tail)| [&head[..], &tail[..]].concat()).collect())
 }
 
-/// Takes time in proportion to both lengths multiplied, whatever the pattern: on a mismatch only the
-/// last `*` takes one character more.
+/// Runs in time proportional to the product of both lengths: a mismatch backtracks only to the last `*`.
 fn tokens_match(tokens: &[Token], name: &[char]) -> bool {
     let (mut token, mut char) = (0, 0);
     let mut retry: Option<(usize, usize)> = None;
@@ -269,7 +267,7 @@ mod tests {
         assert!(!matches(&pattern, &"a".repeat(255)));
     }
 
-    /// Too simple to be wrong, and to be fast.
+    /// A slow but obviously correct reference implementation.
     fn simple_match(pattern: &[char], name: &[char]) -> bool {
         match (pattern, name) {
             ([], []) => true,

@@ -1,7 +1,6 @@
-//! What the local paths and patterns of a command line mean.
+//! Expands local patterns that the shell did not expand.
 //!
-//! A pattern that the shell left alone is followed while the command works on what it has led to: memory holds the
-//! names of one directory for each level.
+//! Patterns are expanded while the command runs. Memory holds the names of one directory for each level.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -19,17 +18,17 @@ use super::{FOUND_AHEAD_MAX, NAMES_MAX, Names, names, shown};
 use crate::error::CommandError;
 use crate::tree::glob::{self, Step};
 
-/// Paths, one after the other, and failures to find some. Behind a failure there may be more.
+/// A stream of paths and lookup failures. It may continue after a failure.
 pub(crate) type FoundPaths = LocalBoxStream<'static, Result<PathBuf, CommandError>>;
 
-/// What is at each path in `typed`, or everything that it matches as a pattern: directories before what is in them,
-/// names in order. A name that is there goes before what it would match.
+/// Each path in `typed`, or its matches as a pattern if it does not exist. A directory comes before its contents, and
+/// names are sorted.
 pub(crate) fn expand(typed: Vec<PathBuf>) -> FoundPaths {
     let (found, receiver) = mpsc::channel(FOUND_AHEAD_MAX);
     tokio::task::spawn_blocking(move || {
         for typed in typed {
             if !look_up(typed, &found) {
-                return; // Nobody listens any more.
+                return; // The receiver was dropped.
             }
         }
     });
@@ -38,7 +37,7 @@ pub(crate) fn expand(typed: Vec<PathBuf>) -> FoundPaths {
 
 type Sender = mpsc::Sender<Result<PathBuf, CommandError>>;
 
-/// Sends what `typed` means; returns whether to go on.
+/// Sends `typed` or its matches. Returns whether to continue.
 fn look_up(typed: PathBuf, found: &Sender) -> bool {
     let Err(missing) = fs::symlink_metadata(&typed) else {
         return found.blocking_send(Ok(typed)).is_ok();
@@ -53,24 +52,24 @@ fn look_up(typed: PathBuf, found: &Sender) -> bool {
     }
 }
 
-/// The way down to all that a pattern matches.
+/// A depth-first search for the matches of a pattern.
 struct Search<'a> {
     pattern: &'a Path,
     steps: Vec<Step>,
-    /// Whether files match that a `get` has not finished.
+    /// Whether the partial files of `get` match.
     takes_partial: bool,
     open: Vec<Directory>,
     found: &'a Sender,
-    /// Whether there was a match, or a reason why nobody can tell.
+    /// Whether a match or an error has been sent.
     has_answered: bool,
 }
 
-/// A directory in which, or below which, something may match.
+/// A directory whose subtree may contain matches.
 struct Directory {
     path: PathBuf,
     /// Device and inode.
     identity: (u64, u64),
-    /// The steps of the pattern that go on from here, by their positions. Several, where `**` may end or go on.
+    /// The positions in the pattern at which matching continues. `**` makes several possible.
     ways: Vec<usize>,
     names: Names,
 }
@@ -82,7 +81,7 @@ impl<'a> Search<'a> {
         Self { pattern, steps, takes_partial, open: Vec::new(), found, has_answered: false }
     }
 
-    /// Sends all that matches; returns whether to go on with other patterns.
+    /// Sends all matches. Returns whether to continue with other patterns.
     fn run(mut self) -> bool {
         let start = if self.pattern.is_absolute() { "/" } else { "" };
         let mut goes_on = self.enter(PathBuf::from(start), vec![0]);
@@ -109,10 +108,10 @@ impl<'a> Search<'a> {
         self.found.blocking_send(found).is_ok()
     }
 
-    /// The entry `name` of the innermost directory: sent if it matches, and entered if something below may.
+    /// Sends the entry `name` of the innermost directory if it matches, and enters it if its subtree may match.
     fn visit(&mut self, name: &OsStr) -> bool {
         let Some(directory) = self.open.last() else { return true };
-        // What is not UTF-8 matches as it is shown. It is for whoever takes it to say that it cannot keep its name.
+        // A name that is not UTF-8 is matched in its lossy form. The consumer reports that it cannot be stored.
         let text = name.to_string_lossy();
         let (ways, is_match) = glob::advance(&self.steps, &directory.ways, &text);
         let path = directory.path.join(name);
@@ -123,18 +122,18 @@ impl<'a> Search<'a> {
         ways.is_empty() || self.enter(path, ways)
     }
 
-    /// Goes on in `path` on the given `ways`, if it is a directory.
+    /// Continues the search in `path` at the positions `ways`, if it is a directory.
     fn enter(&mut self, path: PathBuf, mut ways: Vec<usize>) -> bool {
         let metadata = match fs::metadata(shown(&path)) {
             Ok(metadata) if metadata.is_dir() => metadata,
             Ok(_) => return true,
-            // A link to nowhere, or gone by now.
+            // A dangling link, or deleted in the meantime.
             Err(error) if error.kind() == ErrorKind::NotFound => return true,
             Err(error) => return self.tell(Err(CommandError::local("read", path)(error))),
         };
         let identity = (metadata.dev(), metadata.ino());
-        // A link may lead back up, where `**` would come to it again and again. On the same way from the same directory
-        // there is nothing that is not found from above.
+        // A link to an ancestor would make `**` loop. Matching from the same directory and pattern position finds
+        // nothing new.
         for above in self.open.iter().filter(|above| above.identity == identity) {
             ways.retain(|way| !above.ways.contains(way));
         }
@@ -156,7 +155,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// `name`, if it is in `folder`. The others may be many, or not for this user to see.
+/// `name`, if it exists in `folder`. The directory is not listed, because it may be large or unreadable.
 fn only(folder: &Path, name: &str) -> Result<Names, CommandError> {
     let path = folder.join(name);
     match fs::symlink_metadata(&path) {

@@ -1,7 +1,6 @@
-//! Sorts more records than memory is to hold: sorted runs in one temporary file, merged as they are read.
+//! External merge sort: sorted runs are written to one temporary file, and merged in a single pass as they are read.
 //!
-//! This is external merge sort in one pass. The file has no name, so nothing
-//! stays behind however the process ends, and there is none as long as everything fits one run.
+//! The file is unnamed, so it disappears however the process ends. It is not created if all records fit in one run.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -11,7 +10,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-/// What it is sorted by, and its bytes.
+/// A sort key and a payload.
 type Record = (u128, Vec<u8>);
 type Run = Box<dyn Iterator<Item = io::Result<Record>> + Send>;
 
@@ -25,15 +24,15 @@ pub(super) struct Sorter {
 }
 
 impl Sorter {
-    /// Holds about `run_bytes_max`, and a buffer of 8 KiB for each time as much that it was given.
+    /// Uses about `run_bytes_max` of memory, plus an 8 KiB buffer for each run.
     pub(super) fn new(run_bytes_max: usize) -> Self {
         Self { run_bytes_max, held: Vec::new(), held_bytes: 0, file: None, runs: Vec::new() }
     }
 
-    /// Takes one more.
+    /// Adds a record.
     ///
     /// # Errors
-    /// If the temporary file cannot be made or written; records are missing from then on.
+    /// If the temporary file cannot be created or written. Records are then lost.
     pub(super) fn push(&mut self, key: u128, bytes: Vec<u8>) -> io::Result<()> {
         self.held_bytes += size_of::<Record>() + bytes.len();
         self.held.push((key, bytes));
@@ -81,7 +80,7 @@ fn read_record(reader: &mut impl BufRead) -> io::Result<Option<Record>> {
     Ok(Some((u128::from_le_bytes(key), bytes)))
 }
 
-/// A position of its own in a file that others read too.
+/// An independent read position in a shared file.
 struct At {
     file: Arc<File>,
     offset: u64,
@@ -95,12 +94,12 @@ impl Read for At {
     }
 }
 
-/// All runs as one. After an error the rest of one run is missing.
+/// The merge of all runs. After an error, the rest of one run is missing.
 pub(super) struct Merge {
     runs: Vec<Run>,
     /// The next record of each run, and the number of that run.
     heads: BinaryHeap<Reverse<(Record, usize)>>,
-    /// Runs whose next record is not among those yet.
+    /// Runs whose next record has not been read yet.
     to_read: Range<usize>,
 }
 

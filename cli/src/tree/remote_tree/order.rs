@@ -1,4 +1,4 @@
-//! In which order the entries of a directory come.
+//! The sort order of directory entries.
 
 use std::io;
 use std::pin::pin;
@@ -12,10 +12,10 @@ use futures::stream::{self, Stream, StreamExt};
 use super::external_sort::Sorter;
 use crate::error::CommandError;
 
-/// Memory in which entries are sorted: some 50,000 of them. More go through a temporary file.
+/// The memory for sorting, enough for about 50,000 entries. More are sorted through a temporary file.
 const SORTED_BYTES_MAX: usize = 8 << 20;
 
-/// By what entries are sorted.
+/// The sort key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum SortKey {
     /// By name, as the cluster has them.
@@ -27,18 +27,17 @@ pub(crate) enum SortKey {
     Size,
 }
 
-/// How entries follow one another.
+/// A sort key and a direction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Order {
-    /// By what they are sorted.
+    /// The sort key.
     pub(crate) key: SortKey,
-    /// The other way round.
+    /// Whether to reverse the order.
     pub(crate) reverse: bool,
 }
 
 impl Order {
-    /// `entries`, which come by name, in this order. If it is another one all of them are read before the first is
-    /// given, and failures to get some come last.
+    /// Sorts `entries`, which arrive in name order. Any other order reads all entries first, and yields errors last.
     pub(crate) fn sorted(
         self,
         entries: impl Stream<Item = Result<FileStatus, CommandError>>,
@@ -57,7 +56,7 @@ impl Order {
                         let rank = self.rank(&entry, place);
                         if let Err(error) = encode(entry).and_then(|bytes| sorter.push(rank, bytes))
                         {
-                            // The first of a part of them would be taken for the first of all.
+                            // A partial result would be mistaken for the first entries overall.
                             failures.push(cannot_sort(error));
                             break None;
                         }
@@ -71,7 +70,7 @@ impl Order {
         stream::once(sorted).flatten().right_stream()
     }
 
-    /// The smaller, the sooner. Among equals the `place` by name decides.
+    /// The ascending sort key. Ties are broken by `place`, the position in name order.
     fn rank(self, entry: &FileStatus, place: usize) -> u128 {
         let largest_first = match self.key {
             SortKey::Name => 0,

@@ -1,0 +1,151 @@
+//! Lists the cluster paths of every command, so that they are resolved in one place.
+//!
+//! A command receives only absolute paths. An argument that is missing here refuses relative paths and URIs.
+
+use std::iter::once;
+
+use futures::StreamExt;
+
+use crate::args::cluster_path::is_marked;
+use crate::command::Command;
+use crate::command::bench::BenchCommand;
+use crate::command::defaults::DefaultsCommand;
+use crate::command::put::PutArgs;
+use crate::command::quota::QuotaCommand;
+use crate::command::snapshot::SnapshotCommand;
+use crate::command::sync::SyncArgs;
+use crate::command::trash::TrashCommand;
+use crate::error::CommandError;
+use crate::session::Session;
+use crate::tree::glob::has_bracketed_name;
+use crate::tree::local_tree;
+use crate::tree::resolution::{self, PathArgument, Role, warn_if_name_is_pattern};
+
+/// Resolves the cluster paths of `command`. Returns the home directory if any path is relative to it.
+///
+/// # Errors
+/// As [`resolution::resolve`].
+pub(super) async fn resolve(
+    session: &mut Session,
+    command: &mut Command,
+) -> Result<Option<String>, CommandError> {
+    match command {
+        Command::Sync(args) => return resolve_sync(session, args).await,
+        Command::Put(args) if args.overwrite => warn_about_local_names(session, args).await,
+        _ => {}
+    }
+    resolution::resolve(session, arguments(command)).await
+}
+
+fn arguments(command: &mut Command) -> Vec<PathArgument<'_>> {
+    use Role::{Change, Destination, Read, Remove, Write};
+    let source = |overwrites| Role::Source { overwrites };
+    match command {
+        Command::Put(args) => one(Destination, &mut args.target),
+        Command::Append(args) => one(Write, &mut args.target),
+        Command::Get(args) => all(source(args.overwrite), &mut args.operands.sources),
+        Command::Getmerge(args) => all(Read, &mut args.sources),
+        Command::Ls(args) => all(Read, &mut args.paths),
+        Command::Cat(args) => all(Read, &mut args.paths),
+        Command::Head(args) => all(Read, &mut args.paths),
+        Command::Tail(args) => all(Read, &mut args.paths),
+        Command::Text(args) => all(Read, &mut args.paths),
+        Command::Stat(args) => all(Read, &mut args.paths),
+        Command::Du(args) => all(Read, &mut args.paths),
+        Command::Count(args) => all(Read, &mut args.paths),
+        Command::Df(args) => all(Read, &mut args.paths),
+        Command::Find(args) => all(Read, &mut args.paths),
+        Command::Test(args) => one(Read, &mut args.path),
+        Command::Fsck(args) => one(Read, &mut args.path),
+        Command::Explain(args) => one(Read, &mut args.path),
+        Command::Getfattr(args) => all(Read, &mut args.tree.paths),
+        Command::Checksum(args) => all(Read, args.paths.iter_mut().chain(&mut args.base)),
+        Command::Mkdir(args) => all(Write, &mut args.paths),
+        Command::Rm(args) => all(Remove, &mut args.paths),
+        Command::Rmdir(args) => all(Remove, &mut args.paths),
+        Command::Mv(args) => {
+            transfer(all(Remove, &mut args.sources), Destination, &mut args.target)
+        }
+        Command::Cp(args) => {
+            transfer(all(source(args.overwrite), &mut args.sources), Destination, &mut args.target)
+        }
+        Command::Concat(args) => transfer(all(Remove, &mut args.sources), Write, &mut args.target),
+        Command::Touch(args) => all(Change, &mut args.paths),
+        Command::Truncate(args) => all(Change, &mut args.paths),
+        Command::Setrep(args) => all(Change, &mut args.paths),
+        Command::Chmod(args) => all(Change, &mut args.tree.paths),
+        Command::Chown(args) => all(Change, &mut args.tree.paths),
+        Command::Chgrp(args) => all(Change, &mut args.tree.paths),
+        Command::Setfattr(args) => all(Change, &mut args.tree.paths),
+        // Its patterns match deleted paths, so it warns about them itself.
+        Command::Trash(TrashCommand::Restore(args)) => all(Write, &mut args.paths),
+        Command::Quota(QuotaCommand::Set(args)) => all(Change, &mut args.paths),
+        Command::Quota(QuotaCommand::Clear(args)) => all(Change, &mut args.paths),
+        Command::Quota(QuotaCommand::Ls(args)) => all(Read, &mut args.paths),
+        Command::Defaults(DefaultsCommand::Set(args)) => all(Change, &mut args.directories.paths),
+        Command::Defaults(DefaultsCommand::Clear(args)) => all(Change, &mut args.paths),
+        Command::Defaults(DefaultsCommand::Ls(args)) => all(Read, &mut args.paths),
+        Command::Snapshot(SnapshotCommand::Create(args)) => one(Write, &mut args.directory.path),
+        Command::Snapshot(SnapshotCommand::Delete(args)) => one(Change, &mut args.directory.path),
+        Command::Snapshot(SnapshotCommand::Ls(args)) => one(Read, &mut args.directory.path),
+        Command::Snapshot(SnapshotCommand::Diff(args)) => one(Read, &mut args.path),
+        Command::Bench(BenchCommand::Io(args)) => one(Write, &mut args.path),
+        Command::Bench(BenchCommand::Pread(args)) => one(Write, &mut args.path),
+        Command::Bench(BenchCommand::Meta(args)) => one(Write, &mut args.path),
+        Command::Bench(BenchCommand::Small(args)) => one(Write, &mut args.path),
+        Command::Bench(BenchCommand::Load(args)) => one(Write, &mut args.path),
+        _ => Vec::new(),
+    }
+}
+
+fn one(role: Role, path: &mut String) -> Vec<PathArgument<'_>> {
+    all(role, once(path))
+}
+
+fn all<'a>(role: Role, paths: impl IntoIterator<Item = &'a mut String>) -> Vec<PathArgument<'a>> {
+    paths.into_iter().map(|path| (role, path)).collect()
+}
+
+fn transfer<'a>(
+    mut sources: Vec<PathArgument<'a>>,
+    role: Role,
+    target: &'a mut String,
+) -> Vec<PathArgument<'a>> {
+    sources.push((role, target));
+    sources
+}
+
+/// Rewrites the cluster side of a sync as `:/ABSOLUTE/PATH`.
+async fn resolve_sync(
+    session: &mut Session,
+    args: &mut SyncArgs,
+) -> Result<Option<String>, CommandError> {
+    let (role, path) = match (is_marked(&args.source), is_marked(&args.target)) {
+        (true, true) => {
+            return Err(CommandError::request(
+                format!("{:?} and {:?} are both cluster paths", args.source, args.target),
+                "sync needs one local directory; use `doldam cp -r` within a cluster, or sync twice through a \
+                 local directory between clusters",
+            ));
+        }
+        // Not `Read`: a URI that lost its path would overwrite the local directory with the wrong files.
+        (true, false) => (Role::Write, &mut args.source),
+        (false, true) => (if args.delete { Role::Mirror } else { Role::Write }, &mut args.target),
+        // `sync` itself reports this.
+        (false, false) => return Ok(None),
+    };
+    let home = resolution::resolve(session, one(role, path)).await?;
+    path.insert(0, ':');
+    Ok(home)
+}
+
+/// Warns if `put -f` expands a bracketed local name, and so may overwrite a file with a different name.
+async fn warn_about_local_names(session: &Session, args: &PutArgs) {
+    for source in &args.sources {
+        if let Some(typed) = source.to_str().filter(|typed| has_bracketed_name(typed))
+            && let Some(Ok(first)) = local_tree::expand(vec![source.clone()]).next().await
+        {
+            warn_if_name_is_pattern(session, typed, &first.to_string_lossy());
+        }
+    }
+}

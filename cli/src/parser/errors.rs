@@ -1,0 +1,63 @@
+//! Makes errors name the argument or environment variable that caused them.
+
+use std::ffi::OsStr;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Command, Error};
+
+/// Improves an `error` from parsing with `root`, whose subcommand was `name`.
+pub(super) fn clarify(mut error: Error, root: &Command, name: Option<&OsStr>) -> Error {
+    // Only a built argument can be displayed.
+    let mut root = root.clone();
+    root.build();
+    let command = name.and_then(|name| root.find_subcommand(name)).unwrap_or(&root);
+    let culprit = match error.kind() {
+        ErrorKind::InvalidValue | ErrorKind::ValueValidation => variable(&error, command),
+        ErrorKind::MissingRequiredArgument => missing_target(&error, command),
+        _ => None,
+    };
+    if let Some(culprit) = culprit {
+        error.insert(ContextKind::InvalidArg, culprit);
+    }
+    error
+}
+
+/// The names and variables of the subcommand's own options that were read from the environment.
+pub(super) fn options_from_environment(
+    root: &Command,
+    matches: &ArgMatches,
+) -> Vec<(String, String)> {
+    let Some((name, matches)) = matches.subcommand() else { return Vec::new() };
+    let options = root.find_subcommand(name).into_iter().flat_map(Command::get_arguments);
+    let used = options.filter(|option| !option.is_global_set()).filter_map(|option| {
+        let (id, variable) = (option.get_id().as_str(), option.get_env()?);
+        (matches.value_source(id)? == ValueSource::EnvVariable)
+            .then(|| (id.to_owned(), variable.to_string_lossy().into_owned()))
+    });
+    used.collect()
+}
+
+/// The environment variable that supplied the invalid value. clap names the flag instead.
+fn variable(error: &Error, command: &Command) -> Option<ContextValue> {
+    let flag = error.get(ContextKind::InvalidArg)?.to_string();
+    let invalid = error.get(ContextKind::InvalidValue)?.to_string();
+    let arguments = command.get_arguments().filter(|argument| argument.to_string() == flag);
+    let has_value = |variable: &&OsStr| {
+        let value = std::env::var(variable);
+        value.is_ok_and(|value| value == invalid || value.split(',').any(|item| item == invalid))
+    };
+    match arguments.filter_map(Arg::get_env).find(has_value) {
+        Some(variable) => Some(ContextValue::String(variable.to_string_lossy().into_owned())),
+        None => command.get_subcommands().find_map(|command| variable(error, command)),
+    }
+}
+
+/// The target of `SOURCE... TARGET` if only one path was given. clap takes that path for the target.
+fn missing_target(error: &Error, command: &Command) -> Option<ContextValue> {
+    let [sources, target] = command.get_positionals().collect::<Vec<_>>()[..] else { return None };
+    let missing = error.get(ContextKind::InvalidArg)?;
+    let is_list = sources.get_num_args()?.max_values() > 1;
+    (is_list && *missing == ContextValue::Strings(vec![sources.to_string()]))
+        .then(|| ContextValue::Strings(vec![target.to_string()]))
+}

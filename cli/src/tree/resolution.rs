@@ -1,0 +1,152 @@
+//! Turns a command's path arguments into absolute paths in one cluster, before the command runs.
+
+use std::slice;
+
+use futures::StreamExt;
+
+use crate::args::cluster_path::{ClusterPath, home_directory};
+use crate::error::{CommandError, CommandResult};
+use crate::exit_code::ExitCode;
+use crate::session::Session;
+use crate::transfer::destination::remote_path;
+use crate::tree::expansion::expand;
+use crate::tree::glob::has_bracketed_name;
+
+/// What a command does with a path. It decides which mistakes are refused or warned about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// Only reads it.
+    Read,
+    /// Creates or adds to it, without destroying anything that a pattern matches.
+    Write,
+    /// Copies or moves other entries into it, or to its name.
+    Destination,
+    /// Copies the entries that it matches, which may overwrite others.
+    Source { overwrites: bool },
+    /// Changes the entries that it matches.
+    Change,
+    /// Deletes or moves the entries that it matches.
+    Remove,
+    /// Deletes entries in it that another directory lacks.
+    Mirror,
+}
+
+/// A path argument and its role.
+pub(crate) type PathArgument<'a> = (Role, &'a mut String);
+
+/// Replaces each argument by its absolute path, and selects the cluster that they name.
+///
+/// Returns the home directory if any argument is relative to it.
+///
+/// # Errors
+/// If a path is invalid or unsafe for its role, or the paths are in different clusters.
+pub(crate) async fn resolve(
+    session: &mut Session,
+    mut arguments: Vec<PathArgument<'_>>,
+) -> Result<Option<String>, CommandError> {
+    let mut home = None;
+    let mut directories = Vec::new();
+    for (role, text) in &mut arguments {
+        let invalid = |why: String| {
+            CommandError::request(
+                format!("invalid cluster path {text:?}: {why}"),
+                "give a path such as /logs/app.log or hdfs://HOST:PORT/logs/app.log",
+            )
+        };
+        let path = ClusterPath::parse(text).map_err(invalid)?;
+        if path.is_relative() && home.is_none() {
+            home = Some(home_directory(session.settings.user.as_deref()).map_err(invalid)?);
+        }
+        let absolute = path.resolve(|| Ok(home.clone().unwrap_or_default())).map_err(invalid)?;
+        refuse_unsafe(*role, &path, text, &absolute)?;
+        session.select_cluster(text, path.namenode())?;
+        if *role == Role::Destination && path.ends_with_dot() {
+            directories.push(absolute.clone());
+        }
+        **text = absolute;
+    }
+    for directory in directories {
+        require_directory(session, &directory).await?;
+    }
+    for (role, text) in &arguments {
+        let destroys =
+            matches!(role, Role::Change | Role::Remove | Role::Source { overwrites: true });
+        if destroys && has_bracketed_name(text) {
+            let client = session.connect().await?;
+            // The command itself reports any error.
+            if let Some(Ok(first)) = expand(&client, "stat", slice::from_ref(&**text)).next().await
+            {
+                warn_if_name_is_pattern(session, text, first.path.as_str());
+            }
+        }
+    }
+    Ok(home)
+}
+
+/// Refuses ambiguous paths, and those that `./$NAME` and `hdfs://host$NAME` become if the variable is unset.
+fn refuse_unsafe(
+    role: Role,
+    path: &ClusterPath<'_>,
+    typed: &str,
+    absolute: &str,
+) -> Result<(), CommandError> {
+    // `cp` copies only the contents of `DIR/.`, and Hadoop copies the directory itself.
+    if matches!(role, Role::Source { .. }) && typed.trim_end_matches('/').ends_with("/.") {
+        return Err(CommandError::request(
+            format!("{typed:?} could mean the directory or its contents"),
+            "remove the `/.` to copy the directory, or replace it with `/*` to copy its contents",
+        ));
+    }
+    if path.is_bare_uri() && role != Role::Read {
+        return Err(CommandError::request(
+            format!("the URI {typed:?} has no path"),
+            format!("append the path: / for the root, or {absolute} for your home directory"),
+        ));
+    }
+    if path.ends_with_dot() && matches!(role, Role::Remove | Role::Mirror) {
+        return Err(CommandError::request(
+            format!("refusing to remove {typed:?} or its contents: it ends in `.` or `..`"),
+            format!("if you mean the whole of {absolute} in the cluster, give that path"),
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that a destination such as `.` exists. Otherwise a copied directory would take its name.
+async fn require_directory(session: &Session, directory: &str) -> Result<(), CommandError> {
+    let path = remote_path(directory)?;
+    let status = session.connect().await?.try_stat(&path).await;
+    match status.map_err(CommandError::cluster("stat", &path))? {
+        Some(_) => Ok(()),
+        None => Err(CommandError::request(
+            format!("the destination directory {path} does not exist"),
+            format!("create it with `doldam mkdir -p {path}`"),
+        )),
+    }
+}
+
+/// Warns if `typed` looks like an ordinary name, but its first match, `found`, is a different path.
+pub(crate) fn warn_if_name_is_pattern(session: &Session, typed: &str, found: &str) {
+    if has_bracketed_name(typed) && typed.trim_end_matches('/') != found.trim_end_matches('/') {
+        session.messages.warn(&format!(
+            "{typed:?} does not exist, so it is treated as a pattern, and matches {found:?}; use --literal or \
+             DOLDAM_LITERAL=1 to turn patterns off"
+        ));
+    }
+}
+
+/// Explains a failed command that used relative paths, if the `home` directory does not exist.
+pub(crate) async fn warn_if_home_is_missing(session: &Session, home: &str, result: &CommandResult) {
+    let code = result.as_ref().map_or_else(CommandError::exit_code, |code| *code);
+    if !matches!(code, ExitCode::BadRequest | ExitCode::Partial | ExitCode::Denied) {
+        return;
+    }
+    if let Some(client) = session.connection()
+        && let Ok(None) = client.try_stat(home).await
+    {
+        session.messages.warn(&format!(
+            "relative paths are resolved under your home directory, {home}, which does not exist; give an \
+             absolute path, or have a superuser create it with `doldam mkdir -p {home}` and `doldam chown`"
+        ));
+    }
+}
