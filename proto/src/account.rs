@@ -12,7 +12,7 @@ pub const NOBODY: &str = "nobody";
 /// Not the name of a user or group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a user or group name must have 1 to {ACCOUNT_BYTES_MAX} letters, digits or symbols, without `:` and `,`"
+    "a user or group name must have 1 to {ACCOUNT_BYTES_MAX} ASCII letters, digits or symbols, without `:` and `,`"
 )]
 pub struct BadAccount;
 

@@ -232,6 +232,9 @@ async fn find_place(
     // A directory may get a new name that ends with a slash.
     let is_dir = sources.first().is_some_and(|source| source.is_dir());
     let typed = if is_dir { target.as_str() } else { &args.target };
+    let needs_directory = count > 1 || typed.ends_with('/');
+    let is_created = args.parents && needs_directory && existing == Existing::Nothing;
+    let existing = if is_created { Existing::Directory } else { existing };
     let placement = place(typed, existing, count)?;
     if !args.is_resumable() && existing == Existing::Directory {
         return Err(CommandError::request(

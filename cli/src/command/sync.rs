@@ -140,7 +140,7 @@ pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult 
     let roots =
         Roots { client: client.clone(), local: local.clone(), remote: remote.clone(), towards };
     let copier = Copier::new(session, &settings, roots.clone(), &args);
-    let ends = Ends::new(session, &settings, client, local, remote, towards);
+    let ends = Ends::new(&settings, client, local, remote, towards);
     let (source, target) = ends.sides(args.dry_run).await?;
     let counts = Arc::new(Counts::default());
     session.progress.start("sync");

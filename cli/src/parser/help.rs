@@ -20,7 +20,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Manage files",
         &[
             "mkdir", "cp", "mv", "rm", "rmdir", "trash", "touch", "truncate", "concat", "setrep",
-            "chmod", "chown", "chgrp", "setfattr", "quota", "defaults",
+            "chmod", "chown", "chgrp", "setfattr", "quota", "defaults", "dfs",
         ],
     ),
     ("Run a cluster", &["local", "namenode", "datanode", "web"]),

@@ -35,7 +35,12 @@ pub(crate) fn disable_in_paths() {
 
 /// Whether the path argument `path` is expanded as a pattern if it does not exist.
 pub(crate) fn is_pattern(path: &str) -> bool {
-    path.contains(SPECIAL) && !IS_DISABLED_IN_PATHS.load(Ordering::Relaxed)
+    path.contains(SPECIAL) && !is_disabled_in_paths()
+}
+
+/// Whether `--literal` is in effect.
+pub(crate) fn is_disabled_in_paths() -> bool {
+    IS_DISABLED_IN_PATHS.load(Ordering::Relaxed)
 }
 
 /// Whether `path` is a pattern with a component that looks like an ordinary name, such as `x[1].txt` or `{id}`.

@@ -160,3 +160,14 @@ fn rm_uses_the_trash_unless_told_otherwise() {
     dfs(&cluster, "-rm -r -skipTrash -safely /d/many").expect(1).says(&["Contains 101 files"]);
     dfs(&cluster, "-test -e /d/many/0").ok();
 }
+
+#[test]
+fn brackets_are_a_pattern_with_a_warning_unless_literal_is_given() {
+    let cluster = sample();
+    cluster.run(&["--literal", "dfs", "-touchz", "/d/x[1]", "/d/x1"]).ok();
+    for _ in 0..2 {
+        cluster.run(&["--literal", "dfs", "-rm", "-f", "/d/x[1]"]).ok();
+    }
+    dfs(&cluster, "-rm /d/x[1]").ok().says(&["`/d/x[1]' is a pattern"]);
+    dfs(&cluster, "-test -e /d/x1").expect(1);
+}

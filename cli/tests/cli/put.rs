@@ -296,3 +296,14 @@ fn a_client_needs_no_more_memory_for_a_larger_file() {
     run(64, &["put", "copy", "/again"], b"");
     assert_eq!(run(64, &["cat", "/again"], b"").stdout.len(), length);
 }
+
+#[test]
+fn parents_creates_a_target_that_must_be_a_directory() {
+    let cluster = Cluster::with_datanodes(1);
+    cluster.home().write("a", "one");
+    cluster.home().write("b", "two");
+    cluster.run(&["put", "-p", "a", "/new/slash/"]).ok();
+    cluster.run(&["put", "-p", "a", "b", "/new/several"]).ok();
+    assert_eq!(cluster.content("/new/slash/a"), b"one");
+    assert_eq!(cluster.content("/new/several/b"), b"two");
+}

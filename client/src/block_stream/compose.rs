@@ -48,7 +48,7 @@ async fn try_compose(
         Some((told, BlockPieces { pieces, more: batches.peek().is_some() }))
     };
     let Some((mut due, first)) = next() else {
-        return Err(StreamFailure::protocol("a block of nothing was asked for"));
+        return Err(StreamFailure::protocol("an empty block was requested"));
     };
     let operation = BlockOperation::Compose(ComposeBlock {
         id: block.id,
@@ -80,7 +80,7 @@ async fn try_compose(
             }
             Some(Kind::Failure(failure)) => return Err(failure.into()),
             Some(Kind::Read(_)) | None => {
-                return Err(StreamFailure::protocol("answered something else than asked"));
+                return Err(StreamFailure::protocol("sent an unexpected response"));
             }
         }
         response = connection.recv_message().await?;
@@ -103,7 +103,7 @@ fn commit_of(
             Ok(BlockCommit { id, generation, length, chaining_value, root_value, nodes })
         }
         Some(_) | None => Err(StreamFailure::protocol(format!(
-            "made {} bytes where {length} were asked for, or does not say what they are",
+            "built {} bytes instead of the requested {length}, or reported no hash",
             done.length
         ))),
     }

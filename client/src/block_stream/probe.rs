@@ -32,7 +32,7 @@ pub(super) async fn find_stuck(streams: &Streams, block: &AllocatedBlock) -> Opt
             Err(_elapsed) if !answers.is_proof(asked_at.elapsed()) => return None,
             Err(_elapsed) => {
                 let node = *waiting.first()?;
-                return Some(stuck(node, format!("{node} does not answer within {limit:?}")));
+                return Some(stuck(node, format!("{node} did not respond within {limit:?}")));
             }
         }
     }

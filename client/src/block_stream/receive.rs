@@ -95,7 +95,7 @@ impl VerifiedStream {
         let whole_groups = next.is_multiple_of(GROUP_BYTES) || next == self.end;
         if header.offset != self.position || bytes == 0 || next > self.end || !whole_groups {
             return Err(StreamFailure::protocol(format!(
-                "sent bytes {}..{next} where {}..{} were due",
+                "sent bytes {}..{next} instead of {}..{}",
                 header.offset, self.position, self.end
             )));
         }
@@ -186,7 +186,7 @@ async fn request(
             Ok((connection, foreign))
         }
         Some(Kind::Progress(_) | Kind::Done(_) | Kind::Failure(_)) | None => {
-            Err(StreamFailure::protocol("answered a read with something else"))
+            Err(StreamFailure::protocol("sent an unexpected response to a read"))
         }
     }
 }
@@ -214,19 +214,19 @@ fn check_start(
 ) -> Result<(), StreamFailure> {
     if read.block_length != block.length {
         return Err(StreamFailure::bad_data(format!(
-            "the replica has {} bytes, the block {}",
+            "the replica has {} bytes, but the block has {}",
             read.block_length, block.length
         )));
     }
     if read.file_offset != block.offset {
         return Err(StreamFailure::bad_data(format!(
-            "the replica is for offset {} of its file, the block is at {}",
+            "the replica is for offset {} of its file, but the block is at {}",
             read.file_offset, block.offset
         )));
     }
     if read.offset != expected.start || read.byte_count != expected.end - expected.start {
         return Err(StreamFailure::protocol(format!(
-            "offers {} bytes from {} where {expected:?} were asked for",
+            "offered {} bytes from {} instead of the requested {expected:?}",
             read.byte_count, read.offset
         )));
     }
@@ -249,7 +249,9 @@ async fn receive_proof(
     let first = groups.start;
     match verify_proof(&block.chaining_value, group(block.length), groups, &proof) {
         Ok(values) => Ok(GroupValues { first, values }),
-        Err(error) => Err(StreamFailure::bad_data(format!("the replica proves nothing: {error}"))),
+        Err(error) => {
+            Err(StreamFailure::bad_data(format!("the replica's proof is invalid: {error}")))
+        }
     }
 }
 
@@ -260,7 +262,7 @@ async fn receive_failure(
     buffer: &mut BytesMut,
 ) -> StreamFailure {
     if header.kind != FrameKind::Error {
-        return StreamFailure::protocol(format!("sent a {:?} frame out of turn", header.kind));
+        return StreamFailure::protocol(format!("sent an unexpected {:?} frame", header.kind));
     }
     if let Err(error) = connection.read_exact_into(buffer, header.payload_bytes as usize).await {
         return error.into();

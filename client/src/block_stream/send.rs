@@ -340,19 +340,19 @@ fn check_done(
     let commit = commit_of(outgoing, tree)?;
     if done.length != commit.length || done.chaining_value[..] != commit.chaining_value.0 {
         return Err(pipeline(StreamFailure::bad_data(format!(
-            "acknowledged {} bytes with another value than the {} that were sent",
+            "acknowledged {} bytes whose hash differs from that of the {} sent",
             done.length, commit.length
         ))));
     }
     let holders: Vec<NodeId> =
         done.replicas.iter().map(|receipt| NodeId(receipt.node_id)).collect();
     if holders != commit.nodes {
-        let cause = format!("acknowledged by nodes {holders:?}, which are not the pipeline");
+        let cause = format!("acknowledged by nodes {holders:?}, which do not match the pipeline");
         return Err(pipeline(StreamFailure::protocol(cause)));
     }
     for (position, receipt) in done.replicas.iter().enumerate() {
         if outgoing.durability.syncs_at(position as u32) && !receipt.durable {
-            let cause = "acknowledged without the durability that was asked for".to_owned();
+            let cause = "acknowledged without the requested durability".to_owned();
             let node = Some(NodeId(receipt.node_id));
             return Err(pipeline(StreamFailure { node, cause, ..StreamFailure::default() }));
         }

@@ -218,7 +218,7 @@ fn resolve_target(target: &Path, overwrite: bool) -> Result<PathBuf, ClientError
         Ok(found) if found.is_dir() => Err(failed(io::ErrorKind::IsADirectory.into())),
         Ok(_) => Err(failed(io::Error::new(
             io::ErrorKind::InvalidInput,
-            "not a regular file: bytes can only be streamed to it",
+            "not a regular file, so it can only be written as a stream",
         ))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(target.to_owned()),
         Err(error) => Err(failed(error)),

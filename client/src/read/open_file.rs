@@ -133,7 +133,7 @@ impl OpenFile {
             }
             if block.offset != due.0 || block.length < due.1 {
                 return Err(bad_answer(format!(
-                    "{}: block {} has {} bytes at {}, not {} at {}",
+                    "{}: block {} has {} bytes at {}, expected {} at {}",
                     self.path, block.index, block.length, block.offset, due.1, due.0
                 )));
             }

@@ -282,7 +282,7 @@ impl AsyncSeek for FileReader {
             io::SeekFrom::Current(offset) => self.position.checked_add_signed(offset),
         };
         let target = target.ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidInput, "a seek to before the start of the file")
+            io::Error::new(io::ErrorKind::InvalidInput, "cannot seek before the start of the file")
         })?;
         self.move_to(target);
         Ok(())

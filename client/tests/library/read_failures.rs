@@ -56,7 +56,7 @@ async fn a_replica_that_fails_verification_is_reported_with_what_was_seen() {
     assert_eq!(what, "bytes 1048576..1114112 of the replica fail verification");
     let (verification, reported) = survives(Fault::WrongLength).await;
     let what = &verification.bad_replicas[0].what;
-    assert_eq!(what, "the replica has 4194305 bytes, the block 4194304");
+    assert_eq!(what, "the replica has 4194305 bytes, but the block has 4194304");
     assert_eq!(reported, [1]);
 }
 

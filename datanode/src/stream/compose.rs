@@ -67,13 +67,13 @@ pub(crate) async fn serve_compose(
         }
         Err(Stop::Failed(failure)) => {
             node.metrics.request(Operation::Compose, Some(failure.code));
-            info!(%key, peer = connection.peer(), %failure, "block not composed");
+            info!(%key, peer = connection.peer(), %failure, "cannot compose a block");
             refuse(node, connection, &failure).await
         }
         Err(Stop::AskerGone(cause)) => {
             let failure = Failure::of_client(&cause);
             node.metrics.request(Operation::Compose, Some(failure.code));
-            info!(%key, cause = chain(&cause), "block not composed");
+            info!(%key, cause = chain(&cause), "cannot compose a block");
             if cause.is_protocol() {
                 refuse(node, connection, &failure).await
             } else {
@@ -142,7 +142,7 @@ async fn clone_replica(
             Err(failure.into())
         }
         Ok(Err(failure)) => {
-            debug!(%key, %failure, "no twin can be made here");
+            debug!(%key, %failure, "cannot share the source's block file");
             Ok(None)
         }
         Err(_panicked) => Err(Failure::here(Code::Disk, "copying a block failed").into()),
@@ -175,7 +175,7 @@ async fn assemble(
             tokio::select! {
                 biased;
                 () = fenced.cancelled() => {
-                    let message = format!("{key} is given up");
+                    let message = format!("{key} was aborted");
                     return Err(Failure::here(Code::StaleGeneration, message).into());
                 }
                 read = telling(connection, &progress, reading) => read??,

@@ -56,7 +56,7 @@ pub(crate) async fn copy_replica(
             node.metrics.served(Operation::Copy, took);
             info!(%key, length, ?took, "replica copied");
         }
-        Err(failure) => info!(%key, %failure, "replica not copied"),
+        Err(failure) => info!(%key, %failure, "cannot copy a replica"),
     }
     copied
 }
@@ -71,7 +71,7 @@ async fn send_copy(
     check_against_order(&replica, &order).map_err(|bad| node.store.note_read_error(key, bad))?;
     let mut targets = order.targets.iter().cloned();
     let Some(next) = targets.next() else {
-        return Err(Failure::here(Code::BadRequest, "a copy to nowhere"));
+        return Err(Failure::here(Code::BadRequest, "a copy without a target"));
     };
     let downstream: Vec<NodeAddress> = targets.collect();
     let timeouts = Timeouts::of(&node.config, downstream.len());
@@ -112,8 +112,7 @@ fn check_against_order(replica: &OpenReplica, order: &CopyOrder) -> Result<(), S
         return Ok(());
     }
     let what = format!(
-        "it has {} bytes at {} of its file with value {}, \
-         where {} at {} with value {} were committed",
+        "it has {} bytes at file offset {} with hash {}, but {} bytes at {} with hash {} were committed",
         header.length, header.file_offset, header.value, ordered.0, ordered.1, ordered.2
     );
     Err(StoreError::Damaged { key: replica.key, what })
@@ -153,7 +152,7 @@ async fn send_frames(
         for group in payload.chunks(GROUP_BYTES as usize) {
             let value = &nodes[2 * (at / GROUP_BYTES) as usize * VALUE_BYTES..][..VALUE_BYTES];
             if group_chaining_value(header.file_offset + at, group).0 != *value {
-                let what = format!("its bytes at offset {at} do not match their value");
+                let what = format!("checksum mismatch at offset {at}");
                 return Err(bad(StoreError::Damaged { key, what }));
             }
             front.extend_from_slice(value);

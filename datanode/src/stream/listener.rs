@@ -69,7 +69,7 @@ pub(crate) async fn listen(
             continue;
         };
         if let Err(cause) = incoming.greet(&greeting) {
-            debug!(peer = incoming.peer(), %cause, "who connected is gone");
+            debug!(peer = incoming.peer(), %cause, "the peer disconnected");
             continue;
         }
         let node = Arc::clone(&node);
@@ -110,7 +110,7 @@ async fn start(
     match greeted {
         Ok(Ok(())) => serve(&node, connection, &admitted).await,
         Ok(Err(refusal)) => {
-            debug!(peer, refusal = chain(&refusal), "no block stream");
+            debug!(peer, refusal = chain(&refusal), "the connection is not a block stream");
             connection.reject(&refusal).await;
         }
         Err(_elapsed) => debug!(peer, "closed a connection that sent no handshake"),

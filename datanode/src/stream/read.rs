@@ -74,13 +74,13 @@ pub(crate) async fn serve_read(
         }
         Err(Cut::ReaderGone(cause)) => {
             node.metrics.request(Operation::Read, Some(Code::Unspecified));
-            debug!(%key, cause = chain(&cause), "reader left");
+            debug!(%key, cause = chain(&cause), "the reader disconnected");
             After::Close
         }
         Err(Cut::Failed(failure)) => {
             let failure = Failure::from(failure);
             node.metrics.request(Operation::Read, Some(failure.code));
-            info!(%key, peer = connection.peer(), %failure, "read cut short");
+            info!(%key, peer = connection.peer(), %failure, "read ended early");
             send_error(node, connection, &failure).await
         }
     }
@@ -114,7 +114,8 @@ fn prepare(node: &Node, readable: Readable, request: &ReadBlock) -> Result<Prepa
     let block_length = request.block_length.unwrap_or_else(|| readable.length());
     let asked = request.offset + request.length;
     if asked > block_length {
-        let message = format!("bytes up to {asked} asked for, there are {block_length}");
+        let message =
+            format!("bytes up to {asked} were requested, but the block has {block_length}");
         return Err(Failure::here(Code::BadRequest, message));
     }
     let start = request.offset / GROUP_BYTES * GROUP_BYTES;

@@ -103,13 +103,13 @@ pub(crate) async fn serve_write(
         }
         Err(Stop::Failed(failure)) => {
             node.metrics.request(Operation::Write, Some(failure.code));
-            info!(%key, peer = connection.peer(), %failure, "block not stored");
+            info!(%key, peer = connection.peer(), %failure, "cannot store a block");
             refuse(node, connection, &failure).await
         }
         Err(Stop::SenderGone(cause)) => {
             let failure = Failure::of_client(&cause);
             node.metrics.request(Operation::Write, Some(failure.code));
-            info!(%key, cause = chain(&cause), "block not stored");
+            info!(%key, cause = chain(&cause), "cannot store a block");
             if cause.is_protocol() {
                 refuse(node, connection, &failure).await
             } else {
@@ -238,7 +238,7 @@ async fn receive_frames(
 
 /// The block is gone on with under a newer generation: this writer is late.
 fn fenced_error(key: ReplicaKey) -> Stop {
-    let message = format!("{key} is gone on with under a newer generation");
+    let message = format!("{key} was superseded by a newer generation");
     Failure::here(Code::StaleGeneration, message).into()
 }
 

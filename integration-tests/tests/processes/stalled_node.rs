@@ -75,7 +75,7 @@ async fn a_datanode_far_slower_than_the_others_of_its_pipeline_is_left_out_of_a_
     let put = cluster.doldam(&["-vv", "put", "--block-size", "64MiB", source, "/file"]);
     let said = String::from_utf8_lossy(&put.stderr);
     assert!(put.status.success(), "{said}");
-    let verdict = format!("node=Some({slow:?}) cause=is slow: it can take ");
+    let verdict = format!("node=Some({slow:?}) cause=is slow: it accepts ");
     assert!(said.contains(&verdict), "no {verdict:?} in {said}");
     cluster.doldam_ok(&["get", "/file", copy]);
     assert_eq!(b3sum(&target), digest);

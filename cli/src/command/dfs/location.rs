@@ -6,7 +6,7 @@ use doldam_proto::path::FsPath;
 
 use super::failure::{Failure, Outcome};
 use crate::args::parse_address;
-use crate::tree::glob::is_pattern;
+use crate::tree::glob::{is_disabled_in_paths, is_pattern};
 
 /// The namenode's port if a URI has none.
 const DEFAULT_PORT: u16 = 8020;
@@ -63,6 +63,9 @@ impl Location {
 
     /// The one path that it names; `None` if it has wildcards.
     pub(super) fn literal(&self) -> Option<Outcome<FsPath>> {
+        if is_disabled_in_paths() {
+            return Some(FsPath::parse(&self.path).map_err(|why| Failure::at(&self.typed, why)));
+        }
         let has_wildcard = unescaped(&self.path).any(|(_, letter)| "*?[{".contains(letter));
         let parse = || FsPath::parse(&unescape(&self.path));
         (!has_wildcard).then(|| parse().map_err(|why| Failure::at(&self.typed, why)))

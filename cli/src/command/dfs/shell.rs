@@ -7,6 +7,7 @@ use std::io::{self, IsTerminal, Write};
 use clap::FromArgMatches;
 use doldam_client::{Client, FileStatus};
 use doldam_proto::path::FsPath;
+use doldam_runtime::printable::escape_except;
 use doldam_runtime::user::system_user;
 use futures::stream::{self, LocalBoxStream, StreamExt, TryStreamExt};
 
@@ -19,6 +20,7 @@ use crate::exit_code::ExitCode;
 use crate::output::messages::Messages;
 use crate::session::Session;
 use crate::tree::expansion::{expand, expand_files, for_target};
+use crate::tree::glob::has_bracketed_name;
 use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 
 /// Maximum number of paths that one native command gets, where several commands give the same result.
@@ -150,6 +152,9 @@ pub(super) async fn only(mut found: Found, typed: &str) -> Outcome<Item> {
     }
 }
 
+/// Verbs that warn when they take a bracketed name as a pattern.
+const DESTRUCTIVE_VERBS: [&str; 6] = ["rm", "rmr", "rmdir", "mv", "truncate", "concat"];
+
 /// One run of one verb.
 pub(super) struct Shell<'a> {
     /// The settings and the output streams.
@@ -194,6 +199,12 @@ impl<'a> Shell<'a> {
         let locations: Vec<Location> = locations.collect::<Outcome<_>>()?;
         let mut client = None;
         for location in &locations {
+            if DESTRUCTIVE_VERBS.contains(&self.verb) && has_bracketed_name(&location.typed) {
+                let (verb, typed) = (self.verb, &location.typed);
+                self.say(&format!(
+                    "{verb}: warning: `{typed}' is a pattern unless it exists; --literal turns patterns off"
+                ));
+            }
             client = Some(self.connect(location).await?);
         }
         Ok(Paths { client: client.ok_or_else(|| Failure::usage("No path given"))?, locations })
@@ -348,12 +359,7 @@ pub(super) fn say(session: &mut Session, line: &str) {
     session.progress.around(|| drop(writeln!(io::stderr(), "{}", printable(line))));
 }
 
-/// Replaces control characters other than tabs, and bidirectional controls, with `?`.
+/// Escapes unprintable characters, except the tabs that separate columns.
 pub(super) fn printable(text: &str) -> String {
-    let is_hidden = |letter: char| {
-        (letter.is_control() && letter != '\t')
-            || matches!(letter, '\u{61c}' | '\u{200e}' | '\u{200f}')
-            || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
-    text.replace(is_hidden, "?")
+    escape_except(text, |letter| letter == '\t').into_owned()
 }

@@ -58,7 +58,7 @@ pub(super) async fn receive_done(
             }
             Some(Kind::Failure(failure)) => return Err(pipeline(failure.into()).into()),
             Some(Kind::Read(_)) | None => {
-                let failure = StreamFailure::protocol("answered a write with something else");
+                let failure = StreamFailure::protocol("sent an unexpected response to a write");
                 return Err(pipeline(failure).into());
             }
         }
@@ -91,7 +91,7 @@ fn find_slow(
 fn slow_failure(slow: &SlowNode) -> StreamFailure {
     const MIB: f64 = 1_048_576.0;
     let cause = format!(
-        "is slow: it can take {:.1} MiB/s where the others of the pipeline can take {:.1} MiB/s",
+        "is slow: it accepts {:.1} MiB/s, compared with {:.1} MiB/s for the rest of the pipeline",
         slow.rate as f64 / MIB,
         slow.others as f64 / MIB
     );

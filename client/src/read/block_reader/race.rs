@@ -194,7 +194,7 @@ async fn ask(
         (stream, Some(since(started)))
     };
     let Some(bytes) = stream.next(&mut buffer).await? else {
-        let cause = "ended without a byte".to_owned();
+        let cause = "the stream ended without data".to_owned();
         return Err(StreamFailure { cause, ..StreamFailure::default() });
     };
     Ok(Delivery { stream, bytes, buffer, answered_after, took: since(started) })

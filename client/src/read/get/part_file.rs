@@ -56,7 +56,7 @@ impl PartFile {
                     return Self::new(inner, path, file, true).reduced_to(bytes, resume);
                 }
                 (Ok(None), Resume::Now) => {
-                    let why = "another transfer to this file is under way";
+                    let why = "another transfer to this file is in progress";
                     return Err(failed(io::Error::new(io::ErrorKind::ResourceBusy, why)));
                 }
                 (Err(error), Resume::Now) => return Err(failed(error)),
@@ -207,7 +207,7 @@ impl Drop for PartFile {
             return;
         }
         if let Err(error) = fs::remove_file(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "a temporary file is left behind");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove a temporary file");
         }
     }
 }

@@ -101,8 +101,9 @@ impl Readable {
         groups: std::ops::Range<usize>,
     ) -> Result<BytesMut, StoreError> {
         let mut proof = BytesMut::new();
-        let places = proof_places(groups_of(length), groups)
-            .map_err(|bad| self.failed("making a proof", std::io::Error::other(bad.to_string())))?;
+        let places = proof_places(groups_of(length), groups).map_err(|bad| {
+            self.failed("building a proof", std::io::Error::other(bad.to_string()))
+        })?;
         if let Self::Whole(replica) = self
             && replica.length == length
         {

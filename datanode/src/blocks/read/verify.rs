@@ -41,7 +41,7 @@ impl Verification {
             && (length, value) != (header.length, header.value)
         {
             let what = format!(
-                "it has {} bytes with value {}, where {length} with value {value} were committed",
+                "it has {} bytes with hash {}, but {length} bytes with hash {value} were committed",
                 header.length, header.value
             );
             return Err(StoreError::Damaged { key: replica.key, what });
@@ -78,7 +78,7 @@ impl Verification {
             let (offset, index) = (self.tree.length(), self.tree.groups().len());
             let stored = &self.nodes[2 * index * VALUE_BYTES..][..VALUE_BYTES];
             if self.tree.push_group(group).0 != stored {
-                let what = format!("its bytes at offset {offset} do not match their value");
+                let what = format!("checksum mismatch at offset {offset}");
                 return Err(StoreError::Damaged { key: self.replica.key, what });
             }
         }
@@ -107,7 +107,7 @@ impl Verification {
         if stored.eq(nodes) && value == Some(self.replica.sidecar.header().value) {
             return Ok(());
         }
-        let what = "the tree in its sidecar does not lead to its value".to_owned();
+        let what = "the tree in its sidecar does not match its hash".to_owned();
         Err(StoreError::Damaged { key: self.replica.key, what })
     }
 }

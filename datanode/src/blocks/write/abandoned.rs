@@ -54,7 +54,7 @@ impl BlockStore {
         let name = ReplicaName::open(key, file_offset);
         let path = volume.layout().file(Place::Writing, &name, FileKind::Data);
         if self.state().open.get(key).is_some() {
-            warn!(path = %path.display(), "open block in two folders; left alone");
+            warn!(path = %path.display(), "ignoring an open block that is in two data directories");
             self.state().open.leave_out(key.block, path);
             return;
         }
@@ -67,7 +67,7 @@ impl BlockStore {
                 self.state().open.insert(key, Arc::new(file));
             }
             Err(cause) => {
-                warn!(path = %path.display(), %cause, "cannot open a block that its writer left");
+                warn!(path = %path.display(), %cause, "cannot open an abandoned block");
                 self.state().open.leave_out(key.block, path);
             }
         }
@@ -102,7 +102,7 @@ impl BlockStore {
             let Some(file) = state.open.remove(key) else { return };
             (file, claim)
         };
-        info!(path = %file.path().display(), "a replica is here of what a writer left; removed that");
+        info!(path = %file.path().display(), "removed an abandoned block that also has a finalized replica");
         remove_unfinished(&file.volume, &file.path());
     }
 

@@ -136,7 +136,7 @@ impl BlockStore {
                 let (at, index) = (tree.length(), tree.groups().len());
                 if groups.get(index) != Some(&tree.push_group(group)) {
                     let key = ReplicaKey { generation: original.generation(), ..twin.original };
-                    let what = format!("its bytes at offset {at} do not match their value");
+                    let what = format!("checksum mismatch at offset {at}");
                     return Err(self.judge(original, StoreError::Damaged { key, what }));
                 }
             }

@@ -147,14 +147,14 @@ impl BlockStore {
         if let Some(volume) = self.volumes().iter().find(|volume| volume.has_failed()) {
             return Err(StoreError::Disk {
                 path: volume.layout().root().to_owned(),
-                during: "looking for a block in a data folder that failed",
+                during: "looking for a block in a data directory that failed",
                 source: std::io::ErrorKind::NotFound.into(),
             });
         }
         match self.state().open.left_out(key.block) {
             Some(path) => Err(StoreError::Disk {
                 path: path.to_owned(),
-                during: "opening what a writer left of a block",
+                during: "opening an abandoned block",
                 source: std::io::ErrorKind::Other.into(),
             }),
             None => Ok(()),
@@ -168,7 +168,7 @@ impl BlockStore {
         let folder = file.volume.layout().place(Place::Writing);
         let synced = file.volume.disk().sync_dir(&folder);
         synced
-            .map_err(StoreError::disk(folder, "syncing the folder of open blocks"))
+            .map_err(StoreError::disk(folder, "syncing the directory of open blocks"))
             .inspect_err(|failure| file.volume.note_error(failure))
     }
 

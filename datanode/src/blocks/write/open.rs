@@ -139,7 +139,7 @@ impl OpenFile {
     /// Forgets all behind the first `length` bytes, of which these are the values. Nobody may be writing.
     pub(crate) fn cut(&self, length: u64, groups: Vec<ChainingValue>) -> Result<(), StoreError> {
         let path = self.path();
-        let cutting = |cause| StoreError::disk(&path, "cutting a block")(cause);
+        let cutting = |cause| StoreError::disk(&path, "truncating a block")(cause);
         if self.data.len().map_err(cutting)? > length {
             self.data.set_len(length).map_err(cutting)?;
         }
@@ -186,7 +186,7 @@ impl OpenFile {
         let good = known.iter().zip(&found).take_while(|(known, found)| known == found).count();
         if good < known.len() {
             let good_bytes = good as u64 * GROUP_BYTES;
-            tracing::error!(path = %path.display(), good_bytes, "the disk spoiled an open block");
+            tracing::error!(path = %path.display(), good_bytes, "an open block was corrupted on disk");
             let mut view = self.view.lock();
             view.length = good_bytes;
             view.groups = Some(known[..good].to_vec());
@@ -216,7 +216,7 @@ impl OpenFile {
     pub(crate) fn sync_data(&self) -> Result<(), StoreError> {
         let path = self.path();
         if self.view.lock().sync_failed {
-            let cause = std::io::Error::other("an earlier sync of it failed, or may have");
+            let cause = std::io::Error::other("an earlier sync of it failed or may have failed");
             return Err(StoreError::disk(path, "syncing a block")(cause));
         }
         let synced = self.data.sync_data();
@@ -246,7 +246,7 @@ impl OpenFile {
         let folder = self.volume.layout().place(Place::Writing);
         let synced = self.volume.disk().sync_dir(&folder);
         synced
-            .map_err(StoreError::disk(folder, "syncing the folder of open blocks"))
+            .map_err(StoreError::disk(folder, "syncing the directory of open blocks"))
             .inspect_err(|failure| self.volume.note_error(failure))?;
         let mut view = self.view.lock();
         // It may have got another name meanwhile.
@@ -331,7 +331,7 @@ pub(crate) fn tree_of(
     if !length.is_multiple_of(GROUP_BYTES) {
         let value = tree.push_group(&partial_bytes(data, path, length)?);
         if groups.last() != Some(&value) {
-            let what = "the bytes of its last group do not match their value".to_owned();
+            let what = "checksum mismatch in its last group".to_owned();
             return Err(StoreError::Damaged { key, what });
         }
     }

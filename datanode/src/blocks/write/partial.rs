@@ -331,7 +331,7 @@ impl PartialReplica {
             data.len().and_then(|found| if found > length { data.set_len(length) } else { Ok(()) });
         if let Err(cause) = cut {
             let path = self.file.path();
-            warn!(path = %path.display(), %cause, "cannot cut an open block to what is verified");
+            warn!(path = %path.display(), %cause, "cannot truncate an open block to its verified length");
         }
         // Who overtook the writer has it in hand from here on.
         if !self.fenced.is_cancelled() {

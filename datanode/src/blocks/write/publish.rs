@@ -114,7 +114,7 @@ impl PartialReplica {
                     remove_unfinished(&self.volume, &layout.file(Place::Blocks, &name, kind));
                 }
                 if let Err(failure) = self.rename(&data, &open) {
-                    tracing::warn!(%failure, "an open block is not where the next writer looks");
+                    tracing::warn!(%failure, "an open block is not at the path that the next writer expects");
                 }
             })
         });
@@ -212,7 +212,7 @@ impl PartialReplica {
         }
         let folder = self.volume.layout().place(Place::Writing);
         let synced = self.volume.disk().sync_dir(&folder);
-        synced.map_err(StoreError::disk(folder, "syncing the folder of open blocks"))
+        synced.map_err(StoreError::disk(folder, "syncing the directory of open blocks"))
     }
 
     /// A writer that was overtaken must not publish: its generation is fenced off.
@@ -231,7 +231,7 @@ impl PartialReplica {
     fn sync_folder(&self, file: &Path) -> Result<(), StoreError> {
         let folder = file.parent().unwrap_or(file);
         let synced = self.volume.disk().sync_dir(folder);
-        synced.map_err(StoreError::disk(folder, "syncing a folder of replicas"))
+        synced.map_err(StoreError::disk(folder, "syncing a directory of replicas"))
     }
 
     fn enter(&self, name: ReplicaName, state: ReplicaState, is_logged: bool) {

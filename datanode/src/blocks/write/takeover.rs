@@ -377,7 +377,7 @@ impl Bytes<'_> {
             for group in step.chunks(GROUP_BYTES as usize) {
                 let value = group_chaining_value(start.file_offset + at, group);
                 if self.groups.get((at / GROUP_BYTES) as usize) != Some(&value) {
-                    let what = format!("its bytes at offset {at} do not match their value");
+                    let what = format!("checksum mismatch at offset {at}");
                     return Err(StoreError::Damaged { key: self.key, what });
                 }
                 at += group.len() as u64;

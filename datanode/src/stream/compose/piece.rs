@@ -106,7 +106,7 @@ async fn read_here(
             .map_err(|failure| node.store.judge(&readable, failure))?;
         let values = &groups[(start / GROUP_BYTES) as usize..groups_of(end)];
         let Some(verified) = wanted.verified(start, values, &buffer) else {
-            let what = format!("its bytes from offset {start} do not match their values");
+            let what = format!("checksum mismatch from offset {start}");
             let damage = StoreError::Damaged { key, what };
             return Err(node.store.judge(&readable, damage).into());
         };
@@ -144,7 +144,7 @@ async fn read_there(
             return Err(Failure::reported_by(replica, failure).into());
         }
         Some(Kind::Read(_) | Kind::Progress(_) | Kind::Done(_)) | None => {
-            return Err(wrong("it answered something else than asked"));
+            return Err(wrong("it sent an unexpected response"));
         }
     }
     connection.halves().0.set_progress_deadline(node.config.downstream_timeout.0);
@@ -154,7 +154,7 @@ async fn read_there(
     let values = match proof.kind {
         FrameKind::Proof => {
             verify_proof(&source.chaining_value, groups_of(source.length), groups, &buffer)
-                .map_err(|_unproved| wrong("its replica proves nothing"))?
+                .map_err(|_unproved| wrong("its replica's proof is invalid"))?
         }
         FrameKind::Data | FrameKind::Error => return Err(wrong("it sent no proof")),
     };
@@ -165,11 +165,11 @@ async fn read_there(
         let is_whole = next == end || (next < end && next.is_multiple_of(GROUP_BYTES));
         let is_due = frame.kind == FrameKind::Data && frame.offset == position;
         if !is_due || !is_whole || next == position {
-            return Err(wrong("it sent other bytes than were due"));
+            return Err(wrong("it sent a different range than requested"));
         }
         let first = ((position - start) / GROUP_BYTES) as usize;
         let Some(verified) = wanted.verified(position, &values[first..], &buffer) else {
-            return Err(wrong("bytes of its replica do not match their values"));
+            return Err(wrong("checksum mismatch in its replica"));
         };
         take(verified).map_err(Trouble::Storing)?;
         position = next;

@@ -81,7 +81,7 @@ impl Source<'_> {
         for (((group, expected), value), index) in groups.zip(values).zip(0..) {
             let at = offset + index * GROUP_BYTES;
             if group_chaining_value(self.file.file_offset + at, group) != *expected {
-                let what = format!("its bytes at offset {at} do not match their value");
+                let what = format!("checksum mismatch at offset {at}");
                 return Err(StoreError::Damaged { key: self.key, what });
             }
             value.copy_from_slice(&expected.0);

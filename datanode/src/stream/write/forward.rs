@@ -74,7 +74,7 @@ pub(crate) async fn what_is_there(
     let answer: wire::BlockResponse = match answer {
         Ok(answer) => answer.map_err(|cause| Failure::downstream(next, chain(&cause)))?,
         Err(_elapsed) => {
-            let message = format!("{next} has not answered for {:?}", timeouts.acknowledge);
+            let message = format!("{next} has not responded for {:?}", timeouts.acknowledge);
             return Err(Failure::downstream(next, message));
         }
     };
@@ -86,7 +86,7 @@ pub(crate) async fn what_is_there(
         }
         Some(Kind::Failure(failure)) => Err(Failure::reported_by(next, failure)),
         Some(Kind::Progress(_) | Kind::Done(_) | Kind::Read(_)) | None => {
-            Err(Failure::downstream(next, "it answered something else than asked"))
+            Err(Failure::downstream(next, "it sent an unexpected response"))
         }
     }
 }
@@ -144,7 +144,7 @@ pub(crate) async fn watch(
             }
             () = tracker.forwarded() => continue,
             () = silence => {
-                let message = format!("{next} has not answered for {timeouts:?}");
+                let message = format!("{next} has not responded for {timeouts:?}");
                 return Err(Failure::downstream(next, message));
             }
         };
@@ -158,7 +158,7 @@ pub(crate) async fn watch(
             Some(Kind::Done(done)) if tracker.is_finishing() => return Ok(done),
             Some(Kind::Failure(failure)) => return Err(Failure::reported_by(next, failure)),
             Some(Kind::Done(_) | Kind::Read(_)) | None => {
-                return Err(Failure::downstream(next, "it answered something else than asked"));
+                return Err(Failure::downstream(next, "it sent an unexpected response"));
             }
         }
     }
@@ -182,10 +182,10 @@ pub(crate) fn check_done(
     next: &NodeAddress,
 ) -> Result<Vec<wire::ReplicaReceipt>, Failure> {
     if done.length != length || done.chaining_value[..] != value.0 {
-        return Err(Failure::downstream(next, "it stored another block than it was sent"));
+        return Err(Failure::downstream(next, "it stored a different block than was sent"));
     }
     if done.replicas.is_empty() || done.replicas.len() > REPLICATION_MAX as usize {
-        return Err(Failure::downstream(next, "it does not say who holds the block"));
+        return Err(Failure::downstream(next, "it did not report the block's replica locations"));
     }
     Ok(done.replicas)
 }

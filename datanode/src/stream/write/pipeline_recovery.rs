@@ -67,7 +67,7 @@ async fn resume_here(
     (file_offset, block_bytes): (u64, u64),
 ) -> Result<Begun, Failure> {
     if !resume.holders.contains(&here) {
-        let message = format!("{key} is to be gone on with here, but datanode {here} is no holder");
+        let message = format!("cannot resume {key}: datanode {here} is not listed as having it");
         return Err(Failure::here(Code::BadRequest, message));
     }
     let take = node.store.begin_take_over(key)?;
@@ -82,7 +82,7 @@ async fn resume_here(
     // It reads, and may have to read or copy the whole block.
     let taken = run_blocking(move || store.take_over(take, start)).await;
     let (partial, tree) =
-        taken.map_err(|_panicked| Failure::here(Code::Disk, "going on with a block failed"))??;
+        taken.map_err(|_panicked| Failure::here(Code::Disk, "resuming a block failed"))??;
     Ok(Begun { partial, receiver: BlockReceiver::resumed(tree, block_bytes, None)? })
 }
 

@@ -37,7 +37,7 @@ pub fn read_file_bounded(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Re
     let file = disk.open(path, OpenMode::Read)?;
     let bytes = file.len()?;
     if bytes > bytes_max {
-        let why = format!("{bytes} bytes where at most {bytes_max} are expected");
+        let why = format!("{bytes} bytes exceed the limit of {bytes_max}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
     let mut content = vec![0; bytes as usize];
@@ -99,7 +99,7 @@ mod tests {
         write_file_durably(&RealDisk, &path, b"seven b").unwrap();
         let refusal = read_file_bounded(&RealDisk, &path, 6).unwrap_err();
         assert_eq!(refusal.kind(), io::ErrorKind::InvalidData);
-        assert_eq!(refusal.to_string(), "7 bytes where at most 6 are expected");
+        assert_eq!(refusal.to_string(), "7 bytes exceed the limit of 6");
     }
 
     #[test]
