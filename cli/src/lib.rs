@@ -11,6 +11,7 @@ mod exit_code;
 mod outliers;
 mod output;
 mod parser;
+mod run_as;
 mod server;
 mod session;
 mod signals;
@@ -49,7 +50,9 @@ pub fn main() -> std::process::ExitCode {
         && std::io::IsTerminal::is_terminal(&std::io::stderr());
     let progress = Progress::new(draw);
     let messages = Messages::new(command.name(), &global, progress.clone());
-    let result = init_logging(&global, &command).and_then(|tracing| {
+    let started =
+        run_as::drop_root(command.is_server()).and_then(|()| init_logging(&global, &command));
+    let result = started.and_then(|tracing| {
         if let Err(cause) = descriptors::raise_limit() {
             messages.warn(&format!("cannot raise the limit on open files: {cause}"));
         }

@@ -81,7 +81,11 @@ impl StreamFailure {
 
 impl From<StreamError> for StreamFailure {
     fn from(error: StreamError) -> Self {
-        Self { cause: with_causes(&error), busy: error.is_out_of_descriptors(), ..Self::default() }
+        Self {
+            cause: with_causes(&error),
+            busy: error.is_out_of_descriptors() || error.is_peer_busy(),
+            ..Self::default()
+        }
     }
 }
 

@@ -108,7 +108,8 @@ impl ClientBuilder {
             ..Deadlines::default()
         };
         let streams = Streams {
-            pool: ConnectionPool::new(net, hello.cluster, deadlines, PoolLimits::default()),
+            pool: ConnectionPool::new(net, hello.cluster, deadlines, PoolLimits::default())
+                .with_external_addresses(Arc::clone(&metadata.external)),
             read_timeout: self.config.read_timeout,
             write_timeout: self.config.write_timeout,
             sync_timeout: self.config.sync_timeout,

@@ -32,6 +32,7 @@ use doldam_proto::limits::{GRPC_MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
 use doldam_proto::node::{Locality, NodeAddress};
 use doldam_proto::wire::{self, client_service_client::ClientServiceClient};
 use doldam_runtime::Seams;
+use doldam_runtime::external_address::ExternalAddresses;
 use doldam_runtime::grpc::{self, Channel};
 use doldam_runtime::leader::Leader;
 use doldam_runtime::telemetry::{TraceId, inject_trace};
@@ -83,6 +84,8 @@ pub(crate) struct Metadata {
     hosts: OnceLock<String>,
     /// Our rack, as the namenode said last; empty if unknown.
     rack: Mutex<String>,
+    /// Filled from every response that names datanodes to connect to.
+    pub(crate) external: Arc<ExternalAddresses>,
 }
 
 /// One namenode.
@@ -151,6 +154,7 @@ impl Metadata {
             hello: OnceLock::new(),
             hosts: OnceLock::new(),
             rack: Mutex::default(),
+            external: Arc::default(),
             seams,
         })
     }

@@ -1,9 +1,10 @@
-//! Settings of a datanode. What a file, the environment and flags say is put together by the
-//! command line; what they do not say keeps the defaults here.
+//! Settings of a datanode and their defaults. The CLI merges the file, the environment and the flags into them.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use doldam_proto::node::host_of;
 use doldam_runtime::config::{ByteSize, HumanDuration};
 use doldam_runtime::connection::Deadlines;
 use serde::{Deserialize, Serialize};
@@ -31,30 +32,32 @@ pub struct DatanodeConfig {
     /// Create and format new data directories automatically. If false, prepare each with `doldam datanode
     /// --prepare-dir`. Turn it off in production: a datanode with none of its disks mounted then refuses to start.
     pub auto_format: bool,
-    /// `HOST:PORT` of the block stream server; port 0 takes any free one.
+    /// `HOST:PORT` to listen on for block transfers. Port 0 picks a free port.
     pub listen: String,
-    /// `HOST:PORT` under which clients and other datanodes reach it. By default `listen`, with this
-    /// machine's name in place of an address that stands for all.
+    /// `HOST:PORT` that clients and other datanodes connect to. The default is `listen`, with this machine's host name
+    /// in place of a wildcard address.
     pub advertise: Option<String>,
+    /// Additional `HOST:PORT` for clients that cannot reach `advertise`, such as a published container port or a port
+    /// forwarded through NAT. Clients choose automatically. Other datanodes never use it.
+    pub advertise_external: Option<String>,
     /// `HOST:PORT` of each namenode.
     pub namenodes: Vec<String>,
-    /// Place in the network, such as `/r1`: replicas of a block are spread over racks.
+    /// Rack of this datanode, such as `/r1`. The replicas of a block are spread across racks.
     pub rack: String,
-    /// `HOST:PORT` of the pages for people and monitors; off by default.
+    /// `HOST:PORT` of the status page, metrics and health checks. Disabled by default.
     pub http: Option<String>,
-    /// Kept free on the disk of each data folder, but never more than 5 % of the disk.
+    /// Space to keep free on the disk of each data directory, capped at 5% of the disk.
     pub reserve_bytes: ByteSize,
-    /// For the log of each data folder, in which small blocks are durable before their files are; 0 for none. It is
-    /// made when it is first needed, if the disk has sixteen times as much free.
+    /// Size of the log in each data directory that speeds up durable writes of small blocks; 0 disables it. The log is
+    /// created on first use, if the disk has sixteen times as much free space.
     pub small_log_bytes: ByteSize,
-    /// How fast the scrubber of each data folder reads, per second; a quarter of it while blocks are written, read or
-    /// copied.
+    /// Scrub rate of each data directory. A quarter of it applies while blocks are written, read or copied.
     pub scrub_bytes_per_sec: ByteSize,
-    /// From the start of a verification of all replicas to the start of the next.
+    /// Interval between the starts of two full scrub passes.
     pub scrub_interval: HumanDuration,
-    /// From one check of a data folder (is it there, can it be written, synced and read) to the next.
+    /// Interval between checks that each data directory exists and can be written, synced and read.
     pub disk_check_interval: HumanDuration,
-    /// After which a data folder that does not answer a check is given up.
+    /// Mark a data directory as failed if a check takes longer than this.
     pub disk_timeout: HumanDuration,
     /// Threads that serve block streams; 0 means one per processor.
     pub data_threads: usize,
@@ -64,27 +67,26 @@ pub struct DatanodeConfig {
     /// Most open connections. A low limit on open files reduces it. At the limit a new connection replaces an idle one,
     /// or its client waits.
     pub connections_max: usize,
-    /// Repair copies that are sent at once.
+    /// Most re-replication transfers that this datanode sends concurrently.
     pub copies_max: usize,
-    /// Share of the time in which repair copies are sent, and received, while blocks of clients are written or read and
-    /// for half a second after, in percent; without them copies go at full speed.
+    /// Percentage of the time that re-replication may use while clients read or write, and for half a second
+    /// afterwards. An otherwise idle datanode re-replicates at full speed.
     pub repair_share_percent: u32,
-    /// What each repair copy may move per second in any case. Above the namenode's `repair_rate_min`, below which it
-    /// gives a copy up.
+    /// Rate that each re-replication transfer is always allowed. Keep it above the namenode's `repair_rate_min`, below
+    /// which the namenode aborts a transfer.
     pub repair_bytes_per_sec_min: ByteSize,
-    /// After which a replica whose writer did not wait for a sync is synced. Small ones that a log made durable wait up
-    /// to 15 times as long.
+    /// Delay before a replica is synced if its writer did not wait for a sync. Small replicas that are already durable
+    /// in the log wait up to 15 times as long.
     pub late_sync_after: HumanDuration,
-    /// For a connection to another datanode.
+    /// Timeout for connecting to another datanode.
     pub connect_timeout: HumanDuration,
-    /// Silence of a client in the middle of a block after which it counts as gone.
+    /// Disconnect a client that is unresponsive for this long in the middle of a block.
     pub client_timeout: HumanDuration,
-    /// Silence of the next datanode of a pipeline, while it owes an acknowledgement, after which it
-    /// counts as gone.
+    /// Timeout for an acknowledgement from the next datanode of a pipeline.
     pub downstream_timeout: HumanDuration,
-    /// How long the next datanode of a pipeline may take to sync and publish a block.
+    /// Timeout for the next datanode of a pipeline to sync and finalize a block.
     pub sync_timeout: HumanDuration,
-    /// After which a connection without a request is closed.
+    /// Close a connection after this long without a request.
     pub idle_timeout: HumanDuration,
 }
 
@@ -96,6 +98,7 @@ impl Default for DatanodeConfig {
             auto_format: true,
             listen: LISTEN_DEFAULT.to_owned(),
             advertise: None,
+            advertise_external: None,
             namenodes: vec!["127.0.0.1:8020".to_owned()],
             rack: "/default".to_owned(),
             http: None,
@@ -121,7 +124,7 @@ impl Default for DatanodeConfig {
     }
 }
 
-/// A setting that makes no sense.
+/// An invalid setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{setting}: {why}")]
 pub struct BadSetting {
@@ -135,25 +138,29 @@ impl DatanodeConfig {
     /// Checks what can be checked without looking at the machine.
     ///
     /// # Errors
-    /// Names the first setting that makes no sense.
+    /// Names the first invalid setting.
     pub fn check(&self) -> Result<(), BadSetting> {
         let bad = |setting, why: &str| Err(BadSetting { setting, why: why.to_owned() });
         let mut sorted = self.dirs.clone();
         sorted.sort_unstable();
         if self.dirs.is_empty() {
-            return bad("dirs", "name at least one data folder");
+            return bad("dirs", "at least one data directory is required");
         }
         if sorted.windows(2).any(|pair| pair[0] == pair[1]) {
-            return bad("dirs", "a data folder is named twice");
+            return bad("dirs", "a data directory is listed twice");
         }
         if self.dirs.len() > usize::from(u16::MAX) {
-            return bad("dirs", "too many data folders");
+            return bad("dirs", "at most 65535 data directories are supported");
         }
         if self.namenodes.is_empty() {
-            return bad("namenodes", "name at least one namenode as HOST:PORT");
+            return bad("namenodes", "at least one namenode (HOST:PORT) is required");
         }
         if !self.rack.starts_with('/') {
-            return bad("rack", "a rack is a path such as /r1");
+            return bad("rack", "must be a path such as /r1");
+        }
+        if self.advertise_external.as_deref().is_some_and(|address| !is_connectable(address)) {
+            let why = "must be a HOST:PORT that clients can connect to, without port 0 or a wildcard address";
+            return bad("advertise_external", why);
         }
         let limits = [
             ("streams_max", self.streams_max),
@@ -161,23 +168,26 @@ impl DatanodeConfig {
             ("copies_max", self.copies_max),
         ];
         if let Some((setting, _)) = limits.into_iter().find(|(_, limit)| *limit == 0) {
-            return bad(setting, "0 would serve nobody");
+            return bad(setting, "must be at least 1");
         }
         let log = self.small_log_bytes.0;
         if log != 0 && !(SMALL_LOG_BYTES_MIN..=SMALL_LOG_BYTES_MAX).contains(&log) {
-            return bad("small_log_bytes", "a log has 256 KiB to 1 GiB, or 0 for none");
+            return bad(
+                "small_log_bytes",
+                "must be between 256 KiB and 1 GiB, or 0 to disable the log",
+            );
         }
         if self.scrub_bytes_per_sec.0 == 0 {
-            return bad("scrub_bytes_per_sec", "0 would never verify anything");
+            return bad("scrub_bytes_per_sec", "must be greater than 0");
         }
         if !(1..=100).contains(&self.repair_share_percent) {
-            return bad("repair_share_percent", "a share is 1 to 100 percent");
+            return bad("repair_share_percent", "must be between 1 and 100");
         }
         if self.repair_bytes_per_sec_min.0 == 0 {
-            return bad("repair_bytes_per_sec_min", "0 would let a copy starve");
+            return bad("repair_bytes_per_sec_min", "must be greater than 0");
         }
         if self.disk_timeout.0.is_zero() {
-            return bad("disk_timeout", "0 would give up every folder");
+            return bad("disk_timeout", "must be greater than 0");
         }
         Ok(())
     }
@@ -220,6 +230,10 @@ impl DatanodeConfig {
             idle: self.idle_timeout.0,
         }
     }
+}
+
+fn is_connectable(address: &str) -> bool {
+    host_of(address).is_some_and(|host| !host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()))
 }
 
 #[cfg(test)]

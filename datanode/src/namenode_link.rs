@@ -220,6 +220,7 @@ async fn register(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         last_block: node.store.last_block().map_or(0, |block| block.0),
         incarnation,
+        external_address: node.config.advertise_external.clone().unwrap_or_default(),
     });
     request.set_timeout(REGISTER_TIMEOUT);
     let answered = tokio::time::timeout(REGISTER_TIMEOUT, client.register(request)).await;

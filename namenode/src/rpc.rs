@@ -154,7 +154,9 @@ impl Context {
     fn addresses(&self, nodes: &[u32]) -> Vec<wire::NodeAddress> {
         let cluster = self.cluster_state.cluster();
         let address = |node: &u32| cluster.address(NodeId(*node)).map(Into::into);
-        nodes.iter().filter_map(address).collect()
+        let mut addresses: Vec<wire::NodeAddress> = nodes.iter().filter_map(address).collect();
+        locate::add_external_addresses(&cluster, &mut addresses);
+        addresses
     }
 
     /// Sees to it that blocks are looked at by repair that were committed with a holder that is not live or not in

@@ -1,4 +1,4 @@
-//! `datanode`: runs a server that keeps blocks.
+//! `datanode`: runs a server that stores blocks.
 
 use std::path::{Path, PathBuf};
 
@@ -15,16 +15,17 @@ use crate::signals::Signals;
 
 /// Run a datanode in the foreground.
 ///
-/// Prints one line when it serves; Ctrl-C or SIGTERM stops it cleanly. Everything else it can be
-/// told stands in the section `[datanode]` of the configuration file.
+/// Prints one line when it is ready. Ctrl-C or SIGTERM stops it cleanly. Further settings are in the `[datanode]`
+/// section of the configuration file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam datanode --dir /disk1 --dir /disk2 --listen 10.0.0.7:8030 --namenode 10.0.0.1:8020
   doldam datanode --dir dn1 --listen 127.0.0.1:0 --namenode 127.0.0.1:8020 --rack /r1
+  doldam datanode --dir /data --listen 10.0.0.7:8030 --advertise-external nat.example:9007
   doldam datanode --prepare-dir /disk2")]
 pub(crate) struct DatanodeArgs {
-    /// Data folder, best one per disk; may be given several times.
+    /// Store replicas in this data directory. Repeat the option for each disk.
     #[arg(long = "dir", env = "DOLDAM_DATANODE_DIRS", value_name = "DIR", value_delimiter = ',')]
     dirs: Vec<PathBuf>,
 
@@ -33,21 +34,27 @@ pub(crate) struct DatanodeArgs {
     #[arg(long, value_name = "DIR")]
     prepare_dir: Option<PathBuf>,
 
-    /// Where it serves blocks; port 0 takes any free one [default: 127.0.0.1:8030].
+    /// Listen for block transfers on this address; port 0 picks a free port [default: 127.0.0.1:8030].
     #[arg(long, env = "DOLDAM_DATANODE_LISTEN", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_address)]
     listen: Option<String>,
 
-    /// The address by which others reach it, if not that of --listen.
+    /// Tell clients and other datanodes to connect to this address [default: the --listen address].
     #[arg(long, env = "DOLDAM_DATANODE_ADVERTISE", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_address)]
     advertise: Option<String>,
 
-    /// Place in the network, such as /r1; replicas are spread over racks.
+    /// Also offer this address to clients that cannot reach the advertised one, such as a published container port or
+    /// a port forwarded through NAT. Clients choose automatically.
+    #[arg(long, env = "DOLDAM_DATANODE_ADVERTISE_EXTERNAL", value_name = "HOST:PORT")]
+    #[arg(value_parser = parse_address)]
+    advertise_external: Option<String>,
+
+    /// Set this datanode's rack, such as /r1. Replicas are spread across racks [default: /default].
     #[arg(long, env = "DOLDAM_RACK", value_name = "RACK")]
     rack: Option<String>,
 
-    /// Metrics and a health page; off without it.
+    /// Serve a status page, metrics and health checks on this address [default: disabled].
     #[arg(long, env = "DOLDAM_DATANODE_HTTP", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_address)]
     http: Option<String>,
@@ -56,7 +63,7 @@ pub(crate) struct DatanodeArgs {
     pub(crate) server: ServerArgs,
 }
 
-/// Does it, until a signal.
+/// Runs the datanode until a signal stops it.
 ///
 /// # Errors
 /// If it cannot start or had to stop.
@@ -117,16 +124,17 @@ fn configured(session: &Session, args: &DatanodeArgs) -> Result<DatanodeConfig, 
         config.rack.clone_from(rack);
     }
     config.advertise = args.advertise.clone().or(config.advertise);
+    config.advertise_external = args.advertise_external.clone().or(config.advertise_external);
     config.http = args.http.clone().or(config.http);
     match config.check() {
         Ok(()) => Ok(config),
         Err(bad) if bad.setting == "dirs" => Err(CommandError::request(
-            format!("a datanode needs data folders: {}", bad.why),
-            "name each with --dir",
+            format!("invalid data directories: {}", bad.why),
+            "give each data directory once, with --dir or `dirs` in the [datanode] section",
         )),
         Err(bad) => Err(CommandError::request(
             bad.to_string(),
-            "correct the flag, or the section [datanode] of the configuration file",
+            "correct the option, or the [datanode] section of the configuration file",
         )),
     }
 }

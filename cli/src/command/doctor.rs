@@ -73,10 +73,8 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
     if examined.namenodes.iter().any(Probe::is_reached) {
         match ask(session, within).await {
             Ok((client, status, repair)) => {
-                let cluster = client.cluster_id();
                 let nodes = status.report.datanodes.iter();
-                let probes =
-                    nodes.map(|node| Probe::datanode(&node.node.address, cluster, within, &seams));
+                let probes = nodes.map(|node| client.probe_datanode(&node.node, within));
                 examined.datanodes = stream::iter(probes).buffered(PARALLEL).collect().await;
                 findings.extend(findings::of_cluster(&status, &repair, &examined.datanodes));
                 examined.report = Some(status);

@@ -92,7 +92,7 @@ async fn once(session: &mut Session, client: &Client, every: Duration) -> Comman
         sleep(every).await;
     };
     let mut answers = Answers::default();
-    answers.ask(&report, client.cluster_id(), TIMEOUT, &session.seams).await;
+    answers.ask(&report, client, TIMEOUT, &session.seams).await;
     session.output.record(&TopRecord::new(&report, &repair, &rates, &answers))?;
     Ok(ExitCode::Done)
 }
@@ -106,8 +106,7 @@ async fn watch(session: &mut Session, client: &Client, every: Duration) -> Comma
         let trouble = match look(session, client).await {
             Ok((report, repair)) => {
                 rates.note(session.now(), &report);
-                let cluster = client.cluster_id();
-                answers.ask(&report, cluster, TIMEOUT_WITH_NODES, &session.seams).await;
+                answers.ask(&report, client, TIMEOUT_WITH_NODES, &session.seams).await;
                 last = Some(TopRecord::new(&report, &repair, &rates, &answers));
                 None
             }

@@ -30,7 +30,7 @@ fn wrong_arguments_are_named_and_end_with_2() {
         (&["mkdir", "/a/../b"], "`.` and `..` are not resolved"),
         (&["test", "/a"], "required"),
         (&["test", "-e", "-f", "/a"], "cannot be used with"),
-        (&["datanode"], "data folders"),
+        (&["datanode"], "data directories"),
         (&["namenode"], "--dir"),
         (&["checksum", "--check", "missing.b3"], "missing.b3"),
         (&["find", "/", "-name", "[x"], "is no pattern"),

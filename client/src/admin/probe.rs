@@ -6,17 +6,20 @@ use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::convert::block_stream::{BlockOperation, BlockRequest, ReadBlock};
-use doldam_proto::id::{BlockId, ClusterId, Generation};
+use doldam_proto::id::{BlockId, ClusterId, Generation, NodeId};
 use doldam_proto::limits::PROTOCOL_VERSION;
+use doldam_proto::node::NodeAddress;
 use doldam_proto::wire;
 use doldam_runtime::Seams;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::connection::{BlockConnection, Deadlines, StreamError};
+use doldam_runtime::external_address::{BothFailed, verify_identity};
 use doldam_runtime::grpc;
 use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::block_stream::with_causes;
+use crate::client::Client;
 use crate::metadata::{cause_of, service, within_deadline};
 
 /// No block has this id: the answer is that there is none.
@@ -87,6 +90,17 @@ impl Probe {
         within: Duration,
         seams: &Seams,
     ) -> Self {
+        Self::datanode_with_id(address, None, cluster, within, seams).await
+    }
+
+    /// With `expected`, the handshake fails if another datanode responds.
+    async fn datanode_with_id(
+        address: &str,
+        expected: Option<NodeId>,
+        cluster: ClusterId,
+        within: Duration,
+        seams: &Seams,
+    ) -> Self {
         let mut probe = Self::resolved(address, within, seams).await;
         if probe.failure.is_some() {
             return probe;
@@ -103,8 +117,17 @@ impl Probe {
         };
         probe.connect_us = Some(micros_since(started, seams));
         let started = seams.clock.now();
-        match timeout(within, ask_for_nothing(&mut connection)).await {
+        let request = async {
+            match expected {
+                Some(node) => verify_identity(&mut connection, node).await,
+                None => ask_for_nothing(&mut connection).await,
+            }
+        };
+        match timeout(within, request).await {
             Ok(Ok(())) => probe.answer_us = Some(micros_since(started, seams)),
+            Ok(Err(StreamError::Connect { source, .. })) => {
+                return probe.failed(ProbeStep::Handshake, source.to_string());
+            }
             Ok(Err(error)) => return probe.failed(ProbeStep::Handshake, with_causes(&error)),
             Err(_elapsed) => return probe.failed(ProbeStep::Handshake, too_late(within)),
         }
@@ -150,6 +173,36 @@ impl Probe {
     fn failed(mut self, step: ProbeStep, cause: String) -> Self {
         self.failure = Some(ProbeFailure { step, cause });
         self
+    }
+}
+
+impl Client {
+    /// Tries to reach a datanode of this client's [`report`](Self::report) as reads and writes do: at its advertised
+    /// address, and at its external address if it has one. No step takes longer than `within`. Cancel-safe.
+    ///
+    /// If both addresses fail, the result describes the external one, and its cause names the other failure too.
+    pub async fn probe_datanode(&self, node: &NodeAddress, within: Duration) -> Probe {
+        let (metadata, cluster) = (self.metadata(), self.cluster_id());
+        let seams = &metadata.seams;
+        let Some(external) = metadata.external.get(&node.address) else {
+            return Probe::datanode(&node.address, cluster, within, seams).await;
+        };
+        let expected = Some(external.node);
+        let attempt = |address: String| async move {
+            let probe = Probe::datanode_with_id(&address, expected, cluster, within, seams).await;
+            if probe.is_reached() { Ok(probe) } else { Err(probe) }
+        };
+        match Box::pin(metadata.external.race(&node.address, &external.address, attempt)).await {
+            Ok(probe) => probe,
+            Err(BothFailed { advertised, mut external }) => {
+                if let (Some(failure), Some(other)) = (&mut external.failure, advertised.failure) {
+                    let address = &node.address;
+                    failure.cause +=
+                        &format!("; at its advertised address {address}: {}", other.cause);
+                }
+                external
+            }
+        }
     }
 }
 

@@ -93,6 +93,12 @@ fn commit_of(
     block: NewBlock,
     length: u64,
 ) -> Result<BlockCommit, StreamFailure> {
+    if let Some(other) = done.replicas.iter().find(|receipt| receipt.node_id != node.id.0) {
+        return Err(StreamFailure::protocol(format!(
+            "its address leads to datanode {}",
+            other.node_id
+        )));
+    }
     let chaining_value = ChainingValue::from_slice(&done.chaining_value);
     let root_value = FileDigest::from_slice(&done.root_value);
     match chaining_value {

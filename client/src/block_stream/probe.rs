@@ -47,7 +47,7 @@ fn stuck(node: &NodeAddress, cause: String) -> StreamFailure {
 /// # Errors
 /// If it cannot be reached.
 async fn probe(streams: &Streams, node: &NodeAddress) -> Result<(), String> {
-    let asked = async { streams.pool.get_fresh(&node.address).await?.recv_greeting().await };
+    let asked = streams.pool.ping(&node.address);
     match asked.await {
         // That says nothing about the datanode.
         Err(error) if error.is_out_of_descriptors() => Ok(()),

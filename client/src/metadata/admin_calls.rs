@@ -36,7 +36,9 @@ impl Metadata {
         let answer = self.ask("report", request, |mut service, request| async move {
             service.report(request).await
         });
-        answer.await?.try_into()
+        let report = answer.await?;
+        self.external.learn(report.datanodes.iter().filter_map(|datanode| datanode.node.as_ref()));
+        report.try_into()
     }
 
     pub(crate) async fn repair(

@@ -128,6 +128,7 @@ impl Metadata {
         let block_bytes = BlockBytes::new(answer.block_bytes)
             .ok_or_else(|| bad_answer(format!("block size {}", answer.block_bytes)))?;
         let durability = answer.durability().into();
+        self.external.learn(answer.first.iter().flat_map(|block| &block.targets));
         let first: Option<AllocatedBlock> = answer.first.map(TryInto::try_into).transpose()?;
         if first.as_ref().is_some_and(|block| block.index != 0) {
             return Err(bad_answer("the first block has another index than 0"));
@@ -169,6 +170,7 @@ impl Metadata {
         };
         let answer = change!(self.allocate_block("allocate", timeouts, trace, request)).await?;
         let block = answer.block.ok_or_else(|| bad_answer("an allocation without a block"))?;
+        self.external.learn(&block.targets);
         let block: AllocatedBlock = block.try_into()?;
         if block.index != allocation.index {
             let what = format!("block {} where {} was asked for", block.index, allocation.index);
@@ -236,6 +238,7 @@ impl Metadata {
         if *self.rack.lock() != answer.client_rack {
             self.rack.lock().clone_from(&answer.client_rack);
         }
+        self.external.learn(answer.blocks.iter().flat_map(|block| &block.replicas));
         let blocks = answer.blocks.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
         Ok(Located { status: status(answer.status)?, blocks, cuts: answer.cuts })
     }

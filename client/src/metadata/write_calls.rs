@@ -59,6 +59,7 @@ impl Metadata {
         let timeouts = self.timeouts_excluding(&recovery.excluded);
         let answer = change!(self.recover_block("recover block", timeouts, trace, request)).await?;
         let block = answer.block.ok_or_else(|| bad_answer("a recovery without a block"))?;
+        self.external.learn(&block.targets);
         let block: AllocatedBlock = block.try_into()?;
         let holders: Vec<NodeId> = answer.holders.into_iter().map(NodeId).collect();
         if (block.id, block.index) != (recovery.block, recovery.index) {
@@ -153,6 +154,10 @@ impl Metadata {
             .ok_or_else(|| bad_answer(format!("block size {}", status.block_bytes)))?;
         let durability = status.durability.unwrap_or_default();
         let due = truncate_to.unwrap_or(status.length);
+        if let Some(tail) = &answer.tail {
+            self.external.learn(tail.before.iter().flat_map(|block| &block.replicas));
+            self.external.learn(tail.block.iter().flat_map(|block| &block.targets));
+        }
         let tail = answer.tail.map(|tail| check_tail(tail, length, block_bytes)).transpose()?;
         let inside = !length.is_multiple_of(block_bytes.get());
         let is_cut_before = again == 0 || (!inside && again < block_bytes.get());

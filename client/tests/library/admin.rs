@@ -85,6 +85,7 @@ async fn repair_tells_what_runs_and_what_waits() {
         address: "a:1".into(),
         rack: "/r".into(),
         state: wire::NodeState::Live as i32,
+        ..Default::default()
     };
     let copy = wire::RunningCopy {
         block_id: 5,

@@ -91,6 +91,9 @@ async fn serve_request(
     request: wire::BlockRequest,
     trace: &TraceId,
 ) -> After {
+    if request.identify {
+        return crate::identify::identify(node, connection).await;
+    }
     let request = match BlockRequest::try_from(request) {
         Ok(request) => request,
         Err(bad) => {

@@ -81,7 +81,13 @@ fn prefixed(message: &impl Message) -> Vec<u8> {
 }
 
 fn write_request() -> BlockRequest {
-    let target = NodeAddress { node_id: 2, address: "b:8030".into(), rack: "/r2".into(), state: 1 };
+    let target = NodeAddress {
+        node_id: 2,
+        address: "b:8030".into(),
+        rack: "/r2".into(),
+        state: 1,
+        ..Default::default()
+    };
     let write = WriteBlock {
         block_id: 7,
         generation: 1,
@@ -98,6 +104,7 @@ fn write_request() -> BlockRequest {
     };
     BlockRequest {
         trace: "4bf92f35".into(),
+        identify: false,
         operation: Some(block_request::Operation::Write(write)),
     }
 }
@@ -123,6 +130,7 @@ pub(super) fn stream_message_seeds() -> Vec<Vec<u8>> {
     };
     let read = BlockRequest {
         trace: "4bf92f35".into(),
+        identify: false,
         operation: Some(block_request::Operation::Read(read)),
     };
     let failure = BlockFailure {

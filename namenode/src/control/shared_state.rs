@@ -122,6 +122,11 @@ impl ClusterState {
         self.note(transitions);
     }
 
+    /// See [`Cluster::set_external_address`].
+    pub(crate) fn set_external_address(&self, node: NodeId, address: String) {
+        self.cluster.write().set_external_address(node, address);
+    }
+
     /// See [`Cluster::admit`].
     pub(crate) fn admit(&self, claim: &Claim) -> Result<(), Refusal> {
         self.cluster.write().admit(self.now(), claim)

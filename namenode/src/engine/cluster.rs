@@ -88,6 +88,18 @@ impl Cluster {
         self.nodes.get(&id).map(Node::to_address)
     }
 
+    /// Records the external address with which a datanode registered; empty if it has none.
+    pub fn set_external_address(&mut self, id: NodeId, address: String) {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.external_address = address;
+        }
+    }
+
+    /// The external address of a datanode; empty if it has none or is not known.
+    pub fn external_address(&self, id: NodeId) -> &str {
+        self.nodes.get(&id).map_or("", |node| &node.external_address)
+    }
+
     /// How many nodes are in `state`.
     pub fn count(&self, state: NodeState) -> usize {
         self.nodes().filter(|node| node.standing().state() == state).count()

@@ -77,6 +77,12 @@ impl Context {
             let why = format!("{:?} is no HOST:PORT", request.address);
             return Err(BadMessage::new("address", why).into());
         }
+        let external = request.external_address;
+        check_text("external_address", &external)?;
+        if !external.is_empty() && host_of(&external).is_none() {
+            let why = format!("invalid HOST:PORT: {external:?}");
+            return Err(BadMessage::new("external_address", why).into());
+        }
         let rack = normal_rack(&request.rack).map_err(|why| BadMessage::new("rack", why))?;
         let (address, incarnation) = (request.address, request.incarnation);
         let claim = Claim { address: address.clone(), uuid, incarnation };
@@ -98,6 +104,7 @@ impl Context {
             incarnation,
             request.version,
         );
+        self.cluster_state.set_external_address(id, external);
         Ok(wire::RegisterResponse {
             cluster_id: cluster.to_bytes(),
             node_id: id.0,

@@ -73,7 +73,7 @@ fn explain(block: &Block, cluster: &Cluster) -> wire::ExplainedBlock {
         nodes.iter().filter_map(|node| cluster.address(*node)).collect()
     };
     wire::ExplainedBlock {
-        block: Some(located(block, addresses(&block.good))),
+        block: Some(located(cluster, block, addresses(&block.good))),
         bad_replicas: addresses(&block.bad).into_iter().map(Into::into).collect(),
         health: health_of(&assessment, cluster) as i32,
         live: assessment.live.len() as u32,

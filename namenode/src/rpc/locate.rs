@@ -2,7 +2,7 @@
 
 use doldam_proto::FsError;
 use doldam_proto::block::LocatedBlock;
-use doldam_proto::id::InodeId;
+use doldam_proto::id::{InodeId, NodeId};
 use doldam_proto::node::NodeAddress;
 use doldam_proto::permissions::Access;
 use doldam_proto::wire;
@@ -38,7 +38,7 @@ impl Context {
         };
         let blocks = located.blocks.into_iter().map(|block| {
             let replicas = best_first(&cluster, &block, (hosts, rack), &mut rng);
-            self::located(&block, replicas)
+            self::located(&cluster, &block, replicas)
         });
         let blocks = blocks.collect();
         let (status, client_rack) = (Some(located.status.into()), rack.to_owned());
@@ -47,8 +47,12 @@ impl Context {
 }
 
 /// A block as a reader is told of it.
-pub(super) fn located(block: &Block, replicas: Vec<NodeAddress>) -> wire::LocatedBlock {
-    wire::LocatedBlock::from(LocatedBlock {
+pub(super) fn located(
+    cluster: &Cluster,
+    block: &Block,
+    replicas: Vec<NodeAddress>,
+) -> wire::LocatedBlock {
+    let mut located = wire::LocatedBlock::from(LocatedBlock {
         id: block.id,
         generation: block.generation,
         index: block.index,
@@ -56,7 +60,16 @@ pub(super) fn located(block: &Block, replicas: Vec<NodeAddress>) -> wire::Locate
         length: block.length,
         chaining_value: block.chaining_value,
         replicas,
-    })
+    });
+    add_external_addresses(cluster, &mut located.replicas);
+    located
+}
+
+/// Completes the addresses that a client is going to connect to.
+pub(super) fn add_external_addresses(cluster: &Cluster, nodes: &mut [wire::NodeAddress]) {
+    for node in nodes {
+        cluster.external_address(NodeId(node.node_id)).clone_into(&mut node.external_address);
+    }
 }
 
 /// The rack that the reader names, if it does.

@@ -223,8 +223,9 @@ fn datanode(node: &Node, now: Uptime) -> wire::DatanodeReport {
         capacity: volume.capacity,
         available: volume.available,
     });
+    let external_address = node.external_address.clone();
     wire::DatanodeReport {
-        node: Some(node.to_address().into()),
+        node: Some(wire::NodeAddress { external_address, ..node.to_address().into() }),
         node_uuid: node.identity.uuid.to_bytes(),
         capacity: node.load.capacity,
         used: node.load.used,

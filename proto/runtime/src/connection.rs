@@ -87,7 +87,18 @@ impl BlockConnection {
         cluster: ClusterId,
         deadlines: Deadlines,
     ) -> Result<Self, StreamError> {
-        let peer: Arc<str> = address.into();
+        Self::connect_as(net, address, address, cluster, deadlines).await
+    }
+
+    /// As [`connect`](Self::connect), to a datanode that is known by another address: `peer`.
+    pub(crate) async fn connect_as(
+        net: &dyn Net,
+        address: &str,
+        peer: &str,
+        cluster: ClusterId,
+        deadlines: Deadlines,
+    ) -> Result<Self, StreamError> {
+        let peer: Arc<str> = peer.into();
         match tokio::time::timeout(deadlines.connect, net.connect(address)).await {
             Ok(Ok(stream)) => Ok(Self::over(stream, peer, cluster, deadlines)),
             Ok(Err(source)) => Err(StreamError::Connect { peer, source }),

@@ -3,6 +3,7 @@
 //! * [`clock`], [`random`], [`disk`], [`net`]: traits, the real ones behind them, and the only callers
 //!   of the system's own; [`seams`] carries all four.
 //! * [`connection`], [`pool`]: one block stream with its deadlines; used by client and datanode.
+//! * [`external_address`]: reaching datanodes from outside their network.
 //! * [`grpc`], [`http`]: the servers' other two protocols over the same [`net`].
 //! * [`descriptors`], `admission`: the file descriptor budget, and the connection limit of a server.
 //! * [`leader`], [`retry`]: which namenode leads; budget and backoff. Pure.
@@ -18,6 +19,7 @@ pub mod config;
 pub mod connection;
 pub mod descriptors;
 pub mod disk;
+pub mod external_address;
 pub mod grpc;
 #[cfg(feature = "server")]
 pub mod http;

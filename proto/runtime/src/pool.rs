@@ -10,13 +10,14 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_proto::id::ClusterId;
+use doldam_proto::id::{ClusterId, NodeId};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::runtime::{Handle, Id};
 use tokio::time::Instant;
 
 use crate::connection::{BlockConnection, Deadlines, StreamError};
+use crate::external_address::{ExternalAddress, ExternalAddresses, verify_identity};
 use crate::net::Net;
 
 #[cfg(test)]
@@ -44,6 +45,7 @@ impl Default for PoolLimits {
 #[derive(Clone)]
 pub struct ConnectionPool {
     shared: Arc<Shared>,
+    external: Arc<ExternalAddresses>,
 }
 
 struct Shared {
@@ -53,6 +55,13 @@ struct Shared {
     limits: PoolLimits,
     /// In the order in which they became idle.
     idle: Mutex<VecDeque<Idle>>,
+}
+
+/// What a peer must do before a connection to a datanode with two addresses counts as made.
+#[derive(Clone, Copy)]
+enum Check {
+    Identity,
+    Greeting,
 }
 
 struct Idle {
@@ -70,7 +79,15 @@ impl ConnectionPool {
         limits: PoolLimits,
     ) -> Self {
         let idle = Mutex::new(VecDeque::new());
-        Self { shared: Arc::new(Shared { net, cluster, deadlines, limits, idle }) }
+        let shared = Arc::new(Shared { net, cluster, deadlines, limits, idle });
+        Self { shared, external: Arc::default() }
+    }
+
+    /// Also tries the external address of each datanode that has one in `external`. Callers and errors still name a
+    /// datanode by its advertised address.
+    #[must_use]
+    pub fn with_external_addresses(self, external: Arc<ExternalAddresses>) -> Self {
+        Self { external, ..self }
     }
 
     /// A connection to the datanode at `address`: an idle one if there is one that still seems alive, otherwise
@@ -94,8 +111,53 @@ impl ConnectionPool {
     /// If none can be made.
     pub async fn get_fresh(&self, address: &str) -> Result<PooledConnection, StreamError> {
         let Shared { net, cluster, deadlines, .. } = &*self.shared;
-        let connection = BlockConnection::connect(&**net, address, *cluster, *deadlines).await?;
+        let connection = match self.external.get(address) {
+            None => BlockConnection::connect(&**net, address, *cluster, *deadlines).await?,
+            Some(external) => Box::pin(self.race(address, &external, Check::Identity)).await?,
+        };
         Ok(self.lend(connection, false))
+    }
+
+    /// Connects to the datanode at `address` and waits for its greeting, which it sends even while its disks hang.
+    ///
+    /// # Errors
+    /// If no connection can be made, or the greeting is late or wrong.
+    pub async fn ping(&self, address: &str) -> Result<(), StreamError> {
+        match self.external.get(address) {
+            None => self.get_fresh(address).await?.recv_greeting().await,
+            Some(external) => {
+                Box::pin(self.race(address, &external, Check::Greeting)).await.map(drop)
+            }
+        }
+    }
+
+    /// Connects at whichever address of a datanode first passes `check`.
+    async fn race(
+        &self,
+        advertised: &str,
+        external: &ExternalAddress,
+        check: Check,
+    ) -> Result<BlockConnection, StreamError> {
+        let attempt = |address: String| self.attempt(address, advertised, external.node, check);
+        let connected = self.external.race(advertised, &external.address, attempt).await;
+        connected.map_err(|both| both.combine(&external.address))
+    }
+
+    async fn attempt(
+        &self,
+        address: String,
+        advertised: &str,
+        node: NodeId,
+        check: Check,
+    ) -> Result<BlockConnection, StreamError> {
+        let Shared { net, cluster, deadlines, .. } = &*self.shared;
+        let mut connection =
+            BlockConnection::connect_as(&**net, &address, advertised, *cluster, *deadlines).await?;
+        match check {
+            Check::Identity => verify_identity(&mut connection, node).await?,
+            Check::Greeting => connection.recv_greeting().await?,
+        }
+        Ok(connection)
     }
 
     /// Sends `request` to the datanode at `address` and receives the first message of its answer.

@@ -251,7 +251,7 @@ impl From<BlockRequest> for wire::BlockRequest {
                 wire::block_request::Operation::Compose(compose.into())
             }
         };
-        Self { trace: request.trace, operation: Some(operation) }
+        Self { trace: request.trace, operation: Some(operation), identify: false }
     }
 }
 
@@ -350,7 +350,7 @@ mod tests {
         assert_eq!(ReadBlock::try_from(read).unwrap_err().field, "length");
         let read = wire::ReadBlock { offset: 5, block_length: 5, ..read };
         assert_eq!(ReadBlock::try_from(read).unwrap_err().field, "block_length");
-        let empty = wire::BlockRequest { trace: String::new(), operation: None };
+        let empty = wire::BlockRequest::default();
         assert_eq!(BlockRequest::try_from(empty).unwrap_err().field, "operation");
     }
 }

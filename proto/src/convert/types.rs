@@ -59,7 +59,13 @@ impl From<NodeState> for wire::NodeState {
 impl From<NodeAddress> for wire::NodeAddress {
     fn from(node: NodeAddress) -> Self {
         let state = wire::NodeState::from(node.state) as i32;
-        Self { node_id: node.id.0, address: node.address, rack: node.rack, state }
+        Self {
+            node_id: node.id.0,
+            address: node.address,
+            rack: node.rack,
+            state,
+            ..Self::default()
+        }
     }
 }
 

@@ -135,7 +135,7 @@ fn messages_are_bounded_both_ways() {
         assert_eq!(decode_prefix(found.to_le_bytes()), Err(error));
     }
     let mut buffer = BytesMut::new();
-    let request = BlockRequest { trace: "t".repeat(max), operation: None };
+    let request = BlockRequest { trace: "t".repeat(max), ..Default::default() };
     assert!(matches!(encode_message(&request, &mut buffer), Err(FrameError::TooLarge { .. })));
     assert!(buffer.is_empty(), "nothing of a refused message is left behind");
 }
@@ -145,7 +145,7 @@ fn a_message_follows_its_prefix() {
     let read =
         ReadBlock { block_id: 7, generation: 1, offset: 4096, length: 10, ..Default::default() };
     let operation = Some(block_request::Operation::Read(read));
-    let request = BlockRequest { trace: "4bf9".into(), operation };
+    let request = BlockRequest { trace: "4bf9".into(), operation, ..Default::default() };
     let mut buffer = BytesMut::from(&b"before"[..]);
     encode_message(&request, &mut buffer).unwrap();
     let (prefix, message) = buffer[6..].split_at(PREFIX_BYTES);

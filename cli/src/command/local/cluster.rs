@@ -66,6 +66,7 @@ impl Cluster {
                 data_threads: data_threads(session.file.datanode.data_threads, count),
                 auto_format: true,
                 advertise: None,
+                advertise_external: None,
                 http: None,
                 ..session.file.datanode.clone()
             };

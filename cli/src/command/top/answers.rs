@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::time::Duration;
 
-use doldam_client::{ClusterId, ClusterReport, NodeId, NodeState, Probe};
+use doldam_client::{Client, ClusterReport, NodeId, NodeState, Probe};
 use doldam_runtime::Seams;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::recent::RecentTime;
@@ -24,12 +24,12 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    /// Asks every live datanode of `cluster`, as `doctor` does, unless that was done a moment ago. No step of it takes
+    /// Asks every live datanode, as `doctor` does, unless that was done a moment ago. No step of it takes
     /// longer than `within`.
     pub(super) async fn ask(
         &mut self,
         report: &ClusterReport,
-        cluster: ClusterId,
+        client: &Client,
         within: Duration,
         seams: &Seams,
     ) {
@@ -39,8 +39,7 @@ impl Answers {
         }
         self.asked_at = Some(now);
         let live = report.datanodes.iter().filter(|node| node.node.state == NodeState::Live);
-        let probes =
-            live.clone().map(|node| Probe::datanode(&node.node.address, cluster, within, seams));
+        let probes = live.clone().map(|node| client.probe_datanode(&node.node, within));
         let probes: Vec<Probe> = stream::iter(probes).buffered(PARALLEL).collect().await;
         self.note(live.zip(&probes).map(|(node, probe)| (node.node.id, probe.answer_us)));
     }

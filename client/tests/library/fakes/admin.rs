@@ -27,6 +27,7 @@ impl FakeAdmin {
             address: "a:1".into(),
             rack: "/r".into(),
             state: wire::NodeState::Suspect as i32,
+            ..Default::default()
         };
         let datanode = wire::DatanodeReport {
             node: Some(node),

@@ -124,6 +124,8 @@ pub struct Node {
     pub identity: NodeIdentity,
     /// Version of its software; empty until it registers.
     pub version: String,
+    /// `HOST:PORT` for clients outside its network; empty if it has none, and until it registers.
+    pub external_address: String,
     /// Its last word about itself.
     pub load: Load,
     /// Whether this run has compared what it holds with what it should hold since it last registered.
@@ -163,6 +165,7 @@ impl Node {
         Self {
             identity,
             version: String::new(),
+            external_address: String::new(),
             load: Load::default(),
             confirmed: false,
             mode: Mode::InService,

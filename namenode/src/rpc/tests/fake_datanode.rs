@@ -43,6 +43,7 @@ pub(super) fn registration(number: u8) -> wire::RegisterRequest {
         version: "test".to_owned(),
         last_block: 0,
         incarnation: 0,
+        external_address: String::new(),
     }
 }
 

@@ -108,16 +108,17 @@ impl Context {
         let before = before.ok_or(FsError::LeaseLost { inode: inode.0 })?;
         let block = (id, opened.generation);
         let block = self.allocated(inode, block, before.index, &opened.targets, block_bytes);
-        let replicas = {
+        let before = {
             let (mut rng, cluster) = (self.rng(), self.cluster_state.cluster());
             let rack = cluster.rack_of_host(&request.client_host);
-            best_first(&cluster, &before, (&request.client_host, rack), &mut rng)
+            let replicas = best_first(&cluster, &before, (&request.client_host, rack), &mut rng);
+            located(&cluster, &before, replicas)
         };
         let tail = OpenTail {
             block: Some(block),
             holders: opened.holders,
             length: length % block_bytes,
-            before: Some(located(&before, replicas)),
+            before: Some(before),
         };
         Ok(wire::AppendResponse { status: opened.status, length, tail: Some(tail), again })
     }

@@ -86,6 +86,11 @@ impl StreamError {
         matches!(self, Self::Connect { source, .. } if crate::descriptors::is_exhausted(source))
     }
 
+    /// Whether the peer refused the connection because of its connection limit. A retry may succeed after a pause.
+    pub fn is_peer_busy(&self) -> bool {
+        matches!(self, Self::Connect { source, .. } if source.kind() == io::ErrorKind::ResourceBusy)
+    }
+
     /// Whether this is how a connection fails that the peer had closed before we used it.
     pub(crate) fn is_disconnect(&self) -> bool {
         matches!(self, Self::Closed { .. } | Self::Io { .. })

@@ -96,7 +96,13 @@ fn status() -> impl Strategy<Value = FileStatus> {
 }
 
 fn wire_node() -> wire::NodeAddress {
-    wire::NodeAddress { node_id: 1, address: "a:1".into(), rack: "/r".into(), state: 1 }
+    wire::NodeAddress {
+        node_id: 1,
+        address: "a:1".into(),
+        rack: "/r".into(),
+        state: 1,
+        ..Default::default()
+    }
 }
 
 fn wire_commit() -> wire::BlockCommit {

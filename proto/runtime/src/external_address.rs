@@ -1,0 +1,229 @@
+//! Reaches datanodes from outside their network, for example through published container ports or NAT.
+//!
+//! A datanode has an *advertised* address, which identifies it everywhere, and may have an *external* one. A client
+//! cannot know which of the two works from where it runs, so it tries both with staggered starts. Either may lead to
+//! another datanode, so each new connection first requests the peer's id. Datanodes without an external address need
+//! none of this. See `docs/decisions/0028-external-datanode-addresses.md`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use doldam_proto::id::NodeId;
+use doldam_proto::node::host_of;
+use doldam_proto::wire::{self, block_failure::Code};
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+
+use crate::connection::{BlockConnection, StreamError};
+
+#[cfg(test)]
+mod tests;
+
+/// Time after which the second address is tried although the first has not failed.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// How long the kind of address that succeeded in second place is tried first.
+const PREFERENCE_KEPT: Duration = Duration::from_mins(10);
+/// Most datanodes that are remembered. The namenode repeats their addresses with every block.
+const DATANODES_MAX: usize = 65_536;
+
+/// The external address of a datanode.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExternalAddress {
+    /// The datanode that must respond there.
+    pub node: NodeId,
+    /// `HOST:PORT`.
+    pub address: String,
+}
+
+/// The errors of a datanode's two addresses.
+#[derive(Debug, PartialEq, Eq)]
+pub struct BothFailed<E> {
+    /// At the advertised address.
+    pub advertised: E,
+    /// At the external address.
+    pub external: E,
+}
+
+/// The external addresses that a client has learned from the namenode.
+#[derive(Debug, Default)]
+pub struct ExternalAddresses {
+    /// Spares the lock in clusters without external addresses.
+    is_used: AtomicBool,
+    /// By advertised address.
+    known: Mutex<BTreeMap<String, ExternalAddress>>,
+    preference: Mutex<Option<Preference>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Preference {
+    is_external_first: bool,
+    until: Instant,
+}
+
+impl ExternalAddresses {
+    /// Records the external addresses in a response of the namenode.
+    ///
+    /// Only a live datanode changes an existing entry. A restarted namenode does not know the external addresses yet,
+    /// and an offline datanode may have lost its advertised address to another.
+    pub fn learn<'a>(&self, nodes: impl IntoIterator<Item = &'a wire::NodeAddress>) {
+        for node in nodes {
+            let is_live = node.state() == wire::NodeState::Live;
+            if host_of(&node.external_address).is_none() {
+                if is_live && self.is_used.load(Ordering::Acquire) {
+                    self.known.lock().remove(&node.address);
+                }
+                continue;
+            }
+            let mut known = self.known.lock();
+            if known.len() >= DATANODES_MAX {
+                known.clear();
+            }
+            if is_live || !known.contains_key(&node.address) {
+                let address = node.external_address.clone();
+                let external = ExternalAddress { node: NodeId(node.node_id), address };
+                known.insert(node.address.clone(), external);
+                self.is_used.store(true, Ordering::Release);
+            }
+        }
+    }
+
+    /// The external address of the datanode with this advertised address, if it has one.
+    pub fn get(&self, advertised: &str) -> Option<ExternalAddress> {
+        if !self.is_used.load(Ordering::Acquire) {
+            return None;
+        }
+        self.known.lock().get(advertised).cloned()
+    }
+
+    /// Runs `attempt` on both addresses of a datanode with staggered starts, and returns the first success.
+    ///
+    /// # Errors
+    /// If both attempts fail. Each must have its own timeout.
+    pub async fn race<T, E, F: Future<Output = Result<T, E>>>(
+        &self,
+        advertised: &str,
+        external: &str,
+        attempt: impl Fn(String) -> F,
+    ) -> Result<T, BothFailed<E>> {
+        let preference = *self.preference.lock();
+        let is_external_first = match preference {
+            Some(preference) if Instant::now() < preference.until => preference.is_external_first,
+            // A loopback address responds or refuses immediately, and needs no lookup of a container's name.
+            Some(_) | None => is_loopback(external) && !is_loopback(advertised),
+        };
+        let (first, second) =
+            if is_external_first { (external, advertised) } else { (advertised, external) };
+        match staggered(attempt(first.to_owned()), attempt(second.to_owned())).await {
+            Ok(Winner::First(value)) => Ok(value),
+            Ok(Winner::Second(value)) => {
+                let until = Instant::now() + PREFERENCE_KEPT;
+                let preference = Preference { is_external_first: !is_external_first, until };
+                *self.preference.lock() = Some(preference);
+                Ok(value)
+            }
+            Err((external, advertised)) if is_external_first => {
+                Err(BothFailed { advertised, external })
+            }
+            Err((advertised, external)) => Err(BothFailed { advertised, external }),
+        }
+    }
+}
+
+enum Winner<T> {
+    First(T),
+    Second(T),
+}
+
+/// Starts `second` when `first` fails or is late.
+async fn staggered<T, E, F: Future<Output = Result<T, E>>>(
+    first: F,
+    second: F,
+) -> Result<Winner<T>, (E, E)> {
+    let (mut first, mut second) = (pin!(first), pin!(second));
+    let finished = match timeout(ATTEMPT_DELAY, &mut first).await {
+        Ok(result) => Winner::First(result),
+        Err(_elapsed) => tokio::select! {
+            biased;
+            result = &mut first => Winner::First(result),
+            result = &mut second => Winner::Second(result),
+        },
+    };
+    match finished {
+        Winner::First(Ok(value)) => Ok(Winner::First(value)),
+        Winner::Second(Ok(value)) => Ok(Winner::Second(value)),
+        Winner::First(Err(error)) => {
+            second.await.map(Winner::Second).map_err(|other| (error, other))
+        }
+        Winner::Second(Err(error)) => {
+            first.await.map(Winner::First).map_err(|other| (other, error))
+        }
+    }
+}
+
+fn is_loopback(address: &str) -> bool {
+    host_of(address).is_some_and(|host| {
+        host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    })
+}
+
+/// Verifies that a new connection leads to the datanode `expected`.
+///
+/// # Errors
+/// If the peer is another datanode, has not registered yet, is [busy](StreamError::is_peer_busy) or does not respond.
+pub async fn verify_identity(
+    connection: &mut BlockConnection,
+    expected: NodeId,
+) -> Result<(), StreamError> {
+    let request = wire::BlockRequest { identify: true, ..wire::BlockRequest::default() };
+    connection.send_message(&request).await?;
+    let response: wire::IdentifyResponse = connection.recv_message().await?;
+    let found = response.failure.as_ref().map_or(response.node_id, |failure| failure.node_id);
+    let source = match response.failure {
+        _ if found == 0 => io::Error::other("the datanode there has not registered yet"),
+        _ if found != expected.0 => {
+            io::Error::other(format!("it leads to datanode {found} instead of datanode {expected}"))
+        }
+        Some(failure) if failure.code() == Code::Busy => {
+            io::Error::new(io::ErrorKind::ResourceBusy, "the datanode is at its connection limit")
+        }
+        Some(_) => io::Error::other("the datanode is of an older release"),
+        None => return Ok(()),
+    };
+    Err(StreamError::Connect { peer: connection.peer().into(), source })
+}
+
+impl BothFailed<StreamError> {
+    /// One error that names both addresses, unless one of the errors means that a retry may succeed.
+    pub(crate) fn combine(self, external_address: &str) -> StreamError {
+        let is_temporary =
+            |error: &StreamError| error.is_peer_busy() || error.is_out_of_descriptors();
+        match self {
+            Self { advertised, .. } if is_temporary(&advertised) => advertised,
+            Self { external, .. } if is_temporary(&external) => external,
+            Self { advertised, external } => {
+                let (first, second) = (cause(&advertised), cause(&external));
+                let both = format!("{first}; at its external address {external_address}: {second}");
+                StreamError::Connect {
+                    peer: advertised.peer().into(),
+                    source: io::Error::other(both),
+                }
+            }
+        }
+    }
+}
+
+/// The cause of an error, without the peer's address.
+fn cause(error: &StreamError) -> String {
+    match error {
+        StreamError::Connect { source, .. } | StreamError::Io { source, .. } => source.to_string(),
+        StreamError::Protocol { source, .. } => source.to_string(),
+        StreamError::TimedOut { after, .. } => format!("no response within {after:?}"),
+        StreamError::Closed { .. } | StreamError::Unusable { .. } => {
+            "the connection was closed".to_owned()
+        }
+    }
+}
