@@ -1,26 +1,39 @@
-# A namenode, four datanodes on two racks, and a client: a cluster to try failures on. See README.md.
+# A namenode, four datanodes on two racks, and a client: a cluster for trying Doldam and its failures. See README.md.
 #
 #   docker compose up                                         builds the image from source
-#   DOLDAM_DOCKERFILE=Dockerfile.local docker compose up      takes the binary built on this machine
-#   docker compose run --rm client ls /                       any doldam command
-x-server: &server
+#   DOLDAM_DOCKERFILE=Dockerfile.local docker compose up      uses the binary built on this machine
+#   docker compose run --rm client ls /                       runs a doldam command in a container
+#   doldam ls /                                               runs it on the host
+x-image: &image
   image: doldam:${DOLDAM_TAG:-latest}
   build:
     context: .
     dockerfile: ${DOLDAM_DOCKERFILE:-Dockerfile}
+  # The binary starts as root only to switch to DOLDAM_RUN_AS, before it opens any port or data.
+  user: "0:0"
+  security_opt: ["no-new-privileges:true"]
+
+x-server: &server
+  <<: *image
+  environment:
+    DOLDAM_RUN_AS: "65532:65532"
+    # Volumes written by release 0.1.0 belong to root.
+    DOLDAM_CHOWN_DIR: /data
+    # As with `doldam local`, the user who starts the cluster is a superuser.
+    LOGNAME: ${USER:-doldam}
+  cap_drop: [ALL]
+  cap_add: [CHOWN, DAC_OVERRIDE, SETGID, SETUID]
   restart: on-failure
   stop_grace_period: 20s
-
-x-health: &health
-  test: ["CMD", "/doldam", "admin", "health", "127.0.0.1:8021"]
-  interval: 2s
-  timeout: 5s
-  retries: 15
-  start_period: 5s
+  healthcheck:
+    test: ["CMD", "/doldam", "admin", "health", "127.0.0.1:8021"]
+    interval: 2s
+    timeout: 5s
+    retries: 15
+    start_period: 5s
 
 x-datanode: &datanode
   <<: *server
-  healthcheck: *health
   depends_on: [namenode]
 
 services:
@@ -34,44 +47,58 @@ services:
       - --http=0.0.0.0:8021
       - --dead-after=${DOLDAM_DEAD_AFTER:-10s}
     volumes: ["namenode:/data"]
-    ports: ["127.0.0.1:8021:8021"]
+    ports: ["127.0.0.1:8020:8020", "127.0.0.1:8021:8021"]
     networks: { cluster: { ipv4_address: 172.30.77.10 } }
-    healthcheck: *health
 
   datanode1:
     <<: *datanode
     hostname: datanode1
-    command: [--namenode=namenode:8020, datanode, --dir=/data, "--listen=0.0.0.0:8030", "--advertise=datanode1:8030", "--http=0.0.0.0:8021", --rack=/r1]
+    command: >
+      --namenode=namenode:8020 datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r1
+      --advertise=datanode1:8030 --advertise-external=127.0.0.1:8041
     volumes: ["datanode1:/data"]
+    ports: ["127.0.0.1:8041:8030"]
     networks: { cluster: { ipv4_address: 172.30.77.11 } }
 
   datanode2:
     <<: *datanode
     hostname: datanode2
-    command: [--namenode=namenode:8020, datanode, --dir=/data, "--listen=0.0.0.0:8030", "--advertise=datanode2:8030", "--http=0.0.0.0:8021", --rack=/r1]
+    command: >
+      --namenode=namenode:8020 datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r1
+      --advertise=datanode2:8030 --advertise-external=127.0.0.1:8042
     volumes: ["datanode2:/data"]
+    ports: ["127.0.0.1:8042:8030"]
     networks: { cluster: { ipv4_address: 172.30.77.12 } }
 
   datanode3:
     <<: *datanode
     hostname: datanode3
-    command: [--namenode=namenode:8020, datanode, --dir=/data, "--listen=0.0.0.0:8030", "--advertise=datanode3:8030", "--http=0.0.0.0:8021", --rack=/r2]
+    command: >
+      --namenode=namenode:8020 datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r2
+      --advertise=datanode3:8030 --advertise-external=127.0.0.1:8043
     volumes: ["datanode3:/data"]
+    ports: ["127.0.0.1:8043:8030"]
     networks: { cluster: { ipv4_address: 172.30.77.13 } }
 
   datanode4:
     <<: *datanode
     hostname: datanode4
-    command: [--namenode=namenode:8020, datanode, --dir=/data, "--listen=0.0.0.0:8030", "--advertise=datanode4:8030", "--http=0.0.0.0:8021", --rack=/r2]
+    command: >
+      --namenode=namenode:8020 datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r2
+      --advertise=datanode4:8030 --advertise-external=127.0.0.1:8044
     volumes: ["datanode4:/data"]
+    ports: ["127.0.0.1:8044:8030"]
     networks: { cluster: { ipv4_address: 172.30.77.14 } }
 
-  # Not started by `up`: `docker compose run --rm client put notes.txt /` sees the folder it is run from as /files.
+  # Not started by `up`. `docker compose run --rm client put notes.txt /` sees this directory, or DOLDAM_FILES, as
+  # /files. It runs as that directory's owner, who therefore owns the files that it downloads.
   client:
-    <<: *server
-    restart: "no"
+    <<: *image
     profiles: [client]
-    environment: { DOLDAM_NAMENODE: "namenode:8020" }
+    environment:
+      DOLDAM_NAMENODE: namenode:8020
+      DOLDAM_RUN_AS: /files
+      LOGNAME: ${USER:-doldam}
     working_dir: /files
     volumes: ["${DOLDAM_FILES:-.}:/files"]
     networks: [cluster]

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# A story in containers: put a file, kill a datanode, watch the cluster heal, get the file from what is left.
+# Uploads a file to the Compose cluster, kills a datanode, waits for re-replication and downloads the file.
 #
 #   demo/run.sh                                         builds the image from source
 #   DOLDAM_DOCKERFILE=Dockerfile.local demo/run.sh      takes the binary built on this machine (see README.md)
 #
-# Every wait has an end; containers, volumes and files of the demo are removed, also after a failure.
+# Every wait has a timeout. The demo's containers, volumes and files are removed, also after a failure.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -55,27 +55,27 @@ watch_until() {
         now=$(report)
         if [ -n "$now" ]; then
             line="$(states live "$now") live, $(states suspect "$now") suspect, $(states dead "$now") dead;"
-            line="$line $(field under_replicated "$now") of $(field blocks "$now") blocks lack a replica"
+            line="$line $(field under_replicated "$now") of $(field blocks "$now") blocks under-replicated"
             if [ "$line" != "$last" ]; then
                 note "$(printf '%3d s  %s' $((SECONDS - since)) "$line")"
                 last=$line
             fi
             if "$holds" "$now"; then return; fi
         fi
-        [ $((SECONDS - start)) -lt "$WAIT_SECS" ] || fail "not within $WAIT_SECS s: $what"
+        [ $((SECONDS - start)) -lt "$WAIT_SECS" ] || fail "timed out after $WAIT_SECS s waiting until $what"
         sleep 0.5
     done
 }
 all_live() { [ "$(states live "$1")" = 4 ]; }
-debt_seen() { [ "$(field under_replicated "$1")" != 0 ]; }
+under_replicated() { [ "$(field under_replicated "$1")" != 0 ]; }
 healed() { [ "$(states dead "$1")" = 1 ] && [ "$(field under_replicated "$1")" = 0 ]; }
 
-say "A cluster of containers: one namenode, four datanodes on two racks."
+say "Starting a namenode and four datanodes on two racks."
 "${compose[@]}" down --volumes --remove-orphans >/dev/null 2>&1 || true
 "${compose[@]}" up --detach --build >"$log" 2>&1 || { cat "$log"; fail "the containers do not start"; }
 watch_until "four datanodes are live" all_live
 
-say "A file of $MEGABYTES MiB of random bytes goes in, three replicas of each block."
+say "Uploading $MEGABYTES MiB of random bytes with three replicas."
 head --bytes="${MEGABYTES}M" /dev/urandom >"$files/original"
 before=$(b3sum --no-names "$files/original")
 note "b3sum of the original          $before"
@@ -85,18 +85,18 @@ note "doldam checksum of the copy    $stored"
 [ "$stored" = "$before" ] || fail "the checksums differ"
 ask fsck /demo.bin | sed 's/^/   | /'
 
-say "datanode2 is killed (SIGKILL): its replicas are gone. Nobody gives a command."
+say "Killing datanode2 (SIGKILL). The cluster re-replicates its blocks automatically."
 since=$SECONDS
 "${compose[@]}" kill -s SIGKILL datanode2 >"$log" 2>&1 || { cat "$log"; fail "datanode2 cannot be killed"; }
-watch_until "the loss is noticed" debt_seen
+watch_until "the loss is noticed" under_replicated
 watch_until "every block has three replicas again" healed
 
-say "The file is read from what is left: three datanodes."
+say "Downloading the file from the three remaining datanodes."
 client get /demo.bin copy
 after=$(b3sum --no-names "$files/copy")
 note "b3sum of the original          $before"
-note "b3sum of what came back        $after"
+note "b3sum of the download          $after"
 [ "$after" = "$before" ] || fail "the bytes differ"
 ask fsck / | sed 's/^/   | /'
 
-say "Identical. The demo is over; its containers and volumes are removed."
+say "The digests match. Removing the demo's containers and volumes."

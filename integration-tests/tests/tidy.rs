@@ -466,6 +466,8 @@ fn the_image_is_built_from_all_packages_as_the_binary_is() {
     assert!(image.contains(&format!("RUSTUP_TOOLCHAIN={version}\n")), "{version}");
     let build = "cargo build --release --locked --config .cargo/static.toml";
     assert!(image.contains(build) && read(".ci/run").contains(build), "{build}");
+    let after_binary = |text: &str| text.rsplit_once(" /doldam\n").unwrap().1.to_owned();
+    assert_eq!(after_binary(&image), after_binary(&read("Dockerfile.local")));
     for (folder, ..) in PACKAGES {
         let folder = folder.split('/').next().unwrap();
         assert!(sent.lines().any(|line| line.strip_prefix('!') == Some(folder)), "{folder}");
