@@ -62,11 +62,27 @@ fn the_settings_for_systemd_are_accepted() {
         let (_, text) = block.split_once("<<'END'\n")?;
         text.split_once("END\n").map(|(file, _)| file)
     });
-    let mut sections: toml::Table = files.collect::<String>().parse().unwrap();
-    let namenode: NamenodeConfig = sections.remove("namenode").unwrap().try_into().unwrap();
-    let datanode: DatanodeConfig = sections.remove("datanode").unwrap().try_into().unwrap();
+    let files: Vec<toml::Table> = files.map(|file| file.parse().unwrap()).collect();
+    let [first, second] = &files[..] else { panic!("{files:#?}") };
+    let namenode: NamenodeConfig = first["namenode"].clone().try_into().unwrap();
+    let datanode: DatanodeConfig = second["datanode"].clone().try_into().unwrap();
     datanode.check().unwrap();
-    assert_eq!(namenode.listen, datanode.namenodes[0]);
+    for file in &files {
+        assert_eq!(file["client"]["namenodes"][0].as_str(), Some(&*namenode.listen));
+    }
+}
+
+#[test]
+fn the_commented_settings_of_the_shipped_configuration_are_accepted() {
+    let shipped = document("deploy/config.toml");
+    let settings = shipped.lines().map(|line| match line.strip_prefix("# ") {
+        Some(setting) if setting.contains(" = ") => setting,
+        _ => line,
+    });
+    let file: toml::Table = settings.collect::<Vec<_>>().join("\n").parse().unwrap();
+    let namenode: NamenodeConfig = file["namenode"].clone().try_into().unwrap();
+    let datanode: DatanodeConfig = file["datanode"].clone().try_into().unwrap();
+    assert!(!namenode.auto_format && !datanode.auto_format);
 }
 
 #[test]
@@ -76,6 +92,7 @@ fn ci_runs_the_test_command_of_the_readme() {
     assert!(code(&readme, "sh").contains(&format!("{command}\n")));
     assert!(document(".ci/run").lines().any(|line| line.contains(command)));
     for mark in [
+        "<!-- quick start: install -->",
         "<!-- quick start: first terminal -->",
         "<!-- quick start: second terminal -->",
         "<!-- break it -->",
@@ -565,8 +582,7 @@ fn the_commands_for_systemd_install_servers_that_work() {
             assert!(until_there_are(datanodes, "10.0.0.1:8020").await, "{:?}", log());
         }
         let stored = in_other_system(
-            "export DOLDAM_NAMENODE=10.0.0.1:8020\n\
-             doldam put deploy/systemd/doldam-namenode.service /unit\n\
+            "doldam put deploy/systemd/doldam-namenode.service /unit\n\
              doldam cat /unit | cmp - deploy/systemd/doldam-namenode.service",
         );
         assert!(stored.status.success(), "{stored:?}\n{:?}", log());

@@ -19,7 +19,10 @@ cat > usr/local/sbin/systemctl <<'END'
 #!/bin/sh -e
 [ "$1 $2" = 'enable --now' ]
 unit=$3
-setting() { sed -n "s/^$1=//p" "/etc/systemd/system/$unit.service"; }
+for directory in /usr/lib /usr/local/lib /etc; do
+    [ ! -e "$directory/systemd/system/$unit.service" ] || file=$directory/systemd/system/$unit.service
+done
+setting() { sed -n "s/^$1=//p" "$file"; }
 user=$(setting User)
 group=$(setting Group)
 for name in $(setting StateDirectory); do install -d -o "$user" -g "$group" "/var/lib/$name"; done
