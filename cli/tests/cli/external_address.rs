@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::TcpListener;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use doldam_client::{Client, ClientConfig};
 use doldam_runtime::Seams;
@@ -15,18 +15,18 @@ use crate::support::{Finished, Home, Server, noise, until};
 /// Forwards a port, as NAT does. It closes connections until it has a target.
 struct Forwarder {
     address: String,
-    target: Arc<OnceLock<String>>,
+    target: Arc<Mutex<Option<String>>>,
 }
 
 impl Forwarder {
     fn start(runtime: &Runtime) -> Self {
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let target = Arc::new(OnceLock::<String>::new());
+        let target = Arc::new(Mutex::new(None::<String>));
         let (shared, handle) = (Arc::clone(&target), runtime.handle().clone());
         runtime.spawn(async move {
             while let Ok((mut client, _)) = listener.accept().await {
-                let Some(target) = shared.get().cloned() else { continue };
+                let Some(target) = shared.lock().unwrap().clone() else { continue };
                 handle.spawn(async move {
                     let mut server = tokio::net::TcpStream::connect(target).await?;
                     tokio::io::copy_bidirectional(&mut client, &mut server).await
@@ -37,7 +37,7 @@ impl Forwarder {
     }
 
     fn forward_to(&self, server: &Server) {
-        self.target.set(server.address.clone()).unwrap();
+        *self.target.lock().unwrap() = Some(server.address.clone());
     }
 }
 
@@ -222,16 +222,20 @@ fn a_library_client_outside_writes_through_a_pipeline_that_loses_a_datanode() {
 #[test]
 fn a_copy_is_not_credited_to_a_datanode_whose_address_leads_to_another() {
     let network = Network::start(0);
-    let (right, wrong) = (network.forwarder(), network.forwarder());
+    let (right, changed) = (network.forwarder(), network.forwarder());
     let first = network.datanode(&right.address, None);
+    let second = network.datanode(&changed.address, None);
     right.forward_to(&first);
+    changed.forward_to(&second);
     network.home.write("local", noise(1, 200_000));
-    network.run("put --replication 1 --block-size 64KiB local /file").ok();
-    let _second = network.datanode(&wrong.address, None);
-    wrong.forward_to(&first);
-    let copy = "cp --replication 2 --min-replication 2 --block-size 1MiB /file /copy";
-    assert_ne!(network.run(copy).code, Some(0));
-    network.run("test -e /copy").expect(1);
+    network.run("put --replication 2 --min-replication 2 local /file").ok();
+    changed.forward_to(&first);
+    // The namenode now prefers the second datanode for the new block.
+    network.run("admin maintenance --for 1h 1").ok();
+    network.run("cp --replication 1 /file /copy").ok();
+    let blocks = network.run("stat --blocks /copy").ok();
+    let blocks = blocks.text();
+    assert!(blocks.contains(&right.address) && !blocks.contains(&changed.address), "{blocks}");
 }
 
 #[test]
