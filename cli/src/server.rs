@@ -16,20 +16,23 @@ use crate::signals::Signals;
 
 /// How long a server may take to finish what is in flight and to write down what it knows.
 const STOP_GRACE: Duration = Duration::from_secs(10);
+/// The next step after an unclean stop.
+const RECOVERS: &str = "start it again; it recovers automatically, as after a crash";
 
 /// Options of every server command.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ServerArgs {
-    /// How the log on standard error looks.
+    /// Write the log to standard error in this format.
     #[arg(long, value_name = "FORMAT", default_value = "text", env = "DOLDAM_LOG_FORMAT")]
     pub(crate) log_format: LogFormatChoice,
 }
 
-/// By what names browsers may call a server that gives out files.
+/// The host names that the web UI and the HTTP file API accept.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct HttpNames {
-    /// Name by which browsers may call the HTTP address, besides addresses and names without a dot;
-    /// several are separated by commas. Others are refused: another site could own them.
+    /// Accept these host names in HTTP requests; separate several with commas.
+    ///
+    /// IP addresses and names without a dot are always accepted. Other names are rejected to prevent DNS rebinding.
     #[arg(
         long = "http-name",
         env = "DOLDAM_HTTP_NAMES",
@@ -39,10 +42,10 @@ pub(crate) struct HttpNames {
     pub(crate) http_names: Vec<String>,
 }
 
-/// How a line of the log looks.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LogFormatChoice {
-    /// For people.
+    /// Human-readable text.
     Text,
     /// One JSON object per line.
     Json,
@@ -99,14 +102,14 @@ pub(crate) async fn stop(
     let stopped = tokio::select! {
         stopped = tasks.shutdown(STOP_GRACE) => stopped,
         _ = signals.next() => return Err(CommandError::Server {
-            what: "stopped at once by a second signal".to_owned(),
-            next_step: "start it again; it recovers as after a crash".to_owned(),
+            what: "a second signal stopped the server immediately".to_owned(),
+            next_step: RECOVERS.to_owned(),
             source: None,
         }),
     };
     stopped.map_err(|error| CommandError::Server {
-        what: "not everything ended in time".to_owned(),
-        next_step: "start it again; it recovers as after a crash".to_owned(),
+        what: "the server did not shut down within the timeout".to_owned(),
+        next_step: RECOVERS.to_owned(),
         source: Some(Box::new(error)),
     })
 }
@@ -115,12 +118,15 @@ pub(crate) async fn stop(
 pub(crate) fn not_started<E: Error + Send + Sync + 'static>(name: &str, error: E) -> CommandError {
     let next_step = match io_kind(&error) {
         Some(io::ErrorKind::AddrInUse) => {
-            "stop what listens there, or choose another port with --listen"
+            "stop the process that uses this port, or choose another port (--listen, --http or --metrics-listen)"
         }
-        Some(io::ErrorKind::PermissionDenied) => "check who owns the folder, and the port",
+        Some(io::ErrorKind::AddrNotAvailable) => "listen on an address of this machine",
+        Some(io::ErrorKind::PermissionDenied) => {
+            "check that this user can write to the directory and bind the port"
+        }
         Some(io::ErrorKind::WouldBlock) => "stop the other process, or choose another --dir",
-        Some(io::ErrorKind::StorageFull) => "free some space on the disk of the folder",
-        _ => "see the cause; `--help` shows the options, -v a longer log",
+        Some(io::ErrorKind::StorageFull) => "free some space on the directory's disk",
+        _ => "fix the cause above; run with -v for a more detailed log",
     };
     CommandError::Server {
         what: format!("cannot start {name}"),

@@ -41,17 +41,17 @@ use crate::write::writer::WriteReport;
 /// change is made whole or not at all, and which of the two is open.
 #[derive(Debug, Clone)]
 pub struct Client {
-    inner: Arc<Inner>,
+    pub(crate) inner: Arc<Inner>,
 }
 
 /// What all clones of a client, its readers and its writers share.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Inner {
     pub(crate) config: ClientConfig,
     pub(crate) metadata: Arc<Metadata>,
     pub(crate) streams: Streams,
     /// What was seen of datanodes that were read from.
-    pub(crate) choice: ReplicaChoice,
+    pub(crate) choice: Arc<ReplicaChoice>,
     pub(crate) hello: Hello,
     /// Writes and local copies that would leave something behind if the process ended now.
     pub(crate) unfinished: TaskTracker,
@@ -100,7 +100,7 @@ impl ClientBuilder {
             }
         }
         let net = Arc::clone(&seams.net);
-        let choice = ReplicaChoice::new(&self.config, Arc::clone(&seams.clock));
+        let choice = Arc::new(ReplicaChoice::new(&self.config, Arc::clone(&seams.clock)));
         let (metadata, hello) = Metadata::connect(namenodes, self.config.clone(), seams).await?;
         let deadlines = Deadlines {
             connect: self.config.datanode_connect_timeout,

@@ -72,6 +72,7 @@ mod compose;
 mod config;
 mod engine;
 mod error;
+mod forwarded;
 mod metadata;
 mod namespace;
 mod read;

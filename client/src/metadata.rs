@@ -20,12 +20,13 @@ mod write_calls;
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use doldam_proto::FsError;
-use doldam_proto::account::USER_KEY;
+use doldam_proto::account::{FORWARDED_FOR_KEY, USER_KEY};
 use doldam_proto::block::BlockBytes;
 use doldam_proto::id::ClusterId;
 use doldam_proto::limits::{GRPC_MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
@@ -66,23 +67,25 @@ pub(crate) struct Hello {
     pub(crate) default_block_bytes: u64,
 }
 
-/// The namenodes of one cluster.
-#[derive(Debug)]
+/// The namenodes of one cluster. Clones share all mutable state.
+#[derive(Debug, Clone)]
 pub(crate) struct Metadata {
     pub(crate) seams: Seams,
     config: ClientConfig,
     holder: String,
     /// On whose behalf calls are made.
     user: AsciiMetadataValue,
-    leader: Mutex<Leader>,
-    endpoints: BTreeMap<String, Endpoint>,
-    requests: RequestIds,
-    leases: Leases,
-    hello: OnceLock<Hello>,
+    /// The address of the remote caller for whom a gateway makes the calls.
+    forwarded_for: Option<AsciiMetadataValue>,
+    leader: Arc<Mutex<Leader>>,
+    endpoints: Arc<BTreeMap<String, Endpoint>>,
+    requests: Arc<RequestIds>,
+    leases: Arc<Leases>,
+    hello: Arc<OnceLock<Hello>>,
     /// Names of our host, with commas; empty if unknown.
-    hosts: OnceLock<String>,
+    hosts: Arc<OnceLock<String>>,
     /// Our rack, as the namenode said last; empty if unknown.
-    rack: Mutex<String>,
+    rack: Arc<Mutex<String>>,
 }
 
 /// One namenode.
@@ -144,15 +147,22 @@ impl Metadata {
             holder: config.holder.clone().unwrap_or_else(default_holder),
             user,
             config,
-            leader: Mutex::new(leader),
-            endpoints,
-            requests,
-            leases: Leases::default(),
-            hello: OnceLock::new(),
-            hosts: OnceLock::new(),
-            rack: Mutex::default(),
+            forwarded_for: None,
+            leader: Arc::new(Mutex::new(leader)),
+            endpoints: Arc::new(endpoints),
+            requests: Arc::new(requests),
+            leases: Arc::default(),
+            hello: Arc::default(),
+            hosts: Arc::default(),
+            rack: Arc::default(),
             seams,
         })
+    }
+
+    /// A clone whose calls name `caller` as their origin.
+    pub(crate) fn forwarding_for(&self, caller: SocketAddr) -> Self {
+        // A socket address is always ASCII.
+        Self { forwarded_for: caller.to_string().parse().ok(), ..self.clone() }
     }
 
     /// Who writes, for people.
@@ -239,6 +249,9 @@ impl Metadata {
     fn signed<Q>(&self, message: Q, trace: &TraceId) -> tonic::Request<Q> {
         let mut request = tonic::Request::new(message);
         request.metadata_mut().insert(USER_KEY, self.user.clone());
+        if let Some(caller) = &self.forwarded_for {
+            request.metadata_mut().insert(FORWARDED_FOR_KEY, caller.clone());
+        }
         inject_trace(request.metadata_mut(), trace);
         request
     }

@@ -42,6 +42,8 @@ pub struct DatanodeConfig {
     pub rack: String,
     /// `HOST:PORT` of the pages for people and monitors; off by default.
     pub http: Option<String>,
+    /// `HOST:PORT` of a listener that serves only `/metrics` and the health checks; disabled by default.
+    pub metrics_listen: Option<String>,
     /// Kept free on the disk of each data folder, but never more than 5 % of the disk.
     pub reserve_bytes: ByteSize,
     /// For the log of each data folder, in which small blocks are durable before their files are; 0 for none. It is
@@ -99,6 +101,7 @@ impl Default for DatanodeConfig {
             namenodes: vec!["127.0.0.1:8020".to_owned()],
             rack: "/default".to_owned(),
             http: None,
+            metrics_listen: None,
             reserve_bytes: ByteSize(1 << 30),
             small_log_bytes: ByteSize(32 << 20),
             scrub_bytes_per_sec: ByteSize(20_000_000),

@@ -1,4 +1,4 @@
-//! The pages of a datanode for people and monitors.
+//! The status page and health checks of a datanode.
 
 use std::fmt::Write as _;
 use std::sync::{Arc, OnceLock};
@@ -70,9 +70,11 @@ fn health(node: &Node) -> Health {
 /// How far the verification of a folder is.
 fn scrubbed(position: &ScrubPosition, now_ms: u64) -> String {
     let ScrubPosition { passes, pass_bytes, under_way, .. } = position;
-    let state = if *under_way { "under way" } else { "last" };
+    let state = if *under_way { "current pass" } else { "last pass" };
     let hours = position.oldest_ms(now_ms) / 3_600_000;
-    format!("{passes} times, {state}: {pass_bytes} bytes, all within {hours} h")
+    format!(
+        "completed passes: {passes}; {state}: {pass_bytes} bytes; oldest verification: {hours} h ago"
+    )
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -104,9 +106,10 @@ fn page(node: &Node) -> String {
     let rack = escape_html(&node.config.rack);
     let replicas = node.store.state().inventory.len();
     format!(
-        "<p>node {}, rack {rack}, {replicas} replicas, {} streams</p>\n\
-         <table><tr><th>folder</th><th>bytes</th><th>stored</th><th>disk used</th>\
-         <th>available</th><th>free inodes</th><th>state</th><th>verified</th></tr>\n\
+        "<p>Datanode {}, rack {rack}, {replicas} replicas, {} active streams</p>\n\
+         <table><tr><th>Data directory</th><th>Capacity (bytes)</th><th>Replicas (bytes)</th>\
+         <th>Disk used (bytes)</th><th>Available (bytes)</th><th>Free inodes</th><th>State</th>\
+         <th>Scrubber</th></tr>\n\
          {rows}</table>",
         node.membership.uuid,
         node.active_streams()
@@ -155,6 +158,9 @@ mod tests {
             ..Default::default()
         };
         let text = scrubbed(&position, 3 * 3_600_000);
-        assert_eq!(text, "3 times, under way: 500 bytes, all within 2 h");
+        assert_eq!(
+            text,
+            "completed passes: 3; current pass: 500 bytes; oldest verification: 2 h ago"
+        );
     }
 }

@@ -79,6 +79,7 @@ pub struct DatanodeHandle {
     node: Arc<Node>,
     local_addr: String,
     http_addr: Option<String>,
+    metrics_addr: Option<String>,
     failure: Arc<OnceLock<String>>,
 }
 
@@ -96,6 +97,11 @@ impl DatanodeHandle {
     /// Where the pages for people and monitors are, if there are any.
     pub fn http_addr(&self) -> Option<&str> {
         self.http_addr.as_deref()
+    }
+
+    /// `HOST:PORT` of the metrics-only listener, if there is one.
+    pub fn metrics_addr(&self) -> Option<&str> {
+        self.metrics_addr.as_deref()
     }
 
     /// The node as it knows itself.
@@ -143,18 +149,14 @@ pub async fn run(
     config.check()?;
     // The port first: a second process for the same node then fails before it touches the folders.
     let (listener, local_addr) = bind(&seams, &config.listen).await?;
-    let http = match &config.http {
-        Some(address) => Some(bind(&seams, address).await?),
-        None => None,
-    };
+    let (http, http_addr) = bind_if(&seams, config.http.as_deref()).await?;
+    let (monitoring, metrics_addr) = bind_if(&seams, config.metrics_listen.as_deref()).await?;
     let (metrics, registry) = Metrics::new();
     let address = config.advertise.clone().unwrap_or_else(|| reachable(&local_addr));
-    let (started, http_addr) = (Started::default(), http.as_ref().map(|(_, bound)| bound.clone()));
-    // If the start fails, dropping the guard frees the port.
-    let http_guard = http.map(|(listener, _)| {
-        let (pages, readiness) = pages(&address, &started, registry);
-        http::serve_with_readiness(listener, pages, readiness, tasks).drop_guard()
-    });
+    let (started, listeners) = (Started::default(), http::Listeners { http, metrics: monitoring });
+    let (pages, readiness) = pages(&address, &started, registry);
+    // If the start fails, dropping the guard frees the ports.
+    let http_guard = http::serve_on(listeners, pages, None, Some(readiness), tasks).drop_guard();
     let (store, identity) = open_store(&config, &seams).await?;
     let membership = Membership::new(identity.node, address);
     if let Some(cluster) = identity.cluster {
@@ -189,12 +191,11 @@ pub async fn run(
         node: Arc::clone(&node),
         local_addr,
         http_addr,
+        metrics_addr,
         failure: Arc::clone(&failure),
     };
     started.get_or_init(|| Arc::clone(&node));
-    if let Some(guard) = http_guard {
-        guard.disarm();
-    }
+    http_guard.disarm();
     start_tasks(&node, listener, Arc::new(runtimes), tasks, failure);
     Ok(handle)
 }
@@ -218,6 +219,14 @@ fn start_tasks(
     tasks.spawn_critical("folder watch", watch_folders(Arc::clone(node)));
     tasks.spawn_critical("quarantine checker", check_quarantine(Arc::clone(node)));
     tasks.spawn_critical("scrubber", scrub_folders(Arc::clone(node)));
+}
+
+async fn bind_if(
+    seams: &Seams,
+    address: Option<&str>,
+) -> Result<(Option<Box<dyn Listener>>, Option<String>), DatanodeError> {
+    let Some(address) = address else { return Ok((None, None)) };
+    Ok(Some(bind(seams, address).await?).unzip())
 }
 
 async fn bind(seams: &Seams, address: &str) -> Result<(Box<dyn Listener>, String), DatanodeError> {

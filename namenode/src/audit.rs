@@ -4,12 +4,13 @@
 //! or cannot be written, is dropped and counted. Nothing is synced: a power loss may take the last lines.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::FsError;
-use doldam_proto::account::{NOBODY, USER_KEY, check_account};
+use doldam_proto::account::{FORWARDED_FOR_KEY, NOBODY, USER_KEY, check_account};
 use doldam_proto::limits::PATH_BYTES_MAX;
 use doldam_proto::wire::ConcatFile;
 use doldam_runtime::Seams;
@@ -43,6 +44,9 @@ struct Line {
     user: String,
     /// From which address.
     client: String,
+    /// The address of the HTTP caller, as reported by the gateway at `client`. The namenode cannot verify it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    forwarded_for: Option<SocketAddr>,
     /// Which, as in the `.proto` files.
     call: &'static str,
     /// What it is about: paths, or the inode of a write.
@@ -154,10 +158,12 @@ impl AuditLog {
         }
         let user = metadata.get(USER_KEY).map_or(Ok(NOBODY), |value| value.to_str());
         let user = user.ok().filter(|user| check_account(user).is_ok()).unwrap_or_default();
+        let forwarded = metadata.get(FORWARDED_FOR_KEY);
         let line = Line {
             time_ms: self.clock.wall_ms(),
             user: user.to_owned(),
             client: extensions.get::<Peer>().map(|peer| peer.0.to_string()).unwrap_or_default(),
+            forwarded_for: forwarded.and_then(|value| value.to_str().ok()?.parse().ok()),
             call: method.name(),
             paths,
             more_paths,
@@ -202,7 +208,7 @@ async fn write_all(mut file: LogFile, mut lines: mpsc::Receiver<Line>, dropped: 
             dropped.inc_by(count);
             if !is_failing {
                 let path = file.path.display();
-                warn!(%path, %cause, "the audit log cannot be written; lines are dropped until it can");
+                warn!(%path, %cause, "cannot write the audit log; dropping lines until it is writable");
             }
         }
         is_failing = result.is_err();

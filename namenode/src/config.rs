@@ -42,6 +42,10 @@ pub struct NamenodeConfig {
     /// whoever reaches it acts as the user that runs the namenode, who may do everything. Use an address that only
     /// administrators reach.
     pub http: Option<String>,
+    /// Whether `doldam namenode` and `doldam local` reject every change through the web UI and the HTTP file API.
+    pub http_read_only: bool,
+    /// `HOST:PORT` of a listener that serves only `/metrics` and the health checks; disabled by default.
+    pub metrics_listen: Option<String>,
     /// Time between two heartbeats of a datanode.
     pub heartbeat: HumanDuration,
     /// Silence after which a datanode gets no new blocks and is read last.
@@ -131,6 +135,8 @@ impl Default for NamenodeConfig {
             auto_format: true,
             listen: "127.0.0.1:8020".to_owned(),
             http: None,
+            http_read_only: false,
+            metrics_listen: None,
             heartbeat: HumanDuration(Duration::from_secs(1)),
             suspect_after: HumanDuration(Duration::from_secs(3)),
             dead_after: HumanDuration(Duration::from_secs(30)),

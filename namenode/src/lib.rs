@@ -25,7 +25,7 @@ use std::time::Duration;
 use doldam_proto::FsError;
 use doldam_proto::id::ClusterId;
 use doldam_runtime::Seams;
-use doldam_runtime::http::Router;
+use doldam_runtime::http::{self, Listeners, Router};
 use doldam_runtime::net::Listener;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_runtime::user::system_user;
@@ -61,6 +61,7 @@ const LEASES_AT_ONCE: usize = 1000;
 pub struct NamenodeHandle {
     local_addr: String,
     http_addr: Option<String>,
+    metrics_addr: Option<String>,
     cluster: ClusterId,
     #[cfg(feature = "simulation")]
     driver: Driver,
@@ -75,6 +76,11 @@ impl NamenodeHandle {
     /// `HOST:PORT` of metrics and health page, if there is one.
     pub fn http_addr(&self) -> Option<&str> {
         self.http_addr.as_deref()
+    }
+
+    /// `HOST:PORT` of the metrics-only listener, if there is one.
+    pub fn metrics_addr(&self) -> Option<&str> {
+        self.metrics_addr.as_deref()
     }
 
     /// The cluster it leads.
@@ -146,15 +152,10 @@ pub async fn run_with(
     let backup_metrics = BackupMetrics::register(&mut registry);
     let scrub_metrics = ScrubMetrics::register(&mut registry);
     let status = Arc::new(Status::default());
-    let http_addr = match &config.http {
-        Some(address) => {
-            let (listener, http_addr) = listen(&seams, address).await?;
-            let pages = health::pages(Arc::new(registry), Arc::clone(&status));
-            doldam_runtime::http::serve_with(listener, pages, routes, tasks);
-            Some(http_addr)
-        }
-        None => None,
-    };
+    let (http, http_addr) = listen_if(&seams, config.http.as_deref()).await?;
+    let (monitoring, metrics_addr) = listen_if(&seams, config.metrics_listen.as_deref()).await?;
+    let pages = health::pages(Arc::new(registry), Arc::clone(&status));
+    http::serve_on(Listeners { http, metrics: monitoring }, pages, routes, None, tasks);
     let callers = Callers::new(&config, &system_user());
     let options = DriverOptions {
         founder: Some(callers.founder().clone()),
@@ -190,10 +191,19 @@ pub async fn run_with(
     Ok(NamenodeHandle {
         local_addr,
         http_addr,
+        metrics_addr,
         cluster,
         #[cfg(feature = "simulation")]
         driver: handle_driver,
     })
+}
+
+async fn listen_if(
+    seams: &Seams,
+    address: Option<&str>,
+) -> Result<(Option<Box<dyn Listener>>, Option<String>), NamenodeError> {
+    let Some(address) = address else { return Ok((None, None)) };
+    Ok(Some(listen(seams, address).await?).unzip())
 }
 
 async fn listen(

@@ -6,6 +6,8 @@ use crate::limits::ACCOUNT_BYTES_MAX;
 
 /// The gRPC metadata that names the user of a call.
 pub const USER_KEY: &str = "doldam-user";
+/// The gRPC metadata in which a gateway names the address of its own caller, as `IP:PORT`.
+pub const FORWARDED_FOR_KEY: &str = "doldam-forwarded-for";
 /// The user of a call that names none.
 pub const NOBODY: &str = "nobody";
 

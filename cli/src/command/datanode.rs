@@ -52,6 +52,11 @@ pub(crate) struct DatanodeArgs {
     #[arg(value_parser = parse_address)]
     http: Option<String>,
 
+    /// Serve only /metrics and the health checks on this address [default: disabled].
+    #[arg(long, env = "DOLDAM_DATANODE_METRICS_LISTEN", value_name = "HOST:PORT")]
+    #[arg(value_parser = parse_address)]
+    metrics_listen: Option<String>,
+
     #[command(flatten)]
     pub(crate) server: ServerArgs,
 }
@@ -79,6 +84,7 @@ pub(crate) async fn run(session: &mut Session, args: DatanodeArgs) -> CommandRes
         ready: "datanode",
         address: datanode.local_addr().to_owned(),
         http: datanode.http_addr().map(ToOwned::to_owned),
+        metrics: datanode.metrics_addr().map(ToOwned::to_owned),
     })?;
     session.output.flush()?;
     server::serve(session, "datanode", &tasks, &mut signals).await
@@ -118,6 +124,7 @@ fn configured(session: &Session, args: &DatanodeArgs) -> Result<DatanodeConfig, 
     }
     config.advertise = args.advertise.clone().or(config.advertise);
     config.http = args.http.clone().or(config.http);
+    config.metrics_listen = args.metrics_listen.clone().or(config.metrics_listen);
     match config.check() {
         Ok(()) => Ok(config),
         Err(bad) if bad.setting == "dirs" => Err(CommandError::request(

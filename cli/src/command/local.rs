@@ -1,4 +1,4 @@
-//! `local`: a whole cluster in one process, in a folder that survives restarts.
+//! `local`: a whole cluster in one process, in a directory that survives restarts.
 
 pub(crate) mod cluster;
 pub(crate) mod folder;
@@ -7,6 +7,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::FalseyValueParser;
 use doldam_client::{Client, NodeState};
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
@@ -28,42 +29,46 @@ const LIVE_WITHIN: Duration = Duration::from_secs(30);
 /// Between two looks whether they are.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Run a whole cluster on this machine: a namenode and datanodes, real sockets, real disks.
+/// Run a namenode and several datanodes in one process on this machine.
 ///
-/// Prints how to reach it and serves until Ctrl-C or SIGTERM. Files stay in --dir: the next start
-/// with the same folder has them, at the same addresses.
+/// Prints the cluster's addresses and runs until Ctrl-C or SIGTERM. Files are stored in --dir. The next start with the
+/// same directory serves the same files at the same addresses.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam local --dir ~/doldam-data
   doldam local --dir data --datanodes 5 --listen 127.0.0.1:0
-  doldam local --quiet --dir data > address &     for scripts: where it is, once it serves")]
+  doldam local --quiet --dir data > address &     print only the namenode's address, when it is ready")]
 pub(crate) struct LocalArgs {
-    /// Where everything is kept; created if missing.
+    /// Store all data in this directory, and create it if it is missing.
     #[arg(long, env = "DOLDAM_LOCAL_DIR", value_name = "DIR")]
     dir: PathBuf,
 
-    /// How many datanodes [default: as last time in this folder, else 3].
+    /// Start this many datanodes [default: as in the previous run, or 3].
     #[arg(long, env = "DOLDAM_LOCAL_DATANODES", value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=64))]
     datanodes: Option<u16>,
 
-    /// Where the namenode listens; port 0 takes any free one [default: as last time in this
-    /// folder, else 127.0.0.1:8020].
+    /// Listen for clients on this address; port 0 picks a free port [default: as in the previous run, or
+    /// 127.0.0.1:8020].
     #[arg(long, env = "DOLDAM_LOCAL_LISTEN", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_address)]
     listen: Option<String>,
 
-    /// The page of the cluster, its files over HTTP, metrics and health [default: as last time in
-    /// this folder, else 127.0.0.1:8021, or any free port].
+    /// Serve the web UI, HTTP file access, metrics and health checks on this address [default: as in the previous
+    /// run, or 127.0.0.1:8021, or a free port].
     #[arg(long, env = "DOLDAM_LOCAL_HTTP", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_address)]
     http: Option<String>,
 
+    /// Reject every change through the web UI and the HTTP file API.
+    #[arg(long, env = "DOLDAM_LOCAL_HTTP_READ_ONLY", value_parser = FalseyValueParser::new())]
+    http_read_only: bool,
+
     #[command(flatten)]
     names: HttpNames,
 
-    /// Silence after which what a datanode held is rebuilt elsewhere.
+    /// Declare a datanode dead and re-replicate its blocks after this long without a heartbeat.
     #[arg(long, env = "DOLDAM_DEAD_AFTER", value_name = "DURATION")]
     #[arg(value_parser = parse_duration)]
     dead_after: Option<Duration>,
@@ -72,17 +77,17 @@ pub(crate) struct LocalArgs {
     pub(crate) server: ServerArgs,
 }
 
-/// A cluster that serves.
+/// A local cluster that is ready.
 #[derive(Debug, Serialize)]
 struct ClusterRecord {
     /// `HOST:PORT` of the namenode.
     namenode: String,
     /// `HOST:PORT` of each datanode.
     datanodes: Vec<String>,
-    /// `HOST:PORT` of the page.
+    /// `HOST:PORT` of the web UI.
     #[serde(skip_serializing_if = "Option::is_none")]
     http: Option<String>,
-    /// Where everything is kept.
+    /// The directory that stores all data.
     dir: String,
     #[serde(skip)]
     address_only: bool,
@@ -102,18 +107,18 @@ impl fmt::Display for ClusterRecord {
         writeln!(formatter, "  namenode   {}", self.namenode)?;
         writeln!(formatter, "  datanodes  {}", self.datanodes.join(" "))?;
         if let Some(http) = &self.http {
-            writeln!(formatter, "  page       http://{http}/")?;
+            writeln!(formatter, "  web UI     http://{http}/")?;
         }
-        writeln!(formatter, "  files in   {}", self.dir)?;
+        writeln!(formatter, "  directory  {}", self.dir)?;
         writeln!(formatter, "Try in another terminal:")?;
         writeln!(formatter, "  doldam {option}put FILE /")?;
         writeln!(formatter, "  doldam {option}ls -l /")?;
         writeln!(formatter, "  doldam {option}get /FILE copy")?;
-        write!(formatter, "Ctrl-C stops it; the files stay.")
+        write!(formatter, "Press Ctrl-C to stop. The files are kept.")
     }
 }
 
-/// Does it, until a signal.
+/// Runs the cluster until a signal arrives.
 ///
 /// # Errors
 /// If any part cannot start or had to stop.
@@ -162,14 +167,15 @@ async fn start(
     let datanodes = if datanodes == 0 { DATANODES_DEFAULT } else { datanodes };
     if datanodes < known.datanodes.len() {
         session.messages.warn(&format!(
-            "this folder has {} datanodes, and only {datanodes} are started: files may have all \
-             their replicas on the others",
+            "starting only {datanodes} of the {} datanodes in this directory; files whose replicas are \
+             all on the other datanodes will be unreadable",
             known.datanodes.len()
         ));
     }
     let mut namenode = session.file.namenode.clone();
     namenode.listen = listen;
     namenode.http = args.http.clone().or(namenode.http);
+    namenode.http_read_only |= args.http_read_only;
     if let Some(dead_after) = args.dead_after {
         namenode.dead_after = doldam_runtime::config::HumanDuration(dead_after);
     }
@@ -196,7 +202,7 @@ async fn wait_until_live(session: &Session, cluster: &Cluster) -> Result<(), Com
         if session.now() >= deadline {
             return Err(CommandError::Unmet {
                 what: format!("only {live} of {} datanodes are live", cluster.datanodes.len()),
-                next_step: "start it with -v and see the log".to_owned(),
+                next_step: "run with -v and check the log".to_owned(),
             });
         }
         tokio::time::sleep(LOOK_EVERY).await;

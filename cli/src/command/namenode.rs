@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::FalseyValueParser;
 use doldam_namenode::NamenodeConfig;
 use doldam_namenode::driver::identity;
 use doldam_runtime::config::HumanDuration;
@@ -28,7 +29,8 @@ use crate::signals::Signals;
 Examples:
   doldam namenode --dir /srv/doldam/namenode --format
   doldam namenode --dir /srv/doldam/namenode --listen 0.0.0.0:8020
-  doldam namenode --dir nn --listen 127.0.0.1:8020 --http 127.0.0.1:8021")]
+  doldam namenode --dir nn --listen 127.0.0.1:8020 --http 127.0.0.1:8021
+  doldam namenode --dir nn --http 10.0.0.1:8021 --http-read-only --metrics-listen 10.0.0.1:8022")]
 pub(crate) struct NamenodeArgs {
     /// Store the namespace (journal and checkpoints) in this directory.
     #[arg(long, env = "DOLDAM_NAMENODE_DIR", value_name = "DIR")]
@@ -40,9 +42,20 @@ pub(crate) struct NamenodeArgs {
     listen: Option<String>,
 
     /// Serve the web UI, HTTP file access, metrics and health checks on this address [default: disabled].
+    ///
+    /// There is no authentication. Without --http-read-only, anyone who can reach this address can delete files.
     #[arg(long, env = "DOLDAM_NAMENODE_HTTP", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_address)]
     http: Option<String>,
+
+    /// Reject every change through the web UI and the HTTP file API.
+    #[arg(long, env = "DOLDAM_NAMENODE_HTTP_READ_ONLY", value_parser = FalseyValueParser::new())]
+    http_read_only: bool,
+
+    /// Serve only /metrics and the health checks on this address [default: disabled].
+    #[arg(long, env = "DOLDAM_NAMENODE_METRICS_LISTEN", value_name = "HOST:PORT")]
+    #[arg(value_parser = parse_address)]
+    metrics_listen: Option<String>,
 
     /// Create a new cluster in the empty directory, and exit. Needed only if the setting `auto_format` is off.
     #[arg(long)]
@@ -65,7 +78,7 @@ pub(crate) struct NamenodeArgs {
     pub(crate) server: ServerArgs,
 }
 
-/// Does it, until a signal.
+/// Runs the namenode until a signal arrives.
 ///
 /// # Errors
 /// If it cannot start or had to stop.
@@ -80,7 +93,7 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
         return Ok(ExitCode::Done);
     }
     let web = Web::new(args.names.http_names, session.client_config());
-    let routes = Some(web.router());
+    let routes = Some(if config.http_read_only { web.read_only_router() } else { web.router() });
     let started = doldam_namenode::run_with(config, session.seams.clone(), &tasks, routes).await;
     let namenode = match started {
         Ok(namenode) => namenode,
@@ -94,6 +107,7 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
         ready: "namenode",
         address: namenode.local_addr().to_owned(),
         http: namenode.http_addr().map(ToOwned::to_owned),
+        metrics: namenode.metrics_addr().map(ToOwned::to_owned),
     })?;
     session.output.flush()?;
     server::serve(session, "namenode", &tasks, &mut signals).await
@@ -133,6 +147,7 @@ async fn format(
         auto_format: true,
         listen,
         http: None,
+        metrics_listen: None,
         backup_dir: None,
         audit_log: None,
         ..config
@@ -151,14 +166,16 @@ fn configured(
     } else if config.dir == NamenodeConfig::default().dir {
         // The server's default depends on where it is started: not to be taken without a word.
         return Err(CommandError::request(
-            "a namenode needs a folder to keep the namespace in",
-            "name it with --dir",
+            "no directory was given for the namenode's metadata",
+            "pass --dir, or set `dir` in the [namenode] section of the configuration file",
         ));
     }
     if let Some(listen) = &args.listen {
         config.listen.clone_from(listen);
     }
     config.http = args.http.clone().or(config.http);
+    config.http_read_only |= args.http_read_only;
+    config.metrics_listen = args.metrics_listen.clone().or(config.metrics_listen);
     if let Some(suspect_after) = args.suspect_after {
         config.suspect_after = HumanDuration(suspect_after);
     }

@@ -1,28 +1,34 @@
-//! The one line that a server prints when it serves; whoever started it waits for this line.
+//! The line that a server prints when it is ready. Scripts wait for this line and parse it.
 
 use std::fmt;
 
 use serde::Serialize;
 
-/// A server that serves.
+/// A server that is ready.
 #[derive(Debug, Serialize)]
 pub(crate) struct ReadyRecord {
     /// `namenode`, `datanode` or `web`.
     pub(crate) ready: &'static str,
-    /// `HOST:PORT` where it listens.
+    /// `HOST:PORT` on which it listens.
     pub(crate) address: String,
-    /// `HOST:PORT` of its pages for people and monitors.
+    /// `HOST:PORT` of its web UI or status page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) http: Option<String>,
+    /// `HOST:PORT` of its metrics-only listener.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) metrics: Option<String>,
 }
 
 impl fmt::Display for ReadyRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} ready at {}", self.ready, self.address)?;
-        match &self.http {
-            Some(http) => write!(formatter, ", page at http://{http}/"),
-            None => Ok(()),
+        if let Some(http) = &self.http {
+            write!(formatter, ", page at http://{http}/")?;
         }
+        if let Some(metrics) = &self.metrics {
+            write!(formatter, ", metrics at http://{metrics}/metrics")?;
+        }
+        Ok(())
     }
 }
 
@@ -32,7 +38,8 @@ mod tests {
 
     #[test]
     fn the_line_is_easy_to_parse() {
-        let mut ready = ReadyRecord { ready: "namenode", address: "a:1".into(), http: None };
+        let mut ready =
+            ReadyRecord { ready: "namenode", address: "a:1".into(), http: None, metrics: None };
         assert_eq!(ready.to_string(), "namenode ready at a:1");
         ready.http = Some("a:2".into());
         assert!(ready.to_string().ends_with("http://a:2/"));

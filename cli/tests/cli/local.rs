@@ -16,7 +16,7 @@ fn it_says_how_to_reach_it_and_stops_on_ctrl_c() {
     assert_eq!(said[0], "Doldam is running.");
     let address = said[1].split_whitespace().last().unwrap().to_owned();
     assert_eq!(said[2].split_whitespace().count(), 3, "{said:?}");
-    assert!(said[3].contains("page       http://127.0.0.1:"), "{said:?}");
+    assert!(said[3].contains("web UI     http://127.0.0.1:"), "{said:?}");
     assert!(said[6].contains(&format!("doldam --namenode {address} put ")), "{said:?}");
     home.run(&["--namenode", &address, "mkdir", "/a"]).ok();
 

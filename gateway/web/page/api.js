@@ -1,4 +1,6 @@
-// The way to the server. What can be asked for is described in docs/http.md.
+// Requests to the server. The API is described in docs/http.md.
+
+import { fileUrl } from "./paths.js";
 
 /** Longest wait for an answer that is no file. */
 const ANSWER_MS = 40_000;
@@ -17,23 +19,50 @@ export class Refusal extends Error {
       const body = JSON.parse(text);
       return new Refusal(status, body.error, body.next_step);
     } catch {
-      return new Refusal(status, "the server did not answer", "see whether it runs");
+      return new Refusal(status, "the server did not respond", "check that it is running");
     }
   }
 }
 
-/** Asks, and returns what was answered in JSON, if anything was. */
-export async function ask(url, method = "GET") {
-  let answer;
+/** Returns the headers and the bytes of a successful response. */
+async function request(url, { timeout = true, ...options }) {
+  let response, bytes;
   try {
-    answer = await fetch(url, { method, signal: AbortSignal.timeout(ANSWER_MS) });
+    response = await fetch(url, { ...options, signal: timeout ? AbortSignal.timeout(ANSWER_MS) : null });
+    bytes = new Uint8Array(await response.arrayBuffer());
   } catch {
-    throw Refusal.of(0, "");
+    throw response ? new Refusal(0, "the response was interrupted", "try again, and check the server's log") : Refusal.of(0, "");
   }
-  const text = await answer.text().catch(() => "");
-  if (!answer.ok) throw Refusal.of(answer.status, text);
-  return text ? JSON.parse(text) : null;
+  if (!response.ok) throw Refusal.of(response.status, new TextDecoder().decode(bytes));
+  return { headers: response.headers, bytes };
 }
+
+/** Returns the JSON of the response, or null if it has no body. */
+export async function ask(url, method = "GET", options = {}) {
+  const { bytes } = await request(url, { method, ...options });
+  return bytes.length > 0 ? JSON.parse(new TextDecoder().decode(bytes)) : null;
+}
+
+/** The first `length` bytes of a file that is not empty, and its `total` length. */
+export async function readStart(url, length) {
+  const { headers, bytes } = await request(url, { headers: { Range: `bytes=0-${length - 1}` }, cache: "no-store" });
+  return { bytes: bytes.subarray(0, length), total: Number(headers.get("Content-Range")?.split("/")[1] ?? bytes.length) };
+}
+
+/** The status of `path`, or null if it does not exist. */
+export const statusOf = (path) =>
+  ask(fileUrl(path, { show: "status" })).catch((refusal) => {
+    if (refusal.status === 404) return null;
+    throw refusal;
+  });
+
+/** What the server allows. `writable` is undefined until `load` has succeeded. */
+export const server = {
+  writable: undefined,
+  async load() {
+    this.writable ??= await ask("/api/server").then((settings) => !settings.read_only, () => undefined);
+  },
+};
 
 /**
  * Asks again and again and hands each answer to `show(answer, refusal)`; not while the page is hidden, and less often if

@@ -1,5 +1,7 @@
 // Questions before something cannot be undone, and for names.
 
+import { unescaped, visible } from "./words.js";
+
 const element = (name) => document.getElementById(`question${name}`);
 let last = Promise.resolve();
 
@@ -15,20 +17,22 @@ export function question(options) {
   return last;
 }
 
-function put({ title, text = "", yes, input = null, danger = false }) {
+function put({ title, text = "", label = "Name", yes, input = null, danger = false }) {
   const dialog = element("");
-  element("-title").textContent = title;
-  element("-text").textContent = text;
+  element("-title").textContent = visible(title);
+  element("-text").textContent = visible(text);
+  element("-name").textContent = label;
   element("-label").hidden = input === null;
-  element("-input").value = input ?? "";
+  element("-input").value = visible(input ?? "");
   element("-input").required = input !== null;
   element("-yes").textContent = yes;
   element("-yes").classList.toggle("danger", danger);
   dialog.returnValue = "";
   dialog.showModal();
   (input === null ? dialog.querySelector(danger ? "button" : "button.main") : element("-input")).focus();
+  if (input !== null) element("-input").select();
   return new Promise((resolve) => {
-    const closed = () => resolve(dialog.returnValue !== "yes" ? null : input === null ? true : element("-input").value);
+    const closed = () => resolve(dialog.returnValue !== "yes" ? null : input === null ? true : unescaped(element("-input").value, input));
     dialog.addEventListener("close", closed, { once: true });
   });
 }

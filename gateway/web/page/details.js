@@ -1,36 +1,34 @@
-// A file: its digest, where its blocks are, and how to get it.
+// The view of a file: its attributes, a preview, and the locations of its blocks.
 
-import { ask } from "./api.js";
+import { Messages, actionsFor, refusalText, remove, rename, restore } from "./actions.js";
+import { ask, server } from "./api.js";
 import { h, say } from "./dom.js";
-import { crumbs, refusalText, remove } from "./files.js";
-import { fileUrl, lastName, viewUrl } from "./paths.js";
-import { count, moment, size } from "./words.js";
+import { crumbs, owner } from "./files.js";
+import { fileUrl, inTrash, join, lastName, parent, viewUrl } from "./paths.js";
+import { preview } from "./preview.js";
+import { count, moment, permissions, size } from "./words.js";
 
 const BLOCKS = 100;
-const HEALTH = { healthy: "whole", under_replicated: "too few replicas", corrupt: "a bad replica", missing: "no live replica" };
+const HEALTH = { healthy: "healthy", under_replicated: "under-replicated", corrupt: "corrupt replica", missing: "missing" };
 
 export function showDetails(main, path) {
   const body = h("div");
-  const problem = h("div");
-  const above = path.slice(0, path.lastIndexOf("/") + 1);
-  const drop = async () => {
-    try {
-      if (await remove(path)) location.hash = viewUrl(above);
-    } catch (refusal) {
-      problem.replaceChildren(refusalText(refusal));
-    }
+  const messages = new Messages();
+  // The user may have left the view in the meantime.
+  const open = (to) => to && body.isConnected && (location.hash = viewUrl(to));
+  const actions = {
+    Rename: async () => open(await rename(path)),
+    Delete: async () => open((await remove(path)) && join(parent(path), "")),
+    Restore: async () => {
+      const to = await restore(path, messages);
+      if (inTrash(path)) open(to);
+    },
   };
-  main.append(
-    crumbs(path),
-    h(
-      "header",
-      { class: "title" },
-      h("h1", {}, lastName(path)),
-      h("div", { class: "buttons" }, h("button", { onclick: drop }, "Delete"), h("a", { class: "button main", href: fileUrl(path), download: lastName(path) }, "Download")),
-    ),
-    problem,
-    body,
-  );
+  const buttons = [
+    server.writable && actionsFor(path).map((label) => h("button", { onclick: () => messages.attempt(actions[label]) }, label)),
+    h("a", { class: "button main", href: fileUrl(path), download: lastName(path) }, "Download"),
+  ];
+  main.append(crumbs(path), h("header", { class: "title" }, h("h1", {}, lastName(path)), h("div", { class: "buttons" }, buttons)), messages.element, body);
   load(path, body).catch((refusal) => body.replaceChildren(refusalText(refusal)));
 }
 
@@ -41,10 +39,10 @@ async function load(path, body) {
     return;
   }
   const health = await ask(fileUrl(path, { show: "blocks" }));
-  const fact = (name, ...value) => h("div", { class: name === "b3sum" && "whole" }, h("dt", {}, name), h("dd", {}, ...value));
+  const fact = (name, ...value) => h("div", { class: name.startsWith("Digest") && "whole" }, h("dt", {}, name), h("dd", {}, ...value));
   const copy = async () => {
     await navigator.clipboard?.writeText(file.digest);
-    say("The digest was copied");
+    say("Copied the digest");
   };
   // The clipboard is there on trusted addresses only; the digest can be selected everywhere.
   const button = navigator.clipboard && h("button", { class: "plain", onclick: copy }, "Copy");
@@ -52,12 +50,14 @@ async function load(path, body) {
     h(
       "dl",
       { class: "facts" },
-      fact("b3sum", h("code", { class: "digest" }, file.digest), button),
+      fact("Digest (b3sum)", h("code", { class: "digest" }, file.digest), button),
       fact("Size", `${size(file.bytes)} in ${count(health.block_count, "block")} of up to ${size(file.block_bytes)}`),
-      fact("Replicas", `${file.replication} of each block, ${HEALTH[health.health]}`),
-      fact("Changed", moment(file.modified_ms), file.being_written && ", being written"),
+      fact("Replication", `${file.replication}, ${HEALTH[health.health]}`),
+      fact("Owner", owner(file)),
+      fact("Permissions", h("code", {}, permissions(file)), ` (${file.permissions})`),
+      fact("Modified", moment(file.modified_ms), file.being_written && ", being written"),
     ),
-    h("p", { class: "quiet" }, "Every byte is checked against this digest's tree before it is sent to you; compare with ", h("code", {}, "b3sum"), " if you like."),
+    preview(path, file),
     blockMap(health.blocks, file),
   );
 }
@@ -70,18 +70,18 @@ function blockMap(blocks, file) {
     const from = rows.children.length;
     rows.append(...blocks.slice(from, from + BLOCKS).map((block) => blockRow(block, file)));
     const left = blocks.length - rows.children.length;
-    more.replaceChildren(...(left > 0 ? [h("button", { onclick: show }, `Show more of ${count(left, "other block")}`)] : []));
+    more.replaceChildren(...(left > 0 ? [h("button", { onclick: show }, `Show more (${count(left, "block")} left)`)] : []));
   };
   show();
   const header = h("tr", {}, ["Block", "State", "Replicas"].map((name) => h("th", { scope: "col" }, name)));
   const table = h("table", { class: "blocks" }, h("caption", { class: "unseen" }, "Blocks and their replicas"), h("thead", {}, header), rows);
-  return h("section", { hidden: blocks.length === 0 }, h("h2", {}, "Where it is"), table, more);
+  return h("section", { hidden: blocks.length === 0 }, h("h2", {}, "Block locations"), table, more);
 }
 
 function blockRow(block, file) {
   const bytes = Math.min(file.block_bytes, file.bytes - block.index * file.block_bytes);
   const replica = (kind) => (node) =>
-    h("li", { class: kind ?? node.state }, h("span", {}, node.address), h("span", { class: "quiet" }, `${node.rack} · ${kind ?? node.state}`));
+    h("li", { class: kind ?? node.state }, h("span", {}, node.address), h("span", { class: "quiet" }, `${node.rack} · ${kind ? "corrupt" : node.state}`));
   return h(
     "tr",
     {},

@@ -1,8 +1,13 @@
 // Making elements, and keeping them while what they show changes.
 
+import { visible } from "./words.js";
+
 const SVG = "http://www.w3.org/2000/svg";
 
-/** An element; attributes that are null or false are left out, functions are listeners, such as `onclick`. */
+/**
+ * An element. Attributes that are null or false are omitted, and functions such as `onclick` are listeners. Strings
+ * become text, never markup, and their hidden characters are escaped.
+ */
 export function h(tag, attributes = {}, ...children) {
   return fill(document.createElement(tag), attributes, children);
 }
@@ -11,10 +16,11 @@ function fill(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (typeof value === "function") element.addEventListener(name.slice(2), value);
     else if (value !== null && value !== undefined && value !== false) {
-      element.setAttribute(name, value === true ? "" : value);
+      element.setAttribute(name, value === true ? "" : name === "aria-label" ? visible(value) : value);
     }
   }
-  element.append(...children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false));
+  const present = children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false);
+  element.append(...present.map((child) => (typeof child === "string" ? visible(child) : child)));
   return element;
 }
 
@@ -61,5 +67,5 @@ export function focusOn(element) {
 
 /** Tells who cannot see the page what has happened. */
 export function say(text) {
-  document.getElementById("said").textContent = text;
+  document.getElementById("said").textContent = visible(text);
 }

@@ -1,27 +1,38 @@
-// Which view is shown: `#/` the cluster, `#/files/a/` a directory, `#/files/a/b` a file.
+// Chooses the view: `#/` the cluster, `#/files/a/` a directory, `#/files/a/b` a file, `#/snapshots/a` and `#/trash`.
 
+import { server } from "./api.js";
 import { showCluster } from "./cluster.js";
 import { showDetails } from "./details.js";
 import { showDirectory } from "./files.js";
+import { lastName, parent } from "./paths.js";
+import { showSnapshots } from "./snapshots.js";
+import { showTrash } from "./trash.js";
+import { visible } from "./words.js";
 
 const main = document.getElementById("main");
 let leave = () => {};
 let shown = null;
 
+/** The title, the navigation link and the function that draws the view. */
 function view() {
-  const address = location.hash.slice(1) || "/";
-  if (!address.startsWith("/files")) return ["Cluster", "#/", showCluster];
+  const [, section, ...encoded] = location.hash.split("/");
   let path;
   try {
-    path = address.slice("/files".length).split("/").map(decodeURIComponent).join("/");
+    path = `/${encoded.map(decodeURIComponent).join("/")}`;
   } catch {
     path = "/";
   }
-  const title = `${path || "/"} · Files`;
-  return [title, "#/files/", (target) => (/\/$|^$/.test(path) ? showDirectory : showDetails)(target, path || "/")];
+  const snapshots = (directory) => [`${directory} · Snapshots`, "#/snapshots/", (target) => showSnapshots(target, directory)];
+  if (section === "trash") return ["Trash", "#/trash", showTrash];
+  if (section === "snapshots") return snapshots(path);
+  if (section !== "files") return ["Cluster", "#/", showCluster];
+  if (lastName(path) === ".snapshot") return snapshots(parent(path));
+  return [`${path} · Files`, "#/files/", (target) => (path.endsWith("/") ? showDirectory : showDetails)(target, path)];
 }
 
-function route() {
+async function route() {
+  await server.load();
+  document.getElementById("read-only").hidden = server.writable !== false;
   if (location.hash === "#main") {
     main.focus();
     return;
@@ -31,8 +42,8 @@ function route() {
   shown = location.hash;
   leave();
   const [title, tab, show] = view();
-  document.title = `${title} · Doldam`;
-  for (const link of document.querySelectorAll("nav a")) {
+  document.title = visible(`${title} · Doldam`);
+  for (const link of document.querySelectorAll(".top nav a")) {
     if (link.getAttribute("href") === tab) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
@@ -43,5 +54,7 @@ function route() {
   scrollTo(0, 0);
 }
 
+// Where a view takes no uploads, the browser would leave the page to open a dropped file.
+for (const name of ["dragover", "drop"]) addEventListener(name, (event) => event.dataTransfer.types.includes("Files") && event.preventDefault());
 addEventListener("hashchange", route);
 route();

@@ -11,8 +11,26 @@ export function fileUrl(path, options = {}) {
 /** Where this page shows it; directories end with a slash. */
 export const viewUrl = (path) => `#/files${encode(path)}`;
 
+/** Where this page shows the snapshots of a directory. */
+export const snapshotsUrl = (directory) => `#/snapshots${encode(directory)}`;
+
+const names = (path) => path.split("/").filter(Boolean);
+
+export const parent = (path) => `/${names(path).slice(0, -1).join("/")}`;
+
+export const inTrash = (path) => names(path)[0] === ".trash";
+
+export const inSnapshot = (path) => names(path).includes(".snapshot");
+
+/** The original of `DIRECTORY/.snapshot/NAME/...` or `/.trash/USER/TIME/...`; null if it has none. */
+export function originalPath(path) {
+  const all = names(path);
+  if (inSnapshot(path)) return `/${all.toSpliced(all.indexOf(".snapshot"), 2).join("/")}`;
+  return inTrash(path) && all.length > 3 ? `/${all.slice(3).join("/")}` : null;
+}
+
 /** The last name of a path. */
-export const lastName = (path) => path.split("/").filter(Boolean).pop() ?? "";
+export const lastName = (path) => names(path).pop() ?? "";
 
 export const join = (directory, name) => `${directory === "/" ? "" : directory}/${name}`;
 

@@ -1,6 +1,6 @@
 // Files on their way into the cluster, one after another, whatever view is shown.
 
-import { Refusal, ask } from "./api.js";
+import { Refusal, statusOf } from "./api.js";
 import { question } from "./ask.js";
 import { bar, focusOn, h, patch, say } from "./dom.js";
 import { fileUrl, join } from "./paths.js";
@@ -37,7 +37,7 @@ class Item {
     this.bar = h("div", {}, bar(0));
     this.button = h("button", { class: "plain", onclick: () => this.close() }, "Cancel");
     this.element = h("article", { "aria-label": file.name }, h("p", { class: "name" }, h("strong", {}, file.name), this.button), this.bar, this.text);
-    this.show(0, "waits");
+    this.show(0, "Waiting");
   }
 
   show(share, text) {
@@ -62,11 +62,11 @@ class Item {
       const overwrite = await this.mayReplace();
       if (overwrite === null) return this.close();
       const stored = await this.send(overwrite);
-      this.show(1, `${size(stored.bytes)} stored`);
-      say(`${this.file.name} was stored`);
+      this.show(1, `${size(stored.bytes)} uploaded`);
+      say(`Uploaded ${this.file.name}`);
     } catch (refusal) {
-      this.text.replaceChildren(h("strong", { class: "danger" }, refusal.message), ` ${refusal.nextStep ?? ""}`);
-      say(`${this.file.name} was not stored: ${refusal.message}`);
+      this.text.replaceChildren(h("strong", { class: "danger" }, refusal.message), h("span", {}, refusal.nextStep ?? ""));
+      say(`${this.file.name} was not uploaded: ${refusal.message}`);
     }
     this.ended = true;
     this.button.textContent = "Close";
@@ -75,15 +75,12 @@ class Item {
 
   /** Whether to replace what is there; `null` if the user says no. Asked before anything is sent. */
   async mayReplace() {
-    const there = await ask(fileUrl(this.path, { show: "status" })).catch((refusal) => {
-      if (refusal.status === 404) return null;
-      throw refusal;
-    });
+    const there = await statusOf(this.path);
     // It was cancelled meanwhile.
     if (this.closed) return null;
     if (there === null) return false;
-    this.show(0, "waits for your answer");
-    const text = "A file of that name is there. The new one takes its place when all of it has come.";
+    this.show(0, "Waiting for confirmation");
+    const text = "A file with this name exists. It will be replaced when the upload is complete.";
     // The user may be about to press Enter for something else.
     return question({ title: `Replace ${this.file.name}?`, text, yes: "Replace", danger: true });
   }
@@ -96,7 +93,7 @@ class Item {
       request.open("PUT", fileUrl(this.path, { overwrite }));
       request.upload.onprogress = ({ loaded }) => {
         const all = Math.max(1, this.file.size);
-        this.show(loaded / all, loaded < all ? `${size(loaded)} of ${size(all)}` : "made durable");
+        this.show(loaded / all, loaded < all ? `${size(loaded)} of ${size(all)}` : "Syncing to disk");
       };
       request.onload = () => {
         if (request.status === 201) resolve(JSON.parse(request.responseText));

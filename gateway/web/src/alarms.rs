@@ -1,4 +1,4 @@
-//! What of a cluster's state needs attention, in words, with what to do. Pure.
+//! Derives alarms, each with a next step, from the state of a cluster. It does no I/O.
 
 mod membership;
 
@@ -19,11 +19,11 @@ const NO_DATANODES: &str = "no datanode has registered";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// Somebody must do something, or data stays out of reach.
+    /// Data is unavailable until an operator acts.
     Danger,
-    /// Somebody should look.
+    /// An operator should investigate.
     Warning,
-    /// It mends itself.
+    /// The cluster recovers without help.
     Notice,
 }
 
@@ -61,7 +61,8 @@ fn blocks(
     if report.missing > 0 {
         let what =
             format!("{} no good replica on any live datanode", have(report.missing, "block"));
-        let next_step = "bring back a datanode that held them; `doldam admin repair` names them";
+        let next_step =
+            "start a datanode that has their replicas; `doldam admin repair` lists these datanodes";
         say(Severity::Danger, what, next_step);
     }
     if repair.paused {
@@ -71,16 +72,17 @@ fn blocks(
     }
     if repair.stuck > 0 {
         let what =
-            format!("{} left by their writers and cannot be closed", be(repair.stuck, "file"));
-        let next_step = "`doldam admin repair` names them, and the datanodes that each waits for";
+            format!("lease recovery cannot close {}", counted(repair.stuck, "abandoned file"));
+        let next_step =
+            "run `doldam admin repair` to list them and the datanodes that each is waiting for";
         say(Severity::Warning, what, next_step);
     }
     if report.corrupt > 0 {
-        let what = format!("{} a bad replica", have(report.corrupt, "block"));
+        let what = format!("{} a corrupt replica", have(report.corrupt, "block"));
         say(
             Severity::Notice,
             what,
-            "nothing to do: it is never read, replaced by a good one, and then deleted",
+            "no action is needed: corrupt replicas are never served, and are replaced automatically",
         );
     }
     if repair.paused {
@@ -90,15 +92,20 @@ fn blocks(
     let stay_thin = everywhere(report, repair).min(thin);
     if stay_thin > 0 {
         let what = format!(
-            "{} fewer replicas than wanted, and no datanode is left to take one",
-            have(stay_thin, "block")
+            "{} under-replicated, and no datanode can take another replica",
+            be(stay_thin, "block")
         );
-        let next_step = "start or add datanodes, or lower the replication (`doldam setrep`)";
+        let next_step =
+            "start or add datanodes, or lower the replication factor with `doldam setrep`";
         say(Severity::Warning, what, next_step);
     }
     if thin > stay_thin {
-        let what = format!("{} fewer replicas than wanted", have(thin - stay_thin, "block"));
-        say(Severity::Notice, what, "nothing to do: they are copied; look again if it stays so");
+        let what = format!("{} under-replicated", be(thin - stay_thin, "block"));
+        say(
+            Severity::Notice,
+            what,
+            "re-replication is automatic; if this persists, run `doldam admin repair`",
+        );
     }
 }
 
@@ -131,20 +138,19 @@ fn datanodes(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str
         names(nodes.filter(|node| node.node.state == state))
     };
     if let Some(dead) = in_state(NodeState::Dead) {
-        let next_step = "start it again; if it will not return, run `doldam admin forget` once its replicas are \
+        let next_step = "restart them; if one will not return, run `doldam admin forget` once its replicas are \
                          re-replicated";
-        say(Severity::Warning, format!("dead: {dead}"), next_step);
+        say(Severity::Warning, format!("dead datanodes: {dead}"), next_step);
     }
     if let Some(suspect) = in_state(NodeState::Suspect) {
-        let next_step =
-            "nothing to do yet: it is read last, and gets no new blocks until it is heard of again";
-        say(Severity::Notice, format!("silent for a moment: {suspect}"), next_step);
+        let next_step = "no action is needed yet: they are read last and get no new blocks until their next heartbeat";
+        say(Severity::Notice, format!("unresponsive datanodes: {suspect}"), next_step);
     }
     if let Some(failed) =
         names(report.datanodes.iter().filter(|node| !node.failed_volumes.is_empty()))
     {
-        let next_step = "mount or replace the disk, then restart the datanode; the reason stands with the datanode";
-        say(Severity::Warning, format!("data folders failed at {failed}"), next_step);
+        let next_step = "mount or replace the disk, then restart the datanode; `doldam admin report` shows the cause";
+        say(Severity::Warning, format!("data directories have failed on {failed}"), next_step);
     }
 }
 
@@ -154,19 +160,19 @@ fn room(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str)) {
         return;
     }
     let percent = u128::from(report.available) * 100 / u128::from(all).max(1);
-    let next_step = "add datanodes or disks, or delete files; full datanodes refuse new blocks, and stay readable";
-    say(Severity::Warning, format!("{percent} % of the room is left"), next_step);
+    let next_step = "add datanodes or disks, or delete files; full datanodes reject new blocks but remain readable";
+    say(Severity::Warning, format!("only {percent}% of the cluster's space is free"), next_step);
 }
 
 fn namenode_disk(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str)) {
     let (left, capacity) = (report.namenode_available, report.namenode_capacity);
     if left < (capacity / ROOM_PARTS).min(NAMENODE_BYTES_ENOUGH) {
         let what = format!(
-            "{:.1} GB are left on the namenode's disk, and when it is full the namenode stops",
+            "only {:.1} GB are free on the namenode's disk; the namenode stops when it is full",
             left as f64 / 1e9
         );
         let next_step =
-            "delete what else is on that disk, or move the namenode's --dir to a larger one";
+            "delete other files on that disk, or move the namenode's --dir to a larger one";
         say(Severity::Warning, what, next_step);
     }
 }
@@ -175,9 +181,9 @@ fn journal(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str))
     if report.journal_sync_us > JOURNAL_US_MAX {
         let took_ms = report.journal_sync_us / 1000;
         let what =
-            format!("the namenode's journal takes {took_ms} ms to sync, and all changes wait");
+            format!("the namenode's journal takes {took_ms} ms to sync, which delays every change");
         let next_step =
-            "see what else uses that disk, or move the namenode's --dir to a faster one";
+            "check what else uses that disk, or move the namenode's --dir to a faster one";
         say(Severity::Warning, what, next_step);
     }
 }
@@ -203,7 +209,11 @@ fn have(count: u64, thing: &str) -> String {
 }
 
 fn be(count: u64, thing: &str) -> String {
-    if count == 1 { format!("1 {thing} was") } else { format!("{count} {thing}s were") }
+    if count == 1 { format!("1 {thing} is") } else { format!("{count} {thing}s are") }
+}
+
+fn counted(count: u64, thing: &str) -> String {
+    format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

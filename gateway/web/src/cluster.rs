@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use doldam_client::{ClusterStatus, RepairReport};
@@ -37,11 +37,7 @@ pub(crate) struct Snapshot {
 }
 
 /// Answers `GET /api/cluster`.
-pub(crate) async fn answer(
-    State(web): State<Web>,
-    headers: HeaderMap,
-) -> Result<Response, HttpError> {
-    web.shared.names.check(&headers, false)?;
+pub(crate) async fn answer(State(web): State<Web>) -> Result<Response, HttpError> {
     let mut snapshot = web.shared.snapshot.lock().await;
     let fresh = snapshot.as_ref().filter(|last| last.taken.elapsed() < FRESH_FOR);
     let json = if let Some(last) = fresh {
@@ -51,8 +47,7 @@ pub(crate) async fn answer(
         *snapshot = Some(Snapshot { taken: Instant::now(), json: json.clone() });
         json
     };
-    let kind = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];
-    Ok((kind, json).into_response())
+    Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
 }
 
 async fn state(web: &Web) -> Result<Bytes, HttpError> {

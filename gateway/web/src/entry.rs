@@ -31,6 +31,12 @@ pub(crate) struct Entry {
     /// Absent if nobody writes it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     being_written: bool,
+    /// Number of files below a directory, recursively; absent for a file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    total_files: Option<u64>,
+    /// Their total length.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    total_bytes: Option<u64>,
 }
 
 impl From<FileStatus> for Entry {
@@ -51,6 +57,8 @@ impl From<FileStatus> for Entry {
             digest: status.digest.map(|digest| digest.to_string()),
             durability: status.durability,
             being_written: status.being_written,
+            total_files: status.below.map(|below| below.files),
+            total_bytes: status.below.map(|below| below.bytes),
         }
     }
 }

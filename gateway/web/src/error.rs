@@ -1,4 +1,6 @@
-//! What is answered when something is not done: a status, and in words what is wrong and what to do.
+//! Error responses: a status, the cause and the next step.
+
+use std::fmt;
 
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -9,8 +11,10 @@ use serde::Serialize;
 
 /// Seconds after which something that may go better is to be tried again.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("2");
+/// The next step if there is no better one.
+const SEE_MANUAL: &str = "see docs/http.md for the supported requests";
 
-/// A refusal or failure, as the body of the answer says it.
+/// The body of an error response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct HttpError {
     /// The status.
@@ -39,13 +43,13 @@ impl HttpError {
 
     /// The namenode is not there yet.
     pub(crate) fn starting() -> Self {
-        let next_step = "try again shortly; a long journal takes a while to replay";
+        let next_step = "try again shortly; it may still be replaying its journal";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "the namenode is starting", next_step)
     }
 
     /// All places for `what` are taken.
     pub(crate) fn busy(places: usize, what: &str) -> Self {
-        let error = format!("{places} {what} are under way, which is the most");
+        let error = format!("the server is at its limit of {places} concurrent {what}");
         let next_step = "try again later, or run another `doldam web`";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error, next_step)
     }
@@ -54,10 +58,21 @@ impl HttpError {
     pub(crate) fn for_new(mut self) -> Self {
         if self.status == StatusCode::NOT_FOUND {
             self.status = StatusCode::CONFLICT;
-            "make its parents first, or add ?parents=true".clone_into(&mut self.next_step);
+            "create the parent directory first, or add ?parents=true"
+                .clone_into(&mut self.next_step);
         }
         self
     }
+
+    /// Replaces the next step.
+    pub(crate) fn with_next_step(self, next_step: &str) -> Self {
+        Self { next_step: next_step.to_owned(), ..self }
+    }
+}
+
+/// Status 400.
+pub(crate) fn bad_request(error: impl fmt::Display) -> HttpError {
+    HttpError::new(StatusCode::BAD_REQUEST, error.to_string(), SEE_MANUAL)
 }
 
 impl From<ClientError> for HttpError {
@@ -70,7 +85,7 @@ impl From<ClientError> for HttpError {
         Self::new(
             status.unwrap_or_else(|| of_kind(error.kind())),
             with_causes(&error),
-            next_step.unwrap_or_else(|| "see docs/http.md for what is possible".to_owned()),
+            next_step.unwrap_or_else(|| SEE_MANUAL.to_owned()),
         )
     }
 }
@@ -79,7 +94,7 @@ impl From<ClientError> for HttpError {
 fn of_refusal(refusal: &FsError) -> (Option<StatusCode>, Option<&'static str>) {
     match refusal {
         FsError::NotFound { .. } => {
-            (Some(StatusCode::NOT_FOUND), Some("GET its directory to see what is there"))
+            (Some(StatusCode::NOT_FOUND), Some("check the path by listing its parent directory"))
         }
         FsError::AlreadyExists { .. } => (
             Some(StatusCode::CONFLICT),
@@ -87,7 +102,7 @@ fn of_refusal(refusal: &FsError) -> (Option<StatusCode>, Option<&'static str>) {
         ),
         FsError::DirectoryNotEmpty { .. } => (
             Some(StatusCode::CONFLICT),
-            Some("empty it first, or add ?recursive=true to delete all that is in it"),
+            Some("empty it first, or add ?recursive=true to delete it with its contents"),
         ),
         FsError::NotADirectory { .. }
         | FsError::IsADirectory { .. }
@@ -151,7 +166,7 @@ mod tests {
         assert_eq!(
             serde_json::to_string(&missing).unwrap(),
             "{\"status\":404,\"error\":\"/a/b: no such file or directory\",\
-             \"next_step\":\"GET its directory to see what is there\"}"
+             \"next_step\":\"check the path by listing its parent directory\"}"
         );
         let for_new = missing.for_new();
         assert_eq!(for_new.status, StatusCode::CONFLICT);

@@ -1,28 +1,34 @@
-//! `/files/PATH`: files and directories by the methods of HTTP, and by `MKCOL`, which makes directories.
+//! `/files/PATH`: files and directories, with the methods of HTTP and WebDAV's `MKCOL`, `MOVE` and `COPY`.
 
-mod conditions;
+mod change;
+pub(crate) mod conditions;
+mod copy;
+mod digests;
 mod download;
 mod listing;
 mod upload;
 
-use std::fmt;
+use std::time::Duration;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use doldam_client::{FileStatus, FsPath};
-use doldam_proto::trash::is_in_trash;
+use doldam_client::{Client, FileStatus, FsPath};
 use doldam_runtime::http::keep_place;
+use futures::StreamExt;
 use percent_encoding::percent_decode_str;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use tokio::time::timeout;
 
 use self::conditions::{Conditions, Validators};
-use crate::Web;
-use crate::error::HttpError;
+use crate::error::{HttpError, bad_request};
+use crate::{Web, query};
+
+/// How long the unread rest of a request body is discarded. Most clients read the response only after they have sent
+/// everything, and would otherwise see a connection reset.
+const DISCARD_FOR: Duration = Duration::from_secs(5);
 
 /// Said with every answer: what was stored by anybody must not run as a page of this server, nor be shown in one of
 /// another.
@@ -44,82 +50,59 @@ struct Target<'a> {
     conditions: Conditions,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct DeleteOptions {
-    recursive: bool,
-    skip_trash: bool,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct MkdirOptions {
-    parents: bool,
-}
-
-/// Answers any request below `/files`.
+/// Responds to any request below `/files`.
 pub(crate) async fn answer(State(web): State<Web>, request: Request) -> Response {
-    let method = request.method().clone();
+    let (parts, mut body) = request.into_parts();
     let mut response = match web.file_request() {
         Ok(place) => {
-            let (parts, body) = request.into_parts();
-            let answered = answer_parts(&web, &parts, body).await;
+            let answered = answer_parts(&web, &parts, &mut body).await;
+            // A client that waits for `100 Continue` would take a read of the body as the signal to send it.
+            if !parts.headers.contains_key(header::EXPECT) {
+                discard(body).await;
+            }
             keep_place(answered.unwrap_or_else(IntoResponse::into_response), place)
         }
         Err(busy) => busy.into_response(),
     };
     response.headers_mut().extend(PROTECTION);
-    web.shared.metrics.answered(&method, response.status());
+    web.shared.metrics.answered(&parts.method, response.status());
     response
 }
 
-async fn answer_parts(web: &Web, parts: &Parts, body: Body) -> Result<Response, HttpError> {
+async fn answer_parts(web: &Web, parts: &Parts, body: &mut Body) -> Result<Response, HttpError> {
     let reads = parts.method == Method::GET || parts.method == Method::HEAD;
     web.shared.names.check(&parts.headers, !reads)?;
+    if web.read_only && !reads {
+        return Err(HttpError::new(
+            StatusCode::FORBIDDEN,
+            format!("{} is not allowed: this server is read-only", parts.method),
+            "use the doldam command, or a server that is not read-only",
+        ));
+    }
     let conditions = Conditions::of(&parts.method, &parts.headers)?;
     let target = Target { web, parts, path: cluster_path(parts.uri.path())?, conditions };
     match parts.method.as_str() {
         "GET" | "HEAD" => download::answer(&target).await,
         "PUT" => upload::answer(&target, body).await,
-        "DELETE" => delete(&target).await,
-        "MKCOL" => {
-            let options: MkdirOptions = target.options()?;
-            target.check_change().await?;
-            let made = web.client().await?.mkdir(&target.path, options.parents).await;
-            let made = made.map_err(|error| HttpError::from(error).for_new())?;
-            let status = if made { StatusCode::CREATED } else { StatusCode::OK };
-            Ok((status, Json(serde_json::json!({ "created": made }))).into_response())
-        }
+        "DELETE" => change::delete(&target).await,
+        "MKCOL" => change::create(&target).await,
+        "MOVE" => change::rename(&target).await,
+        "COPY" => Box::pin(copy::answer(&target)).await,
         method => {
-            let known = "GET, HEAD, PUT, DELETE, MKCOL";
-            let error = format!("{method} is not possible here");
-            let error = HttpError::new(
-                StatusCode::METHOD_NOT_ALLOWED,
-                error,
-                format!("use one of {known}"),
-            );
+            let known = "GET, HEAD, PUT, DELETE, MKCOL, MOVE, COPY";
+            let error = format!("the method {method} is not supported");
+            let next_step = format!("use one of {known}");
+            let error = HttpError::new(StatusCode::METHOD_NOT_ALLOWED, error, next_step);
             Ok(([(header::ALLOW, known)], error).into_response())
         }
     }
 }
 
-/// Moves to the trash, as `doldam rm` does; what is there already is deleted for good.
-async fn delete(target: &Target<'_>) -> Result<Response, HttpError> {
-    let options: DeleteOptions = target.options()?;
-    let client = target.web.client().await?;
-    let path = FsPath::parse(&target.path).map_err(bad_request)?;
-    if target.conditions.guard_a_change() {
-        // A missing file is 404, whatever the preconditions are.
-        target
-            .conditions
-            .check(&target.path, Some(&Validators::from(&client.stat(&path).await?)))?;
-    }
-    if options.skip_trash || is_in_trash(&path) {
-        client.delete(&path, options.recursive).await?;
-        return Ok(StatusCode::NO_CONTENT.into_response());
-    }
-    let moved = client.trash(&path, options.recursive).await?;
-    Ok(Json(serde_json::json!({ "trash_path": moved.as_str() })).into_response())
+async fn discard(body: Body) {
+    let mut body = body.into_data_stream();
+    let rest = async { while let Some(Ok(_bytes)) = body.next().await {} };
+    // After a timeout the connection is closed.
+    let _ = timeout(DISCARD_FOR, rest).await;
 }
 
 impl Target<'_> {
@@ -129,21 +112,31 @@ impl Target<'_> {
         if !self.conditions.guard_a_change() {
             return Ok(None);
         }
-        let current = self.web.client().await?.try_stat(&self.path).await?;
+        let current = self.client().await?.try_stat(&self.path).await?;
         self.conditions.check(&self.path, current.as_ref().map(Validators::from).as_ref())?;
         Ok(current)
     }
 
-    /// The options behind `?`; an unknown one is an error, as a misspelled one would do something else than was meant.
+    /// Evaluates the preconditions of a change to something that must exist, and returns its status. A missing path is
+    /// 404, whatever the preconditions are.
+    async fn check_source(&self) -> Result<FileStatus, HttpError> {
+        let source = self.client().await?.stat(&self.path).await?;
+        self.conditions.check(&self.path, Some(&Validators::from(&source)))?;
+        Ok(source)
+    }
+
+    async fn client(&self) -> Result<Client, HttpError> {
+        self.web.client_for(self.parts).await
+    }
+
     fn options<T: DeserializeOwned>(&self) -> Result<T, HttpError> {
-        serde_urlencoded::from_str(self.parts.uri.query().unwrap_or_default())
-            .map_err(|why| bad_request(format!("the options behind `?`: {why}")))
+        query(self.parts)
     }
 
     /// A header's value. One that is no text is an error: without its condition a request would do more than was meant.
     fn header(&self, name: header::HeaderName) -> Result<Option<&str>, HttpError> {
         let value = self.parts.headers.get(&name).map(HeaderValue::to_str).transpose();
-        value.map_err(|_| bad_request(format!("the header {name} is no text")))
+        value.map_err(|_| bad_request(format!("the {name} header is not ASCII text")))
     }
 }
 
@@ -151,13 +144,13 @@ impl Target<'_> {
 fn cluster_path(path: &str) -> Result<String, HttpError> {
     let encoded = path.strip_prefix("/files").unwrap_or(path);
     let decoded = percent_decode_str(encoded).decode_utf8();
-    let decoded = decoded.map_err(|_| bad_request("the path is not UTF-8 when decoded"))?;
+    let decoded =
+        decoded.map_err(|_| bad_request("the percent-decoded path is not valid UTF-8"))?;
     Ok(if decoded.is_empty() { "/".to_owned() } else { decoded.into_owned() })
 }
 
-fn bad_request(error: impl fmt::Display) -> HttpError {
-    let next_step = "see docs/http.md for what is possible";
-    HttpError::new(StatusCode::BAD_REQUEST, error.to_string(), next_step)
+fn parse_path(path: &str) -> Result<FsPath, HttpError> {
+    FsPath::parse(path).map_err(|why| bad_request(format!("invalid path {path:?}: {why}")))
 }
 
 #[cfg(test)]

@@ -34,9 +34,9 @@ impl OwnNames {
         if !self.contains(called) {
             return Err(HttpError::new(
                 StatusCode::MISDIRECTED_REQUEST,
-                format!("{called} is not known to be a name of this server"),
+                format!("the host name {called} is not allowed on this server"),
                 format!(
-                    "use its address, or start it with --http-name {}; this keeps other sites from reading files",
+                    "use the server's IP address, or start the server with --http-name {}",
                     host(called)
                 ),
             ));
@@ -50,8 +50,8 @@ impl OwnNames {
         if changes && (other_site || other_page) {
             return Err(HttpError::new(
                 StatusCode::FORBIDDEN,
-                "a page of another site may not change anything here",
-                "use this server's own page, or a program that is no browser",
+                "cross-site changes are not allowed",
+                "use this server's web UI, or a client such as curl",
             ));
         }
         Ok(())

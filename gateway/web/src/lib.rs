@@ -6,7 +6,8 @@
 //!
 //! * `/files/PATH`: [`files`]. Transfers are limited in number, each in memory, and in how long it may stand still.
 //! * `/api/cluster`: [`cluster`], with [`alarms`] in words.
-//! * `/`: [`page`], static files that use the two above.
+//! * `/api/trash`: [`trash`]. `/api/server` reports whether the server is read-only.
+//! * `/`: [`page`], the web UI: static files that use the routes above.
 //!
 //! Nobody logs in, so a browser must not be made to act for another site: [`guard`].
 
@@ -18,20 +19,31 @@ mod files;
 mod guard;
 mod metrics;
 mod page;
+mod selection;
+mod trash;
 mod upload_timeout;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use axum::Json;
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, header};
+use axum::middleware::{self, Next};
+use axum::response::Response;
 use axum::routing::{any, get};
 use doldam_client::{Client, ClientConfig};
-use doldam_runtime::http::{CONNECTIONS_MAX, Router};
+use doldam_runtime::http::{CONNECTIONS_MAX, RemoteAddress, Router};
+use serde::de::DeserializeOwned;
+use serde_json::json;
 use tokio::sync::{Mutex, OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 pub use crate::alarms::{Alarm, Severity, alarms};
 use crate::cluster::Snapshot;
-use crate::error::HttpError;
+use crate::error::{HttpError, bad_request};
+use crate::files::conditions;
 use crate::guard::OwnNames;
 use crate::metrics::Metrics;
 
@@ -40,7 +52,9 @@ use crate::metrics::Metrics;
 const FILE_REQUESTS_MAX: usize = CONNECTIONS_MAX - 16;
 /// Files that are read and written at once.
 const TRANSFERS_MAX: usize = 16;
-/// How long a transfer waits for another one to end.
+/// Sorted or filtered listings that are computed concurrently. Each reads a whole directory from the namenode.
+const SCANS_MAX: usize = 4;
+/// How long a transfer or a scan waits for another one to end.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// What is kept of each file that is written, until enough datanodes have it.
 const RETAINED_BYTES_MAX: u64 = 16 << 20;
@@ -49,6 +63,7 @@ const RETAINED_BYTES_MAX: u64 = 16 << 20;
 #[derive(Clone)]
 pub struct Web {
     shared: Arc<Shared>,
+    read_only: bool,
 }
 
 struct Shared {
@@ -58,6 +73,7 @@ struct Shared {
     client: OnceCell<Client>,
     file_requests: Arc<Semaphore>,
     transfers: Arc<Semaphore>,
+    scans: Arc<Semaphore>,
     snapshot: Mutex<Option<Snapshot>>,
     metrics: Metrics,
 }
@@ -75,10 +91,11 @@ impl Web {
             client: OnceCell::new(),
             file_requests: Arc::new(Semaphore::new(FILE_REQUESTS_MAX)),
             transfers: Arc::new(Semaphore::new(TRANSFERS_MAX)),
+            scans: Arc::new(Semaphore::new(SCANS_MAX)),
             snapshot: Mutex::new(None),
             metrics: Metrics::default(),
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), read_only: false }
     }
 
     /// Serves the cluster of `namenodes`, each `HOST:PORT`, from now on. It is connected to when somebody asks.
@@ -89,15 +106,25 @@ impl Web {
 
     /// The paths, to be mounted at the root of a server, and what is counted there.
     pub fn router(&self) -> Router {
+        let server = json!({ "read_only": self.read_only });
         let paths = axum::Router::new()
+            .route("/api/cluster", get(cluster::answer))
+            .route("/api/trash", get(trash::answer))
+            .route("/api/server", get(move || std::future::ready(Json(server.clone()))))
+            .route_layer(middleware::from_fn_with_state(self.clone(), guard_api))
+            .merge(page::routes())
+            .route_layer(middleware::from_fn(conditions::without_validators))
             .route("/files", any(files::answer))
             .route("/files/", any(files::answer))
             .route("/files/{*path}", any(files::answer))
-            .route("/api/cluster", get(cluster::answer))
-            .with_state(self.clone())
-            .merge(page::routes());
+            .with_state(self.clone());
         let registry = self.shared.metrics.registry(Arc::clone(&self.shared.transfers));
         Router { paths, registry: Arc::new(registry) }
+    }
+
+    /// As [`router`](Self::router), but every request that would change something is rejected.
+    pub fn read_only_router(&self) -> Router {
+        Self { read_only: true, ..self.clone() }.router()
     }
 
     /// Tells the cluster of what was given up half-way; see [`Client::wait_for_cleanup`]. For a server that is about to
@@ -117,18 +144,52 @@ impl Web {
         Ok(self.shared.client.get_or_try_init(connect).await?)
     }
 
+    /// A client whose calls appear in the audit log with the address that `request` came from.
+    async fn client_for(&self, request: &Parts) -> Result<Client, HttpError> {
+        let client = self.client().await?;
+        let remote = request.extensions.get::<RemoteAddress>();
+        Ok(remote.map_or_else(|| client.clone(), |remote| client.forwarding_for(remote.0)))
+    }
+
     /// A place among the requests for files. Nobody waits for one: that would take a connection.
     fn file_request(&self) -> Result<OwnedSemaphorePermit, HttpError> {
         let place = Arc::clone(&self.shared.file_requests).try_acquire_owned();
-        place.map_err(|_| HttpError::busy(FILE_REQUESTS_MAX, "requests for files"))
+        place.map_err(|_| HttpError::busy(FILE_REQUESTS_MAX, "file requests"))
     }
 
     /// A place among the transfers.
     async fn transfer(&self) -> Result<OwnedSemaphorePermit, HttpError> {
-        let place = Arc::clone(&self.shared.transfers).acquire_owned();
-        match timeout(TRANSFER_TIMEOUT, place).await {
-            Ok(Ok(permit)) => Ok(permit),
-            Ok(Err(_)) | Err(_) => Err(HttpError::busy(TRANSFERS_MAX, "transfers")),
-        }
+        acquire(&self.shared.transfers)
+            .await
+            .ok_or_else(|| HttpError::busy(TRANSFERS_MAX, "transfers"))
     }
+
+    /// A permit to scan a whole listing.
+    async fn scan(&self) -> Result<OwnedSemaphorePermit, HttpError> {
+        acquire(&self.shared.scans)
+            .await
+            .ok_or_else(|| HttpError::busy(SCANS_MAX, "sorted listings"))
+    }
+}
+
+async fn acquire(permits: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
+    timeout(TRANSFER_TIMEOUT, Arc::clone(permits).acquire_owned()).await.ok()?.ok()
+}
+
+/// Middleware for `/api`: checks the host name, and forbids caching.
+async fn guard_api(
+    State(web): State<Web>,
+    request: Request,
+    next: Next,
+) -> Result<Response, HttpError> {
+    web.shared.names.check(request.headers(), false)?;
+    let mut response = next.run(request).await;
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}
+
+/// Parses the query parameters. The types reject unknown ones, because a misspelled parameter would change the meaning.
+fn query<T: DeserializeOwned>(request: &Parts) -> Result<T, HttpError> {
+    serde_urlencoded::from_str(request.uri.query().unwrap_or_default())
+        .map_err(|why| bad_request(format!("invalid query parameters: {why}")))
 }

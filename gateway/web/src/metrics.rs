@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use crate::TRANSFERS_MAX;
 
 /// Methods that have a name of their own: whoever asks may invent others, and each would stay for ever.
-const METHODS: [&str; 5] = ["GET", "HEAD", "PUT", "DELETE", "MKCOL"];
+const METHODS: [&str; 7] = ["GET", "HEAD", "PUT", "DELETE", "MKCOL", "MOVE", "COPY"];
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
@@ -39,11 +39,11 @@ impl Metrics {
     /// Shows them, and how many places of `transfers` are taken.
     pub(crate) fn registry(&self, transfers: Arc<Semaphore>) -> Registry {
         let mut registry = Registry::with_prefix("doldam_web");
-        let help = "Answers to requests for files, by method and kind of status";
+        let help = "Responses to /files requests, by method and status class";
         registry.register("requests", help, self.requests.clone());
-        let help = "Bytes of files received";
+        let help = "File bytes received in uploads";
         registry.register_with_unit("received", help, Unit::Bytes, self.received_bytes.clone());
-        let help = "Bytes of files sent";
+        let help = "File bytes sent in downloads";
         registry.register_with_unit("sent", help, Unit::Bytes, self.sent_bytes.clone());
         registry.register_collector(Box::new(Transfers(transfers)));
         registry
@@ -76,7 +76,8 @@ impl Metrics {
 impl Collector for Transfers {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let taken = TRANSFERS_MAX.saturating_sub(self.0.available_permits());
-        let (taken, help) = (ConstGauge::new(taken as u64), "Files being received or sent.");
+        let (taken, help) =
+            (ConstGauge::new(taken as u64), "Uploads, downloads and copies in progress.");
         let kind = taken.metric_type();
         taken.encode(encoder.encode_descriptor("transfers", help, None, kind)?)
     }

@@ -7,6 +7,8 @@ use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 
+use crate::Web;
+
 const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -48,10 +50,17 @@ const FILES: &[(&str, &str, &str)] = files![
     ("/page/details.js", SCRIPT, "details.js"),
     ("/page/uploads.js", SCRIPT, "uploads.js"),
     ("/page/ask.js", SCRIPT, "ask.js"),
+    ("/page/actions.js", SCRIPT, "actions.js"),
+    ("/page/datanodes.js", SCRIPT, "datanodes.js"),
+    ("/page/listing.js", SCRIPT, "listing.js"),
+    ("/page/preview.js", SCRIPT, "preview.js"),
+    ("/page/snapshots.js", SCRIPT, "snapshots.js"),
+    ("/page/table.js", SCRIPT, "table.js"),
+    ("/page/trash.js", SCRIPT, "trash.js"),
 ];
 
 /// A route for each file.
-pub(crate) fn routes() -> Router {
+pub(crate) fn routes() -> Router<Web> {
     FILES.iter().fold(Router::new(), |routes, (path, kind, content)| {
         let answer =
             || async { (PROTECTION, [(header::CONTENT_TYPE, *kind)], *content).into_response() };

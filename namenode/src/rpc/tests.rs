@@ -192,7 +192,7 @@ impl Server {
     async fn page(&self, path: &str) -> String {
         let mut stream =
             tokio::net::TcpStream::connect(self.handle.http_addr().unwrap()).await.unwrap();
-        let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n");
+        let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();

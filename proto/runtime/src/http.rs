@@ -1,51 +1,42 @@
-//! The pages of a server for people and monitors: `/metrics`, `/health`, `/livez`, `/readyz` and `/`.
+//! The HTTP endpoints of a server: `/metrics`, `/health`, `/livez`, `/readyz` and `/`.
 //!
-//! It serves HTTP/1 without keep-alive on a bounded number of connections. A request must arrive within a timeout, and
-//! the client must read the response at a minimum rate. Routes added with [`serve_with`] set their own body timeouts.
+//! It serves HTTP/1 with keep-alive on a bounded number of connections. A request must arrive within a timeout, and the
+//! client must read the response at a minimum rate. Routes added with [`serve_with`] set their own body timeouts.
 
+mod connection;
 mod permit;
 mod process;
 mod write_timeout;
 
-use std::io;
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
-use hyper::service::{Service as _, service_fn};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
-use hyper_util::service::TowerToHyperService;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::registry::Registry;
 use serde_json::{Map, Value};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
+use tracing::warn;
 
+pub use self::connection::RemoteAddress;
+use self::connection::listen;
 pub use self::permit::keep_place;
-use self::write_timeout::WriteTimeout;
-use crate::admission::{Admitted, ConnectionLimit};
 use crate::descriptors::{Budget, HTTP_CONNECTIONS_MAX};
-use crate::net::{Incoming, Listener};
+use crate::net::Listener;
 use crate::tasks::BackgroundTasks;
 
 #[cfg(test)]
 mod tests;
 
-/// Connections served at a time; later ones wait in the system's queue. Who serves with [`serve_with`] what takes long
-/// leaves some of them to monitors.
+/// The most concurrent connections; further ones wait in the kernel's queue. Routes added with [`serve_with`] must
+/// limit their slow requests, so that some connections remain for monitoring.
 pub const CONNECTIONS_MAX: usize = HTTP_CONNECTIONS_MAX;
-/// Time in which a request must have arrived.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of a request that are kept: the most that its head may have, and what is taken of a body at a time.
-const REQUEST_BYTES_MAX: usize = 128 << 10;
-/// Pause after the system refused a connection (no file descriptors), which it will do again at once.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The most concurrent connections of the metrics-only listener. They come out of the descriptor budget's reserve.
+const METRICS_CONNECTIONS_MAX: usize = 8;
 
-/// How a server feels.
+/// The result of a health check.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Health {
     /// Whether it does its work: decides between 200 and 503.
@@ -88,6 +79,15 @@ pub struct Router {
     pub registry: Arc<Registry>,
 }
 
+/// The sockets on which a server responds to HTTP.
+#[derive(Default)]
+pub struct Listeners {
+    /// Serves everything.
+    pub http: Option<Box<dyn Listener>>,
+    /// Serves only `/metrics` and the health checks, and has its own connection limit.
+    pub metrics: Option<Box<dyn Listener>>,
+}
+
 /// The check behind `/readyz`. It is called for each request and must be quick.
 pub type Readiness = Box<dyn Fn() -> Health + Send + Sync>;
 
@@ -104,7 +104,7 @@ pub fn serve_with(
     routes: Option<Router>,
     tasks: &BackgroundTasks,
 ) {
-    listen(listener, router(pages, routes, None), tasks.stopping(), tasks);
+    serve_on(Listeners { http: Some(listener), metrics: None }, pages, routes, None, tasks);
 }
 
 /// As [`serve`], for a server whose readiness differs from its health. Cancel the returned token to stop serving early.
@@ -114,103 +114,54 @@ pub fn serve_with_readiness(
     readiness: Readiness,
     tasks: &BackgroundTasks,
 ) -> CancellationToken {
-    let stopping = tasks.stopping().child_token();
-    listen(listener, router(pages, None, Some(readiness)), stopping.clone(), tasks);
+    serve_on(Listeners { http: Some(listener), metrics: None }, pages, None, Some(readiness), tasks)
+}
+
+/// Serves on all `listeners`, with the options of [`serve_with`] and [`serve_with_readiness`]. Cancel the returned
+/// token to stop serving early.
+pub fn serve_on(
+    listeners: Listeners,
+    pages: Pages,
+    routes: Option<Router>,
+    readiness: Option<Readiness>,
+    tasks: &BackgroundTasks,
+) -> CancellationToken {
+    let (pages, stopping) = (Arc::new(pages), tasks.stopping().child_token());
+    if listeners.http.is_none() && listeners.metrics.is_none() {
+        return stopping;
+    }
+    let mut registries = vec![process::registry(), Arc::clone(&pages.registry)];
+    registries.extend(routes.as_ref().map(|routes| Arc::clone(&routes.registry)));
+    let monitoring = monitoring_routes(&pages, registries, readiness);
+    if let Some(listener) = listeners.metrics {
+        listen(listener, monitoring.clone(), METRICS_CONNECTIONS_MAX, stopping.clone(), tasks);
+    }
+    if let Some(listener) = listeners.http {
+        let router = match routes {
+            Some(routes) => monitoring.merge(routes.paths),
+            None => monitoring.route("/", get(front).with_state(pages)),
+        };
+        listen(listener, router, Budget::of_server().http_connections(), stopping.clone(), tasks);
+    }
     stopping
 }
 
-fn listen(
-    listener: Box<dyn Listener>,
-    router: axum::Router,
-    stopping: CancellationToken,
-    tasks: &BackgroundTasks,
-) {
-    let limit = ConnectionLimit::new(Budget::of_server().http_connections());
-    let connections = tasks.clone();
-    tasks.spawn("http", async move {
-        loop {
-            let accept =
-                async { Ok::<_, io::Error>((listener.accept().await?, limit.admit().await)) };
-            let accepted = tokio::select! {
-                biased;
-                accepted = accept => accepted,
-                () = stopping.cancelled() => break,
-            };
-            match accepted {
-                Ok((incoming, admitted)) => {
-                    let (router, stopping) = (router.clone(), stopping.clone());
-                    connections.spawn("http connection", async move {
-                        tokio::select! {
-                            biased;
-                            () = serve_connection(incoming, router, &admitted) => {}
-                            () = evicted_before_request(&admitted) => {}
-                            () = stopping.cancelled() => {}
-                        }
-                    });
-                }
-                Err(cause) => {
-                    warn!(%cause, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
-            }
-        }
-    });
-}
-
-/// Never resolves if the request arrived in the meantime: a request is not interrupted.
-async fn evicted_before_request(admitted: &Admitted) {
-    admitted.evicted().await;
-    if admitted.activity().was_used() {
-        std::future::pending::<()>().await;
-    }
-}
-
-async fn serve_connection(incoming: Box<dyn Incoming>, router: axum::Router, admitted: &Admitted) {
-    let peer = incoming.peer();
-    let serve = async {
-        let stream = incoming.register()?;
-        let mut builder = auto::Builder::new(TokioExecutor::new()).http1_only();
-        builder
-            .http1()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEADER_TIMEOUT)
-            .keep_alive(false)
-            .max_buf_size(REQUEST_BYTES_MAX);
-        let (router, guard) = (TowerToHyperService::new(router), OnceLock::new());
-        let service = service_fn(|request| {
-            // There is no keep-alive, so the only request lasts until the connection closes.
-            guard.get_or_init(|| admitted.activity().begin_request());
-            router.call(request)
-        });
-        let served =
-            builder.serve_connection(TokioIo::new(WriteTimeout::new(stream)), service).await;
-        served.map_err(io::Error::other)
-    };
-    if let Err(cause) = serve.await {
-        debug!(peer, %cause, "an HTTP connection failed");
-    }
-}
-
-fn router(pages: Pages, routes: Option<Router>, readiness: Option<Readiness>) -> axum::Router {
-    let mut registries = vec![process::registry(), Arc::clone(&pages.registry)];
-    let pages = Arc::new(pages);
+fn monitoring_routes(
+    pages: &Arc<Pages>,
+    registries: Vec<Arc<Registry>>,
+    readiness: Option<Readiness>,
+) -> axum::Router {
     let readiness = readiness.unwrap_or_else(|| {
-        let pages = Arc::clone(&pages);
+        let pages = Arc::clone(pages);
         Box::new(move || (pages.health)())
     });
-    let own = axum::Router::new()
+    axum::Router::new()
         .route("/health", get(health))
         .route("/healthz", get(health))
         .route("/livez", get(live))
-        .route("/readyz", get(ready).with_state(Arc::new(readiness)));
-    let paths: axum::Router = match routes {
-        Some(routes) => {
-            registries.push(routes.registry);
-            own.with_state(pages).merge(routes.paths)
-        }
-        None => own.route("/", get(front)).with_state(pages),
-    };
-    paths.route("/metrics", get(metrics).with_state(registries))
+        .route("/readyz", get(ready).with_state(Arc::new(readiness)))
+        .route("/metrics", get(metrics).with_state(registries))
+        .with_state(Arc::clone(pages))
 }
 
 async fn metrics(State(registries): State<Vec<Arc<Registry>>>) -> Response {

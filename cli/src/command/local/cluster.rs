@@ -53,7 +53,8 @@ impl Cluster {
         }
         // With fewer datanodes than replicas every file would be in debt for ever.
         namenode.default_replication = namenode.default_replication.min(count as u32);
-        let (seams, routes) = (session.seams.clone(), Some(web.router()));
+        let routes = if namenode.http_read_only { web.read_only_router() } else { web.router() };
+        let (seams, routes) = (session.seams.clone(), Some(routes));
         let started = doldam_namenode::run_with(namenode, seams, tasks, routes).await;
         let namenode = started.map_err(|error| server::not_started("the namenode", error))?;
         let address = namenode.local_addr().to_owned();
@@ -67,6 +68,7 @@ impl Cluster {
                 auto_format: true,
                 advertise: None,
                 http: None,
+                metrics_listen: None,
                 ..session.file.datanode.clone()
             };
             let last = known.datanodes.get(index).cloned();
@@ -114,7 +116,7 @@ async fn start_datanode(
             Err(cause) if io_kind(&cause) == Some(io::ErrorKind::AddrInUse) => {
                 session
                     .messages
-                    .note(&format!("{last} is taken; a datanode moves to another port"));
+                    .note(&format!("{last} is in use; moving its datanode to another port"));
             }
             started => return started.map_err(error),
         }

@@ -47,7 +47,7 @@ impl Folder {
                     "cannot use {}: another process runs a cluster in it",
                     path.display()
                 ),
-                next_step: "use that one, stop it, or choose another --dir".to_owned(),
+                next_step: "use or stop that cluster, or choose another --dir".to_owned(),
                 source: None,
             }),
             Err(cause) => Err(error(cause)),
@@ -65,7 +65,7 @@ impl Folder {
         }
         load_toml(&path).map_err(|error| CommandError::Server {
             what: format!("cannot use the addresses in {}", path.display()),
-            next_step: "delete that file; the cluster then takes new ports and keeps its data"
+            next_step: "delete that file; the cluster then picks new ports and keeps its data"
                 .to_owned(),
             source: Some(Box::new(error)),
         })

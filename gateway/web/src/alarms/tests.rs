@@ -105,9 +105,9 @@ fn the_worst_comes_first() {
         said(&report, &idle()),
         [
             (Severity::Danger, "1 block has no good replica on any live datanode".to_owned()),
-            (Severity::Warning, "dead: dn2:8030".to_owned()),
-            (Severity::Warning, "6 % of the room is left".to_owned()),
-            (Severity::Notice, "4 blocks have fewer replicas than wanted".to_owned()),
+            (Severity::Warning, "dead datanodes: dn2:8030".to_owned()),
+            (Severity::Warning, "only 6% of the cluster's space is free".to_owned()),
+            (Severity::Notice, "4 blocks are under-replicated".to_owned()),
         ]
     );
 }
@@ -119,16 +119,15 @@ fn replicas_that_no_datanode_is_left_for_need_somebody() {
     let at_risk = vec![AtRisk { live: 2, blocks: 1 }, AtRisk { live: 3, blocks: 4 }];
     let repair = RepairReport { at_risk, ..idle() };
     let notice = |what: &str| (Severity::Notice, what.to_owned());
-    let what = "4 blocks have fewer replicas than wanted, and no datanode is left to take one";
-    let expected =
-        [(Severity::Warning, what.to_owned()), notice("1 block has fewer replicas than wanted")];
+    let what = "4 blocks are under-replicated, and no datanode can take another replica";
+    let expected = [(Severity::Warning, what.to_owned()), notice("1 block is under-replicated")];
     assert_eq!(said(&report, &repair), expected);
     let drained =
         DatanodeReport { mode: NodeMode::Draining, safe_to_stop: true, ..node(4, NodeState::Live) };
     report.datanodes.push(drained);
     assert_eq!(said(&report, &repair), expected);
     report.datanodes.push(node(5, NodeState::Live));
-    assert_eq!(said(&report, &repair), [notice("5 blocks have fewer replicas than wanted")]);
+    assert_eq!(said(&report, &repair), [notice("5 blocks are under-replicated")]);
 }
 
 #[test]
@@ -136,7 +135,7 @@ fn a_slow_journal_is_told_of() {
     let usual = ClusterReport { journal_sync_us: 100_000, ..well(vec![node(1, NodeState::Live)]) };
     assert_eq!(said(&usual, &idle()), []);
     let slow = ClusterReport { journal_sync_us: 250_000, ..usual };
-    let what = "the namenode's journal takes 250 ms to sync, and all changes wait";
+    let what = "the namenode's journal takes 250 ms to sync, which delays every change";
     assert_eq!(said(&slow, &idle()), [(Severity::Warning, what.to_owned())]);
 }
 
@@ -149,7 +148,7 @@ fn a_namenode_whose_disk_fills_up_is_told_of() {
     };
     assert_eq!(left(20 * GB, 2 * GB), []);
     assert_eq!(left(2_000 * GB, 10 * GB), [], "a small part of much");
-    let what = "1.5 GB are left on the namenode's disk, and when it is full the namenode stops";
+    let what = "only 1.5 GB are free on the namenode's disk; the namenode stops when it is full";
     assert_eq!(left(20 * GB, 3 * GB / 2), [(Severity::Warning, what.to_owned())]);
     assert_eq!(left(20 * GB, 0).len(), 1);
 }
@@ -161,13 +160,17 @@ fn a_datanode_that_was_told_to_go_is_not_missed() {
     let early = DatanodeReport { safe_to_stop: false, ..gone.clone() };
     let away = DatanodeReport { mode: NodeMode::Maintenance, ..gone.clone() };
     assert_eq!(said(&well(vec![gone, away]), &idle()), []);
-    assert_eq!(said(&well(vec![early]), &idle()), [(Severity::Warning, "dead: dn1:8030".into())]);
+    assert_eq!(
+        said(&well(vec![early]), &idle()),
+        [(Severity::Warning, "dead datanodes: dn1:8030".into())]
+    );
 }
 
 #[test]
 fn a_long_list_of_names_is_cut() {
     let dead = (1..=7).map(|id| node(id, NodeState::Suspect)).collect();
-    let what = "silent for a moment: dn1:8030, dn2:8030, dn3:8030, dn4:8030, dn5:8030 and 2 more";
+    let what =
+        "unresponsive datanodes: dn1:8030, dn2:8030, dn3:8030, dn4:8030, dn5:8030 and 2 more";
     assert_eq!(said(&well(dead), &idle()), [(Severity::Notice, what.to_owned())]);
     let none = said(&well(Vec::new()), &idle());
     assert_eq!(none, [(Severity::Danger, "no datanode has registered".to_owned())]);

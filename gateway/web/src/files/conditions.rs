@@ -2,11 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
+use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
 use doldam_client::FileStatus;
 
-use super::bad_request;
-use crate::error::HttpError;
+use crate::error::{HttpError, bad_request};
 
 /// The next step after a precondition failed.
 pub(super) const FETCH_AGAIN: &str = "fetch the current version, and try again";
@@ -48,7 +50,7 @@ impl Conditions {
             let lines: Result<Vec<&str>, _> =
                 headers.get_all(&name).iter().map(HeaderValue::to_str).collect();
             let lines =
-                lines.map_err(|_| bad_request(format!("the header {name} is not ASCII text")))?;
+                lines.map_err(|_| bad_request(format!("the {name} header is not ASCII text")))?;
             Ok::<_, HttpError>((!lines.is_empty()).then(|| lines.join(",")))
         };
         let date = |name| httpdate::parse_http_date(&joined(name).ok()??).ok();
@@ -105,6 +107,19 @@ impl Conditions {
             }
         }
     }
+}
+
+/// Middleware for read-only routes whose responses have no validators, so that only `*` can match them.
+pub(crate) async fn without_validators(
+    request: Request,
+    next: Next,
+) -> Result<Response, HttpError> {
+    let conditions = Conditions::of(request.method(), request.headers())?;
+    let uri = request.uri().clone();
+    let response = next.run(request).await;
+    let is_unchanged = response.status().is_success()
+        && conditions.check(uri.path(), Some(&Validators::default()))?;
+    Ok(if is_unchanged { StatusCode::NOT_MODIFIED.into_response() } else { response })
 }
 
 /// Whether a list of entity tags, or `*`, matches. A weak tag matches only in a `weak` comparison.

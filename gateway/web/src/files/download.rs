@@ -21,21 +21,33 @@ use tokio::sync::OwnedSemaphorePermit;
 use tracing::warn;
 
 use super::conditions::Validators;
+use super::listing::Sort;
 use super::{Target, listing};
 use crate::Web;
 use crate::entry::Entry;
-use crate::error::HttpError;
+use crate::error::{HttpError, bad_request};
+use crate::selection::Order;
 
 const REPR_DIGEST: header::HeaderName = header::HeaderName::from_static("repr-digest");
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct ReadOptions {
+pub(super) struct ReadOptions {
     show: Show,
-    /// Of a directory: names that come after this one.
-    after: String,
-    /// Of a directory: so many names, 1000 at most.
-    limit: u32,
+    /// The `next` of the previous page of a listing.
+    pub(super) after: String,
+    /// The most entries of a listing, up to 1000.
+    pub(super) limit: u32,
+    pub(super) sort: Option<Sort>,
+    pub(super) order: Option<Order>,
+    /// Text that a listed name must contain.
+    pub(super) filter: Option<String>,
+}
+
+impl ReadOptions {
+    pub(super) fn sorts_or_filters(&self) -> bool {
+        self.sort.is_some() || self.order.is_some() || self.filter.is_some()
+    }
 }
 
 /// What of a file or directory.
@@ -69,8 +81,13 @@ enum Found {
 }
 
 async fn respond(target: &Target<'_>, options: ReadOptions) -> Result<Found, HttpError> {
-    let client = target.web.client().await?;
+    let client = target.client().await?;
+    let only_for_listings =
+        || bad_request("`sort`, `order` and `filter` apply only to the listing of a directory");
     match options.show {
+        Show::Status | Show::Blocks if options.sorts_or_filters() => {
+            return Err(only_for_listings());
+        }
         Show::Status => {
             return Ok(Found::Json(
                 Json(Entry::from(client.stat(&target.path).await?)).into_response(),
@@ -89,9 +106,10 @@ async fn respond(target: &Target<'_>, options: ReadOptions) -> Result<Found, Htt
         Show::Content => {}
     }
     match client.open(&target.path).await {
+        Ok(_) if options.sorts_or_filters() => Err(only_for_listings()),
         Ok(reader) => Ok(Found::File(Box::new(reader))),
         Err(error) if matches!(error.refusal(), Some(FsError::IsADirectory { .. })) => {
-            listing::answer(target, &options.after, options.limit).await.map(Found::Json)
+            listing::answer(target, &options).await.map(Found::Json)
         }
         Err(error) => Err(error.into()),
     }
@@ -116,8 +134,8 @@ async fn send(target: &Target<'_>, reader: FileReader) -> Result<Response, HttpE
             range
         }
         Part::Beyond => {
-            let error = format!("{}: has {length} bytes, none of them is asked for", target.path);
-            let next_step = "ask for a range within the file";
+            let error = format!("{}: the range is outside the file of {length} bytes", target.path);
+            let next_step = "request a range within the file";
             let error = HttpError::new(StatusCode::RANGE_NOT_SATISFIABLE, error, next_step);
             let length = format!("bytes */{length}");
             return Ok(([(header::CONTENT_RANGE, length)], error).into_response());
@@ -205,7 +223,7 @@ impl Download {
         match self.next().await {
             Ok(bytes) => Ok(bytes.map(|bytes| (bytes, self))),
             Err(error) => {
-                warn!(path = self.path, left = self.left, %error, "a download broke off");
+                warn!(path = self.path, left = self.left, %error, "a download was interrupted");
                 Err(error)
             }
         }
@@ -219,7 +237,7 @@ async fn body(
 ) -> Result<Body, HttpError> {
     let place = target.web.transfer().await?;
     let seek = reader.seek(std::io::SeekFrom::Start(range.start)).await;
-    seek.map_err(super::bad_request)?;
+    seek.map_err(bad_request)?;
     let (path, left) = (target.path.clone(), range.end - range.start);
     let mut download = Download { web: target.web.clone(), path, reader, left, _place: place };
     let Some(first) = download.next().await? else { return Ok(Body::empty()) };

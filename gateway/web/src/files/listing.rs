@@ -1,37 +1,86 @@
-//! A directory, a page at a time: one with a million names costs no more than one with a thousand.
+//! Lists a directory one page at a time.
+//!
+//! A plain listing costs the same for any size of directory. A sorted or filtered one scans the whole directory.
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
-use serde::Serialize;
+use doldam_client::FileStatus;
+use futures::TryStreamExt;
+use serde::{Deserialize, Serialize};
 
 use super::Target;
+use super::download::ReadOptions;
 use crate::entry::Entry;
 use crate::error::HttpError;
+use crate::selection::{Page, Selection, number_key};
 
-/// Some entries of a directory.
+/// The column that a listing is sorted by. Equal entries are sorted by name.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Sort {
+    #[default]
+    Name,
+    Size,
+    Modified,
+    Owner,
+    Permissions,
+    Replication,
+}
+
+impl Sort {
+    fn key(self, status: &FileStatus) -> String {
+        match self {
+            Self::Name => String::new(),
+            Self::Size => number_key(status.below.map_or(status.length, |below| below.bytes)),
+            Self::Modified => number_key(status.modified_ms),
+            Self::Owner => status.owner.clone(),
+            Self::Permissions => number_key(status.permissions.bits().into()),
+            Self::Replication => number_key(status.replication.into()),
+        }
+    }
+}
+
+/// A page of a plain listing.
 #[derive(Debug, Serialize)]
 struct Listing {
     /// The directory.
     path: String,
     /// In byte order; the `path` of each is its name only.
     entries: Vec<Entry>,
-    /// What to ask for with `?after=` to get the next ones; absent behind the last one.
+    /// The value of `after` for the next page; absent on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
 }
 
-/// At most `limit` entries behind `after`.
+/// A page of a sorted or filtered listing.
+#[derive(Debug, Serialize)]
+struct SortedListing {
+    /// The directory.
+    path: String,
+    #[serde(flatten)]
+    page: Page<Entry>,
+}
+
+/// Responds with at most `options.limit` entries after `options.after`.
 pub(super) async fn answer(
     target: &Target<'_>,
-    after: &str,
-    limit: u32,
+    options: &ReadOptions,
 ) -> Result<Response, HttpError> {
-    let page = target.web.client().await?.list_page(&target.path, after, limit).await?;
-    let last = page.entries.last().map(|entry| entry.path.clone());
-    let listing = Listing {
-        path: target.path.clone(),
-        entries: page.entries.into_iter().map(Into::into).collect(),
-        next: last.filter(|_| page.more),
-    };
-    Ok(Json(listing).into_response())
+    let (client, path) = (target.client().await?, target.path.clone());
+    if !options.sorts_or_filters() {
+        let page = client.list_page(&path, &options.after, options.limit).await?;
+        let next = page.entries.last().filter(|_| page.more).map(|entry| entry.path.clone());
+        let entries = page.entries.into_iter().map(Into::into).collect();
+        return Ok(Json(Listing { path, entries, next }).into_response());
+    }
+    let (sort, order) = (options.sort.unwrap_or_default(), options.order.unwrap_or_default());
+    let filter = options.filter.as_deref().unwrap_or_default();
+    let mut selection = Selection::new(order, filter, &options.after, options.limit)?;
+    let _permit = target.web.scan().await?;
+    let mut entries = client.list(&path);
+    while let Some(status) = entries.try_next().await? {
+        let name = status.path.clone();
+        selection.offer((sort.key(&status), name.clone()), &name, Entry::from(status))?;
+    }
+    Ok(Json(SortedListing { path, page: selection.finish() }).into_response())
 }

@@ -1,27 +1,26 @@
-//! Storing a file: it appears whole when its last byte has come, or not at all.
+//! Stores a file. It appears atomically, after its last byte was received and its stated digests were verified.
 
-use std::time::Duration;
+use std::future::poll_fn;
+use std::pin::Pin;
 
 use axum::Json;
-use axum::body::{Body, BodyDataStream};
+use axum::body::{Body, HttpBody as _};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use doldam_client::{ClientError, Durability, FileWriter, FsError, WriteOptions, WriteReport};
+use doldam_client::{ClientError, Durability, FileWriter, FsError, WriteOptions};
 use doldam_runtime::config::ByteSize;
-use futures::StreamExt;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
-use tokio::time::timeout;
 
+use super::Target;
 use super::conditions::FETCH_AGAIN;
-use super::{Target, bad_request};
+use super::digests::{Digests, check_trailers};
 use crate::entry::Entry;
-use crate::error::HttpError;
+use crate::error::{HttpError, bad_request};
 use crate::metrics::Metrics;
 use crate::upload_timeout::{TooSlow, UploadTimeout};
 
-/// How long the rest of a refused upload is taken and thrown away: most senders listen only when they have sent all.
-const DISCARD_FOR: Duration = Duration::from_secs(5);
+const SEND_AGAIN: &str = "check the connection, and upload the file again";
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -40,34 +39,18 @@ struct Stored {
     entry: Entry,
     /// Blocks with fewer replicas than wanted so far; the cluster makes the others.
     under_replicated_blocks: u32,
+    /// The algorithms of the request's digests that were checked.
+    verified_digests: Vec<&'static str>,
 }
 
-/// Answers `PUT`.
-pub(super) async fn answer(target: &Target<'_>, body: Body) -> Result<Response, HttpError> {
-    let mut body = body.into_data_stream();
-    match store(target, &mut body).await {
-        Ok(report) => {
-            let stored = Stored {
-                entry: report.status.into(),
-                under_replicated_blocks: report.under_replicated_blocks,
-            };
-            Ok((StatusCode::CREATED, Json(stored)).into_response())
-        }
-        Err(error) => {
-            // Who waits to be told to go on has sent nothing, and will not.
-            if !target.parts.headers.contains_key(header::EXPECT) {
-                discard(&mut body).await;
-            }
-            Err(error)
-        }
-    }
-}
-
-async fn store(target: &Target<'_>, body: &mut BodyDataStream) -> Result<WriteReport, HttpError> {
+/// Responds to `PUT`.
+pub(super) async fn answer(target: &Target<'_>, body: &mut Body) -> Result<Response, HttpError> {
     let options: StoreOptions = target.options()?;
     if target.parts.headers.contains_key(header::CONTENT_RANGE) {
-        return Err(bad_request("a part of a file cannot be replaced; send all of it"));
+        return Err(bad_request("Content-Range is not supported in an upload")
+            .with_next_step("send the whole file"));
     }
+    let mut digests = Digests::of(&target.parts.headers)?;
     // The write pins what the preconditions saw: that very file, or none.
     let current = target.check_change().await?;
     let may_replace = options.overwrite || target.conditions.require_a_match();
@@ -84,18 +67,26 @@ async fn store(target: &Target<'_>, body: &mut BodyDataStream) -> Result<WriteRe
         replaces: known,
         ..WriteOptions::default()
     };
-    let client = target.web.client().await?;
+    let client = target.client().await?;
     let _place = target.web.transfer().await?;
     let created = client.create(&target.path).options(options).open().await;
     let mut file = created.map_err(refused)?;
-    match fill(&mut file, body, &target.web.shared.metrics).await {
-        Ok(()) => file.close().await.map_err(refused),
+    let filled = fill(&mut file, body, &mut digests, &target.web.shared.metrics).await;
+    let verified_digests = match filled.and_then(|()| digests.verify(&target.path)) {
+        Ok(verified) => verified,
         Err(error) => {
-            // So that the path is free when the sender hears of it. The error that counts is the first.
+            // Frees the path before the client sees the response. The first error is the one to report.
             let _ = file.abandon().await;
-            Err(error)
+            return Err(error);
         }
-    }
+    };
+    let report = file.close().await.map_err(refused)?;
+    let stored = Stored {
+        entry: report.status.into(),
+        under_replicated_blocks: report.under_replicated_blocks,
+        verified_digests,
+    };
+    Ok((StatusCode::CREATED, Json(stored)).into_response())
 }
 
 /// Converts the error of a write. It is a failed precondition if the file appeared, changed or vanished meanwhile.
@@ -117,25 +108,33 @@ fn refusal(error: ClientError, was_absent: bool, was_present: bool) -> HttpError
 /// Writes all that comes. If the connection breaks, this ends with an error or is dropped, and the file with it.
 async fn fill(
     file: &mut FileWriter,
-    body: &mut BodyDataStream,
+    body: &mut Body,
+    digests: &mut Digests,
     metrics: &Metrics,
 ) -> Result<(), HttpError> {
     let mut pace = UploadTimeout::new();
     loop {
-        let bytes = match pace.wait(body.next()).await {
+        let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context));
+        let frame = match pace.wait(frame).await {
             Ok(None) => return Ok(()),
-            Ok(Some(Ok(bytes))) => bytes,
+            Ok(Some(Ok(frame))) => frame,
             Ok(Some(Err(cause))) => {
-                return Err(bad_request(format!("the upload broke off: {cause}")));
+                let error = bad_request(format!("the upload was interrupted: {cause}"));
+                return Err(error.with_next_step(SEND_AGAIN));
             }
             Err(TooSlow) => {
                 return Err(HttpError::new(
                     StatusCode::REQUEST_TIMEOUT,
-                    "the upload stood still for too long; nothing was stored",
-                    "check the connection, and send it again",
+                    "the upload was too slow; the file was not stored",
+                    SEND_AGAIN,
                 ));
             }
         };
+        if let Some(trailers) = frame.trailers_ref() {
+            check_trailers(trailers)?;
+        }
+        let Ok(bytes) = frame.into_data() else { continue };
+        digests.update(&bytes);
         pace.received(bytes.len());
         metrics.received(bytes.len());
         file.write_all(&bytes).await.map_err(|error| match error.downcast::<ClientError>() {
@@ -143,10 +142,4 @@ async fn fill(
             Err(error) => bad_request(error),
         })?;
     }
-}
-
-async fn discard(body: &mut BodyDataStream) {
-    let rest = async { while let Some(Ok(_bytes)) = body.next().await {} };
-    // What has not come by then is not waited for.
-    let _ = timeout(DISCARD_FOR, rest).await;
 }

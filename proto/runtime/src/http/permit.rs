@@ -11,15 +11,23 @@ use tokio::sync::OwnedSemaphorePermit;
 /// `response`, which gives `place` back when its last byte was taken or its connection ended. A handler is done before
 /// that.
 pub fn keep_place(response: Response, place: OwnedSemaphorePermit) -> Response {
-    response.map(|body| Body::new(BodyWithPermit { body, _place: place }))
+    hold_until_sent(response, place)
 }
 
-struct BodyWithPermit {
+/// Drops `permit` when the last byte of `response` was taken or its connection ended.
+pub(super) fn hold_until_sent<P: Send + Unpin + 'static>(
+    response: Response,
+    permit: P,
+) -> Response {
+    response.map(|body| Body::new(BodyWithPermit { body, _permit: permit }))
+}
+
+struct BodyWithPermit<P> {
     body: Body,
-    _place: OwnedSemaphorePermit,
+    _permit: P,
 }
 
-impl HttpBody for BodyWithPermit {
+impl<P: Unpin> HttpBody for BodyWithPermit<P> {
     type Data = Bytes;
     type Error = axum::Error;
 

@@ -1,10 +1,12 @@
 //! Tests of the pages over a real socket.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::connection::{IDLE_TIMEOUT, REQUEST_BYTES_MAX};
 use super::*;
 use crate::net::held_port::HeldPort;
 use crate::net::memory::MemoryNet;
@@ -19,7 +21,8 @@ async fn ask(net: &dyn Net, address: &str, request: &str) -> String {
 }
 
 async fn get(address: &str, path: &str) -> String {
-    ask(&RealNet, address, &format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n")).await
+    let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+    ask(&RealNet, address, &request).await
 }
 
 #[tokio::test]
@@ -82,7 +85,7 @@ async fn who_connects_and_says_nothing_is_hung_up_on() {
     let (tasks, net) = (BackgroundTasks::default(), MemoryNet::default());
     serve(net.bind("server:1").await.unwrap(), pages, &tasks);
     let answer =
-        tokio::time::timeout(2 * HEADER_TIMEOUT, ask(&net, "server:1", "GET / HTTP/1.1\r\n")).await;
+        tokio::time::timeout(2 * IDLE_TIMEOUT, ask(&net, "server:1", "GET / HTTP/1.1\r\n")).await;
     assert!(!answer.expect("it would wait for ever").contains("200 OK"));
     assert_eq!(tasks.shutdown(Duration::from_secs(5)).await, Ok(()));
 }
@@ -97,12 +100,12 @@ async fn silent_connections_do_not_lock_out_a_monitor() {
     for _ in 0..CONNECTIONS_MAX + 10 {
         silent.push(net.connect("server:1").await.unwrap());
     }
-    let asked = ask(&net, "server:1", "GET /livez HTTP/1.1\r\n\r\n");
-    let answer = tokio::time::timeout(HEADER_TIMEOUT / 2, asked).await;
+    let asked = ask(&net, "server:1", "GET /livez HTTP/1.1\r\nConnection: close\r\n\r\n");
+    let answer = tokio::time::timeout(IDLE_TIMEOUT / 2, asked).await;
     assert!(answer.expect("the monitor waits for a timeout").starts_with("HTTP/1.1 200 OK"));
     // The newest was not evicted, and times out although it never sent a byte.
     let (mut newest, mut received) = (silent.pop().unwrap(), Vec::new());
-    let closed = tokio::time::timeout(2 * HEADER_TIMEOUT, newest.read_to_end(&mut received));
+    let closed = tokio::time::timeout(2 * IDLE_TIMEOUT, newest.read_to_end(&mut received));
     closed.await.expect("the connection stays open").unwrap();
     assert_eq!(tasks.shutdown(Duration::from_secs(5)).await, Ok(()));
 }

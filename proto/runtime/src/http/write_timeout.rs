@@ -42,7 +42,7 @@ impl<S> WriteTimeout<S> {
                 taken: 0,
             });
             ready!(waiting.until.as_mut().poll(context));
-            let why = format!("less than {PIECE_BYTES} bytes were taken within {TIMEOUT:?}");
+            let why = format!("the client read fewer than {PIECE_BYTES} bytes in {TIMEOUT:?}");
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)));
         };
         if let (Some(waiting), Ok(bytes)) = (&mut self.waiting, &written) {

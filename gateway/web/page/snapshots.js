@@ -1,0 +1,81 @@
+// The view of a directory's snapshots.
+
+import { Messages, restore } from "./actions.js";
+import { Refusal, ask, server } from "./api.js";
+import { question } from "./ask.js";
+import { h, say } from "./dom.js";
+import { entryLink, entrySize } from "./files.js";
+import { Listing } from "./listing.js";
+import { fileUrl, join, snapshotsUrl, viewUrl } from "./paths.js";
+import { field, rowAction, scrollingTable, tableHead } from "./table.js";
+import { moment, number } from "./words.js";
+
+const COLUMNS = [{ label: "Name" }, { label: "Files", kind: "right" }, { label: "Size", kind: "right" }, { label: "Created" }];
+
+export function showSnapshots(main, path) {
+  const directory = path.replace(/\/+$/, "") || "/";
+  const snapshots = join(directory, ".snapshot");
+  const messages = new Messages();
+  const list = new Listing({
+    fetch: () => newestFirst(snapshots),
+    row: (entry) => row(snapshots, entry),
+    actions: { Restore: (entry) => restore(join(snapshots, entry.path), messages), Delete: (entry) => remove(snapshots, entry.path) },
+    empty: "This directory has no snapshots.",
+    messages,
+    query: {},
+  });
+  const add = () => messages.attempt(() => create(snapshots)).then((created) => created && list.refresh());
+  const open = ({ target }) => (location.hash = snapshotsUrl(target.value.replace(/^\/*/, "/")));
+  const columns = server.writable ? [...COLUMNS, { label: "Actions", kind: "actions" }] : COLUMNS;
+  const buttons = [h("a", { class: "button", href: viewUrl(join(directory, "")) }, "Current files"), server.writable && h("button", { class: "main", onclick: add }, "New snapshot")];
+  main.append(
+    h("header", { class: "title" }, h("h1", {}, `Snapshots of ${directory}`), h("div", { class: "buttons" }, buttons)),
+    h("p", { class: "intro" }, "A snapshot is a read-only copy of a directory at one point in time. Open one to see its files."),
+    messages.element,
+    h("div", { class: "fields" }, field("Directory", "directory", { value: directory, onchange: open })),
+    scrollingTable(`Snapshots of ${directory}`, "files", tableHead(columns), list.body),
+    list.footer,
+  );
+  list.refresh();
+}
+
+/** A directory has at most 1,000 snapshots, so all of them are shown. */
+async function newestFirst(snapshots) {
+  const entries = [];
+  for (let after = ""; after !== undefined; ) {
+    const page = await ask(fileUrl(snapshots, { after }));
+    entries.push(...page.entries);
+    after = page.next;
+  }
+  return { entries: entries.sort((one, other) => other.created_ms - one.created_ms), matches: entries.length, offset: 0 };
+}
+
+function row(snapshots, entry) {
+  return h(
+    "tr",
+    {},
+    h("td", {}, entryLink(join(snapshots, entry.path), entry.kind, entry.path)),
+    h("td", { class: "right" }, number(entry.total_files ?? 0)),
+    h("td", { class: "right" }, entrySize(entry)),
+    h("td", {}, moment(entry.created_ms)),
+    server.writable && h("td", { class: "actions" }, ["Restore", "Delete"].map((label) => rowAction(label, entry.path))),
+  );
+}
+
+async function create(snapshots) {
+  const now = `${new Date().toISOString().slice(0, 19).replaceAll(":", "-")}Z`;
+  const name = await question({ title: "New snapshot", yes: "Create", input: now });
+  if (name === null) return false;
+  if (name.includes("/")) throw new Refusal(0, `invalid snapshot name: ${name}`, "choose a name without a slash");
+  await ask(fileUrl(join(snapshots, name)), "MKCOL");
+  say(`Created the snapshot ${name}`);
+  return true;
+}
+
+async function remove(snapshots, name) {
+  const text = "Files that exist only in this snapshot will be permanently deleted. This cannot be undone.";
+  if (!(await question({ title: `Delete the snapshot ${name}?`, text, yes: "Delete", danger: true }))) return false;
+  await ask(fileUrl(join(snapshots, name), { skip_trash: true }), "DELETE");
+  say(`Deleted the snapshot ${name}`);
+  return true;
+}

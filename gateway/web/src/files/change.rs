@@ -1,0 +1,117 @@
+//! `MKCOL`, `DELETE` and `MOVE`: changes of the namespace that transfer no data.
+//!
+//! At `DIRECTORY/.snapshot/NAME`, `MKCOL` and `DELETE` create and delete a snapshot.
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use doldam_client::{ClientError, FsError, FsPath};
+use doldam_proto::path::SNAPSHOT_DIR;
+use doldam_proto::trash::is_in_trash;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{Target, parse_path};
+use crate::error::HttpError;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct MkdirOptions {
+    parents: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct DeleteOptions {
+    recursive: bool,
+    skip_trash: bool,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct MoveOptions {
+    to: String,
+    #[serde(default)]
+    overwrite: bool,
+    #[serde(default)]
+    parents: bool,
+}
+
+/// The directory and the name of the snapshot at `path`, if that is `DIRECTORY/.snapshot/NAME`.
+fn snapshot_at(path: &FsPath) -> Option<(FsPath, &str)> {
+    let snapshots = path.parent().filter(|parent| parent.name() == Some(SNAPSHOT_DIR))?;
+    Some((snapshots.parent()?, path.name()?))
+}
+
+/// Responds to `MKCOL`.
+pub(super) async fn create(target: &Target<'_>) -> Result<Response, HttpError> {
+    let options: MkdirOptions = target.options()?;
+    let (path, client) = (parse_path(&target.path)?, target.client().await?);
+    target.check_change().await?;
+    let created = match snapshot_at(&path).filter(|_| !options.parents) {
+        Some((directory, name)) => {
+            client.create_snapshot(&directory, name).await.map_err(without_overwrite)?;
+            true
+        }
+        None => {
+            let created = client.mkdir(&path, options.parents).await;
+            created.map_err(|error| without_overwrite(error).for_new())?
+        }
+    };
+    let status = if created { StatusCode::CREATED } else { StatusCode::OK };
+    Ok((status, Json(json!({ "created": created }))).into_response())
+}
+
+/// Responds to `DELETE`. Like `doldam rm`, it moves to the trash, and permanently deletes what is already there.
+pub(super) async fn delete(target: &Target<'_>) -> Result<Response, HttpError> {
+    let options: DeleteOptions = target.options()?;
+    let (path, client) = (parse_path(&target.path)?, target.client().await?);
+    if target.conditions.guard_a_change() {
+        target.check_source().await?;
+    }
+    if let Some((directory, name)) = snapshot_at(&path) {
+        if !options.skip_trash {
+            return Err(HttpError::new(
+                StatusCode::CONFLICT,
+                format!("{path}: a snapshot cannot be moved to the trash"),
+                "add ?skip_trash=true to delete it permanently",
+            ));
+        }
+        client.delete_snapshot(&directory, name).await?;
+    } else if options.skip_trash || is_in_trash(&path) {
+        client.delete(&path, options.recursive).await?;
+    } else {
+        let moved = client.trash(&path, options.recursive).await?;
+        return Ok(Json(json!({ "trash_path": moved.as_str() })).into_response());
+    }
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Responds to `MOVE`.
+pub(super) async fn rename(target: &Target<'_>) -> Result<Response, HttpError> {
+    let options: MoveOptions = target.options()?;
+    let (to, client) = (parse_path(&options.to)?, target.client().await?);
+    // Afterwards, a missing path is the parent of `to`.
+    target.check_source().await?;
+    if let Some(parent) = to.parent().filter(|_| options.parents) {
+        client.mkdir(&parent, true).await.map_err(without_overwrite)?;
+    }
+    let renamed = client.rename(&target.path, &to, options.overwrite).await;
+    renamed.map_err(|error| match error.refusal() {
+        Some(FsError::DirectoryNotEmpty { .. }) => {
+            HttpError::from(error).with_next_step("choose another name, or empty that directory")
+        }
+        _ => HttpError::from(error).for_new(),
+    })?;
+    Ok(Json(json!({ "path": to.as_str() })).into_response())
+}
+
+/// Converts the error of a request that has no `overwrite` parameter.
+pub(super) fn without_overwrite(error: ClientError) -> HttpError {
+    match error.refusal() {
+        Some(FsError::AlreadyExists { .. }) => {
+            HttpError::from(error).with_next_step("choose another name")
+        }
+        _ => error.into(),
+    }
+}

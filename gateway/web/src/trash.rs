@@ -1,0 +1,51 @@
+//! `/api/trash`: the trash of the server's user, most recent deletion first.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::request::Parts;
+use futures::TryStreamExt;
+use serde::{Deserialize, Serialize};
+
+use crate::entry::Entry;
+use crate::error::HttpError;
+use crate::selection::{Order, Page, Selection, number_key};
+use crate::{Web, query};
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct TrashOptions {
+    filter: String,
+    after: String,
+    limit: u32,
+}
+
+/// A deleted file or directory.
+#[derive(Debug, Serialize)]
+pub(crate) struct Deleted {
+    /// Its `path` is the one in the trash.
+    #[serde(flatten)]
+    entry: Entry,
+    original_path: String,
+    deleted_ms: u64,
+}
+
+/// Responds to `GET /api/trash`.
+pub(crate) async fn answer(
+    State(web): State<Web>,
+    parts: Parts,
+) -> Result<Json<Page<Deleted>>, HttpError> {
+    let TrashOptions { filter, after, limit } = query(&parts)?;
+    let mut selection = Selection::new(Order::Desc, &filter, &after, limit)?;
+    let _permits = (web.file_request()?, web.scan().await?);
+    let mut trash = web.client_for(&parts).await?.list_trash();
+    while let Some(file) = trash.try_next().await? {
+        let position = (number_key(file.deleted_ms), file.path.to_string());
+        let deleted = Deleted {
+            entry: file.status.into(),
+            original_path: file.original.to_string(),
+            deleted_ms: file.deleted_ms,
+        };
+        selection.offer(position, file.original.as_str(), deleted)?;
+    }
+    Ok(Json(selection.finish()))
+}

@@ -1,0 +1,191 @@
+//! Accepts and serves HTTP/1 connections, with bounded keep-alive.
+//!
+//! A connection serves requests until one of these happens:
+//!
+//! * No complete request head arrives within [`IDLE_TIMEOUT`].
+//! * The listener is at its limit and a new connection is waiting. An idle connection is then evicted, and busy ones
+//!   close after their current response, so that neither kind can lock out a monitor.
+//! * A response is sent before the request's body was read to its end. The rest of that body must never be parsed as
+//!   the next request.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::body::{Bytes, HttpBody};
+use axum::http::{HeaderValue, Request, header};
+use axum::response::Response;
+use hyper::body::{Frame, Incoming as IncomingBody, SizeHint};
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use hyper_util::service::TowerToHyperService;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use super::permit::hold_until_sent;
+use super::write_timeout::WriteTimeout;
+use crate::admission::{Admitted, ConnectionLimit};
+use crate::net::{Incoming, Listener};
+use crate::tasks::BackgroundTasks;
+
+/// Time in which a request head must arrive, counted from the connection's start or its previous response.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The largest request head, and the most bytes of a body that are buffered.
+pub(super) const REQUEST_BYTES_MAX: usize = 128 << 10;
+/// Pause after `accept` failed, for example because no file descriptor is free.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The address that a request came from. It is a request extension, absent on a simulated network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RemoteAddress(pub SocketAddr);
+
+/// What the connections of one listener share.
+struct Server {
+    router: TowerToHyperService<axum::Router>,
+    limit: ConnectionLimit,
+    /// Whether an accepted connection is waiting for another to close.
+    is_crowded: AtomicBool,
+}
+
+/// Serves `router` on at most `connections_max` connections, until `stopping` is cancelled.
+pub(super) fn listen(
+    listener: Box<dyn Listener>,
+    router: axum::Router,
+    connections_max: usize,
+    stopping: CancellationToken,
+    tasks: &BackgroundTasks,
+) {
+    let server = Arc::new(Server {
+        router: TowerToHyperService::new(router),
+        limit: ConnectionLimit::new(connections_max),
+        is_crowded: AtomicBool::new(false),
+    });
+    let connections = tasks.clone();
+    tasks.spawn("http", async move {
+        loop {
+            let accept =
+                async { Ok::<_, io::Error>((listener.accept().await?, server.admit().await)) };
+            let accepted = tokio::select! {
+                biased;
+                accepted = accept => accepted,
+                () = stopping.cancelled() => break,
+            };
+            match accepted {
+                Ok((incoming, admitted)) => {
+                    let (server, stopping) = (Arc::clone(&server), stopping.clone());
+                    connections.spawn("http connection", async move {
+                        let peer = incoming.peer();
+                        let served = server.serve(incoming, &admitted);
+                        if let Some(Err(cause)) = stopping.run_until_cancelled(served).await {
+                            debug!(peer, %cause, "an HTTP connection failed or timed out");
+                        }
+                    });
+                }
+                Err(cause) => {
+                    warn!(%cause, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    });
+}
+
+impl Server {
+    async fn admit(&self) -> Admitted {
+        if let Some(admitted) = self.limit.try_admit() {
+            return admitted;
+        }
+        self.is_crowded.store(true, Ordering::Relaxed);
+        let admitted = self.limit.admit().await;
+        self.is_crowded.store(false, Ordering::Relaxed);
+        admitted
+    }
+
+    async fn serve(
+        self: Arc<Self>,
+        incoming: Box<dyn Incoming>,
+        admitted: &Admitted,
+    ) -> io::Result<()> {
+        let remote = incoming.peer().parse().ok().map(RemoteAddress);
+        let stream = TokioIo::new(WriteTimeout::new(incoming.register()?));
+        let mut builder = auto::Builder::new(TokioExecutor::new()).http1_only();
+        builder
+            .http1()
+            .timer(TokioTimer::new())
+            .header_read_timeout(IDLE_TIMEOUT)
+            .max_buf_size(REQUEST_BYTES_MAX);
+        let activity = Arc::clone(admitted.activity());
+        let service = service_fn(move |request| {
+            let (server, guard) = (Arc::clone(&self), activity.begin_request());
+            async move {
+                let response = server.respond(request, remote).await;
+                Ok::<_, Infallible>(hold_until_sent(response, guard))
+            }
+        });
+        let mut connection = pin!(builder.serve_connection(stream, service));
+        tokio::select! {
+            biased;
+            served = connection.as_mut() => return served.map_err(io::Error::other),
+            () = admitted.evicted() => {}
+        }
+        if !admitted.activity().was_used() {
+            return Ok(());
+        }
+        // A request may have arrived in the meantime, or the end of a response may still be buffered.
+        connection.as_mut().graceful_shutdown();
+        connection.await.map_err(io::Error::other)
+    }
+
+    async fn respond(
+        &self,
+        mut request: Request<IncomingBody>,
+        remote: Option<RemoteAddress>,
+    ) -> Response {
+        if let Some(remote) = remote {
+            request.extensions_mut().insert(remote);
+        }
+        let was_read = Arc::new(AtomicBool::new(request.body().is_end_stream()));
+        let request = request.map(|body| TrackedBody { body, was_read: Arc::clone(&was_read) });
+        let Ok(mut response) = self.router.call(request).await;
+        if !was_read.load(Ordering::Relaxed) || self.is_crowded.load(Ordering::Relaxed) {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        response
+    }
+}
+
+/// A request body that records whether it was read to its end.
+struct TrackedBody {
+    body: IncomingBody,
+    was_read: Arc<AtomicBool>,
+}
+
+impl HttpBody for TrackedBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if frame.is_none() || self.body.is_end_stream() {
+            self.was_read.store(true, Ordering::Relaxed);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
