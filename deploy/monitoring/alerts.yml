@@ -15,7 +15,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} blocks have no good replica on any live datanode."
-          action: Bring back a datanode that held them; `doldam admin repair` names it.
+          action: Start a datanode that has their replicas. `doldam admin repair` lists these datanodes.
       - alert: DoldamBytesLost
         expr: increase(doldam_namenode_recoveries_shortened_total[1h]) > 0
         labels: { severity: critical }
@@ -48,7 +48,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} blocks have been under-replicated for half an hour."
-          action: "`doldam admin repair` says why they wait."
+          action: "`doldam admin repair` shows why they are waiting."
       - alert: DoldamDatanodeDead
         expr: doldam_namenode_nodes_dead > 0
         for: 5m

@@ -179,21 +179,21 @@ class Page(unittest.TestCase):
     # The tests.
 
     def test_1_a_file_is_uploaded_and_downloaded_again(self) -> None:
-        self.see("All is well", "Rack /r1", "Rack /r2", *self.cluster.datanodes)
+        self.see("Healthy", "/r1", "/r2", *self.cluster.datanodes)
         self.click("nav a", "Files")
         self.click("button", "New directory")
         self.element("#question-input")
         self.check_phone("question")
         self.element("#question-input").send_keys("reports & more", Keys.ENTER)
         self.click("a.directory", "reports & more")
-        self.see("Nothing is here yet")
+        self.see("This directory is empty")
         self.browser.find_element(By.CSS_SELECTOR, "input[type=file]").send_keys(str(self.source))
-        self.see("2.9 MiB stored")
+        self.see("2.9 MiB uploaded")
         self.picture("files")
         self.check_phone("uploads")
         self.click("a.file", self.source.name)
         digest = subprocess.run(["b3sum", "--no-names", self.source], check=True, capture_output=True, text=True).stdout
-        self.see(digest.strip(), "Where it is", "/r1 · live", "/r2 · live")
+        self.see(digest.strip(), "Block locations", "/r1 · live", "/r2 · live")
         self.picture("file")
         self.click("a.button", "Download")
         copy = self.local / "downloads" / self.source.name
@@ -225,12 +225,12 @@ class Page(unittest.TestCase):
         self.element("a.directory", "by keyboard")
         self.tab_to("Delete by keyboard")
         self.press(Keys.ENTER)
-        self.see("It goes to the trash")
+        self.see("It will be moved to the trash")
         self.press(Keys.ESCAPE)
         self.gone("dialog")
         self.element("a.directory", "by keyboard")
         self.press(Keys.ENTER)
-        self.see("It goes to the trash")
+        self.see("It will be moved to the trash")
         self.press(Keys.TAB, Keys.ENTER)
         self.gone("a.directory", "by keyboard")
         # The keyboard goes on where it was, and not at the top of the page.
@@ -251,7 +251,7 @@ class Page(unittest.TestCase):
         self.element("a.file", source.name)
         self.tab_to(source.name)
         self.press(Keys.ENTER)
-        self.see("Where it is")
+        self.see("Block locations")
         self.tab_to("Download")
         self.press(Keys.ENTER)
         copy = self.local / "downloads" / source.name
@@ -265,7 +265,7 @@ class Page(unittest.TestCase):
         self.gone("a.directory", "full")
         self.assertIn("/full", self.cluster.run("trash", "ls"))
         self.click("button[aria-label='Delete .trash']")
-        self.see("There is no way back")
+        self.see("This cannot be undone")
         self.click("dialog button", "Delete")
         self.gone("a.directory", ".trash")
         self.assertNotIn("/full", self.cluster.run("trash", "ls"))
@@ -274,7 +274,7 @@ class Page(unittest.TestCase):
         for view, place, text in (
             ("cluster", "/", "Journal"),
             ("files", "/files/", "reports & more"),
-            ("file", "/files/reports%20%26%20more/report%20100%25.bin", "Where it is"),
+            ("file", "/files/reports%20%26%20more/report%20100%25.bin", "Block locations"),
         ):
             self.show(place)
             self.see(text)
@@ -291,14 +291,14 @@ class Page(unittest.TestCase):
         killed = self.cluster.kill_datanode(3)
         self.element(".node.suspect", killed)
         self.element(".node.dead", killed)
-        self.see("Have a look", f"dead: {killed}")
+        self.see("Degraded", f"dead datanodes: {killed}")
         self.check_access()
         self.picture("healing")
         self.browser.execute_script(COPY)
-        self.see("Copies under way")
+        self.see("Active transfers")
         self.check_phone("healing")
         self.show("/")
-        self.see("Every block has its replicas")
+        self.see("All blocks are fully replicated")
 
     def test_7_a_long_directory_is_gone_through_and_entered_anywhere(self) -> None:
         self.cluster.run("mkdir", "-p", *(f"/long/{number:04}" for number in range(1300)))
@@ -343,7 +343,7 @@ class Page(unittest.TestCase):
         self.click("button[aria-label='Delete reports & more']")
         self.element("#question-title", "Delete reports & more?")
         self.browser.execute_script(DROP, "dropped.txt", "third")
-        self.see("waits for your answer")
+        self.see("Waiting for confirmation")
         self.assertEqual(self.find("#question-title").text, "Delete reports & more?")
         self.click("dialog button", "Cancel")
         self.element("#question-title", "Replace dropped.txt?")

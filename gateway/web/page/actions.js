@@ -49,6 +49,12 @@ export async function remove(path) {
   return true;
 }
 
+/** The API's advice for a conflict names query parameters, which a dialog does not have. */
+function withDialogAdvice(refusal) {
+  if (refusal.nextStep?.includes("add ?")) refusal.nextStep = "choose an unused name in an existing directory";
+  throw refusal;
+}
+
 /** Renames or moves, and never replaces. Resolves to the new path. */
 export async function rename(path) {
   const name = lastName(path);
@@ -56,11 +62,7 @@ export async function rename(path) {
   const typed = await question({ title: `Rename ${name}`, text, yes: "Rename", input: name });
   if (typed === null || typed === name) return null;
   const to = typed.startsWith("/") ? typed : join(parent(path), typed);
-  const moved = await ask(fileUrl(path, { to }), "MOVE").catch((refusal) => {
-    // The API's advice names query parameters, which this dialog does not have.
-    if (refusal.nextStep?.includes("?")) refusal.nextStep = "choose an unused name in an existing directory";
-    throw refusal;
-  });
+  const moved = await ask(fileUrl(path, { to }), "MOVE").catch(withDialogAdvice);
   say(`Renamed ${name} to ${moved.path}`);
   return moved.path;
 }
@@ -80,7 +82,7 @@ export async function restore(path, messages) {
   messages.tell(`Restoring to ${to}. Keep this page open.`);
   const done = inSnapshot(path)
     ? await ask(fileUrl(path, { to, parents: true, recursive: true }), "COPY", { timeout: false })
-    : await ask(fileUrl(path, { to, parents: true }), "MOVE");
+    : await ask(fileUrl(path, { to, parents: true }), "MOVE").catch(withDialogAdvice);
   const notKept = done.ownership_not_kept > 0 && ` The owner or group of ${count(done.ownership_not_kept, "entry", "entries")} could not be kept.`;
   messages.tell("Restored to ", h("a", { href: viewUrl(done.path) }, done.path), ".", notKept);
   return done.path;

@@ -85,7 +85,7 @@ function blockRow(block, file) {
   return h(
     "tr",
     {},
-    h("th", { scope: "row" }, `${block.index + 1}`, h("span", { class: "quiet" }, ` ${size(bytes)}`)),
+    h("th", { scope: "row" }, `${block.index + 1}`, h("span", { class: "quiet" }, ` · ${size(bytes)}`)),
     h("td", { class: block.health }, HEALTH[block.health]),
     h("td", {}, h("ul", { class: "replicas" }, block.replicas.map(replica(null)), block.bad_replicas.map(replica("bad")))),
   );

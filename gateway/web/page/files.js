@@ -13,10 +13,10 @@ import { moment, permissions, size } from "./words.js";
 const COLUMNS = [
   { label: "Name", sort: "name" },
   { label: "Size", sort: "size", kind: "right", first: "desc" },
-  { label: "Replication", sort: "replication", kind: "right" },
-  { label: "Owner", sort: "owner" },
-  { label: "Permissions", sort: "permissions" },
-  { label: "Modified", sort: "modified", first: "desc" },
+  { label: "Replication", sort: "replication", kind: "right aside" },
+  { label: "Owner", sort: "owner", kind: "aside" },
+  { label: "Permissions", sort: "permissions", kind: "aside" },
+  { label: "Modified", sort: "modified", kind: "aside", first: "desc" },
 ];
 
 /** Links to the directories above `path`. */
@@ -97,10 +97,10 @@ function row(directory, entry) {
     {},
     h("td", {}, entryLink(path, entry.kind, entry.path), entry.being_written && h("span", { class: "tag" }, "being written")),
     h("td", { class: "right" }, entrySize(entry)),
-    h("td", { class: "right" }, entry.kind === "file" && `${entry.replication}`),
-    h("td", {}, owner(entry)),
-    h("td", {}, h("code", { title: entry.permissions }, permissions(entry))),
-    h("td", {}, moment(entry.modified_ms)),
+    h("td", { class: "right aside" }, entry.kind === "file" && `${entry.replication}`),
+    h("td", { class: "aside" }, owner(entry)),
+    h("td", { class: "aside" }, h("code", { title: entry.permissions }, permissions(entry))),
+    h("td", { class: "aside" }, moment(entry.modified_ms)),
     server.writable && h("td", { class: "actions" }, actionsFor(path).map((label) => rowAction(label, entry.path))),
   );
 }

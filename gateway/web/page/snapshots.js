@@ -10,7 +10,7 @@ import { fileUrl, join, snapshotsUrl, viewUrl } from "./paths.js";
 import { field, rowAction, scrollingTable, tableHead } from "./table.js";
 import { moment, number } from "./words.js";
 
-const COLUMNS = [{ label: "Name" }, { label: "Files", kind: "right" }, { label: "Size", kind: "right" }, { label: "Created" }];
+const COLUMNS = [{ label: "Name" }, { label: "Files", kind: "right aside" }, { label: "Size", kind: "right aside" }, { label: "Created" }];
 
 export function showSnapshots(main, path) {
   const directory = path.replace(/\/+$/, "") || "/";
@@ -55,9 +55,9 @@ function row(snapshots, entry) {
     "tr",
     {},
     h("td", {}, entryLink(join(snapshots, entry.path), entry.kind, entry.path)),
-    h("td", { class: "right" }, number(entry.total_files ?? 0)),
-    h("td", { class: "right" }, entrySize(entry)),
-    h("td", {}, moment(entry.created_ms)),
+    h("td", { class: "right aside" }, number(entry.total_files ?? 0)),
+    h("td", { class: "right aside" }, entrySize(entry)),
+    h("td", { class: "time" }, moment(entry.created_ms)),
     server.writable && h("td", { class: "actions" }, ["Restore", "Delete"].map((label) => rowAction(label, entry.path))),
   );
 }

@@ -9,7 +9,7 @@ import { viewUrl } from "./paths.js";
 import { filterField, rowAction, scrollingTable, tableHead } from "./table.js";
 import { moment } from "./words.js";
 
-const COLUMNS = [{ label: "Original path" }, { label: "Size", kind: "right" }, { label: "Owner" }, { label: "Deleted" }];
+const COLUMNS = [{ label: "Original path" }, { label: "Size", kind: "right aside" }, { label: "Owner", kind: "aside" }, { label: "Deleted" }];
 
 export function showTrash(main) {
   const messages = new Messages();
@@ -38,9 +38,9 @@ function row(entry) {
     "tr",
     {},
     h("td", {}, entryLink(entry.path, entry.kind, entry.original_path)),
-    h("td", { class: "right" }, entrySize(entry)),
-    h("td", {}, owner(entry)),
-    h("td", {}, moment(entry.deleted_ms)),
+    h("td", { class: "right aside" }, entrySize(entry)),
+    h("td", { class: "aside" }, owner(entry)),
+    h("td", { class: "time" }, moment(entry.deleted_ms)),
     server.writable && h("td", { class: "actions" }, ["Restore", "Delete"].map((label) => rowAction(label, entry.original_path))),
   );
 }

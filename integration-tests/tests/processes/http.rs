@@ -1,5 +1,10 @@
 //! Files over HTTP, against a real cluster that is hurt on the way.
 
+mod digests;
+mod keep_alive;
+mod listeners;
+mod namespace;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -33,10 +38,14 @@ struct Answer {
 
 impl Server {
     async fn start(cluster: &Cluster) -> Self {
+        Self::start_with(cluster, ClientConfig::default()).await
+    }
+
+    async fn start_with(cluster: &Cluster, config: ClientConfig) -> Self {
         let tasks = BackgroundTasks::default();
         let listener = RealNet.bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let web = Web::new(Vec::new(), ClientConfig::default());
+        let web = Web::new(Vec::new(), config);
         web.serve(vec![cluster.address().to_owned()]);
         let health = Box::new(|| Health::new(true));
         let pages = Pages { title: String::new(), registry: Arc::default(), health, page: None };
@@ -48,8 +57,9 @@ impl Server {
     async fn begin(&self, line: &str, headers: &str, length: usize, body: &[u8]) -> TcpStream {
         let mut stream = TcpStream::connect(&self.address).await.unwrap();
         let host = &self.address;
-        let head =
-            format!("{line} HTTP/1.1\r\nHost: {host}\r\nContent-Length: {length}\r\n{headers}\r\n");
+        let head = format!(
+            "{line} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n"
+        );
         stream.write_all(head.as_bytes()).await.unwrap();
         stream.write_all(body).await.unwrap();
         stream

@@ -65,7 +65,10 @@ async fn a_replaced_disk_rejoins_and_the_former_datanode_can_be_forgotten() {
     cluster.datanodes[0].server.restart();
 
     let (_, printed) = doctor(&cluster, &format!("datanode {former} (by datanode 3")).await;
-    assert!(printed.contains("doldam admin forget") && !printed.contains("dead:"), "{printed}");
+    assert!(
+        printed.contains("doldam admin forget") && !printed.contains("dead datanodes:"),
+        "{printed}"
+    );
     cluster.wait_until_live(2).await;
     assert!(cluster.doldam_ok(&["admin", "report"]).contains("replaced by 3"));
     let drained = cluster.doldam_ok(&["admin", "decommission", &address]);

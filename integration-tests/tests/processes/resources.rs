@@ -27,7 +27,9 @@ fn address(port: &ReservedPort) -> String {
 
 async fn try_get(address: &str, path: &str) -> std::io::Result<String> {
     let (mut stream, mut response) = (TcpStream::connect(address).await?, String::new());
-    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").as_bytes()).await?;
+    stream
+        .write_all(format!("GET {path} HTTP/1.1\r\nConnection: close\r\n\r\n").as_bytes())
+        .await?;
     stream.read_to_string(&mut response).await?;
     Ok(response)
 }

@@ -1,0 +1,18 @@
+# An example Prometheus configuration. Replace the addresses with those of your servers.
+#
+# Scrape each server's --metrics-listen port, which serves only metrics and health checks. Do not open a namenode's
+# --http port to the monitoring network: that port also serves the cluster's files.
+global:
+  scrape_interval: 15s
+
+rule_files: [alerts.yml]
+
+scrape_configs:
+  # The alert DoldamNamenodeDown depends on this job name.
+  - job_name: doldam-namenode
+    static_configs: [{ targets: ["10.0.0.1:8022"] }]
+  - job_name: doldam-datanode
+    static_configs: [{ targets: ["10.0.0.11:8032", "10.0.0.12:8032"] }]
+  # Only if you run `doldam web`.
+  # - job_name: doldam-web
+  #   static_configs: [{ targets: ["10.0.0.5:8082"] }]

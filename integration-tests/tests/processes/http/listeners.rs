@@ -1,0 +1,108 @@
+//! The metrics-only listener, read-only mode and the audit log, with the real servers.
+
+use std::process::Command;
+
+use doldam_integration_tests::cluster::Cluster;
+use doldam_integration_tests::cluster::layout::Layout;
+use doldam_integration_tests::cluster::port::ReservedPort;
+use doldam_integration_tests::cluster::process::{self, binary, clean_environment};
+use doldam_runtime::tasks::BackgroundTasks;
+use serde_json::Value;
+use tokio::net::TcpStream;
+
+use super::{Answer, Server};
+
+fn address(port: &ReservedPort) -> String {
+    format!("127.0.0.1:{}", port.number())
+}
+
+/// Waits until the server on `port` is healthy.
+async fn reach(cluster: &Cluster, port: &ReservedPort) -> Server {
+    let server = Server { address: address(port), tasks: BackgroundTasks::default() };
+    let is_healthy = || async {
+        TcpStream::connect(&server.address).await.ok()?;
+        (server.get("/health").await.status == 200).then_some(())
+    };
+    cluster.until("the server is healthy", is_healthy).await;
+    server
+}
+
+fn start_web(cluster: &Cluster, port: &ReservedPort, options: &[&str]) -> process::Server {
+    let mut command = Command::new(binary());
+    let arguments = ["web", "--namenode", cluster.address(), "--listen", &address(port)];
+    clean_environment(&mut command).args(arguments).args(options);
+    process::Server::start("web", command, &cluster.folder().join("web.log"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metrics_listeners_serve_no_files_and_read_only_servers_change_nothing() {
+    let [http, namenode, datanode, web, web_metrics] = [(); 5].map(|()| ReservedPort::take());
+    let setting = |port| format!("metrics_listen = '{}'", address(port));
+    let settings =
+        format!("http = '{}'\nhttp_read_only = true\n{}", address(&http), setting(&namenode));
+    let layout = Layout::new(1).settings(&settings).datanode_settings(&setting(&datanode));
+    let cluster = Cluster::start_as(layout).await;
+    let _web =
+        start_web(&cluster, &web, &["--read-only", "--metrics-listen", &address(&web_metrics)]);
+    let client = cluster.client().await;
+    client.write("/f", "text").await.unwrap();
+
+    for (port, name) in [(&namenode, "namenode"), (&datanode, "datanode"), (&web_metrics, "web")] {
+        let server = reach(&cluster, port).await;
+        let metrics = String::from_utf8(server.get("/metrics").await.body).unwrap();
+        assert!(metrics.contains(&format!("\ndoldam_{name}_")), "{metrics}");
+        assert_eq!(server.get("/readyz").await.status, 200);
+        for request in ["GET /", "GET /files/f", "DELETE /files/f", "GET /api/cluster"] {
+            assert_eq!(server.ask(request, "", b"").await.status, 404, "{name}: {request}");
+        }
+    }
+    for port in [&http, &web] {
+        let server = reach(&cluster, port).await;
+        assert_eq!(server.get("/api/server").await.json()["read_only"], true);
+        // The body is larger than a socket buffer, so the refusal arrives only if the server reads all of it.
+        assert_eq!(server.ask("PUT /files/g", "", &vec![0; 8 << 20]).await.status, 403);
+        for request in
+            ["DELETE /files/f", "MKCOL /files/g", "MOVE /files/f?to=/g", "COPY /files/f?to=/g"]
+        {
+            assert_eq!(server.ask(request, "", b"").await.status, 403, "{request}");
+        }
+        assert_eq!(server.get("/files/f").await.body, b"text");
+    }
+    assert_eq!(client.try_stat("/g").await.unwrap(), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_audit_log_names_the_http_caller() {
+    let (http, web, dir) =
+        (ReservedPort::take(), ReservedPort::take(), tempfile::tempdir().unwrap());
+    let log = dir.path().join("audit.log");
+    let settings = format!("http = '{}'\naudit_log = '{}'", address(&http), log.display());
+    let cluster = Cluster::start_as(Layout::new(1).settings(&settings)).await;
+    let _web = start_web(&cluster, &web, &[]);
+    let mut expected = Vec::new();
+    for port in [&http, &web] {
+        let server = reach(&cluster, port).await;
+        for (request, calls) in
+            [("PUT /files/f", &["Create", "Complete"][..]), ("DELETE /files/f", &["Trash"])]
+        {
+            let stream = server.begin(request, "X-Forwarded-For: 192.0.2.1\r\n", 1, b"x").await;
+            let caller = Value::from(stream.local_addr().unwrap().to_string());
+            assert!(Answer::read(stream).await.status < 300, "{request}");
+            expected.extend(calls.iter().map(|call| (Value::from(*call), caller.clone())));
+        }
+    }
+    cluster.doldam_ok(&["mkdir", "/direct"]);
+    expected.push(("Mkdir".into(), Value::Null));
+
+    let is_written = || async {
+        std::fs::read_to_string(&log)
+            .ok()
+            .filter(|text| text.contains("\"Mkdir\"") && text.ends_with('\n'))
+    };
+    let text = cluster.until("the last call is logged", is_written).await;
+    let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let mut logged: Vec<_> =
+        lines.map(|line| (line["call"].clone(), line["forwarded_for"].clone())).collect();
+    logged.retain(|(call, _)| expected.iter().any(|(wanted, _)| wanted == call));
+    assert_eq!(logged, expected);
+}
