@@ -41,13 +41,16 @@ function headline(report, alarms) {
   );
 }
 
+/** Shows the commands that stand between backticks as code. */
+const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
+
 function alarmList(alarms) {
   const item = ({ severity, what, next_step: nextStep }) =>
     h(
       "li",
       { class: severity },
       h("span", { class: "tag" }, SEVERITIES[severity]),
-      h("div", {}, h("strong", {}, what), h("p", {}, nextStep)),
+      h("div", {}, h("strong", {}, what), h("p", {}, withCode(nextStep))),
     );
   return h("ul", { class: "alarms", "aria-label": "Alarms", hidden: alarms.length === 0 }, alarms.map(item));
 }

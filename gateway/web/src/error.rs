@@ -104,9 +104,14 @@ fn of_refusal(refusal: &FsError) -> (Option<StatusCode>, Option<&'static str>) {
             Some(StatusCode::CONFLICT),
             Some("empty it first, or add ?recursive=true to delete it with its contents"),
         ),
-        FsError::NotADirectory { .. }
-        | FsError::IsADirectory { .. }
-        | FsError::NotAllowed { .. } => (Some(StatusCode::CONFLICT), None),
+        FsError::NotADirectory { .. } => (
+            Some(StatusCode::CONFLICT),
+            Some("check the path: it names a file where a directory is needed"),
+        ),
+        FsError::IsADirectory { .. } => {
+            (Some(StatusCode::CONFLICT), Some("give the full path of a file, including its name"))
+        }
+        FsError::NotAllowed { .. } => (Some(StatusCode::CONFLICT), None),
         FsError::LeaseHeld { .. } => (Some(StatusCode::LOCKED), None),
         FsError::NamesQuotaExceeded { .. } | FsError::SpaceQuotaExceeded { .. } => {
             (Some(StatusCode::INSUFFICIENT_STORAGE), None)

@@ -1,4 +1,4 @@
-//! `/files/PATH`: files and directories, with the methods of HTTP and WebDAV's `MKCOL`, `MOVE` and `COPY`.
+//! `/files/PATH`: files and directories, with the methods of HTTP plus `MKCOL`, `MOVE` and `COPY`.
 
 mod change;
 pub(crate) mod conditions;

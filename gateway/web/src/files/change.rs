@@ -48,15 +48,12 @@ pub(super) async fn create(target: &Target<'_>) -> Result<Response, HttpError> {
     let options: MkdirOptions = target.options()?;
     let (path, client) = (parse_path(&target.path)?, target.client().await?);
     target.check_change().await?;
-    let created = match snapshot_at(&path).filter(|_| !options.parents) {
-        Some((directory, name)) => {
-            client.create_snapshot(&directory, name).await.map_err(without_overwrite)?;
-            true
-        }
-        None => {
-            let created = client.mkdir(&path, options.parents).await;
-            created.map_err(|error| without_overwrite(error).for_new())?
-        }
+    let created = if let Some((directory, name)) = snapshot_at(&path).filter(|_| !options.parents) {
+        client.create_snapshot(&directory, name).await.map_err(without_overwrite)?;
+        true
+    } else {
+        let created = client.mkdir(&path, options.parents).await;
+        created.map_err(|error| without_overwrite(error).for_new())?
     };
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     Ok((status, Json(json!({ "created": created }))).into_response())
