@@ -29,9 +29,9 @@ const SETTLE_WITHIN: Duration = Duration::from_secs(2);
 #[command(after_help = "\
 Examples:
   doldam web --listen 10.0.0.5:8080 --namenode 10.0.0.1:8020
-  doldam web --listen 10.0.0.5:8080 --read-only --metrics-listen 10.0.0.5:8082
   curl -T report.pdf http://10.0.0.5:8080/files/report.pdf
-  curl http://10.0.0.5:8080/files/report.pdf --output copy.pdf")]
+  curl http://10.0.0.5:8080/files/report.pdf --output copy.pdf
+  doldam web --listen 10.0.0.5:8080 --read-only --metrics-listen 10.0.0.5:8082")]
 pub(crate) struct WebArgs {
     /// Listen for HTTP requests on this address; port 0 picks a free port.
     #[arg(
