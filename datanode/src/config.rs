@@ -46,6 +46,8 @@ pub struct DatanodeConfig {
     pub rack: String,
     /// `HOST:PORT` of the status page, metrics and health checks. Disabled by default.
     pub http: Option<String>,
+    /// `HOST:PORT` of a listener that serves only `/metrics` and the health checks; disabled by default.
+    pub metrics_listen: Option<String>,
     /// Space to keep free on the disk of each data directory, capped at 5% of the disk.
     pub reserve_bytes: ByteSize,
     /// Size of the log in each data directory that speeds up durable writes of small blocks; 0 disables it. The log is
@@ -108,6 +110,7 @@ impl Default for DatanodeConfig {
             namenodes: vec!["127.0.0.1:8020".to_owned()],
             rack: "/default".to_owned(),
             http: None,
+            metrics_listen: None,
             reserve_bytes: ByteSize(1 << 30),
             small_log_bytes: ByteSize(32 << 20),
             direct_io: true,
