@@ -58,7 +58,9 @@ pub(crate) async fn run(
         Ok(parsed) => parsed,
         Err(failure) => {
             shell::say(session, &failure.to_string());
-            verbs::overview().iter().for_each(|line| shell::say(session, line));
+            for line in verbs::overview() {
+                shell::say(session, &line);
+            }
             return ExitCode::DfsUsage;
         }
     };

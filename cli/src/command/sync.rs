@@ -133,8 +133,8 @@ pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult 
         args.exclude.iter().chain(&args.include),
         &[absolute, remote.as_str().into()],
     )?;
-    let settings = session.settings.clone();
-    let mut settings = settings.with_write(&args.write).with_parallel(&args.parallel);
+    let mut settings =
+        session.settings.clone().with_write(&args.write).with_parallel(&args.parallel);
     settings.trash &= !args.skip_trash;
     let client = session.connect().await?;
     let roots =
@@ -158,8 +158,7 @@ pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult 
     let slots = settings.parallel.unwrap_or(SLOTS_DEFAULT);
     let messages = session.messages.clone();
     let tells = session.output.is_json() || args.dry_run || session.global.verbose > 0;
-    let mut totals = Totals::default();
-    let output = &mut session.output;
+    let (mut totals, output) = (Totals::default(), &mut session.output);
     let transferred = Box::pin(transfer::run_all(
         &messages,
         slots,

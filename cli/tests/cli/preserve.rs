@@ -119,7 +119,7 @@ fn sync_preserves_a_tree_there_and_back_and_follows_changes() {
     there_and_back(&[], &expected);
 
     let chmod = |name: &str, mode| {
-        fs::set_permissions(home.path(name), Permissions::from_mode(mode)).unwrap()
+        fs::set_permissions(home.path(name), Permissions::from_mode(mode)).unwrap();
     };
     chmod("t/script", 0o600);
     chmod("t/closed", 0o500);

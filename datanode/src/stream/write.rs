@@ -225,6 +225,8 @@ async fn receive_frames(
         let receipts = forward::check_done(done, stored.length, stored.value, address)?;
         Ok::<_, Stop>((stored, receipts))
     };
+    // Boxed, because each future that wraps it would reserve space for it again.
+    let storing = Box::pin(storing);
     // Dropping this frees the block for the new writer, after a write in progress has ended.
     let storing = async {
         tokio::select! {
@@ -356,16 +358,17 @@ impl<'a> Incoming<'a> {
         receiver: &mut BlockReceiver,
         queue: &mut DiskQueue<'a>,
     ) -> Result<Option<BlockDigest>, Stop> {
-        let header = queue.during(reader.recv_frame_header()).await?.map_err(Stop::SenderGone)?;
+        let header =
+            queue.during(pin!(reader.recv_frame_header())).await?.map_err(Stop::SenderGone)?;
         receiver.check_header(&header)?;
-        let slot = queue.during(self.slot()).await??;
+        let slot = queue.during(pin!(self.slot())).await??;
         // The header and the body stand together, as they are forwarded. The payload starts at an aligned address.
         let mut buffer = self.node.buffers.take();
         let (lead, body_bytes) =
             (HEADER_BYTES + header.groups() * VALUE_BYTES, header.write_body_bytes());
         let start = buffer.prepare_append(HEADER_BYTES + body_bytes, lead);
         buffer.extend_from_slice(&header.encode());
-        let body = queue.during(reader.read_exact_into(&mut buffer, body_bytes)).await?;
+        let body = queue.during(pin!(reader.read_exact_into(&mut buffer, body_bytes))).await?;
         body.map_err(Stop::SenderGone)?;
 
         let (begun, before) = (self.node.seams.clock.now(), receiver.length());
@@ -377,7 +380,7 @@ impl<'a> Incoming<'a> {
             Ok((verified.payload.len(), verified.finished))
         };
         let verified =
-            queue.during(self.forward_then(frame, &header, (before, end), verify)).await?;
+            queue.during(pin!(self.forward_then(frame, &header, (before, end), verify))).await?;
         if is_bad {
             queue.drain().await?.spoil();
         }

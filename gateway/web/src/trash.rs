@@ -21,7 +21,7 @@ struct TrashOptions {
 
 /// A deleted file or directory.
 #[derive(Debug, Serialize)]
-pub(crate) struct Deleted {
+pub(crate) struct TrashEntry {
     /// Its `path` is the one in the trash.
     #[serde(flatten)]
     entry: Entry,
@@ -33,14 +33,14 @@ pub(crate) struct Deleted {
 pub(crate) async fn answer(
     State(web): State<Web>,
     parts: Parts,
-) -> Result<Json<Page<Deleted>>, HttpError> {
+) -> Result<Json<Page<TrashEntry>>, HttpError> {
     let TrashOptions { filter, after, limit } = query(&parts)?;
     let mut selection = Selection::new(Order::Desc, &filter, &after, limit)?;
     let _permits = (web.file_request()?, web.scan().await?);
     let mut trash = web.client_for(&parts).await?.list_trash();
     while let Some(file) = trash.try_next().await? {
         let position = (number_key(file.deleted_ms), file.path.to_string());
-        let deleted = Deleted {
+        let deleted = TrashEntry {
             entry: file.status.into(),
             original_path: file.original.to_string(),
             deleted_ms: file.deleted_ms,

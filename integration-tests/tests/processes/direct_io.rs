@@ -173,7 +173,7 @@ fn a_file_that_does_not_fit_is_refused_and_fails_no_disk() {
         let (cluster, content) = (&machines.cluster, bytes(3, 10 * MIB));
         put(cluster, "/kept", &content).await.unwrap();
         let filling: Vec<_> = machines.disks.iter().map(Disk::fill).collect();
-        assert_eq!(put(cluster, "/more", &content).await, Err(ErrorKind::NoSpace));
+        assert_eq!(put(cluster, "/more", &content).await, Err(ErrorKind::Unavailable));
         let reader = cluster.client().await.open("/kept").await.unwrap();
         assert!(reader.read_at(0, 10 * MIB).await.unwrap() == content);
         drop(filling);

@@ -78,7 +78,7 @@ impl Plan {
             let item = plan.next().await?;
             match &item {
                 Ok(Change::Copy { source, .. }) if !source.is_dir() => {
-                    progress.expect_file(source.bytes)
+                    progress.expect_file(source.bytes);
                 }
                 Ok(Change::Deleted(_)) if !plan.dry_run => progress.path_changed(),
                 Ok(_) | Err(_) => {}

@@ -9,6 +9,7 @@
 
 use std::future::pending;
 use std::ops::Range;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -153,7 +154,10 @@ impl<'a> DiskQueue<'a> {
     ///
     /// # Errors
     /// If a job fails first.
-    pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Failure> {
+    pub(super) async fn during<T>(
+        &mut self,
+        work: Pin<&mut impl Future<Output = T>>,
+    ) -> Result<T, Failure> {
         if self.job.is_none() {
             return Ok(work.await);
         }
