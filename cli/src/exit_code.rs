@@ -36,7 +36,8 @@ Exit codes:
   3    the cluster is unreachable or failed; a retry may succeed
   4    partial success; the failures are listed on standard error
   5    permission denied by the cluster
-  130  interrupted; no partially written file has its final name";
+  130  interrupted; no partially written file has its final name
+  255  invalid arguments to dfs, which exits with 1 for a failed operation, like hdfs dfs";
 
 impl From<ExitCode> for std::process::ExitCode {
     fn from(code: ExitCode) -> Self {

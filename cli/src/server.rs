@@ -22,7 +22,7 @@ const RECOVERS: &str = "start it again; it recovers automatically, as after a cr
 /// Options of every server command.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ServerArgs {
-    /// Write the log to standard error in this format.
+    /// Choose the format of the log, which goes to standard error.
     #[arg(long, value_name = "FORMAT", default_value = "text", env = "DOLDAM_LOG_FORMAT")]
     pub(crate) log_format: LogFormatChoice,
 }
@@ -30,9 +30,11 @@ pub(crate) struct ServerArgs {
 /// The host names that the web UI and the HTTP file API accept.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct HttpNames {
-    /// Accept these host names in HTTP requests; separate several with commas.
+    /// Also accept HTTP requests that address this server by these host names, such as files.example.com; separate
+    /// several with commas.
     ///
-    /// IP addresses and names without a dot are always accepted. Other names are rejected to prevent DNS rebinding.
+    /// IP addresses, names without a dot, and names that end in .localhost, .local, .internal or .home.arpa are always
+    /// accepted. Other names are rejected with status 421, to prevent DNS rebinding.
     #[arg(
         long = "http-name",
         env = "DOLDAM_HTTP_NAMES",

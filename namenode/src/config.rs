@@ -27,58 +27,61 @@ use crate::journal::JournalOptions;
 const JOURNAL_SEGMENT_BYTES: RangeInclusive<u64> =
     (if cfg!(feature = "simulation") { 16 << 10 } else { 5 << 20 })..=1 << 30;
 
-/// Settings of one namenode. What is left out has the value of [`default`](Self::default).
+/// Settings of a namenode. Omitted settings take their value from [`default`](Self::default).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NamenodeConfig {
-    /// Folder of the journal and the metadata store; created if missing, used by one namenode at a time.
+    /// Directory for the journal and the metadata store. It is created if missing, and only one namenode can use it at
+    /// a time.
     pub dir: PathBuf,
     /// Whether an empty `dir` is formatted as a new cluster. Turn it off in production, so that a disk that failed to
     /// mount stops the namenode; `doldam namenode --format` then creates the cluster.
     pub auto_format: bool,
-    /// `HOST:PORT` for clients and datanodes.
+    /// `HOST:PORT` to listen on for clients and datanodes.
     pub listen: String,
-    /// `HOST:PORT` of the page, metrics, health, and all files over HTTP; off unless given. There is no password:
-    /// whoever reaches it acts as the user that runs the namenode, who may do everything. Use an address that only
-    /// administrators reach.
+    /// `HOST:PORT` of the web UI, HTTP file access, metrics and health checks; disabled by default. There is no
+    /// authentication: every caller acts as the namenode's user, who is a superuser. Allow only administrators to reach
+    /// it, and see `http_read_only` and `metrics_listen`.
     pub http: Option<String>,
     /// Whether `doldam namenode` and `doldam local` reject every change through the web UI and the HTTP file API.
     pub http_read_only: bool,
     /// `HOST:PORT` of a listener that serves only `/metrics` and the health checks; disabled by default.
     pub metrics_listen: Option<String>,
-    /// Time between two heartbeats of a datanode.
+    /// Interval between datanode heartbeats.
     pub heartbeat: HumanDuration,
-    /// Silence after which a datanode gets no new blocks and is read last.
+    /// Time without a heartbeat after which a datanode is suspect (stale in HDFS): it gets no new blocks and is read
+    /// last.
     pub suspect_after: HumanDuration,
-    /// Silence after which what a datanode held is copied elsewhere.
+    /// Time without a heartbeat after which a datanode is dead and its blocks are re-replicated.
     pub dead_after: HumanDuration,
     /// Time after a start during which writes wait for known datanodes to register again, if they need them; 0 turns
     /// this off. Keep it above 2 s, the longest retry interval of a datanode, and below the timeout of clients.
     pub rejoin_wait: HumanDuration,
     /// Longest time between two block reports of a datanode whose replicas differ from the metadata; at least 1s.
     pub block_report_interval: HumanDuration,
-    /// Silence of a writing client after which another may take over its path.
+    /// Time after which another client can take over the path of an unresponsive writer (the soft lease limit).
     pub lease_soft: HumanDuration,
-    /// Silence of a writing client after which its unfinished files are collected.
+    /// Time after which an unresponsive writer's flushed files are closed and its unflushed files are deleted (the hard
+    /// lease limit).
     pub lease_hard: HumanDuration,
-    /// Replicas of a file whose creator does not choose.
+    /// Replication factor of new files, unless the writer or a directory default sets one.
     pub default_replication: u32,
     /// Fewest replicas that a block must reach. A write that reaches fewer fails, and so does a request for a lower
     /// replication factor.
     pub min_replication: u32,
-    /// Block size of a file whose creator does not choose.
+    /// Block size of new files, unless the writer or a directory default sets one.
     pub default_block_bytes: ByteSize,
-    /// Memory of changes that are not yet in the metadata store on disk. Twice this much may be used.
+    /// Memory for changes that no checkpoint has written to the metadata store yet. Up to twice this is used.
     pub overlay_bytes: ByteSize,
-    /// Memory for pages of the metadata store.
+    /// Memory for caching pages of the metadata store.
     pub cache_bytes: ByteSize,
-    /// Length of each new file of the journal, from 5 MiB to 1 GiB. Two are on disk from the start.
+    /// Size of each new journal segment, from 5 MiB to 1 GiB. Two segments are allocated at startup.
     pub journal_segment_bytes: ByteSize,
-    /// Longest time between two checkpoints, and so about the most that a restart replays.
+    /// Maximum interval between checkpoints. It limits how much of the journal a restart replays.
     pub checkpoint_interval: HumanDuration,
-    /// Time between two background verifications of the metadata store.
+    /// Interval between background verifications (scrubs) of the metadata store.
     pub scrub_interval: HumanDuration,
-    /// Bytes per second that this verification reads; 0 turns it off.
+    /// Read rate of the metadata scrub; 0 disables it.
     pub scrub_bytes_per_sec: ByteSize,
     /// Directory for scheduled backups of the metadata; off unless given. Put it on another disk than `dir`.
     pub backup_dir: Option<PathBuf>,
@@ -86,45 +89,46 @@ pub struct NamenodeConfig {
     pub backup_interval: HumanDuration,
     /// Number of scheduled backups to keep.
     pub backup_keep: usize,
-    /// Copies that one datanode sends, and that one receives, for repair at once.
+    /// Maximum number of concurrent re-replication transfers per datanode, in each direction.
     pub repair_copies_per_node: usize,
-    /// Bytes that one datanode sends, and that one receives, for repair at once.
+    /// Maximum total size of the concurrent re-replication transfers per datanode, in each direction.
     pub repair_bytes_per_node: ByteSize,
-    /// Time for any repair copy, besides the time for its bytes at `repair_rate_min`.
+    /// Base timeout of a re-replication transfer. The time to send the block at `repair_rate_min` is added to it.
     pub repair_copy_timeout: HumanDuration,
-    /// Bytes per second below which a repair copy is given up.
+    /// Rate, in bytes per second, below which a re-replication transfer is aborted.
     pub repair_rate_min: ByteSize,
-    /// Bytes per second of all repair copies of the cluster together; 0 is no limit.
+    /// Cluster-wide bandwidth limit for re-replication; 0 means unlimited.
     pub repair_bytes_per_sec: ByteSize,
-    /// Bytes per second of all copies that balance the cluster, unless `admin balance` says otherwise; 0 is no limit.
+    /// Cluster-wide bandwidth limit for the balancer; 0 means unlimited. `admin balance --bandwidth` overrides it.
     pub balance_bytes_per_sec: ByteSize,
-    /// Live replicas that a block must have elsewhere while a datanode that holds it is in maintenance.
+    /// Number of live replicas that a block needs on other datanodes while one of its datanodes is in maintenance.
     pub maintenance_live_replicas: usize,
-    /// Repair holds still while more than this share of the nodes, in percent, vanished at once...
+    /// Pause re-replication if more than this percentage of the datanodes, and at least `repair_pause_nodes`, go
+    /// offline together.
     pub repair_pause_percent: usize,
-    /// ... and at least this many...
+    /// Minimum number of offline datanodes that pauses re-replication; see `repair_pause_percent`.
     pub repair_pause_nodes: usize,
-    /// ... until they have been missing for this long.
+    /// Time after which offline datanodes no longer keep re-replication paused.
     pub repair_pause_window: HumanDuration,
-    /// How long the outcome of a request is kept for a client that never asks again.
+    /// How long the retry cache keeps the outcomes of a client that sends no further requests.
     pub request_retention: HumanDuration,
-    /// How long what was deleted stays in the trash at least, while this namenode runs; 0 is for ever.
+    /// Minimum time that deleted entries stay in the trash, in namenode running time; 0 keeps them forever.
     pub trash_keep: HumanDuration,
-    /// How exactly it is noted when files were read last, such as an hour; 0: not at all.
+    /// Precision of recorded access times, such as `1h`; 0 disables them.
     pub access_time_precision: HumanDuration,
-    /// File that tells of each client's call on the namespace; none unless given.
+    /// File that logs each client call on the namespace; disabled by default.
     pub audit_log: Option<PathBuf>,
-    /// Its size, after which another one is begun...
+    /// Size at which the audit log is rotated.
     pub audit_log_bytes: ByteSize,
-    /// ... and this many older ones are kept.
+    /// Number of rotated audit log files to keep.
     pub audit_log_files: usize,
-    /// Whether owners, groups and permissions are heeded; else everybody may do everything.
+    /// Whether permissions are checked. If false, every user can do everything.
     pub permissions: bool,
-    /// Users to whom nothing is refused for want of rights, beside the one that runs the namenode...
+    /// Users that bypass all permission checks. The user that runs the namenode always does.
     pub superusers: Vec<String>,
-    /// ... and those in this group.
+    /// Group whose members are superusers.
     pub superuser_group: String,
-    /// Groups, each with its users.
+    /// The members of each group. Operating system groups are not used.
     pub groups: BTreeMap<String, Vec<String>>,
 }
 

@@ -20,7 +20,7 @@ use clap::Subcommand;
 use crate::error::CommandResult;
 use crate::session::Session;
 
-/// Look after the cluster: its state, repair, datanodes that leave or join.
+/// Inspect the cluster, manage datanodes and back up the metadata.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AdminCommand {
     Report(report::ReportArgs),

@@ -24,11 +24,13 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Servers that are tried at once.
 const PARALLEL: usize = 64;
 
-/// Find out what is wrong: try every server from here, and say what to do about it.
+/// Diagnose the cluster from this machine and suggest fixes.
 ///
-/// Looks up, connects to and asks every namenode and every datanode; compares clocks and releases;
-/// checks free space, failed and slow disks, refused datanodes and repair. Changes nothing. Ends with what to do, the
-/// most urgent first. Exit code 0: nothing needs anybody; 1: something does; 3: no namenode answers.
+/// Resolves, connects to and queries the namenode and every datanode. Compares their clocks and versions, and checks
+/// free space, failed and slow disks, refused datanodes and re-replication. Changes nothing. Problems are listed last,
+/// in order of urgency.
+///
+/// The exit code is 0 if nothing needs attention, 1 if something does, and 3 if no namenode responds.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -37,20 +39,20 @@ Examples:
   doldam doctor --json | jq -r '.findings[] | .severity + \": \" + .what'")]
 pub(crate) struct DoctorArgs {}
 
-/// All that was found out.
+/// The results of all checks.
 #[derive(Debug, Default, Serialize)]
 struct Examination {
-    /// Release of this program.
+    /// Version of this program.
     version: &'static str,
-    /// Version of the protocols that it speaks; a server that speaks another fails the handshake.
+    /// Protocol version of this program. A server with another version fails the handshake.
     protocol_version: u32,
-    /// The tries to reach the namenodes.
+    /// The attempts to reach the namenodes.
     namenodes: Vec<Probe>,
-    /// The tries to reach the datanodes, in the order of the report.
+    /// The attempts to reach the datanodes, in the order of the report.
     datanodes: Vec<Probe>,
-    /// As `admin report`, if a namenode answers.
+    /// The output of `admin report`, if a namenode responds.
     report: Option<ClusterStatus>,
-    /// What needs attention, the most urgent first.
+    /// Problems, the most urgent first.
     findings: Vec<Alarm>,
 }
 

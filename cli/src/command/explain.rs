@@ -18,11 +18,10 @@ use crate::tree::sources::Outcomes;
 /// Blocks asked for at once.
 const PAGE_BLOCKS: u32 = 256;
 
-/// Explain where the blocks of a file are, why there, and why a repair waits.
+/// Explain a file's block placement, and why its re-replication is waiting.
 ///
-/// Shows each block with its replicas, their datanodes and racks, and what its bytes are verified
-/// against. If a block is not as it should be, it says what repair waits for, and what stands
-/// against each datanode that could help.
+/// Shows each block with its hash, and the datanode and rack of each replica. For a block that needs repair, it also
+/// shows what the repair is waiting for, and why each datanode cannot take a replica.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -34,11 +33,11 @@ pub(crate) struct ExplainArgs {
     #[arg(value_name = "PATH", value_parser = parse_remote)]
     pub(crate) path: String,
 
-    /// Only this block; the first one is 0.
+    /// Show only this block, counting from 0.
     #[arg(long, short = 'b', value_name = "NUMBER", conflicts_with = "all")]
     block: Option<u32>,
 
-    /// Every block, however many there are, and not only the first 10.
+    /// Show all blocks instead of the first 10.
     #[arg(long, short = 'a')]
     all: bool,
 }

@@ -20,12 +20,14 @@ use crate::tree::sources::Outcomes;
 
 const MISREPLICATED: &str = "mis-replicated";
 
-/// Check that every block of every file has its replicas.
+/// Check files for missing, corrupt, under-replicated and mis-replicated blocks.
 ///
-/// Prints each file with a finding: under-replicated (copies are being made, or a datanode is back
-/// and it is not confirmed yet what it still has), corrupt (a replica is bad, good ones are left),
-/// missing (no good replica is on a live datanode) or mis-replicated (all replicas are on one host or
-/// in one rack, although the cluster has others). Exit code 1 if there are findings.
+/// Reports the namenode's view and reads no file data. Lists each file that has a problem, and exits with 1 if there is
+/// one.
+///
+/// A block is missing if no live datanode has a good replica, and corrupt if a replica is bad but good ones remain. It
+/// is under-replicated if it has too few confirmed replicas on live datanodes. It is mis-replicated if all replicas are
+/// on one host or in one rack although another is available.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -38,7 +40,7 @@ pub(crate) struct FsckArgs {
     #[arg(default_value = "/", value_name = "PATH", value_parser = parse_remote)]
     pub(crate) path: String,
 
-    /// Healthy files too, with all their blocks.
+    /// Also list healthy files, with all their blocks.
     #[arg(long, short = 'a')]
     all: bool,
 }

@@ -21,13 +21,13 @@ use crate::tree::usage::{above, below, set_policy};
 /// quotas of all ancestors of a path apply.
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
-    /// Set quotas; a quota below the current usage prevents further growth.
+    /// Set quotas, as a superuser; a quota below the current usage prevents further growth.
     #[command(after_help = "\
 Examples:
   doldam quota set /home/ann --space 10TiB
   doldam quota set /tmp --names 1000000 --space 500GiB")]
     Set(SetArgs),
-    /// Remove quotas.
+    /// Remove quotas, as a superuser.
     #[command(after_help = "\
 Examples:
   doldam quota clear /tmp                 remove both quotas

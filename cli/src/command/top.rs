@@ -29,12 +29,13 @@ const COPIES_MAX: u32 = 5;
 /// With --once: looks until every live datanode has told of itself twice, at the most.
 const LOOKS_MAX: u32 = 5;
 
-/// Watch the cluster live: datanodes, what goes in and out, repair, and what is slow.
+/// Show a live view of datanodes, throughput and re-replication.
 ///
-/// The datanodes that need attention come first, then the busiest. SLOW is one whose disk, or whose
-/// answer to this machine, takes far longer than those of the others; CUT OFF is one that the
-/// namenode hears and that does not answer this machine. `q` quits. If standard output is no
-/// terminal, one look is printed, as with --once.
+/// Datanodes that need attention are listed first, then the busiest. SLOW marks a datanode whose disk, or whose
+/// response to this machine, is much slower than the others. CUT OFF marks one that sends heartbeats to the namenode
+/// but does not respond to this machine.
+///
+/// Press `q` to quit. If standard output is not a terminal, the view is printed once, as with --once.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -42,11 +43,11 @@ Examples:
   doldam top --every 5s
   doldam top --once --json | jq '.datanodes[] | select(.slow).address'")]
 pub(crate) struct TopArgs {
-    /// Time between two looks.
+    /// Refresh at this interval.
     #[arg(long, default_value = "1s", value_name = "DURATION", value_parser = parse_duration)]
     every: Duration,
 
-    /// Print one look and end; --json does so, too.
+    /// Print the view once and exit; implied by --json.
     #[arg(long, short = '1')]
     once: bool,
 }

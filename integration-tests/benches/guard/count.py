@@ -1,14 +1,13 @@
 #!/usr/bin/env python3
-"""What a MiB written or read, and a name, costs in instructions, allocations and system calls; and whether it became more.
+"""Count instructions, allocations and system calls per MiB and per file, and fail if they have grown.
 
     integration-tests/benches/guard/count.py [--update] [--binary FILE]
 
-Counts do not depend on how busy the machine is, so unlike times they can be compared with those of another day and
-another machine: with `expected.json` beside this file, within the tolerances below, which are several times the spread
-of ten runs. Fails if anything became dearer than that; what became cheaper is told, to be written down by `--update`,
-here and in docs/benchmarks.md.
-Each figure is the difference of two runs with different amounts, so that what a start costs is not in it. Needs
-valgrind (callgrind for instructions, memcheck for allocations) and strace. Builds the `guard` bench unless given one.
+Unlike times, counts do not depend on the machine's load. They are compared with `expected.json`, within tolerances of
+several times the spread of ten runs. Lower counts are reported; use `--update` to record them.
+
+Each figure is the difference between two runs of different sizes, which excludes the startup cost. Needs valgrind
+(callgrind for instructions, memcheck for allocations) and strace. Builds the `guard` benchmark unless given a binary.
 """
 import argparse, json, os, re, subprocess, sys, tempfile
 
@@ -23,9 +22,9 @@ DOCS = os.path.normpath(os.path.join(HERE, "..", "..", "..", "docs", "benchmarks
 # Work, the two amounts, and what one of them is.
 WORKS = [("write", 32, 160, "MiB"), ("read", 32, 160, "MiB"), ("names", 100, 400, "name")]
 SHOWN = {
-    "write": "MiB written three times, verified at every node, not synced",
-    "read": "MiB read and verified",
-    "names": "empty file created, closed, asked for and deleted (4 calls)",
+    "write": "Write 1 MiB with three replicas, not synced",
+    "read": "Read and verify 1 MiB",
+    "names": "Create, close, stat and delete an empty file",
 }
 STRACES = 7
 # How much more than expected is taken for a change: in parts of one. Threads meet differently in each run.
@@ -78,7 +77,7 @@ def counts(binary):
 
 def table(counted):
     """What stands in the documents."""
-    yield "| for each | " + " | ".join(TOOLS) + " |"
+    yield "| Operation | " + " | ".join(map(str.capitalize, TOOLS)) + " |"
     yield "|---|" + "---:|" * len(TOOLS)
     for work, _, _, unit in WORKS:
         values = [counted[f"{work}: {what} per {unit}"] for what in TOOLS]
@@ -88,8 +87,8 @@ def table(counted):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--binary", help="the `guard` bench, built")
-    parser.add_argument("--update", action="store_true", help="write what is counted to expected.json")
+    parser.add_argument("--binary", help="use this build of the `guard` benchmark")
+    parser.add_argument("--update", action="store_true", help="record the counts in expected.json and docs/benchmarks.md")
     options = parser.parse_args()
     found = counts(options.binary or built())
     if options.update:
@@ -98,15 +97,15 @@ def main():
             out.write("\n")
         document.renew(DOCS, "guard", "\n".join(table(found)))
     expected, dearer = json.load(open(EXPECTED)), []
-    print("| what | counted | expected | ratio |\n|---|---:|---:|---:|")
+    print("| Measure | Counted | Expected | Ratio |\n|---|---:|---:|---:|")
     for what, value in found.items():
         tolerance = TOLERANCES[re.search(r": (.*) per ", what)[1]]
         ratio = value / expected[what]
-        note = " **dearer**" if ratio > 1 + tolerance else " cheaper" if ratio < 1 - tolerance else ""
+        note = " **higher**" if ratio > 1 + tolerance else " lower" if ratio < 1 - tolerance else ""
         dearer += [what] if ratio > 1 + tolerance else []
         print(f"| {what} | {value:,.2f} | {expected[what]:,.2f} | {ratio:.2f}{note} |")
     if dearer:
-        sys.exit(f"dearer than expected: {'; '.join(dearer)}")
+        sys.exit(f"higher than expected: {'; '.join(dearer)}")
 
 
 if __name__ == "__main__":

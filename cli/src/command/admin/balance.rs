@@ -19,10 +19,10 @@ const TELL_EVERY: Duration = Duration::from_secs(5);
 /// A percent in millionths.
 const PERCENT_PPM: f64 = 10_000.0;
 
-/// Move blocks until all datanodes are about equally full.
+/// Move blocks until all datanodes have a similar utilization.
 ///
-/// It goes on in the cluster, also without this command, while nothing waits for repair; it ends by itself, or with the
-/// namenode's process.
+/// The balancer runs in the namenode and continues after this command exits. Re-replication takes priority over it. It
+/// stops when the cluster is balanced or the namenode restarts. Starting or stopping it requires a superuser.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -31,27 +31,27 @@ Examples:
   doldam admin balance --status
   doldam admin balance --stop")]
 pub(crate) struct BalanceArgs {
-    /// How far the used share of a datanode may be from that of all together, in percent.
+    /// Allow each datanode's utilization to differ from the cluster's by this many percentage points.
     #[arg(long, short, default_value = "10", value_name = "PERCENT", value_parser = parse_percent)]
     threshold: u32,
 
-    /// Bytes per second of all moves together [default: as the namenode is set].
+    /// Limit all moves together to this many bytes per second [default: the namenode's `balance_bytes_per_sec`].
     #[arg(long, short, value_name = "SIZE", value_parser = parse_bytes)]
     bandwidth: Option<u64>,
 
-    /// Begin no more moves.
+    /// Stop the balancer; moves in progress still finish.
     #[arg(long, conflicts_with_all = ["status", "wait", "bandwidth"])]
     stop: bool,
 
-    /// Only show how far it is.
+    /// Show the progress without starting the balancer.
     #[arg(long, conflicts_with_all = ["wait", "bandwidth"])]
     status: bool,
 
-    /// Wait until it ends.
+    /// Wait until the balancer has finished.
     #[arg(long, short)]
     wait: bool,
 
-    /// Longest wait with -w [default: without end].
+    /// With -w, wait at most this long [default: no limit].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "wait")]
     wait_max: Option<Duration>,
 }

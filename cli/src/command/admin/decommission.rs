@@ -4,17 +4,19 @@ use crate::command::admin::leaving::{NodesArgs, WaitArgs, change_all};
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 
-/// Empty datanodes before they are taken away.
+/// Move all replicas off datanodes before removing them.
 ///
-/// A draining datanode is read as before but gets no new blocks; each of its blocks is copied elsewhere, then dropped.
-/// It is decommissioned when nothing is left on it, blocks being written included: only then stop it. Doing it twice
-/// changes nothing; `admin recommission` undoes it.
+/// A draining datanode still serves reads, but gets no new blocks. Each of its replicas is re-replicated and then
+/// deleted. Do not stop the datanode until it is reported as decommissioned: it then has no replicas and no active
+/// writes.
+///
+/// Repeating the command is harmless, and `admin recommission` reverses it. Requires a superuser.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam admin decommission 10.0.0.11:8030
   doldam admin decommission --wait 3 && ssh host3 systemctl stop doldam-datanode
-  doldam admin decommission --force 2        accept fewer replicas than wanted")]
+  doldam admin decommission --force 2        accept under-replicated blocks")]
 pub(crate) struct DecommissionArgs {
     #[command(flatten)]
     nodes: NodesArgs,
@@ -22,7 +24,7 @@ pub(crate) struct DecommissionArgs {
     #[command(flatten)]
     wait: WaitArgs,
 
-    /// Drain even if too few datanodes are left for all replicas that files want.
+    /// Proceed even if too few datanodes remain for the replication factors in use.
     #[arg(long, short)]
     force: bool,
 }

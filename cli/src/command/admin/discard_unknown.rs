@@ -9,22 +9,22 @@ use crate::exit_code::ExitCode;
 use crate::output::size::counted;
 use crate::session::Session;
 
-/// Drop what the datanodes have of files that came after the namenode's old copy.
+/// Permanently delete orphaned replicas left after restoring the namenode from a backup.
 ///
-/// A namenode that was started from an old copy of its folder knows nothing of files that were written since. What the
-/// datanodes have of them is kept, for a newer copy may turn up. This gives it up for good and frees its space. It also
-/// ends what was being written when the copy was made, unless its writer is still there. `admin report` tells how much
-/// is kept.
+/// A restored namenode does not know the files that were written after the backup. Datanodes keep their replicas in
+/// case you restore a newer backup, and `admin report` counts them as `unknown`. This command deletes them. It also
+/// lets lease recovery close the files that were open during the backup, if their writers are gone. Requires a
+/// superuser.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam admin discard-unknown")]
 pub(crate) struct DiscardUnknownArgs {}
 
-/// What was given up.
+/// The result of discarding orphaned replicas.
 #[derive(Debug, Serialize)]
 struct DiscardedRecord {
-    /// Replicas that were known of; those of datanodes that are away go when they come back.
+    /// Number of known orphaned replicas. Offline datanodes delete theirs when they return.
     replicas: u64,
 }
 

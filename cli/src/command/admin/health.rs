@@ -19,7 +19,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 /// Most bytes of an answer that are read.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
-/// Ask the health page of one server; the answer is the exit code: 0 healthy, 1 not.
+/// Check the health of one server, and exit with 0 if it is healthy or 1 if it is not.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -27,7 +27,7 @@ Examples:
   doldam admin health --live 127.0.0.1:8031
   healthcheck: { test: [CMD, /doldam, admin, health, \"127.0.0.1:8021\"] }   (in a compose file)")]
 pub(crate) struct HealthArgs {
-    /// What the server was given as --http.
+    /// The server's --http or --metrics-listen address.
     #[arg(value_name = "HOST:PORT", value_parser = parse_address)]
     http: String,
 

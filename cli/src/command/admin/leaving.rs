@@ -19,22 +19,22 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Between two lines about how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
-/// Which datanodes.
+/// The datanodes to operate on.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodesArgs {
-    /// Datanodes by id, HOST:PORT, or host if one alone runs on it; `doldam admin report` lists them.
+    /// Datanodes by ID, by HOST:PORT, or by host if it runs only one; `doldam admin report` lists them.
     #[arg(required = true, value_name = "NODE")]
     pub(crate) nodes: Vec<String>,
 }
 
-/// Whether to wait.
+/// Options for waiting.
 #[derive(Debug, clap::Args)]
 pub(crate) struct WaitArgs {
-    /// Wait until the datanodes may be stopped.
+    /// Wait until the datanodes can be stopped safely.
     #[arg(long, short = 'w')]
     pub(crate) wait: bool,
 
-    /// Longest wait with -w [default: without end].
+    /// With -w, wait at most this long [default: no limit].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "wait")]
     pub(crate) wait_max: Option<Duration>,
 }

@@ -7,12 +7,13 @@ use crate::command::admin::leaving::{NodesArgs, WaitArgs, change_all};
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 
-/// Let datanodes be away for a while without copying what they hold.
+/// Let datanodes go offline temporarily without re-replicating their blocks.
 ///
-/// Each of their blocks needs a live replica elsewhere (the setting `maintenance_live_replicas`); what
-/// lacks it is copied first, and with --wait the command ends when the datanodes may be stopped. If
-/// one is still away at the end of its time it counts as dead. `admin recommission` ends it early;
-/// doing it again sets a new end.
+/// Blocks with fewer than `maintenance_live_replicas` live replicas on other datanodes are copied first. Use --wait to
+/// wait for that before you stop the datanodes. A datanode that is still offline when the period ends is treated as
+/// dead.
+///
+/// Repeat the command to set a new end, or use `admin recommission` to end the maintenance early. Requires a superuser.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -22,7 +23,7 @@ pub(crate) struct MaintenanceArgs {
     #[command(flatten)]
     nodes: NodesArgs,
 
-    /// How long, from now on.
+    /// End the maintenance this long from now.
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
     duration: Duration,
 

@@ -4,9 +4,9 @@ use crate::command::admin::leaving::{NodesArgs, change_all};
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 
-/// Take datanodes that are draining or in maintenance back into service.
+/// Return datanodes to service after decommissioning or maintenance.
 ///
-/// What they still have counts again; surplus replicas are dropped.
+/// Their remaining replicas count again, and excess replicas are deleted. Requires a superuser.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

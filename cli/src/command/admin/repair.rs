@@ -20,7 +20,7 @@ const RATE_SECONDS: f64 = 60.0;
 /// Reasons shown for one block; `--json` and `doldam explain` have all that the namenode tells.
 const REASONS_SHOWN_MAX: usize = 10;
 
-/// Show what repair does: blocks at risk, copies under way, time to finish, and why blocks wait.
+/// Show re-replication progress: blocks at risk, active transfers and why blocks are waiting.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -28,21 +28,21 @@ Examples:
   doldam admin repair --watch
   doldam admin repair --json --blocks 1000 | jq '.blocks[] | select(.live == 0).path'")]
 pub(crate) struct RepairArgs {
-    /// Waiting blocks to explain one by one.
+    /// List at most this many waiting blocks, each with its reason.
     #[arg(long, default_value = "10", value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=1000))]
     blocks: u32,
 
-    /// Running copies to show one by one.
+    /// List at most this many active transfers.
     #[arg(long, default_value = "20", value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=1000))]
     copies: u32,
 
-    /// Show it again and again until interrupted.
+    /// Repeat the report until interrupted.
     #[arg(long, short = 'W')]
     watch: bool,
 
-    /// Time between two looks with --watch.
+    /// With --watch, refresh at this interval.
     #[arg(long, default_value = "2s", value_name = "DURATION", value_parser = parse_duration)]
     every: Duration,
 }

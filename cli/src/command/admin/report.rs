@@ -13,7 +13,7 @@ use crate::output::table::table;
 use crate::output::time::human_age;
 use crate::session::Session;
 
-/// Show the state of the cluster: datanodes, room, what is being repaired.
+/// Show the cluster's datanodes, free space and block health.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -26,10 +26,10 @@ pub(crate) struct ReportArgs {}
 #[serde(transparent)]
 struct ReportRecord(ClusterStatus);
 
-/// Does it.
+/// Prints the report.
 ///
 /// # Errors
-/// If the cluster does not answer or standard output fails.
+/// If the cluster does not respond or standard output fails.
 pub(crate) async fn run(session: &mut Session, _args: ReportArgs) -> CommandResult {
     let client = session.connect().await?;
     let report = client.cluster_status().await;

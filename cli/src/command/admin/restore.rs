@@ -21,7 +21,7 @@ use crate::session::Session;
 Examples:
   doldam admin restore metadata.backup --dir /srv/doldam/namenode")]
 pub(crate) struct RestoreArgs {
-    /// The backup.
+    /// The backup file to restore.
     #[arg(value_name = "FILE")]
     file: PathBuf,
 

@@ -14,21 +14,21 @@ use crate::config::Settings;
 use crate::error::CommandError;
 use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 
-/// Which of the two is changed.
+/// The side that the sync modifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Towards {
     Cluster,
     ThisMachine,
 }
 
-/// Both directories; clones are the same.
+/// The local and the cluster directory of a sync.
 #[derive(Clone)]
 pub(super) struct Ends {
     client: Client,
     local: PathBuf,
     remote: FsPath,
     towards: Towards,
-    /// What is deleted in the cluster can be had back.
+    /// Whether entries deleted in the cluster move to the trash.
     trash: bool,
 }
 
@@ -43,15 +43,15 @@ impl Ends {
         Self { client, local, remote, towards, trash: settings.trash }
     }
 
-    /// Source and target. A target that is missing is made, unless this is a `dry_run`.
+    /// Returns the source and the target. Creates a missing target, unless this is a `dry_run`.
     ///
     /// # Errors
-    /// If either is no directory.
+    /// If either is not a directory, or the source does not exist.
     pub(super) async fn sides(&self, dry_run: bool) -> Result<(Side, Side), CommandError> {
         let no_directory = |path: String| {
             CommandError::request(
                 format!("{path} is not a directory"),
-                "name a directory; `put --resume` and `get --resume` are for single files",
+                "specify a directory, or use `put --resume` or `get --resume` for a file",
             )
         };
         let status = self.client.try_stat(&self.remote).await;
@@ -86,7 +86,7 @@ impl Ends {
             };
             return Err(CommandError::request(
                 format!("{missing}: no such directory"),
-                "check the path; the directory to copy from comes first",
+                "check the path; the source comes before the target",
             ));
         };
         if target.is_none() && !dry_run {
@@ -101,13 +101,13 @@ impl Ends {
         }
         self.remote.join(relative).map_err(|error| {
             CommandError::request(
-                format!("cannot store {relative} below {}: {error}", self.remote),
+                format!("cannot store {relative} under {}: {error}", self.remote),
                 "rename it, or --exclude it",
             )
         })
     }
 
-    /// Makes a directory of the target, with those above it.
+    /// Creates a directory in the target, including missing parents.
     pub(super) async fn make_directory(&self, relative: &str) -> Result<(), CommandError> {
         match self.towards {
             Towards::Cluster => {
@@ -123,7 +123,7 @@ impl Ends {
         }
     }
 
-    /// Deletes something of the target with all that is below it.
+    /// Deletes an entry of the target recursively.
     pub(super) async fn delete(&self, entry: &Entry) -> Result<(), CommandError> {
         match self.towards {
             Towards::Cluster => {
@@ -147,8 +147,7 @@ impl Ends {
         }
     }
 
-    /// Deletes a directory of the target if nothing is in it any more, which is nothing for the trash; returns whether
-    /// it did.
+    /// Deletes a directory of the target if it is empty, bypassing the trash. Returns whether it was deleted.
     pub(super) async fn delete_if_empty(&self, relative: &str) -> Result<bool, CommandError> {
         match self.towards {
             Towards::Cluster => {
