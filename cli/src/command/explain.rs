@@ -45,12 +45,12 @@ pub(crate) struct ExplainArgs {
 /// Blocks that are shown if nothing else is asked for.
 const SHOWN_BLOCKS: u32 = 10;
 
-/// A block of a file, and why its replicas are where they are.
+/// A block of a file, with the reasons for its placement.
 #[derive(Debug, Serialize)]
 struct BlockRecord<'a> {
     /// The file.
     path: &'a str,
-    /// Replicas there should be.
+    /// The file's replication factor.
     wanted: u32,
     #[serde(flatten)]
     block: ExplainedBlock,

@@ -58,7 +58,8 @@ pub(crate) struct PutArgs {
     #[arg(long, short = 'f')]
     pub(crate) overwrite: bool,
 
-    /// Create missing parent directories of REMOTE.
+    /// Create missing parent directories of REMOTE. Also create REMOTE itself if it ends with a slash or there are
+    /// several sources.
     #[arg(long, short = 'p')]
     parents: bool,
 

@@ -17,8 +17,8 @@ use crate::tree::usage::{above, below, set_policy};
 
 /// Manage name and space quotas on directories.
 ///
-/// Operations that would exceed a quota fail. Operations that free space or names are never blocked by a quota. The
-/// quotas of all ancestors of a path apply.
+/// Operations that would exceed a quota fail. A quota never blocks a deletion. The quotas of all ancestors of a path
+/// apply.
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
     /// Set quotas, as a superuser; a quota below the current usage prevents further growth.

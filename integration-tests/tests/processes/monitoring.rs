@@ -26,8 +26,9 @@ const SECTIONS: [(&str, &[&str]); 4] = [
 const WRITE_REFERENCE: &str =
     "DOLDAM_WRITE_DOCS=1 cargo test -p doldam-integration-tests --test processes monitoring";
 const INTRODUCTION: &str = "\
-What servers with an `--http` address tell monitors at `/metrics`. Of a histogram there are `NAME_bucket`, `NAME_sum`
-and `NAME_count`. How to collect them, a dashboard and alert rules: [operations](operations.md#monitoring).
+Servers export these metrics at `/metrics`, on their `--metrics-listen` and `--http` addresses. Each histogram consists
+of `NAME_bucket`, `NAME_sum` and `NAME_count`. See [Monitoring](operations.md#monitoring) for the Prometheus
+configuration, a dashboard and alert rules.
 ";
 
 fn root() -> &'static Path {
@@ -159,7 +160,10 @@ async fn the_reference_of_metrics_is_what_the_servers_say() {
         format!("# Metrics\n\n<!-- Made from the code: {WRITE_REFERENCE} -->\n\n{INTRODUCTION}");
     for (title, starts) in SECTIONS {
         let rows = pages.iter().map(|page| rows(page, starts)).find(|rows| !rows.is_empty());
-        text += &format!("\n## {title}\n\n| metric | kind | |\n|---|---|---|\n{}", rows.unwrap());
+        text += &format!(
+            "\n## {title}\n\n| Metric | Type | Description |\n|---|---|---|\n{}",
+            rows.unwrap()
+        );
     }
     let path = root().join("docs/metrics.md");
     if std::env::var_os("DOLDAM_WRITE_DOCS").is_some() {

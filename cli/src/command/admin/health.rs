@@ -41,14 +41,14 @@ pub(crate) struct HealthArgs {
     ready: bool,
 }
 
-/// What a server's health page answers.
+/// The result of a health check.
 #[derive(Debug, Serialize)]
 struct HealthRecord {
-    /// `HOST:PORT` that was asked.
+    /// `HOST:PORT` that was queried.
     address: String,
-    /// Whether it does its work.
+    /// Whether the check passed.
     healthy: bool,
-    /// What its page says besides.
+    /// The body of the response.
     details: Value,
 }
 
@@ -85,7 +85,8 @@ pub(crate) async fn run(session: &mut Session, args: HealthArgs) -> CommandResul
 fn unmet(address: &str, why: &str) -> CommandError {
     CommandError::Unmet {
         what: format!("cannot query the health page at {address}: {why}"),
-        next_step: "specify the HOST:PORT of the server's --http option".to_owned(),
+        next_step: "specify the HOST:PORT of the server's --http or --metrics-listen option"
+            .to_owned(),
     }
 }
 

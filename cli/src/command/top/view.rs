@@ -17,90 +17,90 @@ use crate::output::table::table;
 /// The namenode counts copies by the minute.
 const MINUTE: f64 = 60.0;
 
-/// One look at the cluster.
+/// The state of the cluster at one moment.
 #[derive(Debug, Serialize)]
 pub(super) struct TopRecord {
-    /// Datanodes that are live.
+    /// Number of live datanodes.
     live: u64,
     /// Number of files.
     files: u64,
     /// Number of blocks.
     blocks: u64,
-    /// Bytes of replicas.
+    /// Total size of all replicas.
     used: u64,
-    /// Bytes that new replicas may take.
+    /// Free space for new replicas.
     available: u64,
-    /// Calls of clients that the namenode answers; `None` before the second look.
+    /// Rate of client calls to the namenode; `None` before the second sample.
     calls_per_sec: Option<u64>,
-    /// How long it took of late to sync what all changes wait for, in microseconds.
+    /// Recent latency of journal syncs, in microseconds.
     journal_sync_us: u64,
     /// Blocks with fewer live replicas than wanted.
     under_replicated: u64,
     /// Blocks without any live good replica.
     missing: u64,
-    /// Too many nodes vanished at once: nothing is copied until some are back.
+    /// Whether re-replication is paused because too many datanodes went offline together.
     repair_paused: bool,
-    /// Copies under way.
+    /// Number of active transfers.
     repairs_running: u64,
-    /// Copies that wait.
+    /// Number of waiting transfers.
     repairs_waiting: u64,
     /// Bytes to be copied.
     repair_todo_bytes: u64,
     /// Bytes that were copied within the last minute.
     repair_minute_bytes: u64,
-    /// Until all is copied at the rate of the last minute; `None` if that is unknown or nothing is to do.
+    /// Estimated time remaining, at the rate of the last minute; `None` if it is unknown or nothing is waiting.
     repair_estimate_ms: Option<u64>,
-    /// Those that need attention first, then the busiest.
+    /// The datanodes: those that need attention first, then the busiest.
     datanodes: Vec<NodeRecord>,
-    /// The copies that are under way for longest.
+    /// The longest-running transfers.
     copies: Vec<CopyRecord>,
 }
 
-/// A datanode in it.
+/// A datanode in the view.
 #[derive(Debug, Serialize)]
 struct NodeRecord {
     /// Its short id.
     id: u32,
     /// `HOST:PORT` of its block stream server.
     address: String,
-    /// How far it can be relied on right now.
+    /// Its liveness state.
     state: NodeState,
-    /// What an administrator decided about it.
+    /// Its admin state.
     mode: NodeMode,
-    /// Bytes of blocks that come in each second; `None` if it is not live, or was heard of only once.
+    /// Block bytes received per second; `None` if it is not live, or has sent only one heartbeat.
     received_per_sec: Option<u64>,
-    /// Bytes of blocks that go out each second; `None` likewise.
+    /// Block bytes sent per second; `None` in the same cases.
     sent_per_sec: Option<u64>,
     /// Block streams that are open.
     active_streams: u32,
-    /// How long it took of late to put a block on stable storage, in microseconds.
+    /// Recent latency of block syncs, in microseconds.
     sync_us: u64,
-    /// How long it takes of late to answer this machine, in microseconds; `None` if it is not live, or does not.
+    /// Recent response time to this machine, in microseconds; `None` if it is not live or does not respond.
     answer_us: Option<u64>,
-    /// Far slower than the others at one of the two.
+    /// Whether its syncs or responses are much slower than those of the other datanodes.
     slow: bool,
-    /// It is live, and does not answer this machine.
+    /// Whether it is live but does not respond to this machine.
     cut_off: bool,
-    /// Data folders that it gave up.
+    /// Its failed data directories.
     failed_folders: u64,
     /// Bytes of its replicas.
     used: u64,
-    /// Bytes that new replicas may take.
+    /// Free space for new replicas.
     available: u64,
 }
 
-/// A copy in it.
+/// A transfer in the view.
 #[derive(Debug, Serialize)]
 struct CopyRecord {
     /// `HOST:PORT` of the datanode that sends.
     from: String,
     /// `HOST:PORT` of the datanode that receives.
     to: String,
-    /// How much.
+    /// Size of the transfer.
     bytes: u64,
-    /// Since it was ordered.
+    /// Time since the namenode requested it.
     age_ms: u64,
-    /// What it is for.
+    /// Its purpose.
     reason: CopyReason,
 }
 

@@ -85,11 +85,11 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("Block", OTHER, "FsckBlock"),
     ("Waiting block", OTHER, "WaitingBlock"),
     ("Copy", OTHER, "RunningCopy"),
-    ("Try to reach a server", OTHER, "Probe"),
+    ("Connection attempt", OTHER, "Probe"),
     ("State of a datanode", OTHER, "NodeState"),
     ("Mode of a datanode", OTHER, "NodeMode"),
     ("Health of a block", OTHER, "BlockHealth"),
-    ("Reason of a copy", OTHER, "CopyReason"),
+    ("Reason for a copy", OTHER, "CopyReason"),
     ("Severity", OTHER, "Severity"),
 ];
 
