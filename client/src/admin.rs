@@ -40,9 +40,9 @@ pub use backup::BackupPart;
 pub struct ClusterReport {
     /// The cluster's id, in hexadecimal.
     pub cluster_id: String,
-    /// Release of the namenode.
+    /// Version of the namenode.
     pub version: String,
-    /// Since the namenode started.
+    /// Time since the namenode started.
     pub uptime_ms: u64,
     /// Number of files.
     pub files: u64,
@@ -50,36 +50,36 @@ pub struct ClusterReport {
     pub directories: u64,
     /// Number of blocks.
     pub blocks: u64,
-    /// Committed blocks with fewer replicas than wanted that live datanodes surely have.
+    /// Committed blocks with too few confirmed replicas on live datanodes.
     pub under_replicated: u64,
-    /// Blocks with a replica known to be bad.
+    /// Blocks with a replica that is known to be corrupt.
     pub corrupt: u64,
     /// Blocks without any live good replica.
     pub missing: u64,
-    /// Copies under way.
+    /// Number of active re-replication transfers.
     pub repairs_running: u64,
-    /// Copies that wait.
+    /// Number of waiting re-replication transfers.
     pub repairs_waiting: u64,
-    /// Too many nodes vanished at once: nothing is copied until some are back.
+    /// Whether re-replication is paused because too many datanodes went offline together.
     pub repair_paused: bool,
-    /// Bytes of all data folders together.
+    /// Total capacity of all data directories.
     pub capacity: u64,
-    /// Bytes of replicas.
+    /// Total size of all replicas.
     pub used: u64,
-    /// Bytes that new replicas may take.
+    /// Free space for new replicas.
     pub available: u64,
-    /// How long it took of late to write and sync what all changes wait for, in microseconds; 0: nothing was written.
+    /// Recent latency of journal syncs, in microseconds; 0 if nothing was written.
     pub journal_sync_us: u64,
-    /// Calls of clients that were answered since the namenode started.
+    /// Number of client calls served since the namenode started.
     pub calls: u64,
     /// Replicas that are kept although no file has their blocks: the namenode was started from an old copy, and they
     /// are newer.
     ///
     /// See [`Client::discard_unknown`](crate::Client::discard_unknown).
     pub unknown_replicas: u64,
-    /// Bytes of the disk that has the namenode's own folder; 0: it has not looked yet.
+    /// Capacity of the disk of the namenode's directory; 0 if it is not yet known.
     pub namenode_capacity: u64,
-    /// Bytes that are left on it. Without any no change is possible.
+    /// Free space on that disk. The namenode cannot accept changes without any.
     pub namenode_available: u64,
     /// Every datanode that has registered and was not forgotten since.
     pub datanodes: Vec<DatanodeReport>,
@@ -93,63 +93,63 @@ pub struct DatanodeReport {
     pub node: NodeAddress,
     /// The id it chose at its first start, in hexadecimal.
     pub uuid: String,
-    /// Bytes of its data folders together.
+    /// Total capacity of its data directories.
     pub capacity: u64,
     /// Bytes of its replicas.
     pub used: u64,
-    /// Bytes that new replicas may take.
+    /// Free space for new replicas.
     pub available: u64,
     /// Number of replicas.
     pub replicas: u64,
-    /// Since its last heartbeat.
+    /// Time since its last heartbeat.
     pub silent_ms: u64,
     /// Block streams that are open.
     pub active_streams: u32,
     /// Its release.
     pub version: String,
-    /// Data folders it gave up, and why.
+    /// Its failed data directories, with the causes.
     pub failed_volumes: Vec<String>,
-    /// Complete verifications of all it holds, by the working folder that had the fewest.
+    /// Number of completed scrub passes, for the working data directory that has the fewest.
     pub scrub_passes: u64,
-    /// None of its replicas has gone unverified for longer; 0 before the first verification began.
+    /// Time within which all its replicas were verified; 0 before the first pass begins.
     pub scrub_oldest_secs: u64,
-    /// How far its wall clock is ahead of the namenode's, as near as a heartbeat tells; 0: not at all, or unknown.
+    /// Approximate offset of its wall clock ahead of the namenode's; 0 if there is none or it is unknown.
     pub clock_ahead_ms: i64,
-    /// How long it took of late to put a block on stable storage, in microseconds, in the slowest of its data folders;
+    /// Recent latency of block syncs, in microseconds, in the slowest of its data directories;
     /// 0: none was written.
     pub sync_us: u64,
-    /// The data folders that work.
+    /// Its working data directories.
     pub volumes: Vec<VolumeReport>,
-    /// Bytes of blocks that came in since it started.
+    /// Block bytes received since it started.
     pub received_bytes: u64,
-    /// Bytes of blocks that went out since it started.
+    /// Block bytes sent since it started.
     pub sent_bytes: u64,
-    /// What an administrator decided about it.
+    /// Its admin state.
     pub mode: NodeMode,
-    /// How long its maintenance lasts yet; 0 if it is in none.
+    /// Remaining maintenance time; 0 if it is not in maintenance.
     pub maintenance_left_ms: u64,
-    /// The end of its maintenance, since the Unix epoch; 0 if it is in none.
+    /// End of its maintenance, since the Unix epoch; 0 if it is not in maintenance.
     pub maintenance_until_ms: u64,
     /// Draining: blocks that still have a replica here. In maintenance: blocks with too few live replicas elsewhere.
     pub blocks_left: u64,
     /// Draining or in maintenance: blocks that are being written here.
     pub open_blocks_left: u64,
-    /// Draining or in maintenance, and nothing is left to be done: it is decommissioned, or may go for a while.
+    /// Draining or in maintenance: whether it can be stopped safely.
     pub safe_to_stop: bool,
-    /// It is live, and it is not known yet whether it still has the replicas that it had.
+    /// Whether it is live, but its replicas are not yet confirmed.
     pub unconfirmed: bool,
 }
 
 /// A data folder that works.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct VolumeReport {
-    /// Where it is on its datanode.
+    /// Its path on the datanode.
     pub path: String,
-    /// How long it took of late to put a block on stable storage there, in microseconds; 0: none was written.
+    /// Recent latency of block syncs, in microseconds; 0 if no block was written.
     pub sync_us: u64,
-    /// Bytes of its disk.
+    /// Capacity of its disk.
     pub capacity: u64,
-    /// Bytes that new replicas may take of it.
+    /// Free space for new replicas.
     pub available: u64,
 }
 
@@ -157,13 +157,13 @@ pub struct VolumeReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BlockHealth {
-    /// Live nodes surely have as many good replicas as wanted.
+    /// Live datanodes have enough confirmed good replicas.
     Healthy,
-    /// They have fewer, or one that is back may have lost its own.
+    /// Live datanodes have too few good replicas, or a returning datanode's replica is not yet confirmed.
     UnderReplicated,
-    /// It has a bad replica; good ones are left.
+    /// A replica is corrupt, but good ones remain.
     Corrupt,
-    /// No good replica is on a live node.
+    /// No live datanode has a good replica.
     Missing,
 }
 
@@ -174,13 +174,13 @@ pub struct FsckFile {
     pub path: String,
     /// Its length in bytes.
     pub length: u64,
-    /// Wanted replicas.
+    /// Its replication factor.
     pub replication: u32,
-    /// The worst of its blocks.
+    /// The health of its worst block.
     pub health: BlockHealth,
     /// How many blocks it has.
     pub block_count: u32,
-    /// Its blocks; only those with a finding if only findings were asked for.
+    /// Its blocks, or only those with a problem if only problems were requested.
     pub blocks: Vec<FsckBlock>,
 }
 
@@ -193,15 +193,15 @@ pub struct FsckBlock {
     pub generation: Generation,
     /// Position in the file.
     pub index: u32,
-    /// How it is doing.
+    /// Its health.
     pub health: BlockHealth,
     /// Good replicas on live nodes.
     pub live: u32,
-    /// Of these, replicas that may be lost: their nodes are back, and it is not known yet what they still have.
+    /// The number of these that are on returning datanodes and not yet confirmed.
     pub unconfirmed: u32,
     /// All good replicas.
     pub replicas: Vec<NodeAddress>,
-    /// Replicas known to be bad.
+    /// Replicas that are known to be corrupt.
     pub bad_replicas: Vec<NodeAddress>,
 }
 

@@ -8,11 +8,11 @@ use crate::id::NodeId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// Heard of within the last seconds.
+    /// It has sent a heartbeat recently.
     Live,
-    /// Its connection broke or it fell silent: it gets no new block and is read last.
+    /// It is disconnected or unresponsive (stale in HDFS): it gets no new blocks and is read last.
     Suspect,
-    /// Silent for so long that what it held is rebuilt elsewhere.
+    /// It has been unresponsive for `dead_after`, so its blocks are re-replicated.
     Dead,
 }
 
@@ -23,9 +23,9 @@ pub struct NodeAddress {
     pub id: NodeId,
     /// `HOST:PORT` of its block stream server.
     pub address: String,
-    /// Such as `/r1`.
+    /// Its rack, such as `/r1`.
     pub rack: String,
-    /// As the namenode saw it when it answered.
+    /// Its state when the namenode responded.
     pub state: NodeState,
 }
 

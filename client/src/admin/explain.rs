@@ -36,23 +36,23 @@ pub struct ExplainedBlock {
     pub offset: u64,
     /// Its length in bytes.
     pub length: u64,
-    /// What its bytes are verified against, in hexadecimal: its value in the tree of the file's digest.
+    /// The BLAKE3 hash that its data is verified against, in hexadecimal.
     pub value: String,
-    /// How it is doing.
+    /// Its health.
     pub health: BlockHealth,
     /// Good replicas on live nodes.
     pub live: u32,
     /// All good replicas.
     pub replicas: Vec<NodeAddress>,
-    /// Replicas known to be bad.
+    /// Replicas that are known to be corrupt.
     pub bad_replicas: Vec<NodeAddress>,
-    /// How the good ones are spread, and whether that is as it should be, for people.
+    /// A description of how the good replicas are spread, and whether that meets the placement policy.
     pub placement: String,
-    /// Somebody writes on behind what is there.
+    /// Whether a client is appending to it.
     pub being_written: bool,
     /// Why it is not as it should be; `None` if it is.
     pub waiting: Option<WaitingBlock>,
-    /// Copies of it that are under way.
+    /// Its active transfers.
     pub copies: Vec<RunningCopy>,
 }
 

@@ -28,17 +28,17 @@ const NO_BLOCK: BlockId = BlockId(u64::MAX);
 /// How far one try to reach a server came.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Probe {
-    /// `HOST:PORT` as it was tried.
+    /// The `HOST:PORT` that was tried.
     pub address: String,
-    /// What its host stands for, as `IP:PORT`.
+    /// The result of resolving the host, as `IP:PORT`.
     pub resolved: Vec<String>,
     /// How long it took to connect, in microseconds.
     pub connect_us: Option<u64>,
-    /// How long a small question and its answer took, in microseconds.
+    /// Round-trip time of a small request, in microseconds.
     pub answer_us: Option<u64>,
-    /// Of a namenode: its release.
+    /// For a namenode, its version.
     pub version: Option<String>,
-    /// Of a namenode: how far its wall clock is ahead of ours, as near as its answer tells.
+    /// For a namenode, the approximate offset of its wall clock ahead of this machine's.
     pub clock_ahead_ms: Option<i64>,
     /// Which step failed, if one did.
     pub failure: Option<ProbeFailure>,
@@ -49,7 +49,7 @@ pub struct Probe {
 pub struct ProbeFailure {
     /// The step that failed: `resolve`, `connect` or `handshake`.
     pub step: ProbeStep,
-    /// Why, for people.
+    /// A description of the cause.
     pub cause: String,
 }
 

@@ -15,9 +15,9 @@ use crate::metadata::bad_answer;
 pub enum NodeMode {
     /// Nothing.
     InService,
-    /// It is read but gets no new replica; what it holds is made elsewhere, then dropped.
+    /// It is being decommissioned: it serves reads, gets no new replicas, and its replicas move elsewhere.
     Draining,
-    /// It may be away until a time without its replicas being made elsewhere.
+    /// It may be offline until a given time without its blocks being re-replicated.
     Maintenance,
 }
 
@@ -37,39 +37,39 @@ impl TryFrom<i32> for NodeMode {
 /// Repair at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RepairReport {
-    /// So many datanodes vanished at once that nothing is copied.
+    /// Whether re-replication is paused because too many datanodes went offline together.
     pub paused: bool,
     /// Why it is paused and what to do; empty if it is not.
     pub alarm: String,
-    /// How many blocks have how many good replicas on live nodes, of those that have too few; fewest first.
+    /// Under-replicated blocks, counted by their number of good replicas on live datanodes, fewest first.
     pub at_risk: Vec<AtRisk>,
-    /// Copies under way.
+    /// Number of active transfers.
     pub running: u64,
-    /// Blocks that wait.
+    /// Number of waiting blocks.
     pub waiting: u64,
-    /// The oldest of the copies under way.
+    /// The oldest active transfers.
     pub copies: Vec<RunningCopy>,
-    /// The blocks that wait, the nearest to loss first.
+    /// The waiting blocks, those most at risk first.
     pub blocks: Vec<WaitingBlock>,
-    /// Bytes of copies that wait or run.
+    /// Total size of the waiting and active transfers.
     pub todo_bytes: u64,
     /// Bytes of copies that were confirmed within the last minute.
     pub minute_bytes: u64,
     /// Copies that were confirmed within the last minute.
     pub minute_copies: u64,
-    /// Until `todo_bytes` are copied at the rate of the last minute; `None` if that is unknown or nothing is to do.
+    /// Time to copy `todo_bytes` at the rate of the last minute; `None` if it is unknown or nothing is waiting.
     pub estimate_ms: Option<u64>,
     /// Datanodes that are draining or in maintenance.
     pub leaving: Vec<DatanodeReport>,
-    /// The latest balancing.
+    /// The current or most recent run of the balancer.
     pub balance: BalanceReport,
-    /// Limit of all repair copies together; 0: none.
+    /// Cluster-wide bandwidth limit for re-replication; 0 means unlimited.
     pub bytes_per_sec: u64,
-    /// Replicas that datanodes are yet to be told to drop.
+    /// Replica deletions not yet sent to datanodes.
     pub drops_waiting: u64,
-    /// Abandoned files that wait for datanodes to be closed.
+    /// Number of abandoned files whose lease recovery is stuck.
     pub stuck: u64,
-    /// Some of them.
+    /// A sample of these files.
     pub stuck_files: Vec<StuckFile>,
 }
 
@@ -78,7 +78,7 @@ pub struct RepairReport {
 pub struct StuckFile {
     /// The file.
     pub path: String,
-    /// Datanodes that may have it and did not answer. None: not even what was synced is there any more.
+    /// Datanodes that may have the flushed data but did not respond. Empty if even the synced data is missing.
     pub missing: Vec<String>,
 }
 
@@ -87,7 +87,7 @@ pub struct StuckFile {
 pub struct AtRisk {
     /// Good replicas on live nodes.
     pub live: u32,
-    /// Blocks that have so many.
+    /// Number of blocks with that many.
     pub blocks: u64,
 }
 
@@ -97,11 +97,11 @@ pub struct AtRisk {
 pub enum CopyReason {
     /// There are too few replicas.
     Repair,
-    /// A holder is draining.
+    /// A datanode with a replica is draining.
     Drain,
-    /// A holder may go away for a while.
+    /// A datanode with a replica is in maintenance.
     Maintenance,
-    /// All replicas are on one rack.
+    /// All replicas are on one host or in one rack.
     Spread,
     /// A datanode is fuller than others.
     Balance,
@@ -114,15 +114,15 @@ pub struct RunningCopy {
     pub block: BlockId,
     /// Who sends.
     pub source: NodeAddress,
-    /// Who receives.
+    /// The receiving datanode.
     pub target: NodeAddress,
     /// How much.
     pub bytes: u64,
-    /// Since it was ordered.
+    /// Time since the namenode requested it.
     pub age_ms: u64,
-    /// What it is for.
+    /// Its purpose.
     pub reason: CopyReason,
-    /// The target has it, and it is about to count.
+    /// Whether the target has stored the replica, which the namenode is about to record.
     pub stored: bool,
 }
 
@@ -131,19 +131,19 @@ pub struct RunningCopy {
 pub struct WaitingBlock {
     /// The block.
     pub block: BlockId,
-    /// Its file; empty if that has no name any more.
+    /// The path of its file; empty if the file no longer has one.
     pub path: String,
     /// Good replicas on live nodes.
     pub live: u32,
-    /// Replicas its file asks for.
+    /// The replication factor of its file.
     pub wanted: u32,
     /// Why it waits.
     pub why: String,
-    /// What stands against each datanode that could help, a hundred at the most.
+    /// The reason why each candidate datanode cannot be used; at most 100.
     pub nodes: Vec<NodeReason>,
-    /// Datanodes beyond these that something stands against.
+    /// Number of further rejected datanodes.
     pub more_nodes: u32,
-    /// It is looked at again after this time at the latest; `None`: as soon as something changes.
+    /// Maximum time until the block is examined again; `None` if it waits for a change in the cluster.
     pub retry_ms: Option<u64>,
 }
 
@@ -152,32 +152,33 @@ pub struct WaitingBlock {
 pub struct NodeReason {
     /// The datanode, by its address.
     pub node: String,
-    /// What stands against it.
+    /// The reason why it cannot be used.
     pub reason: String,
 }
 
 /// The latest balancing, and what is left for it; of one that ended by itself, the figures at its end.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct BalanceReport {
-    /// Whether it is under way.
+    /// Whether the balancer is running.
     pub running: bool,
-    /// How far the used share of a datanode may be from the mean, in millionths; 0 if there was none.
+    /// Allowed difference between a datanode's utilization and the cluster's, in millionths; 0 if the balancer has not
+    /// run.
     pub threshold_ppm: u32,
-    /// Limit of all moves together; 0: none.
+    /// Bandwidth limit for all moves together; 0 means unlimited.
     pub bytes_per_sec: u64,
-    /// Used share of all datanodes together, in millionths.
+    /// Utilization of the cluster, in millionths.
     pub mean_ppm: u32,
-    /// The largest distance of a datanode from it.
+    /// The largest difference between a datanode's utilization and the cluster's.
     pub farthest_ppm: u32,
     /// Bytes to be moved until every datanode is within the threshold.
     pub left_bytes: u64,
-    /// Moves under way.
+    /// Number of active moves.
     pub moves_running: u64,
     /// Blocks moved so far.
     pub moved_blocks: u64,
     /// Bytes moved so far.
     pub moved_bytes: u64,
-    /// Since its start, or how long it took.
+    /// Time since the start, or the total duration if it has ended.
     pub elapsed_ms: u64,
     /// How it ended; empty while it runs or if there was none.
     pub ended: String,

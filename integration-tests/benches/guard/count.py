@@ -88,7 +88,7 @@ def table(counted):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binary", help="use this build of the `guard` benchmark")
-    parser.add_argument("--update", action="store_true", help="record the counts in expected.json and docs/benchmarks.md")
+    parser.add_argument("--update", action="store_true", help="record the counts in expected.json and the docs")
     options = parser.parse_args()
     found = counts(options.binary or built())
     if options.update:
