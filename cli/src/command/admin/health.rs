@@ -19,7 +19,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 /// Most bytes of an answer that are read.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
-/// Ask the health page of one server; the answer is the exit code: 0 healthy, 1 not.
+/// Check the health of one server, and exit with 0 if it is healthy or 1 if it is not.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -27,7 +27,7 @@ Examples:
   doldam admin health --live 127.0.0.1:8031
   healthcheck: { test: [CMD, /doldam, admin, health, \"127.0.0.1:8021\"] }   (in a compose file)")]
 pub(crate) struct HealthArgs {
-    /// What the server was given as --http.
+    /// The server's --http or --metrics-listen address.
     #[arg(value_name = "HOST:PORT", value_parser = parse_address)]
     http: String,
 
@@ -41,14 +41,14 @@ pub(crate) struct HealthArgs {
     ready: bool,
 }
 
-/// What a server's health page answers.
+/// The result of a health check.
 #[derive(Debug, Serialize)]
 struct HealthRecord {
-    /// `HOST:PORT` that was asked.
+    /// `HOST:PORT` that was queried.
     address: String,
-    /// Whether it does its work.
+    /// Whether the check passed.
     healthy: bool,
-    /// What its page says besides.
+    /// The body of the response.
     details: Value,
 }
 
@@ -85,7 +85,8 @@ pub(crate) async fn run(session: &mut Session, args: HealthArgs) -> CommandResul
 fn unmet(address: &str, why: &str) -> CommandError {
     CommandError::Unmet {
         what: format!("cannot query the health page at {address}: {why}"),
-        next_step: "specify the HOST:PORT of the server's --http option".to_owned(),
+        next_step: "specify the HOST:PORT of the server's --http or --metrics-listen option"
+            .to_owned(),
     }
 }
 
