@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use doldam_proto::block::LocatedBlock;
 use doldam_proto::convert::block_stream::{BlockOperation, BlockRequest, ReadBlock};
 use doldam_proto::digest::ChainingValue;
@@ -14,9 +14,8 @@ use doldam_proto::digest::group::group_chaining_value;
 use doldam_proto::digest::proof::verify_proof;
 use doldam_proto::frame::codec::decode_message;
 use doldam_proto::frame::header::{FrameHeader, FrameKind};
-use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
+use doldam_proto::limits::GROUP_BYTES;
 use doldam_proto::wire::{self, block_response::Kind};
-use doldam_runtime::disk::direct::{ALIGNMENT, padding};
 use doldam_runtime::pool::PooledConnection;
 
 use super::{StreamFailure, Streams, retry_while_busy};
@@ -98,12 +97,6 @@ impl VerifiedStream {
                 "sent bytes {}..{next} instead of {}..{}",
                 header.offset, self.position, self.end
             )));
-        }
-        if bytes == FRAME_PAYLOAD_BYTES as u64 {
-            // A download writes full frames to its local file with direct I/O.
-            buffer.reserve(FRAME_PAYLOAD_BYTES + ALIGNMENT);
-            buffer.resize(padding(buffer, 0), 0);
-            buffer.advance(buffer.len());
         }
         self.connection.read_exact_into(buffer, header.payload_bytes as usize).await?;
         self.verify(buffer)?;

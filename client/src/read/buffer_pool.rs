@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
-use doldam_runtime::disk::direct::ALIGNMENT;
 
 /// Most buffers that are kept: more than a consumer holds that writes one piece while the next ones come.
 const ROOMS_MAX: usize = 6;
@@ -16,11 +15,7 @@ pub(crate) struct BufferPool(VecDeque<BytesMut>);
 impl BufferPool {
     /// A buffer that nobody uses, or a new one.
     pub(crate) fn take(&mut self) -> BytesMut {
-        // Alignment leaves a few spare bytes after a piece that may still be in use.
-        let is_free = |room: &mut BytesMut| {
-            room.capacity() > ALIGNMENT || room.try_reclaim(room.capacity() + 1)
-        };
-        let free = self.0.iter_mut().position(is_free);
+        let free = self.0.iter_mut().position(|room| room.try_reclaim(1));
         free.and_then(|index| self.0.remove(index)).unwrap_or_default()
     }
 
@@ -44,7 +39,7 @@ mod tests {
         let mut room = buffer_pool.take();
         room.clear();
         room.reserve(1024);
-        let length = room.capacity() - 10;
+        let length = room.capacity();
         room.resize(length, 7);
         let piece = room.split().freeze();
         buffer_pool.put_back(room);

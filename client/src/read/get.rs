@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use bytes::BytesMut;
 use doldam_proto::FsError;
 use doldam_proto::digest::file::file_digest;
 use doldam_proto::digest::group::group_value;
@@ -28,7 +29,6 @@ use crate::client::Inner;
 use crate::error::ClientError;
 use crate::metadata::bad_answer;
 use crate::read::block_reader::BlockReader;
-use crate::read::buffer_pool::BufferPool;
 use crate::read::open_file::OpenFile;
 use crate::read::reader::Verification;
 use crate::resume::{Resume, common_blocks, has_same_content};
@@ -255,14 +255,14 @@ impl Fetch {
         self: Arc<Self>,
         mut writer: WriteBehind,
     ) -> Result<BTreeMap<u32, BlockDigest>, ClientError> {
-        let (mut buffers, mut values) = (BufferPool::default(), BTreeMap::new());
+        let (mut buffer, mut values) = (BytesMut::new(), BTreeMap::new());
         loop {
             let index = self.next.fetch_add(1, Ordering::Relaxed);
             if index >= self.file.block_count() {
                 return Ok(values);
             }
             if !self.kept.contains(&index) {
-                values.insert(index, self.block(index, &mut buffers, &mut writer).await?);
+                values.insert(index, self.block(index, &mut buffer, &mut writer).await?);
                 self.part.has_block();
             }
         }
@@ -272,7 +272,7 @@ impl Fetch {
     async fn block(
         &self,
         index: u32,
-        buffers: &mut BufferPool,
+        buffer: &mut BytesMut,
         writer: &mut WriteBehind,
     ) -> Result<BlockDigest, ClientError> {
         let length = self.file.block_length(index);
@@ -281,7 +281,7 @@ impl Fetch {
         let (mut groups, mut root_value) = (Vec::new(), None);
         let mut reader = BlockReader::open(&self.file, index, 0..length).await?;
         writer.expect(offset, length);
-        while let Some(bytes) = reader.next_in(buffers).await? {
+        while let Some(bytes) = reader.next(buffer).await? {
             let count = bytes.len() as u64;
             let start = reader.position() - count;
             if alone {
@@ -290,7 +290,7 @@ impl Fetch {
             if alone && length <= GROUP_BYTES {
                 root_value = group_value(0, &bytes).root_value;
             }
-            writer.write(offset + start, bytes).await?;
+            writer.write(offset + start, &bytes).await?;
             if let Some(progress) = &self.progress {
                 progress(count);
             }

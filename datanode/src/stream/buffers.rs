@@ -8,10 +8,13 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use doldam_proto::limits::FRAME_PAYLOAD_BYTES;
 use doldam_runtime::disk::direct::{ALIGNMENT, padding};
+use doldam_runtime::disk::huge_buffer::HugeBuffer;
 use parking_lot::Mutex;
 
+use crate::engine::write_route::LARGE_FRAME_BYTES;
+
 /// Buffers kept for the next stream. More exist only while more streams run.
-const IDLE_MAX: usize = 32;
+const IDLE_MAX: usize = 16;
 /// Largest buffer that is kept: a frame of the usual size with its header and values. A peer that
 /// sends larger ones has its buffer given back to the system.
 const KEPT_BYTES_MAX: usize = FRAME_PAYLOAD_BYTES + (64 << 10);
@@ -29,6 +32,13 @@ impl BufferPool {
         let buffer = self.idle.lock().pop().unwrap_or_default();
         PooledBuffer { buffer, pool: Some(self.clone()) }
     }
+
+    /// A buffer for `count` bytes that may be transferred with direct I/O.
+    pub(crate) fn take_for_disk(&self, count: usize) -> FrameBuffer {
+        let suits = count as u64 >= LARGE_FRAME_BYTES && padded(count) <= HugeBuffer::BYTES;
+        let huge = suits.then(HugeBuffer::take).flatten();
+        huge.map_or_else(|| FrameBuffer::Heap(self.take()), FrameBuffer::Huge)
+    }
 }
 
 /// A buffer on loan. The default one is empty and belongs to no pool.
@@ -36,38 +46,6 @@ impl BufferPool {
 pub(crate) struct PooledBuffer {
     buffer: BytesMut,
     pool: Option<BufferPool>,
-}
-
-impl PooledBuffer {
-    /// A range of `count` bytes with any content that starts at an aligned address. The buffer reaches at least the
-    /// next aligned address after it.
-    pub(crate) fn aligned(&mut self, count: usize) -> Range<usize> {
-        let needed = count.next_multiple_of(ALIGNMENT) + ALIGNMENT;
-        if self.buffer.len() < needed {
-            self.ensure_capacity(needed);
-            self.buffer.resize(needed, 0);
-        }
-        let start = padding(&self.buffer, 0);
-        start..start + count
-    }
-
-    /// Prepares for `count` bytes to be appended, so that the address `lead` bytes into them is aligned. Returns where
-    /// they will start.
-    pub(crate) fn prepare_append(&mut self, count: usize, lead: usize) -> usize {
-        self.ensure_capacity(count + ALIGNMENT);
-        let start = padding(&self.buffer, lead);
-        self.buffer.resize(start, 0);
-        start
-    }
-
-    /// Discards the content if the buffer is too small. Growing it would double it, and the pool would not keep it.
-    fn ensure_capacity(&mut self, needed: usize) {
-        if self.buffer.capacity() < needed {
-            let is_large = needed > FRAME_PAYLOAD_BYTES / 2;
-            let capacity = if is_large { needed.max(KEPT_BYTES_MAX) } else { needed };
-            self.buffer = BytesMut::with_capacity(capacity);
-        }
-    }
 }
 
 impl Deref for PooledBuffer {
@@ -98,6 +76,65 @@ impl Drop for PooledBuffer {
             idle.insert(place, buffer);
         }
     }
+}
+
+/// A buffer in which a frame can be aligned for direct I/O.
+pub(crate) enum FrameBuffer {
+    /// It grows as needed.
+    Heap(PooledBuffer),
+    /// It has a fixed length.
+    Huge(HugeBuffer),
+}
+
+impl FrameBuffer {
+    /// A range of `count` bytes with any content, in which the address `lead` bytes after the start is aligned. The
+    /// buffer has space to round `count` up to the alignment.
+    pub(crate) fn aligned(&mut self, count: usize, lead: usize) -> Range<usize> {
+        let needed = padded(count);
+        if let Self::Heap(PooledBuffer { buffer, .. }) = self
+            && buffer.len() < needed
+        {
+            // Growing would double the capacity, and the pool would not keep the buffer.
+            if buffer.capacity() < needed {
+                *buffer = BytesMut::with_capacity(needed);
+            }
+            buffer.resize(needed, 0);
+        }
+        assert!(self.len() >= needed, "a frame is larger than its buffer");
+        let start = padding(self, lead);
+        start..start + count
+    }
+}
+
+impl Default for FrameBuffer {
+    fn default() -> Self {
+        Self::Heap(PooledBuffer::default())
+    }
+}
+
+impl Deref for FrameBuffer {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Heap(buffer) => buffer,
+            Self::Huge(buffer) => buffer,
+        }
+    }
+}
+
+impl DerefMut for FrameBuffer {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        match self {
+            Self::Heap(buffer) => buffer,
+            Self::Huge(buffer) => buffer,
+        }
+    }
+}
+
+/// The length of a buffer in which `count` bytes can be aligned.
+fn padded(count: usize) -> usize {
+    count.next_multiple_of(ALIGNMENT) + ALIGNMENT
 }
 
 #[cfg(test)]

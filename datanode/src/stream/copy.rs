@@ -135,9 +135,8 @@ async fn send_frames(
     let is_large = replica.length >= LARGE_FRAME_BYTES.min(node.config.direct_io_after.0);
     let is_direct = node.config.direct_io && is_large && node.store.is_synced(key);
     let caching = if is_direct { Caching::Direct } else { Caching::Cached };
-    let (readable, memory) =
-        (Readable::Whole(Arc::clone(replica)), (FRAME_PAYLOAD_BYTES as u64, node.buffers.take()));
-    let mut frames = ReadAhead::new(node, readable, from..replica.length, memory, caching);
+    let (readable, range) = (Readable::Whole(Arc::clone(replica)), from..replica.length);
+    let mut frames = ReadAhead::new(node, readable, range, FRAME_PAYLOAD_BYTES as u64, caching);
     let mut front = Vec::new();
     let mut offset = from;
     let share = node.config.repair_share();

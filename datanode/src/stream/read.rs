@@ -17,7 +17,6 @@ use doldam_runtime::connection::{BlockConnection, StreamError};
 use prost::Message;
 use tracing::{debug, info};
 
-use super::buffers::PooledBuffer;
 use super::failure::{Code, Failure, chain};
 use super::read_ahead::{Caching, ReadAhead};
 use super::serve::{After, refuse_read};
@@ -146,18 +145,8 @@ async fn send(
         writer.queue_message(&start).map_err(Cut::ReaderGone)?;
         return writer.write_all_vectored(&[&proof_header, &proof]).await.map_err(Cut::ReaderGone);
     }
-    let memory = if has_slot {
-        (FRAME_PAYLOAD_BYTES as u64, node.buffers.take())
-    } else {
-        (GROUP_BYTES, PooledBuffer::default())
-    };
-    let caching =
-        if std::env::var_os("EXPERIMENT_DIRECT").is_some() && range.end - range.start > 4 << 20 {
-            Caching::Direct
-        } else {
-            Caching::Cached
-        };
-    let mut frames = ReadAhead::new(node, readable, range.clone(), memory, caching);
+    let frame_bytes = if has_slot { FRAME_PAYLOAD_BYTES as u64 } else { GROUP_BYTES };
+    let mut frames = ReadAhead::new(node, readable, range.clone(), frame_bytes, Caching::Cached);
     let first = frames.next().await.map_err(|failure| Cut::Refused(failure.into()))?;
     let header = FrameHeader::data(range.start, first.len(), false).encode();
     writer.queue_message(&start).map_err(Cut::ReaderGone)?;

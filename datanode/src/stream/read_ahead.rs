@@ -1,24 +1,26 @@
 //! Reads a range of a replica frame by frame, without making the thread that serves sockets wait for the disk.
 //!
-//! A frame that is in the page cache is copied inline. After the first miss, several frames are read concurrently on
-//! blocking threads, which keeps the disk busy while earlier frames are sent.
+//! A frame that is in the page cache is copied inline. After a miss, a *job* on a blocking thread reads the next
+//! frames while the previous ones are sent. There is one job at a time, because the kernel reads ahead in large
+//! requests only for strictly sequential reads.
 
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
+use doldam_proto::limits::GROUP_BYTES;
 use doldam_runtime::net::BoxFuture;
 use doldam_runtime::tasks::run_blocking;
 use tokio::task::JoinError;
 
-use super::buffers::PooledBuffer;
+use super::buffers::FrameBuffer;
 use super::slots::Slot;
 use crate::blocks::StoreError;
 use crate::blocks::read::readable::Readable;
 use crate::node::Node;
 
-/// Most frames that one stream holds.
-const FRAMES_MAX: usize = 4;
+/// Most frames that one job reads. A stream holds those of two jobs.
+const JOB_FRAMES_MAX: usize = 2;
 
 /// Whether a read uses the page cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +32,7 @@ pub(crate) enum Caching {
 }
 
 /// A buffer, and where in it the frame is.
-type Frame = (PooledBuffer, io::Result<Range<usize>>);
+type Frame = (FrameBuffer, io::Result<Range<usize>>);
 
 /// A range that is being read. The caller provides for the memory of one frame.
 pub(crate) struct ReadAhead<'a> {
@@ -40,23 +42,30 @@ pub(crate) struct ReadAhead<'a> {
     frame_bytes: u64,
     /// The part that has not been requested from the disk.
     unread: Range<u64>,
-    buffer: PooledBuffer,
-    jobs: VecDeque<BoxFuture<'static, Result<Frame, JoinError>>>,
+    /// Has the frame that was returned last.
+    buffer: FrameBuffer,
+    /// The other frames of the last finished job.
+    ready: VecDeque<Frame>,
+    job: Option<BoxFuture<'static, Result<VecDeque<Frame>, JoinError>>>,
     /// One for each frame after the first.
     slots: Vec<[Slot<'a>; 2]>,
 }
 
 impl<'a> ReadAhead<'a> {
-    /// Reads `range`, which starts at a group boundary, into `buffer` in frames of `frame_bytes`.
+    /// Reads `range`, which starts at a group boundary, in frames of `frame_bytes`.
     pub(crate) fn new(
         node: &'a Node,
         readable: Readable,
         range: Range<u64>,
-        (frame_bytes, buffer): (u64, PooledBuffer),
+        frame_bytes: u64,
         caching: Caching,
     ) -> Self {
-        let (jobs, slots) = (VecDeque::new(), Vec::new());
-        Self { node, readable, caching, frame_bytes, unread: range, buffer, jobs, slots }
+        let (buffer, ready, slots) = (FrameBuffer::default(), VecDeque::new(), Vec::new());
+        let unread = range;
+        let mut this =
+            Self { node, readable, caching, frame_bytes, unread, buffer, ready, job: None, slots };
+        this.buffer = this.take_buffer();
+        this
     }
 
     /// The next frame, which is empty after the end of the range. Not cancel-safe.
@@ -74,20 +83,25 @@ impl<'a> ReadAhead<'a> {
     }
 
     async fn read(&mut self) -> io::Result<Range<usize>> {
-        if self.jobs.is_empty() && self.caching == Caching::Cached {
-            let frame = self.buffer.aligned(self.next_frame_bytes());
-            let data = self.readable.data();
-            if data.read_cached_at(&mut self.buffer[frame.clone()], self.unread.start)? {
-                self.unread.start += frame.len() as u64;
-                return Ok(frame);
+        if self.ready.is_empty() && self.job.is_none() {
+            if self.caching == Caching::Cached {
+                let frame = self.buffer.aligned(self.next_frame_bytes(), 0);
+                let data = self.readable.data();
+                if data.read_cached_at(&mut self.buffer[frame.clone()], self.unread.start)? {
+                    self.unread.start += frame.len() as u64;
+                    return Ok(frame);
+                }
             }
+            self.buffer = FrameBuffer::default();
+            self.start_job(1);
         }
-        let mut own = Some(std::mem::take(&mut self.buffer));
-        while !self.unread.is_empty() && self.has_room() {
-            self.start_job(own.take().unwrap_or_else(|| self.node.buffers.take()));
+        if let Some(job) = self.job.take_if(|_| self.ready.is_empty()) {
+            self.buffer = FrameBuffer::default();
+            self.ready = job.await.map_err(io::Error::other)?;
+            let count = self.frames_to_read_ahead();
+            self.start_job(count);
         }
-        let Some(job) = self.jobs.pop_front() else { return Ok(0..0) };
-        let (buffer, frame) = job.await.map_err(io::Error::other)?;
+        let Some((buffer, frame)) = self.ready.pop_front() else { return Ok(0..0) };
         self.buffer = buffer;
         frame
     }
@@ -96,24 +110,46 @@ impl<'a> ReadAhead<'a> {
         (self.unread.end - self.unread.start).min(self.frame_bytes) as usize
     }
 
-    fn has_room(&mut self) -> bool {
-        if self.jobs.len() > self.slots.len() && self.jobs.len() < FRAMES_MAX {
-            self.slots.extend(self.node.streams.for_read_ahead());
+    fn take_buffer(&self) -> FrameBuffer {
+        match self.caching {
+            Caching::Direct => self.node.buffers.take_for_disk(self.next_frame_bytes()),
+            // A reader without a slot must not hold one of the pool's large buffers.
+            Caching::Cached if self.frame_bytes <= GROUP_BYTES => FrameBuffer::default(),
+            Caching::Cached => FrameBuffer::Heap(self.node.buffers.take()),
         }
-        self.jobs.len() <= self.slots.len()
     }
 
-    fn start_job(&mut self, mut buffer: PooledBuffer) {
+    /// Acquires slots for the next job, and returns how many frames it may read.
+    fn frames_to_read_ahead(&mut self) -> usize {
+        let left = (self.unread.end - self.unread.start).div_ceil(self.frame_bytes) as usize;
+        let wanted = self.ready.len() + left.min(JOB_FRAMES_MAX);
+        while 1 + self.slots.len() < wanted
+            && let Some(slot) = self.node.streams.for_read_ahead()
+        {
+            self.slots.push(slot);
+        }
+        wanted.min(1 + self.slots.len()) - self.ready.len()
+    }
+
+    fn start_job(&mut self, frames: usize) {
+        let mut requests = Vec::new();
+        while requests.len() < frames && !self.unread.is_empty() {
+            let count = self.next_frame_bytes();
+            requests.push((self.take_buffer(), self.unread.start, count));
+            self.unread.start += count as u64;
+        }
+        if requests.is_empty() {
+            return;
+        }
         let (readable, caching) = (self.readable.clone(), self.caching);
-        let (offset, count) = (self.unread.start, self.next_frame_bytes());
-        self.unread.start += count as u64;
-        self.jobs.push_back(Box::pin(run_blocking(move || {
-            let (frame, data) = (buffer.aligned(count), readable.data());
+        let read = move |(mut buffer, offset, count): (FrameBuffer, u64, usize)| {
+            let (frame, data) = (buffer.aligned(count, 0), readable.data());
             let read = match caching {
                 Caching::Cached => data.read_exact_at(&mut buffer[frame.clone()], offset),
                 Caching::Direct => data.read_direct_at(&mut buffer[frame.start..], count, offset),
             };
             (buffer, read.map(|()| frame))
-        })));
+        };
+        self.job = Some(Box::pin(run_blocking(move || requests.into_iter().map(read).collect())));
     }
 }

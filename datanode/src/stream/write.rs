@@ -13,6 +13,7 @@ mod disk_queue;
 pub(crate) mod forward;
 pub(crate) mod pipeline_recovery;
 
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -363,17 +364,18 @@ impl<'a> Incoming<'a> {
         receiver.check_header(&header)?;
         let slot = queue.during(pin!(self.slot())).await??;
         // The header and the body stand together, as they are forwarded. The payload starts at an aligned address.
-        let mut buffer = self.node.buffers.take();
-        let (lead, body_bytes) =
-            (HEADER_BYTES + header.groups() * VALUE_BYTES, header.write_body_bytes());
-        let start = buffer.prepare_append(HEADER_BYTES + body_bytes, lead);
-        buffer.extend_from_slice(&header.encode());
-        let body = queue.during(pin!(reader.read_exact_into(&mut buffer, body_bytes))).await?;
+        let lead = HEADER_BYTES + header.groups() * VALUE_BYTES;
+        let frame_bytes = HEADER_BYTES + header.write_body_bytes();
+        let mut buffer = self.node.buffers.take_for_disk(frame_bytes);
+        let Range { start, end: frame_end } = buffer.aligned(frame_bytes, lead);
+        let (front, body) = buffer[start..frame_end].split_at_mut(HEADER_BYTES);
+        front.copy_from_slice(&header.encode());
+        let body = queue.during(pin!(reader.read_exact(body))).await?;
         body.map_err(Stop::SenderGone)?;
 
         let (begun, before) = (self.node.seams.clock.now(), receiver.length());
         let end = before.max(header.offset + u64::from(header.payload_bytes));
-        let (frame, mut is_bad) = (&buffer[start..], false);
+        let (frame, mut is_bad) = (&buffer[start..frame_end], false);
         let verify = || {
             let verified = receiver.verify(&header, &frame[HEADER_BYTES..]);
             let verified = verified.inspect_err(|_| is_bad = true)?;

@@ -13,40 +13,38 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, ScopedJoinHandle};
 
 use blake3::{Hash, Hasher};
+use doldam_runtime::disk::direct::ALIGNMENT;
+use doldam_runtime::disk::huge_buffer::HugeBuffer;
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 
 const REPLICAS: usize = 3;
 const BLOCK_BYTES: u64 = 128 << 20;
 const FRAME_BYTES: usize = 1 << 20;
-/// Alignment of addresses, offsets and lengths for direct I/O.
-const ALIGNMENT: usize = 4096;
 /// Buffers per receiver.
 const BUFFERS: usize = 8;
 
-/// A reusable buffer that starts at an aligned address.
+/// A reusable buffer in huge pages, like those of a datanode.
 struct Frame {
-    memory: Vec<u8>,
-    start: usize,
+    memory: HugeBuffer,
     length: usize,
 }
 
 impl Frame {
-    fn new() -> Self {
-        let memory = vec![0; FRAME_BYTES + ALIGNMENT];
-        Self { start: memory.as_ptr().align_offset(ALIGNMENT), memory, length: 0 }
+    fn new() -> io::Result<Self> {
+        Ok(Self { memory: HugeBuffer::take().ok_or(io::ErrorKind::OutOfMemory)?, length: 0 })
     }
 
     /// Reads a full frame, or `left` bytes if that is less.
     fn fill(&mut self, from: &mut impl Read, left: u64) -> io::Result<&[u8]> {
         self.length = left.min(FRAME_BYTES as u64) as usize;
-        let data = &mut self.memory[self.start..][..self.length];
+        let data = &mut self.memory[..self.length];
         from.read_exact(data)?;
         Ok(data)
     }
 
     /// The data, followed by arbitrary bytes up to the next aligned length.
     fn padded(&self) -> &[u8] {
-        &self.memory[self.start..][..self.length.next_multiple_of(ALIGNMENT)]
+        &self.memory[..self.length.next_multiple_of(ALIGNMENT)]
     }
 }
 
@@ -92,7 +90,7 @@ fn connected_pair() -> io::Result<(TcpStream, TcpStream)> {
 }
 
 fn send(mut source: File, output: &mut TcpStream, bytes: u64) -> io::Result<Hash> {
-    let (mut frame, mut hasher) = (Frame::new(), Hasher::new());
+    let (mut frame, mut hasher) = (Frame::new()?, Hasher::new());
     for offset in (0..bytes).step_by(FRAME_BYTES) {
         let data = frame.fill(&mut source, bytes - offset)?;
         hasher.update(data);
@@ -110,7 +108,7 @@ fn receive(
 ) -> io::Result<Hash> {
     let (release, pool) = mpsc::channel();
     for _ in 0..BUFFERS {
-        release.send(Frame::new()).map_err(io::Error::other)?;
+        release.send(Frame::new()?).map_err(io::Error::other)?;
     }
     let mut hasher = Hasher::new();
     thread::scope(|scope| {

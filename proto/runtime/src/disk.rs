@@ -7,6 +7,7 @@
 #[cfg(any(test, feature = "conformance"))]
 pub mod conformance;
 pub mod direct;
+pub mod huge_buffer;
 mod publish;
 mod real;
 #[cfg(any(test, feature = "conformance"))]

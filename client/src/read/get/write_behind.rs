@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use doldam_runtime::clock::Clock;
 use doldam_runtime::disk::direct::is_aligned;
+use doldam_runtime::disk::huge_buffer::HugeBuffer;
 use doldam_runtime::net::BoxFuture;
 use doldam_runtime::tasks::run_blocking;
 use tokio::task::JoinError;
@@ -71,19 +71,23 @@ impl WriteBehind {
     }
 
     /// Writes `bytes` at `offset`, or starts to.
-    pub(super) async fn write(&mut self, offset: u64, bytes: Bytes) -> Result<(), ClientError> {
+    pub(super) async fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), ClientError> {
         if self.writes.len() == WRITES_MAX {
             self.finish_oldest().await?;
         }
-        let Some(pace) = self.pace.as_mut().filter(|_| is_aligned(&bytes, offset)) else {
-            return self.part.write(offset, &bytes);
-        };
-        pace.bytes += bytes.len() as u64;
+        let count = bytes.len();
+        let suits =
+            |buffer: &HugeBuffer| buffer.get(..count).is_some_and(|it| is_aligned(it, offset));
+        let direct =
+            self.pace.as_mut().and_then(|pace| Some((pace, HugeBuffer::take().filter(suits)?)));
+        let Some((pace, mut buffer)) = direct else { return self.part.write(offset, bytes) };
+        buffer[..count].copy_from_slice(bytes);
+        pace.bytes += count as u64;
         // A tuple drops its fields in order, so whoever waits for the token finds the file released.
         let held = (Arc::clone(&self.part), self.in_progress.token());
         self.writes.push_back(Box::pin(run_blocking(move || {
             let held = held;
-            held.0.write_direct(offset, &bytes)
+            held.0.write_direct(offset, &buffer[..count])
         })));
         Ok(())
     }

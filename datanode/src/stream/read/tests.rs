@@ -225,12 +225,9 @@ async fn uncached_frames_arrive_in_order_and_a_read_error_quarantines_the_replic
         let read = read_verified(&mut connection, key(1), &digest, offset, length - offset).await;
         assert!(read.unwrap() == block[offset as usize..], "from {offset}");
     }
-    // The first four frames are requested together.
     node.disk.fail(Fault { operation: DiskOperation::Read, path: ".data", after: 5, errno: 5 });
     let read = read_verified(&mut connection, key(1), &digest, 0, length).await;
-    let Err(ReadError::CutShort(failure) | ReadError::Refused(failure)) = read else {
-        panic!("the read did not fail")
-    };
+    let Err(ReadError::CutShort(failure)) = read else { panic!("the read did not fail midway") };
     assert_eq!(failure.code(), Code::Corrupt);
     assert!(node.store.find(key(1)).is_err());
 }

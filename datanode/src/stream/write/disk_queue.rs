@@ -25,7 +25,7 @@ use crate::blocks::StoreError;
 use crate::blocks::write::partial::{PartialReplica, Purpose};
 use crate::engine::write_route::{Route, WriteRouter};
 use crate::node::Node;
-use crate::stream::buffers::PooledBuffer;
+use crate::stream::buffers::FrameBuffer;
 use crate::stream::failure::{Code, Failure};
 use crate::stream::slots::Slot;
 
@@ -35,7 +35,7 @@ const FRAMES_MAX: usize = 6;
 /// The new bytes of a verified frame.
 pub(super) struct Payload {
     /// The whole frame.
-    pub(super) buffer: PooledBuffer,
+    pub(super) buffer: FrameBuffer,
     /// Where the bytes are in `buffer`.
     pub(super) range: Range<usize>,
     /// Where they belong in the block.
