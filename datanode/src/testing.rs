@@ -409,6 +409,10 @@ impl DiskFile for FaultyFile {
         self.file.write_direct_at(parts, offset)
     }
 
+    fn release_preallocated(&self) -> io::Result<()> {
+        self.file.release_preallocated()
+    }
+
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         self.shared.check(Operation::SetLength, &self.path)?;
         self.file.set_len(bytes)

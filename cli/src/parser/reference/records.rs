@@ -95,6 +95,8 @@ const RECORDS: &[(&str, &str, &str)] = &[
 
 /// Commands that print no records.
 const CONTENT: &str = "cat, head, tail, text, completions, man";
+/// Commands that print no records and refuse `--json`.
+const REFUSING: &str = "dfs";
 
 #[test]
 fn the_reference_of_records_is_what_the_structs_say() {
@@ -102,6 +104,7 @@ fn the_reference_of_records_is_what_the_structs_say() {
     let (by_hand, _) = written.split_once(GENERATED).expect("what is written by hand ends there");
     let mut page = format!("{by_hand}{GENERATED}\n\n");
     writeln!(page, "{} ignore `--json` for their results.", heading(CONTENT)).unwrap();
+    writeln!(page, "{} refuses it.", heading(REFUSING)).unwrap();
     let sources = Sources::read();
     for (title, prints, name) in RECORDS {
         sources.section(&mut page, title, prints, name);
@@ -111,7 +114,7 @@ fn the_reference_of_records_is_what_the_structs_say() {
 
 #[test]
 fn every_command_is_in_the_reference_of_records() {
-    let titles = RECORDS.iter().map(|(title, ..)| *title).chain([CONTENT]);
+    let titles = RECORDS.iter().map(|(title, ..)| *title).chain([CONTENT, REFUSING]);
     let told = titles.flat_map(|title| title.split(", "));
     let told = told.filter(|title| title.starts_with(char::is_lowercase));
     let told = told.map(|title| title.split_once(" --").map_or(title, |(command, _)| command));

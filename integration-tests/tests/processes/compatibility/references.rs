@@ -33,7 +33,7 @@ fn add_keys(sections: &[(&str, &str)], body: &str, prefix: &str, keys: &mut Name
         return add_keys(sections, shared, prefix, keys);
     }
     for (name, kind) in rows(body) {
-        if body.contains("\n| value |") {
+        if body.contains("\n| Value |") {
             keys.insert(format!("{}={name}", prefix.trim_end_matches('.')));
             continue;
         }
