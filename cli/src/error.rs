@@ -56,7 +56,7 @@ pub(crate) enum CommandError {
     Server {
         /// Which server, and what it could not.
         what: String,
-        /// What to do about it.
+        /// The suggested next step.
         next_step: String,
         /// Why not.
         source: Option<Box<dyn Error + Send + Sync>>,
@@ -66,7 +66,7 @@ pub(crate) enum CommandError {
     Unmet {
         /// What was waited for, and what was seen.
         what: String,
-        /// What to do about it.
+        /// The suggested next step.
         next_step: String,
     },
     /// Standard output does not take the result.
@@ -215,18 +215,18 @@ impl CommandError {
     }
 }
 
-/// What failed, on standard error.
+/// An error, printed on standard error.
 #[derive(Debug, Serialize)]
 pub(crate) struct ErrorRecord {
-    /// The command that met it, such as `put` or `admin`; `doldam` if the command line is wrong.
+    /// The command that failed, such as `put` or `admin`; `doldam` if the command line is wrong.
     pub(crate) command: &'static str,
     /// What failed, with its path.
     pub(crate) error: String,
-    /// Why, outermost cause first.
+    /// The causes, outermost first.
     pub(crate) causes: Vec<String>,
-    /// What to do about it.
+    /// The suggested next step.
     pub(crate) next_step: String,
-    /// The exit code that this alone would lead to.
+    /// The exit code for this error alone.
     pub(crate) exit_code: u8,
 }
 

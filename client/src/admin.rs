@@ -72,8 +72,7 @@ pub struct ClusterReport {
     pub journal_sync_us: u64,
     /// Number of client calls served since the namenode started.
     pub calls: u64,
-    /// Replicas that are kept although no file has their blocks: the namenode was started from an old copy, and they
-    /// are newer.
+    /// Orphaned replicas, which are newer than the backup that the namenode was restored from.
     ///
     /// See [`Client::discard_unknown`](crate::Client::discard_unknown).
     pub unknown_replicas: u64,
@@ -153,7 +152,7 @@ pub struct VolumeReport {
     pub available: u64,
 }
 
-/// How a block, or a file by the worst of its blocks, is doing; from best to worst.
+/// The health of a block, from best to worst. A file has the health of its worst block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BlockHealth {
@@ -178,7 +177,7 @@ pub struct FsckFile {
     pub replication: u32,
     /// The health of its worst block.
     pub health: BlockHealth,
-    /// How many blocks it has.
+    /// Number of blocks.
     pub block_count: u32,
     /// Its blocks, or only those with a problem if only problems were requested.
     pub blocks: Vec<FsckBlock>,

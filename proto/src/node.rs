@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
 
-/// How far a datanode can be relied on right now.
+/// The liveness state of a datanode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
@@ -16,7 +16,7 @@ pub enum NodeState {
     Dead,
 }
 
-/// A datanode as a peer needs it: to connect, and to name it in an error.
+/// The identity and address of a datanode.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NodeAddress {
     /// Short id.

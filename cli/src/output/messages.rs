@@ -28,12 +28,12 @@ pub(crate) struct Messages {
     has_told_error: Arc<AtomicBool>,
 }
 
-/// What is done and not as it should be, on standard error.
+/// A warning, printed on standard error.
 #[derive(Serialize)]
 struct WarningRecord<'a> {
-    /// The command that met it, as in an error.
+    /// The command that printed it.
     command: &'static str,
-    /// What is not as it should be, with its path.
+    /// The warning, with its path.
     warning: &'a str,
 }
 

@@ -25,7 +25,7 @@ use crate::metadata::{cause_of, service, within_deadline};
 /// No block has this id: the answer is that there is none.
 const NO_BLOCK: BlockId = BlockId(u64::MAX);
 
-/// How far one try to reach a server came.
+/// The result of one attempt to reach a server.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Probe {
     /// The `HOST:PORT` that was tried.

@@ -9,7 +9,7 @@ use super::DatanodeReport;
 use crate::error::ClientError;
 use crate::metadata::bad_answer;
 
-/// What an administrator decided about a datanode.
+/// The admin state of a datanode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeMode {
@@ -34,7 +34,7 @@ impl TryFrom<i32> for NodeMode {
     }
 }
 
-/// Repair at one moment.
+/// The current state of re-replication.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RepairReport {
     /// Whether re-replication is paused because too many datanodes went offline together.
@@ -91,7 +91,7 @@ pub struct AtRisk {
     pub blocks: u64,
 }
 
-/// What a copy is for.
+/// The reason for a replica transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CopyReason {
@@ -107,12 +107,12 @@ pub enum CopyReason {
     Balance,
 }
 
-/// A copy under way.
+/// A re-replication transfer in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RunningCopy {
     /// The block.
     pub block: BlockId,
-    /// Who sends.
+    /// The sending datanode.
     pub source: NodeAddress,
     /// The receiving datanode.
     pub target: NodeAddress,
@@ -126,7 +126,7 @@ pub struct RunningCopy {
     pub stored: bool,
 }
 
-/// A block that waits.
+/// A block that waits for repair.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct WaitingBlock {
     /// The block.
@@ -156,7 +156,7 @@ pub struct NodeReason {
     pub reason: String,
 }
 
-/// The latest balancing, and what is left for it; of one that ended by itself, the figures at its end.
+/// The progress of the current balancer run, or the final figures of the last one.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct BalanceReport {
     /// Whether the balancer is running.
@@ -180,7 +180,7 @@ pub struct BalanceReport {
     pub moved_bytes: u64,
     /// Time since the start, or the total duration if it has ended.
     pub elapsed_ms: u64,
-    /// How it ended; empty while it runs or if there was none.
+    /// The outcome; empty while it runs or if it has never run.
     pub ended: String,
 }
 

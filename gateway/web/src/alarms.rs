@@ -15,7 +15,7 @@ const JOURNAL_US_MAX: u64 = 100_000;
 const NAMES_MAX: usize = 5;
 const NO_DATANODES: &str = "no datanode has registered";
 
-/// How bad it is, from worst to mildest.
+/// The severity of a problem, from highest to lowest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
@@ -30,11 +30,11 @@ pub enum Severity {
 /// One thing to know.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Alarm {
-    /// How bad it is.
+    /// Severity.
     pub severity: Severity,
-    /// What is so.
+    /// Description of the problem.
     pub what: String,
-    /// What to do about it.
+    /// The suggested next step.
     pub next_step: String,
 }
 

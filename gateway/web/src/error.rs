@@ -22,7 +22,7 @@ pub(crate) struct HttpError {
     pub(crate) status: StatusCode,
     /// What is wrong, with the path and all causes.
     pub(crate) error: String,
-    /// What to do about it.
+    /// The suggested next step.
     pub(crate) next_step: String,
 }
 

@@ -35,7 +35,7 @@ pub(crate) struct RepairQuery {
 /// Where the asking side puts questions in.
 pub(crate) type RepairQueries = mpsc::Sender<RepairQuery>;
 
-/// Repair at one moment.
+/// The current state of re-replication.
 #[derive(Debug)]
 pub(crate) struct RepairView {
     pub(crate) stats: RepairStats,

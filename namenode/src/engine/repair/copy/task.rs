@@ -10,7 +10,7 @@ use doldam_proto::id::{BlockId, NodeId};
 
 use crate::engine::cluster::Uptime;
 
-/// What a copy is for.
+/// The reason for a replica transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CopyReason {
     /// There are too few replicas.
