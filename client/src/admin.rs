@@ -169,7 +169,7 @@ pub enum BlockHealth {
 /// The health of one file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FsckFile {
-    /// Where it is.
+    /// Path of the file.
     pub path: String,
     /// Its length in bytes.
     pub length: u64,

@@ -50,7 +50,7 @@ pub struct ExplainedBlock {
     pub placement: String,
     /// Whether a client is appending to it.
     pub being_written: bool,
-    /// Why it is not as it should be; `None` if it is.
+    /// Description of its problem; `None` if it is healthy.
     pub waiting: Option<WaitingBlock>,
     /// Its active transfers.
     pub copies: Vec<RunningCopy>,

@@ -116,7 +116,7 @@ pub struct RunningCopy {
     pub source: NodeAddress,
     /// The receiving datanode.
     pub target: NodeAddress,
-    /// How much.
+    /// Size in bytes.
     pub bytes: u64,
     /// Time since the namenode requested it.
     pub age_ms: u64,

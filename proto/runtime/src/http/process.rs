@@ -43,10 +43,10 @@ pub(super) fn registry() -> Arc<Registry> {
 impl Collector for Process {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let memory = resident_bytes().map(ConstGauge::new);
-        let help = "Memory that is resident.";
+        let help = "Resident memory in bytes.";
         show(&mut encoder, "process_resident_memory", help, Some(Unit::Bytes), memory)?;
         let cpu = cpu_secs().map(ConstCounter::new);
-        let help = "Processor time, in the kernel too.";
+        let help = "User and system CPU time.";
         show(&mut encoder, "process_cpu", help, Some(Unit::Seconds), cpu)?;
         let files = open_files().map(ConstGauge::new);
         show(&mut encoder, "process_open_fds", "Open file descriptors.", None, files)?;
@@ -56,7 +56,7 @@ impl Collector for Process {
         let help = "Log lines that were dropped because they could not be written.";
         show(&mut encoder, "doldam_log_dropped_lines", help, None, dropped)?;
         let started = self.started_secs.map(ConstGauge::new);
-        let help = "Start of the process since 1970.";
+        let help = "Unix time at which the process started.";
         show(&mut encoder, "process_start_time", help, Some(Unit::Seconds), started)
     }
 }
