@@ -53,11 +53,11 @@ pub struct DatanodeConfig {
     /// Size of the log in each data directory that speeds up durable writes of small blocks; 0 disables it. The log is
     /// created on first use, if the disk has sixteen times as much free space.
     pub small_log_bytes: ByteSize,
-    /// Bypass the page cache for large writes, re-replication and the scrubber. A file system without direct I/O falls
-    /// back to the page cache automatically.
+    /// Bypass the page cache for large writes, the first long read of uncached data, re-replication and the scrubber. A
+    /// file system without direct I/O falls back to the page cache automatically.
     pub direct_io: bool,
-    /// Bytes at the start of each file, and after each flush or append, that are written through the page cache. Small
-    /// files therefore stay cached.
+    /// Bytes at the start of each file, and after each flush or append, that are written through the page cache. Reads
+    /// up to this length always use it too. Small files therefore stay cached.
     pub direct_io_after: ByteSize,
     /// Scrub rate of each data directory. A quarter of it applies while blocks are written, read or copied.
     pub scrub_bytes_per_sec: ByteSize,

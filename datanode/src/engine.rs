@@ -15,6 +15,7 @@
 //! * [`repair_throttle`]: how far repair copies yield to everybody else.
 //! * [`scrub_plan`]: what to verify next, and how fast.
 //! * [`volume_choice`]: which data folder takes a new block.
+//! * [`read_history`]: which reads fill the page cache.
 //! * [`write_route`]: which frames are written with direct I/O.
 
 #![cfg_attr(not(test), deny(clippy::wildcard_enum_match_arm))]
@@ -24,6 +25,7 @@ pub(crate) mod inventory;
 pub(crate) mod open_blocks;
 pub(crate) mod orders;
 pub(crate) mod outbox;
+pub(crate) mod read_history;
 pub(crate) mod receive;
 pub(crate) mod repair_throttle;
 pub(crate) mod replica;

@@ -27,6 +27,7 @@ use super::write::partial_copies::PartialCopies;
 use super::{StoreError, is_damage};
 use crate::engine::inventory::Inventory;
 use crate::engine::open_blocks::{Claimed, OpenBlocks};
+use crate::engine::read_history::ReadHistory;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 use crate::engine::startup_plan::Place;
 use crate::incremental_block_report::PendingReports;
@@ -52,6 +53,8 @@ pub(crate) struct State {
     pub(crate) open: OpenBlocks<Arc<OpenFile>, CancellationToken>,
     /// Replicas that were read lately.
     pub(super) handle_cache: ReplicaHandleCache,
+    /// Long reads that bypassed the page cache.
+    pub(crate) read_history: ReadHistory,
     /// More bad copies of replicas, which a start found in other folders than the one that the inventory names.
     pub(crate) other_bad: BTreeMap<ReplicaKey, Vec<Replica>>,
     /// Quarantined replicas that were checked again, with the hash of those that are intact.
@@ -83,7 +86,8 @@ impl BlockStore {
     ) -> Self {
         let (open, handle_cache) = (OpenBlocks::default(), ReplicaHandleCache::default());
         let (other_bad, rechecked) = (BTreeMap::new(), BTreeMap::new());
-        let state = State { inventory, open, handle_cache, other_bad, rechecked };
+        let read_history = ReadHistory::default();
+        let state = State { inventory, open, handle_cache, read_history, other_bad, rechecked };
         let quarantining = volumes.iter().map(|_| Mutex::default()).collect();
         let late_syncs = DeferredSyncs::default();
         let (kept_copies, released) = (PartialCopies::default(), Notify::new());

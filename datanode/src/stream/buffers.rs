@@ -33,10 +33,19 @@ impl BufferPool {
         PooledBuffer { buffer, pool: Some(self.clone()) }
     }
 
-    /// A buffer for `count` bytes that may be transferred with direct I/O.
-    pub(crate) fn take_for_disk(&self, count: usize) -> FrameBuffer {
+    /// A buffer for `count` bytes that may be written with direct I/O.
+    pub(crate) fn take_for_write(&self, count: usize) -> FrameBuffer {
+        self.take_preferring(HugeBuffer::take, count)
+    }
+
+    /// A buffer for `count` bytes that are read with direct I/O. Paused readers leave huge buffers for writers.
+    pub(crate) fn take_for_direct_read(&self, count: usize) -> FrameBuffer {
+        self.take_preferring(HugeBuffer::take_spare, count)
+    }
+
+    fn take_preferring(&self, huge: fn() -> Option<HugeBuffer>, count: usize) -> FrameBuffer {
         let suits = count as u64 >= LARGE_FRAME_BYTES && padded(count) <= HugeBuffer::BYTES;
-        let huge = suits.then(HugeBuffer::take).flatten();
+        let huge = suits.then(huge).flatten();
         huge.map_or_else(|| FrameBuffer::Heap(self.take()), FrameBuffer::Huge)
     }
 }

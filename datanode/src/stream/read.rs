@@ -146,7 +146,8 @@ async fn send(
         return writer.write_all_vectored(&[&proof_header, &proof]).await.map_err(Cut::ReaderGone);
     }
     let frame_bytes = if has_slot { FRAME_PAYLOAD_BYTES as u64 } else { GROUP_BYTES };
-    let mut frames = ReadAhead::new(node, readable, range.clone(), frame_bytes, Caching::Cached);
+    let mut frames =
+        ReadAhead::new(node, readable, range.clone(), frame_bytes, Caching::IfRepeated);
     let first = frames.next().await.map_err(|failure| Cut::Refused(failure.into()))?;
     let header = FrameHeader::data(range.start, first.len(), false).encode();
     writer.queue_message(&start).map_err(Cut::ReaderGone)?;

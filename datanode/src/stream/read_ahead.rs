@@ -1,8 +1,8 @@
 //! Reads a range of a replica frame by frame, without making the thread that serves sockets wait for the disk.
 //!
 //! A frame that is in the page cache is copied inline. After a miss, a *job* on a blocking thread reads the next
-//! frames while the previous ones are sent. There is one job at a time, because the kernel reads ahead in large
-//! requests only for strictly sequential reads.
+//! frames while the previous ones are sent. A job that fills the cache also asks the kernel to prefetch the
+//! frames after its own.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,6 +21,8 @@ use crate::node::Node;
 
 /// Most frames that one job reads. A stream holds those of two jobs.
 const JOB_FRAMES_MAX: usize = 2;
+/// How far the kernel is asked to read ahead of a job.
+const PREFETCH_BYTES: u64 = 8 << 20;
 
 /// Whether a read uses the page cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +31,9 @@ pub(crate) enum Caching {
     Cached,
     /// It bypasses the cache.
     Direct,
+    /// It reads from the cache. At the first miss, [`ReadHistory`](crate::engine::read_history::ReadHistory) decides
+    /// whether the rest of a long read fills the cache or bypasses it.
+    IfRepeated,
 }
 
 /// A buffer, and where in it the frame is.
@@ -42,6 +47,8 @@ pub(crate) struct ReadAhead<'a> {
     frame_bytes: u64,
     /// The part that has not been requested from the disk.
     unread: Range<u64>,
+    /// Where the prefetched part ends.
+    prefetched: u64,
     /// Has the frame that was returned last.
     buffer: FrameBuffer,
     /// The other frames of the last finished job.
@@ -62,8 +69,18 @@ impl<'a> ReadAhead<'a> {
     ) -> Self {
         let (buffer, ready, slots) = (FrameBuffer::default(), VecDeque::new(), Vec::new());
         let unread = range;
-        let mut this =
-            Self { node, readable, caching, frame_bytes, unread, buffer, ready, job: None, slots };
+        let mut this = Self {
+            node,
+            readable,
+            caching,
+            frame_bytes,
+            unread,
+            prefetched: 0,
+            buffer,
+            ready,
+            job: None,
+            slots,
+        };
         this.buffer = this.take_buffer();
         this
     }
@@ -84,7 +101,7 @@ impl<'a> ReadAhead<'a> {
 
     async fn read(&mut self) -> io::Result<Range<usize>> {
         if self.ready.is_empty() && self.job.is_none() {
-            if self.caching == Caching::Cached {
+            if self.caching != Caching::Direct {
                 let frame = self.buffer.aligned(self.next_frame_bytes(), 0);
                 let data = self.readable.data();
                 if data.read_cached_at(&mut self.buffer[frame.clone()], self.unread.start)? {
@@ -93,7 +110,11 @@ impl<'a> ReadAhead<'a> {
                 }
             }
             self.buffer = FrameBuffer::default();
+            // The miss has started to read this frame into the cache.
             self.start_job(1);
+            if self.caching == Caching::IfRepeated {
+                self.caching = self.choose_caching();
+            }
         }
         if let Some(job) = self.job.take_if(|_| self.ready.is_empty()) {
             self.buffer = FrameBuffer::default();
@@ -106,16 +127,30 @@ impl<'a> ReadAhead<'a> {
         frame
     }
 
+    fn choose_caching(&self) -> Caching {
+        let (config, store) = (&self.node.config, &self.node.store);
+        let Readable::Whole(replica) = &self.readable else { return Caching::Cached };
+        let is_long = self.unread.end - self.unread.start > config.direct_io_after.0;
+        let may_bypass = config.direct_io && is_long && store.is_synced(replica.key);
+        if may_bypass && !store.state().read_history.admits(replica.key.block, self.unread.end) {
+            Caching::Direct
+        } else {
+            Caching::Cached
+        }
+    }
+
     fn next_frame_bytes(&self) -> usize {
         (self.unread.end - self.unread.start).min(self.frame_bytes) as usize
     }
 
     fn take_buffer(&self) -> FrameBuffer {
-        match self.caching {
-            Caching::Direct => self.node.buffers.take_for_disk(self.next_frame_bytes()),
+        if self.frame_bytes <= GROUP_BYTES {
             // A reader without a slot must not hold one of the pool's large buffers.
-            Caching::Cached if self.frame_bytes <= GROUP_BYTES => FrameBuffer::default(),
-            Caching::Cached => FrameBuffer::Heap(self.node.buffers.take()),
+            FrameBuffer::default()
+        } else if self.caching == Caching::Direct {
+            self.node.buffers.take_for_direct_read(self.next_frame_bytes())
+        } else {
+            FrameBuffer::Heap(self.node.buffers.take())
         }
     }
 
@@ -141,15 +176,25 @@ impl<'a> ReadAhead<'a> {
         if requests.is_empty() {
             return;
         }
-        let (readable, caching) = (self.readable.clone(), self.caching);
-        let read = move |(mut buffer, offset, count): (FrameBuffer, u64, usize)| {
-            let (frame, data) = (buffer.aligned(count, 0), readable.data());
-            let read = match caching {
-                Caching::Cached => data.read_exact_at(&mut buffer[frame.clone()], offset),
-                Caching::Direct => data.read_direct_at(&mut buffer[frame.start..], count, offset),
+        let from = self.prefetched.max(requests[0].1);
+        if self.caching == Caching::Cached {
+            self.prefetched = self.unread.end.min(self.unread.start + PREFETCH_BYTES);
+        }
+        let prefetch_bytes = self.prefetched.saturating_sub(from);
+        let (readable, is_direct) = (self.readable.clone(), self.caching == Caching::Direct);
+        self.job = Some(Box::pin(run_blocking(move || {
+            let data = readable.data();
+            data.prefetch(from, prefetch_bytes);
+            let read = |(mut buffer, offset, count): (FrameBuffer, u64, usize)| {
+                let frame = buffer.aligned(count, 0);
+                let read = if is_direct {
+                    data.read_direct_at(&mut buffer[frame.start..], count, offset)
+                } else {
+                    data.read_exact_at(&mut buffer[frame.clone()], offset)
+                };
+                (buffer, read.map(|()| frame))
             };
-            (buffer, read.map(|()| frame))
-        };
-        self.job = Some(Box::pin(run_blocking(move || requests.into_iter().map(read).collect())));
+            requests.into_iter().map(read).collect()
+        })));
     }
 }

@@ -366,7 +366,7 @@ impl<'a> Incoming<'a> {
         // The header and the body stand together, as they are forwarded. The payload starts at an aligned address.
         let lead = HEADER_BYTES + header.groups() * VALUE_BYTES;
         let frame_bytes = HEADER_BYTES + header.write_body_bytes();
-        let mut buffer = self.node.buffers.take_for_disk(frame_bytes);
+        let mut buffer = self.node.buffers.take_for_write(frame_bytes);
         let Range { start, end: frame_end } = buffer.aligned(frame_bytes, lead);
         let (front, body) = buffer[start..frame_end].split_at_mut(HEADER_BYTES);
         front.copy_from_slice(&header.encode());

@@ -90,7 +90,7 @@ fn rack_of(request: &wire::LocateRequest) -> Result<Option<String>, FsError> {
 /// replicas are listed only if there is no good one, because a part of them may still verify.
 ///
 /// Equally near replicas are shuffled, so that readers spread. For a large block the order is fixed for each reader's
-/// host, so that a second read finds the replica that the first one brought into the page cache.
+/// host, so that repeated reads reach the same datanode's page cache.
 pub(super) fn best_first(
     cluster: &Cluster,
     block: &Block,

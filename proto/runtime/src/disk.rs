@@ -165,6 +165,9 @@ pub trait DiskFile: Send + Sync {
         self.read_exact_at(buffer, offset).map(|()| true)
     }
 
+    /// Starts to read `bytes` bytes from `offset` into the page cache. It is only a hint, and may wait for the disk.
+    fn prefetch(&self, _offset: u64, _bytes: u64) {}
+
     /// Reads `count` bytes from `offset` into the start of `buffer`, bypassing the page cache where possible. That
     /// needs [aligned](direct) arguments, and a buffer that reaches the next multiple of the alignment after `count`.
     fn read_direct_at(&self, buffer: &mut [u8], count: usize, offset: u64) -> io::Result<()> {

@@ -231,3 +231,21 @@ async fn uncached_frames_arrive_in_order_and_a_read_error_quarantines_the_replic
     assert_eq!(failure.code(), Code::Corrupt);
     assert!(node.store.find(key(1)).is_err());
 }
+
+#[tokio::test]
+async fn a_long_uncached_read_fills_the_cache_only_when_it_is_repeated() {
+    let (node, block) = (TestNode::start(1).await, bytes((7 << 20) + 77));
+    let (digest, length) = (tree_of(0, &block).1, block.len() as u64);
+    store_block(&node.store, key(1), &block, true);
+    store_block(&node.store, key(2), &block, false);
+    node.disk.drop_cache();
+    let mut connection = node.connect().await;
+    // A short read, an unsynced replica, a first long read and its repetition.
+    let reads = [(1, 2 << 20, 0), (2, length, 0), (1, length, length - (1 << 20)), (1, length, 0)];
+    for (id, count, direct) in reads {
+        let before = node.disk.direct_bytes(DiskOperation::Read);
+        let read = read_verified(&mut connection, key(id), &digest, 0, count).await;
+        assert!(read.unwrap() == block[..count as usize]);
+        assert_eq!(node.disk.direct_bytes(DiskOperation::Read) - before, direct, "{id}, {count}");
+    }
+}

@@ -31,6 +31,12 @@ impl HugeBuffer {
     pub fn take() -> Option<Self> {
         FREE.lock().pop().map(Self)
     }
+
+    /// Returns `None` if half of the buffers are in use. For a caller that may hold its buffer for long.
+    pub fn take_spare() -> Option<Self> {
+        let mut free = FREE.lock();
+        (free.len() > POOL_BYTES / Self::BYTES / 2).then(|| free.pop().map(Self))?
+    }
 }
 
 impl Deref for HugeBuffer {
@@ -77,7 +83,9 @@ mod tests {
 
     #[test]
     fn the_pool_is_bounded_and_reuses_the_last_buffer_first() {
-        let mut all: Vec<HugeBuffer> = std::iter::from_fn(HugeBuffer::take).collect();
+        let mut all: Vec<HugeBuffer> = std::iter::from_fn(HugeBuffer::take_spare).collect();
+        assert_eq!(all.len(), (POOL_BYTES / HugeBuffer::BYTES).div_ceil(2));
+        all.extend(std::iter::from_fn(HugeBuffer::take));
         assert_eq!(all.len(), POOL_BYTES / HugeBuffer::BYTES);
         assert!(all.iter().all(|buffer| is_aligned(buffer, 0)));
         let address = all.swap_remove(3).as_ptr();

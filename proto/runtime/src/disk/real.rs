@@ -190,6 +190,16 @@ impl DiskFile for RealFile {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn prefetch(&self, offset: u64, bytes: u64) {
+        // The kernel limits each call to about one disk request.
+        const STEP_BYTES: u64 = 1 << 20;
+        for start in (offset..offset + bytes).step_by(STEP_BYTES as usize) {
+            let length = std::num::NonZero::new(STEP_BYTES.min(offset + bytes - start));
+            _ = rustix::fs::fadvise(&self.file, start, length, rustix::fs::Advice::WillNeed);
+        }
+    }
+
     fn read_direct_at(&self, buffer: &mut [u8], count: usize, offset: u64) -> io::Result<()> {
         let sectors = count.next_multiple_of(ALIGNMENT).min(buffer.len());
         let read = self.direct.read_at(&self.file, &mut buffer[..sectors], offset)?.min(count);

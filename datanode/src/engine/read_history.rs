@@ -1,0 +1,48 @@
+//! Remembers long uncached reads, so that only data that is read repeatedly enters the page cache.
+//!
+//! A scan reads most data once. Caching it costs more CPU time than sending it, and evicts hot data. So the first long
+//! read of a range bypasses the cache, and the second one fills it.
+
+use std::collections::VecDeque;
+
+use doldam_proto::id::BlockId;
+
+/// Most reads that are remembered. With blocks of the default size, they cover 512 GiB.
+const READS_MAX: usize = 4096;
+
+/// Long reads that bypassed the cache, oldest first. A read is identified by its block and its end.
+#[derive(Debug, Default)]
+pub(crate) struct ReadHistory(VecDeque<(BlockId, u64)>);
+
+impl ReadHistory {
+    /// Notes a long uncached read, and returns whether it should fill the cache. If so, it is forgotten: should the
+    /// range be uncached again, the kernel has evicted it as unused.
+    pub(crate) fn admits(&mut self, block: BlockId, end: u64) -> bool {
+        if let Some(index) = self.0.iter().rposition(|read| *read == (block, end)) {
+            self.0.remove(index);
+            return true;
+        }
+        if self.0.len() == READS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((block, end));
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_recent_repetition_is_admitted() {
+        let mut history = ReadHistory::default();
+        let reads = [(1, 100), (1, 200), (2, 100), (1, 100), (1, 100)];
+        let admitted = reads.map(|(block, end)| history.admits(BlockId(block), end));
+        assert_eq!(admitted, [false, false, false, true, false]);
+        for block in 10..10 + READS_MAX as u64 {
+            history.admits(BlockId(block), 100);
+        }
+        assert!(!history.admits(BlockId(1), 100));
+    }
+}
