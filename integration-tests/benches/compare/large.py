@@ -239,9 +239,13 @@ class LargeFiles:
             self.bench.quiet.settle()
             ran = machine.run(["dd", f"if={self.bench.source}", "of=/dev/null", "bs=1M", "iflag=direct"])
             self.add_if_cold(rows.LIMIT, rows.COLD, self.size / MB / ran.seconds, ran.read_bytes)
-        for build in builds:
-            self.rest()
-            self.add_if_cold(build.name, rows.COLD, *self.download(build, build.cat_large))
+        # A datanode bypasses the cache for the first read, which was the download above, and fills it for the second.
+        # It treats the third as a first one again.
+        for row in (rows.COLD_REPEATED, rows.COLD):
+            for build in builds:
+                self.rest()
+                self.add_if_cold(build.name, row, *self.download(build, build.cat_large))
+            self.evict(builds)
 
     def hdfs_client(self, hdfs: Hdfs) -> None:
         """All uploads in one JVM, and all cold downloads in another. The first run of each is a warm-up."""

@@ -25,6 +25,7 @@ class Row(NamedTuple):
 PUT = Row("Upload, three replicas", "MB/s")
 PUT_CPU = Row(PUT.name, "CPU s/GiB")
 COLD = Row("Cold download, discarded", "MB/s")
+COLD_REPEATED = Row("Cold download that fills the cache, discarded", "MB/s")
 COLD_TO_FILE = Row("Cold download to a file", "MB/s")
 CACHED = Row("Cached download, discarded", "MB/s")
 CACHED_TO_FILE = Row("Cached download to a file", "MB/s")
@@ -53,6 +54,7 @@ PUBLISHED = [
     PUT,
     PUT_CPU,
     COLD,
+    COLD_REPEATED,
     COLD_TO_FILE,
     CACHED,
     CACHED_TO_FILE,
