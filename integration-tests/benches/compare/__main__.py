@@ -3,7 +3,7 @@
     python3 integration-tests/benches/compare --large-files [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare [--peers DIR] [--also-in-memory DIR] [--docs docs/benchmarks.md]
 
-The large-file mode takes less than ten minutes, and the full comparison more than an hour. Both print their figures and
+The large-file mode takes about nine minutes, and the full comparison more than an hour. Both print their figures and
 goals as Markdown tables, and build any program that is not passed as an option.
 
 DIR contains the directories `hdfs` (scripts `up`, `cli`, `down`) and `seaweedfs` (`up`, `put`, `get`, `down`), which
