@@ -7,10 +7,11 @@ pub(crate) mod help;
 use std::cell::LazyCell;
 use std::ffi::OsString;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, CommandFactory, FromArgMatches, Parser};
 use doldam_runtime::address::NAMENODE_PORT_DEFAULT;
+use doldam_runtime::printable::{escape, escape_except};
 
 use crate::args::{GlobalArgs, parse_address_or_host};
 use crate::command::Command;
@@ -40,15 +41,35 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
+/// The text of a usage error without colours, in which the arguments that it quotes are escaped.
+fn render_escaped(mut error: clap::Error) -> String {
+    for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand]
+    {
+        if let Some(ContextValue::String(quoted)) = error.get(kind) {
+            let escaped = escape(quoted).into_owned();
+            error.insert(kind, ContextValue::String(escaped));
+        }
+    }
+    escape_except(&error.render().to_string(), |character| character == '\n').into_owned()
+}
+
 impl Cli {
     /// Parses the process's command line. For help or a usage error, prints it and exits.
     pub(crate) fn from_command_line() -> Self {
         let arguments: Vec<OsString> = std::env::args_os().collect();
         let wants_json = arguments.iter().any(|argument| argument == "--json");
+        let is_printable = |text: &str| escape(text) == text;
+        let must_escape =
+            !arguments.iter().all(|argument| is_printable(&argument.to_string_lossy()));
         Self::from_arguments(spell_out(arguments)).unwrap_or_else(|error| {
             if wants_json && error.use_stderr() {
                 eprintln!("{}", ErrorRecord::of_arguments(&error.render().to_string()));
                 std::process::exit(error.exit_code());
+            }
+            if must_escape && error.use_stderr() {
+                let code = error.exit_code();
+                eprint!("{}", render_escaped(error));
+                std::process::exit(code);
             }
             error.exit()
         })
