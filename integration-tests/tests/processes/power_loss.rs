@@ -227,7 +227,18 @@ async fn cut_large_files(options: &'static str) {
     machines.cut_power(&all);
     drop(open);
     drop(client);
-    machines.power_on(&all);
+    for disk in &machines.disks {
+        disk.power_on(options);
+    }
+    // Lease recovery would accept whatever these replicas have in common.
+    for disk in &machines.disks[1..] {
+        let files = files_below(&disk.path().join("data/writing"));
+        let stored = files.iter().map(|path| fs::read(path).unwrap()).max_by_key(Vec::len).unwrap();
+        assert!(stored.len() >= 10 << 20 && content.starts_with(&stored), "{} bytes", stored.len());
+    }
+    for machine in all {
+        machines.server(machine).restart();
+    }
     let client = patient_client(&machines.cluster).await;
     for (path, least) in [("/open", synced), ("/closed", content.len())] {
         let is_closed =
