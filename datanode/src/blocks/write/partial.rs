@@ -286,7 +286,7 @@ impl PartialReplica {
     }
 
     /// Allocates all reserved space from `offset` on, and returns whether that succeeded. Direct writes of concurrent
-    /// streams would otherwise interleave on the disk. A failure is no error: the write reports a full or failed disk.
+    /// streams would otherwise interleave on the disk. A failure is ignored: the write reports a full or failed disk.
     fn preallocate(&mut self, offset: u64) -> bool {
         let bytes = self.reservation.outstanding();
         let is_allocated = self.file.data().preallocate(offset, bytes).is_ok();
