@@ -221,6 +221,7 @@ async fn register(
         last_block: node.store.last_block().map_or(0, |block| block.0),
         incarnation,
         external_address: node.config.advertise_external.clone().unwrap_or_default(),
+        retired_groups: Vec::new(),
     });
     request.set_timeout(REGISTER_TIMEOUT);
     let answered = tokio::time::timeout(REGISTER_TIMEOUT, client.register(request)).await;

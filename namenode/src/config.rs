@@ -39,6 +39,19 @@ pub struct NamenodeConfig {
     pub auto_format: bool,
     /// `HOST:PORT` to listen on for clients and datanodes.
     pub listen: String,
+    /// `HOST:PORT` at which the other namenodes, datanodes and clients reach this namenode. The default is derived from
+    /// `listen`. A member of a group cannot change it.
+    pub advertise: Option<String>,
+    /// Additional `HOST:PORT` for clients that cannot reach `advertise`, such as a published container port.
+    pub advertise_external: Option<String>,
+    /// `HOST:PORT` of namenodes of the cluster to join, if `dir` is empty. A member ignores it.
+    pub join: Vec<String>,
+    /// Time without a leader after which a member starts an election, from 100ms to 1m. Each member waits up to twice
+    /// as long, at random. Use the same value on all members.
+    pub election_timeout: HumanDuration,
+    /// Most disk space that a member uses for old log entries that another member still lacks. A member that is further
+    /// behind catches up from a snapshot.
+    pub raft_log_bytes: ByteSize,
     /// `HOST:PORT` of the web UI, HTTP file access, metrics and health checks; disabled by default. There is no
     /// authentication: every caller acts as the namenode's user, who is a superuser. Allow only administrators to reach
     /// it, and see `http_read_only` and `metrics_listen`.
@@ -138,6 +151,11 @@ impl Default for NamenodeConfig {
             dir: PathBuf::from("doldam-namenode"),
             auto_format: true,
             listen: "127.0.0.1:8020".to_owned(),
+            advertise: None,
+            advertise_external: None,
+            join: Vec::new(),
+            election_timeout: HumanDuration(Duration::from_millis(600)),
+            raft_log_bytes: ByteSize(2 << 30),
             http: None,
             http_read_only: false,
             metrics_listen: None,

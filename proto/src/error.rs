@@ -171,7 +171,7 @@ pub enum FsError {
         refusals: Vec<PlacementRejection>,
     },
     /// This namenode may not decide; the one at `leader` may.
-    #[error("not the leader; use the namenode at {leader}")]
+    #[error("{}", not_leader(leader))]
     NotLeader {
         /// `HOST:PORT`, empty if unknown.
         leader: String,
@@ -281,6 +281,14 @@ impl FsError {
             Self::Internal { .. } => ErrorKind::Damaged,
         }
     }
+}
+
+fn not_leader(leader: &str) -> String {
+    if leader.is_empty() {
+        return "no leader is elected: this namenode cannot reach a quorum (a majority of the namenodes)"
+            .to_owned();
+    }
+    format!("not the leader; use the namenode at {leader}")
 }
 
 fn list(refusals: &[PlacementRejection]) -> String {

@@ -101,6 +101,10 @@ random_id! {
     ClusterId
 }
 random_id! {
+    /// A group of namenodes that replicate one namespace: chosen when the first member joins a lone namenode.
+    GroupId
+}
+random_id! {
     /// A datanode as it knows itself: chosen at its first start, kept in its data folders.
     NodeUuid
 }

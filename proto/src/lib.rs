@@ -12,6 +12,7 @@ pub mod error;
 pub mod file;
 pub mod fingerprint;
 pub mod frame;
+pub mod group;
 pub mod id;
 pub mod limits;
 pub mod moment;

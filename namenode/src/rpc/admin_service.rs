@@ -171,6 +171,7 @@ impl Context {
             namenode_available: disk.available,
             refused: self.refused_datanodes(),
             replaced,
+            group: None,
             datanodes,
         })
     }

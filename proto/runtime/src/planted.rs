@@ -21,16 +21,34 @@ pub enum Bug {
     DroppedAck,
     /// The namenode answers before its journal is synced.
     AnswerBeforeJournal,
+    /// A leader responds before its entry is committed.
+    AnswerBeforeCommit,
+    /// A leader serves reads without confirming its leadership with a quorum.
+    ReadWithoutQuorum,
+    /// A leader registers datanodes and sends them commands without confirming its leadership.
+    RegisterWithoutQuorum,
+    /// A deposed leader keeps the changes that it applied but did not commit.
+    KeepSpeculativeState,
+    /// A leader writes uncommitted changes to a checkpoint.
+    CheckpointUncommitted,
+    /// A member sends its vote without storing it.
+    VoteNotSynced,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 11] = [
         Self::AckBeforeSync,
         Self::ForgottenGeneration,
         Self::DeleteOnHint,
         Self::DroppedAck,
         Self::AnswerBeforeJournal,
+        Self::AnswerBeforeCommit,
+        Self::ReadWithoutQuorum,
+        Self::RegisterWithoutQuorum,
+        Self::KeepSpeculativeState,
+        Self::CheckpointUncommitted,
+        Self::VoteNotSynced,
     ];
 }
 

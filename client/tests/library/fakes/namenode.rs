@@ -203,6 +203,7 @@ impl Shared {
             default_block_bytes: BLOCK,
             version: "fake".to_owned(),
             wall_ms: 0,
+            group: None,
         };
         Arc::new(Self {
             state,

@@ -44,6 +44,7 @@ pub(super) fn registration(number: u8) -> wire::RegisterRequest {
         last_block: 0,
         incarnation: 0,
         external_address: String::new(),
+        retired_groups: Vec::new(),
     }
 }
 
