@@ -173,7 +173,7 @@ impl Command {
 
     /// Whether this is a server, which writes a log and handles signals itself.
     pub(crate) fn is_server(&self) -> bool {
-        matches!(self, Self::Local(_) | Self::Namenode(_) | Self::Datanode(_) | Self::Web(_))
+        self.log_format().is_some()
     }
 
     /// Whether it runs a whole cluster.
@@ -199,7 +199,7 @@ impl Command {
     pub(crate) fn log_format(&self) -> Option<LogFormatChoice> {
         match self {
             Self::Local(args) => Some(args.server.log_format),
-            Self::Namenode(args) => Some(args.server.log_format),
+            Self::Namenode(args) if args.is_server() => Some(args.server.log_format),
             Self::Datanode(args) => Some(args.server.log_format),
             Self::Web(args) => Some(args.server.log_format),
             _ => None,
@@ -266,8 +266,8 @@ impl Command {
             Self::Doctor(args) => doctor::run(session, args).await,
             Self::Top(args) => top::run(session, args).await,
             Self::Admin(command) => admin::run(session, command).await,
-            Self::Local(args) => local::run(session, args).await,
-            Self::Namenode(args) => namenode::run(session, args).await,
+            Self::Local(args) => Box::pin(local::run(session, args)).await,
+            Self::Namenode(args) => Box::pin(namenode::run(session, args)).await,
             Self::Datanode(args) => datanode::run(session, args).await,
             Self::Web(args) => web::run(session, args).await,
             Self::Bench(command) => Box::pin(bench::run(session, command)).await,

@@ -8,6 +8,7 @@ mod command;
 mod config;
 mod error;
 mod exit_code;
+mod failover;
 mod outliers;
 mod output;
 mod parser;

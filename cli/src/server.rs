@@ -7,6 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use doldam_namenode::NamenodeError;
 use doldam_runtime::tasks::{BackgroundTasks, TaskFailure};
 
 use crate::error::{CommandError, CommandResult};
@@ -15,7 +16,7 @@ use crate::session::Session;
 use crate::signals::Signals;
 
 /// How long a server may take to finish what is in flight and to write down what it knows.
-const STOP_GRACE: Duration = Duration::from_secs(10);
+pub(crate) const STOP_GRACE: Duration = Duration::from_secs(10);
 /// The next step after an unclean stop.
 const RECOVERS: &str = "start it again; it recovers automatically, as after a crash";
 
@@ -69,10 +70,37 @@ pub(crate) async fn serve(
         () = stopping.cancelled() => None,
     };
     if signalled.is_some() {
-        session.messages.note(&format!("{name}: stopping"));
+        return stop_after_signal(session, name, tasks, signals).await;
     }
+    stop_after_failure(name, tasks, signals).await
+}
+
+/// Stops `tasks` because a signal has arrived.
+///
+/// # Errors
+/// If a part failed, or did not end in time.
+pub(crate) async fn stop_after_signal(
+    session: &Session,
+    name: &str,
+    tasks: &BackgroundTasks,
+    signals: &mut Signals,
+) -> CommandResult {
+    session.messages.note(&format!("{name}: stopping"));
     let stopped = stop(tasks, signals).await;
-    outcome(name, signalled.is_some(), tasks.first_failure(), stopped)
+    outcome(name, true, tasks.first_failure(), stopped)
+}
+
+/// Waits for `tasks`, which are stopping without a signal.
+///
+/// # Errors
+/// Always, with the cause of the stop.
+pub(crate) async fn stop_after_failure(
+    name: &str,
+    tasks: &BackgroundTasks,
+    signals: &mut Signals,
+) -> CommandResult {
+    let stopped = stop(tasks, signals).await;
+    outcome(name, false, tasks.first_failure(), stopped)
 }
 
 /// A server succeeds only if a signal stopped it and nothing failed, before or during the stop.
@@ -135,6 +163,16 @@ pub(crate) fn not_started<E: Error + Send + Sync + 'static>(name: &str, error: E
         next_step: next_step.to_owned(),
         source: Some(Box::new(error)),
     }
+}
+
+/// As [`not_started`], for a namenode.
+pub(crate) fn namenode_not_started(name: &str, error: NamenodeError) -> CommandError {
+    not_started(name, error)
+}
+
+/// Whether a namenode stopped because it is no longer a member of its group.
+pub(crate) fn is_removal(failure: &TaskFailure) -> bool {
+    failure.cause.contains("removed")
 }
 
 /// The kind of the system's error somewhere among the causes.

@@ -9,8 +9,13 @@ use std::path::Path;
 use std::process::Command;
 
 /// Variables that hold a comma-separated list.
-const LISTS: [&str; 4] =
-    ["DOLDAM_NAMENODE", "DOLDAM_CLIENT_HOST", "DOLDAM_DATANODE_DIRS", "DOLDAM_HTTP_NAMES"];
+const LISTS: [&str; 5] = [
+    "DOLDAM_NAMENODE",
+    "DOLDAM_NAMENODE_JOIN",
+    "DOLDAM_CLIENT_HOST",
+    "DOLDAM_DATANODE_DIRS",
+    "DOLDAM_HTTP_NAMES",
+];
 /// The one variable whose empty value has a meaning: no datanode is local to this client.
 const MAY_BE_EMPTY: &str = "DOLDAM_CLIENT_HOST";
 

@@ -5,10 +5,13 @@ pub(crate) mod balance;
 pub(crate) mod decommission;
 pub(crate) mod discard_unknown;
 pub(crate) mod forget;
+pub(crate) mod handover;
 pub(crate) mod health;
 pub(crate) mod leaving;
 pub(crate) mod maintenance;
+pub(crate) mod members;
 pub(crate) mod recommission;
+pub(crate) mod remove_member;
 pub(crate) mod repair;
 pub(crate) mod report;
 pub(crate) mod restore;
@@ -20,7 +23,7 @@ use clap::Subcommand;
 use crate::error::CommandResult;
 use crate::session::Session;
 
-/// Inspect the cluster, manage datanodes and back up the metadata.
+/// Inspect the cluster, manage namenodes and datanodes, and back up the metadata.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AdminCommand {
     Report(report::ReportArgs),
@@ -33,6 +36,9 @@ pub(crate) enum AdminCommand {
     Balance(balance::BalanceArgs),
     DiscardUnknown(discard_unknown::DiscardUnknownArgs),
     Health(health::HealthArgs),
+    Members(members::MembersArgs),
+    Handover(handover::HandoverArgs),
+    RemoveMember(remove_member::RemoveMemberArgs),
     Backup(backup::BackupArgs),
     Verify(verify::VerifyArgs),
     Restore(restore::RestoreArgs),
@@ -54,6 +60,9 @@ pub(crate) async fn run(session: &mut Session, command: AdminCommand) -> Command
         AdminCommand::Balance(args) => balance::run(session, args).await,
         AdminCommand::DiscardUnknown(args) => discard_unknown::run(session, args).await,
         AdminCommand::Health(args) => health::run(session, args).await,
+        AdminCommand::Members(args) => members::run(session, args).await,
+        AdminCommand::Handover(args) => handover::run(session, args).await,
+        AdminCommand::RemoveMember(args) => remove_member::run(session, args).await,
         AdminCommand::Backup(args) => backup::run(session, args).await,
         AdminCommand::Verify(args) => verify::run(session, args).await,
         AdminCommand::Restore(args) => restore::run(session, args).await,

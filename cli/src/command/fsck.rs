@@ -12,6 +12,7 @@ use crate::args::parse_remote;
 use crate::command::stat::BlockLine;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
+use crate::failover::Failovers;
 use crate::output::size::counted;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
@@ -139,9 +140,19 @@ pub(crate) async fn run(session: &mut Session, args: FsckArgs) -> CommandResult 
     let path = remote_path(&args.path)?;
     let client = session.connect().await?;
     let (mut outcomes, mut findings) = (Outcomes::default(), Findings::default());
+    let mut failovers = Failovers::detect(&client).await;
+    failovers.wait_for_datanodes(session, &client).await;
     let mut found = expand(&client, "check", slice::from_ref(&args.path));
     while let Some(entry) = outcomes.next(session, &mut found).await {
-        let checked = check(session, &client, &entry.path, args.all, &mut findings).await;
+        let mut last = None;
+        let checked = loop {
+            match check(session, &client, &entry.path, args.all, &mut findings, &mut last).await {
+                Err(error) if failovers.should_restart(&error) => {
+                    failovers.wait_for_datanodes(session, &client).await;
+                }
+                checked => break checked,
+            }
+        };
         if checked.as_ref().is_err_and(CommandError::is_closed_pipe) {
             return Ok(ExitCode::AnswerIsNo);
         }
@@ -158,17 +169,24 @@ pub(crate) async fn run(session: &mut Session, args: FsckArgs) -> CommandResult 
     Ok(if findings.any() { ExitCode::AnswerIsNo } else { ExitCode::Done })
 }
 
-/// A closed pipe is an error only if there are findings.
+/// Checks the files below `path` that come after `last`, and advances `last`. A closed pipe is an error only if there
+/// are findings.
 async fn check(
     session: &mut Session,
     client: &Client,
     path: &FsPath,
     all: bool,
     findings: &mut Findings,
+    last: &mut Option<String>,
 ) -> Result<(), CommandError> {
+    let reported = last.clone();
     let mut files = client.fsck_with_placement(path, !all);
     while let Some(file) = files.next().await {
         let file = file.map_err(CommandError::cluster("check", path))?;
+        if reported.as_ref().is_some_and(|reported| !comes_after(&file.file.path, reported)) {
+            continue;
+        }
+        *last = Some(file.file.path.clone());
         let (health, is_misreplicated) = (file.file.health, file.misreplicated > 0);
         findings.add(health, is_misreplicated);
         if all || health != BlockHealth::Healthy || is_misreplicated {
@@ -180,6 +198,11 @@ async fn check(
         }
     }
     Ok(())
+}
+
+/// Whether the namenode, which walks depth first in name order, visits `path` after `other`.
+fn comes_after(path: &str, other: &str) -> bool {
+    path.split('/').gt(other.split('/'))
 }
 
 /// How a block is, in a word.
@@ -210,6 +233,16 @@ mod tests {
             ..Default::default()
         };
         FileRecord(file.try_into().unwrap()).to_string()
+    }
+
+    #[test]
+    fn a_restarted_check_resumes_in_the_order_of_the_walk() {
+        let walk = ["/a/b", "/a/c/d", "/a.txt", "/b"];
+        for (index, path) in walk.iter().enumerate() {
+            for (other_index, other) in walk.iter().enumerate() {
+                assert_eq!(comes_after(path, other), index > other_index, "{path} {other}");
+            }
+        }
     }
 
     #[test]

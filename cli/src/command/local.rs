@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod folder;
+mod namenodes;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
 use doldam_client::{Client, NodeState};
+use doldam_proto::group::MEMBERS_MAX;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
 use serde::Serialize;
@@ -19,8 +21,8 @@ use crate::error::{CommandError, CommandResult};
 use crate::server::{self, HttpNames, ServerArgs};
 use crate::session::Session;
 use crate::signals::Signals;
-use cluster::Cluster;
-use folder::Folder;
+use cluster::{Cluster, Counts};
+use folder::{Addresses, Folder};
 
 /// Datanodes of a new folder if nobody says.
 const DATANODES_DEFAULT: usize = 3;
@@ -29,7 +31,7 @@ const LIVE_WITHIN: Duration = Duration::from_secs(30);
 /// Between two looks whether they are.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Run a namenode and several datanodes in one process on this machine.
+/// Run a whole cluster, with its namenodes and datanodes, in one process on this machine.
 ///
 /// Prints the cluster's addresses and runs until Ctrl-C or SIGTERM. Files are stored in --dir. The next start with the
 /// same directory serves the same files at the same addresses.
@@ -38,11 +40,21 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 Examples:
   doldam local --dir ~/doldam-data
   doldam local --dir data --datanodes 5 --listen 127.0.0.1:0
+  doldam local --dir data --namenodes 3           a group of namenodes, to try `admin handover`
   doldam local --quiet --dir data > address &     print only the namenode's address, when it is ready")]
 pub(crate) struct LocalArgs {
     /// Store all data in this directory, and create it if it is missing.
     #[arg(long, env = "DOLDAM_LOCAL_DIR", value_name = "DIR")]
     dir: PathBuf,
+
+    /// Start this many namenodes as a group. Use an odd number: three tolerate one failure, and five tolerate two
+    /// [default: as in the previous run, or 1].
+    ///
+    /// A higher number adds namenodes to an existing cluster. Their ports are those of --listen plus 100, 200 and so on,
+    /// if these are free.
+    #[arg(long, env = "DOLDAM_LOCAL_NAMENODES", value_name = "COUNT")]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=MEMBERS_MAX as i64))]
+    namenodes: Option<u8>,
 
     /// Start this many datanodes [default: as in the previous run, or 3].
     #[arg(long, env = "DOLDAM_LOCAL_DATANODES", value_name = "COUNT")]
@@ -80,8 +92,10 @@ pub(crate) struct LocalArgs {
 /// A local cluster that is ready.
 #[derive(Debug, Serialize)]
 struct ClusterRecord {
-    /// `HOST:PORT` of the namenode.
+    /// `HOST:PORT` of the first namenode. Clients find the leader from it.
     namenode: String,
+    /// `HOST:PORT` of each namenode.
+    namenodes: Vec<String>,
     /// `HOST:PORT` of each datanode.
     datanodes: Vec<String>,
     /// `HOST:PORT` of the web UI.
@@ -105,6 +119,9 @@ impl fmt::Display for ClusterRecord {
         };
         writeln!(formatter, "Doldam is running.")?;
         writeln!(formatter, "  namenode   {}", self.namenode)?;
+        if self.namenodes.len() > 1 {
+            writeln!(formatter, "  members    {}", self.namenodes.join(" "))?;
+        }
         writeln!(formatter, "  datanodes  {}", self.datanodes.join(" "))?;
         if let Some(http) = &self.http {
             writeln!(formatter, "  web UI     http://{http}/")?;
@@ -114,6 +131,9 @@ impl fmt::Display for ClusterRecord {
         writeln!(formatter, "  doldam {option}put FILE /")?;
         writeln!(formatter, "  doldam {option}ls -l /")?;
         writeln!(formatter, "  doldam {option}get /FILE copy")?;
+        if self.namenodes.len() > 1 {
+            writeln!(formatter, "  doldam {option}admin members")?;
+        }
         write!(formatter, "Press Ctrl-C to stop. The files are kept.")
     }
 }
@@ -125,8 +145,11 @@ impl fmt::Display for ClusterRecord {
 pub(crate) async fn run(session: &mut Session, args: LocalArgs) -> CommandResult {
     let mut signals = Signals::listen()?;
     let tasks = BackgroundTasks::default();
+    let stopping = tasks.stopping();
     let started = tokio::select! {
-        started = start(session, &args, &tasks) => started,
+        biased;
+        started = Box::pin(start(session, &args, &tasks)) => started,
+        () = stopping.cancelled() => return server::stop_after_failure("local", &tasks, &mut signals).await,
         _ = signals.next() => {
             server::stop(&tasks, &mut signals).await?;
             return Ok(crate::exit_code::ExitCode::Interrupted);
@@ -140,7 +163,8 @@ pub(crate) async fn run(session: &mut Session, args: LocalArgs) -> CommandResult
         }
     };
     session.output.record(&ClusterRecord {
-        namenode: cluster.namenode.clone(),
+        namenode: cluster.namenodes[0].clone(),
+        namenodes: cluster.namenodes.clone(),
         datanodes: cluster.datanodes.clone(),
         http: cluster.http.clone(),
         dir: args.dir.display().to_string(),
@@ -172,6 +196,7 @@ async fn start(
             known.datanodes.len()
         ));
     }
+    let counts = Counts { namenodes: namenode_count(session, args, &folder, &known)?, datanodes };
     let mut namenode = session.file.namenode.clone();
     namenode.listen = listen;
     namenode.http = args.http.clone().or(namenode.http);
@@ -180,15 +205,51 @@ async fn start(
         namenode.dead_after = doldam_runtime::config::HumanDuration(dead_after);
     }
     let web = Web::new(args.names.http_names.clone(), session.client_config());
-    let started = Cluster::start(session, folder, known, namenode, datanodes, &web, tasks);
+    let started = Cluster::start(session, folder, known, namenode, counts, &web, tasks);
     let cluster = started.await?;
     wait_until_live(session, &cluster).await?;
     Ok(cluster)
 }
 
+/// The number of namenodes to start. It includes every member that has a directory, because they need a quorum.
+fn namenode_count(
+    session: &Session,
+    args: &LocalArgs,
+    folder: &Folder,
+    known: &Addresses,
+) -> Result<usize, CommandError> {
+    let last = (0..MEMBERS_MAX).rfind(|index| folder.has_namenode(*index)).unwrap_or(0);
+    let Some(count) = args.namenodes.map(usize::from) else {
+        return Ok((last.max(known.other_namenodes.len()) + 1).min(MEMBERS_MAX));
+    };
+    if count <= last {
+        return Err(CommandError::request(
+            format!(
+                "{} has {} namenodes, but --namenodes is {count}",
+                args.dir.display(),
+                last + 1
+            ),
+            format!(
+                "omit --namenodes; to run fewer, first remove the last ones with `doldam admin remove-member`, and \
+                 delete their directories, such as {}",
+                folder.namenode(last).display()
+            ),
+        ));
+    }
+    if count.is_multiple_of(2) {
+        let fewer = count - 1;
+        session.messages.warn(&format!(
+            "{count} namenodes tolerate no more failures than {fewer}; use an odd number"
+        ));
+    }
+    Ok(count)
+}
+
 async fn wait_until_live(session: &Session, cluster: &Cluster) -> Result<(), CommandError> {
-    let error = || CommandError::cluster("reach", format!("the namenode at {}", cluster.namenode));
-    let client = Client::connect(&cluster.namenode).await.map_err(error())?;
+    let addresses = cluster.namenodes.join(",");
+    let error = || CommandError::cluster("reach", format!("the namenode at {addresses}"));
+    let builder = Client::builder().namenodes(cluster.namenodes.iter().cloned());
+    let client = builder.connect().await.map_err(error())?;
     let deadline = session.now() + LIVE_WITHIN;
     loop {
         let report = client.report().await.map_err(error())?;

@@ -1,5 +1,7 @@
 //! `namenode`: runs the metadata server.
 
+mod recover;
+
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
 use serde::Serialize;
 
-use crate::args::{parse_address, parse_duration};
+use crate::args::{parse_address, parse_duration, parse_namenode};
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::server::ready::ReadyRecord;
@@ -24,14 +26,22 @@ use crate::signals::Signals;
 ///
 /// Prints one line when it is ready. Ctrl-C or SIGTERM stops it cleanly. Further settings are in the `[namenode]`
 /// section of the configuration file.
+///
+/// For high availability, start two or four more namenodes with --join. They form a group that replicates the metadata
+/// and elects a new leader when the current one fails.
 #[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 #[command(after_help = "\
 Examples:
   doldam namenode --dir /srv/doldam/namenode --format
   doldam namenode --dir /srv/doldam/namenode --listen 0.0.0.0:8020
+  doldam namenode --dir /srv/doldam/namenode --listen 10.0.0.2:8020 --join 10.0.0.1:8020
   doldam namenode --dir nn --listen 127.0.0.1:8020 --http 127.0.0.1:8021
   doldam namenode --dir nn --http 10.0.0.1:8021 --http-read-only --metrics-listen 10.0.0.1:8022")]
 pub(crate) struct NamenodeArgs {
+    #[command(subcommand)]
+    command: Option<NamenodeCommand>,
+
     /// Store the namespace (journal and checkpoints) in this directory.
     #[arg(long, env = "DOLDAM_NAMENODE_DIR", value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -40,6 +50,26 @@ pub(crate) struct NamenodeArgs {
     #[arg(long, env = "DOLDAM_NAMENODE_LISTEN", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_address)]
     listen: Option<String>,
+
+    /// Join the cluster of the namenode at this address. Repeat the option, or separate several addresses with commas.
+    ///
+    /// The directory must be empty. The namenode copies the metadata, joins as a learner, and is promoted automatically.
+    /// A namenode that is already a member ignores this option.
+    #[arg(long, env = "DOLDAM_NAMENODE_JOIN", value_name = "HOST[:PORT]")]
+    #[arg(value_delimiter = ',', value_parser = parse_namenode, conflicts_with = "format")]
+    join: Vec<String>,
+
+    /// Tell other namenodes, datanodes and clients to connect to this address. A member cannot change it [default:
+    /// derived from --listen].
+    #[arg(long, env = "DOLDAM_NAMENODE_ADVERTISE", value_name = "HOST:PORT")]
+    #[arg(value_parser = parse_address)]
+    advertise: Option<String>,
+
+    /// Also offer this address to clients that cannot reach the advertised one, such as a published container port or
+    /// a port forwarded through NAT. Clients choose automatically.
+    #[arg(long, env = "DOLDAM_NAMENODE_ADVERTISE_EXTERNAL", value_name = "HOST:PORT")]
+    #[arg(value_parser = parse_address)]
+    advertise_external: Option<String>,
 
     /// Serve the web UI, HTTP file access, metrics and health checks on this address [default: disabled].
     ///
@@ -78,11 +108,27 @@ pub(crate) struct NamenodeArgs {
     pub(crate) server: ServerArgs,
 }
 
+/// An offline operation on a namenode's directory.
+#[derive(Debug, clap::Subcommand)]
+enum NamenodeCommand {
+    Recover(recover::RecoverArgs),
+}
+
+impl NamenodeArgs {
+    /// Whether these arguments start a server.
+    pub(crate) fn is_server(&self) -> bool {
+        self.command.is_none()
+    }
+}
+
 /// Runs the namenode until a signal arrives.
 ///
 /// # Errors
 /// If it cannot start or had to stop.
 pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandResult {
+    if let Some(NamenodeCommand::Recover(args)) = args.command {
+        return recover::run(session, args).await;
+    }
     let mut signals = Signals::listen()?;
     let config = configured(session.file.namenode.clone(), &args)?;
     let tasks = BackgroundTasks::default();
@@ -94,12 +140,20 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
     }
     let web = Web::new(args.names.http_names, session.client_config());
     let routes = Some(if config.http_read_only { web.read_only_router() } else { web.router() });
-    let started = doldam_namenode::run_with(config, session.seams.clone(), &tasks, routes).await;
+    // Joining a large cluster takes minutes. The next start resumes an interrupted join.
+    let started = tokio::select! {
+        biased;
+        started = doldam_namenode::run_with(config, session.seams.clone(), &tasks, routes) => Some(started),
+        _ = signals.next() => None,
+    };
+    let Some(started) = started else {
+        return server::stop_after_signal(session, "namenode", &tasks, &mut signals).await;
+    };
     let namenode = match started {
         Ok(namenode) => namenode,
         Err(error) => {
             server::stop(&tasks, &mut signals).await?;
-            return Err(server::not_started("the namenode", error));
+            return Err(server::namenode_not_started("the namenode", error));
         }
     };
     web.serve(vec![namenode.local_addr().to_owned()]);
@@ -134,6 +188,12 @@ async fn format(
     config: NamenodeConfig,
     tasks: &BackgroundTasks,
 ) -> Result<FormattedRecord, CommandError> {
+    if !config.join.is_empty() {
+        return Err(CommandError::request(
+            "--format creates a new cluster, but `join` in the configuration file names an existing one",
+            "start the namenode without --format to join that cluster, or remove `join`",
+        ));
+    }
     let dir = config.dir.display().to_string();
     let version = config.dir.join(identity::FILE_NAME);
     if version.try_exists().map_err(CommandError::local("read", &version))? {
@@ -146,6 +206,8 @@ async fn format(
     let config = NamenodeConfig {
         auto_format: true,
         listen,
+        advertise: None,
+        advertise_external: None,
         http: None,
         metrics_listen: None,
         backup_dir: None,
@@ -173,6 +235,11 @@ fn configured(
     if let Some(listen) = &args.listen {
         config.listen.clone_from(listen);
     }
+    if !args.join.is_empty() {
+        config.join.clone_from(&args.join);
+    }
+    config.advertise = args.advertise.clone().or(config.advertise);
+    config.advertise_external = args.advertise_external.clone().or(config.advertise_external);
     config.http = args.http.clone().or(config.http);
     config.http_read_only |= args.http_read_only;
     config.metrics_listen = args.metrics_listen.clone().or(config.metrics_listen);

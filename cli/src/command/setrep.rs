@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use crate::args::{parse_duration, parse_remote};
 use crate::error::{CommandError, CommandResult};
+use crate::failover::Failovers;
 use crate::output::size::human_seconds;
 use crate::session::Session;
 use crate::tree::expansion::{expand, second_look};
@@ -122,12 +123,20 @@ async fn wait_for_all(
     outcomes: &mut Outcomes,
 ) -> Result<(), CommandError> {
     let deadline = session.now() + args.wait_max;
+    let mut failovers = Failovers::detect(client).await;
     let found = walk_all(client, expand(client, "wait for", &args.paths), args.recursive);
     let mut found = pin!(second_look(found));
     while let Some(RemoteEntry { path, status }) = outcomes.next(session, &mut found).await {
         // Others could not be changed, which was said, or are newer.
         if !status.is_dir() && status.replication == args.replication {
-            let waited = wait(session, client, path.as_str(), args, deadline).await;
+            let waited = loop {
+                match wait(session, client, path.as_str(), args, deadline).await {
+                    Err(error) if failovers.should_restart(&error) => {
+                        failovers.wait_for_datanodes(session, client).await;
+                    }
+                    waited => break waited,
+                }
+            };
             outcomes.take(session, waited)?;
         }
     }

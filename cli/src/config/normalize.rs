@@ -61,7 +61,7 @@ fn set_namenodes<'i>(
 
 fn setting(section: &str, key: &str, value: &mut Spanned<DeValue<'_>>) -> Result<(), String> {
     match (section, key) {
-        ("client" | "datanode", "namenodes") => namenodes(value),
+        ("client" | "datanode", "namenodes") | ("namenode", "join") => namenodes(value),
         ("namenode", "listen") => {
             rewrite(value, |text| parse_address_or_host(text, NAMENODE_PORT_DEFAULT))
         }

@@ -49,7 +49,7 @@ fn check_shown(command: &Command, words: &[&str]) {
     for below in command.get_subcommands() {
         check_shown(below, &[words, &[below.get_name()]].concat());
     }
-    if command.has_subcommands() {
+    if command.is_subcommand_required_set() {
         return;
     }
     let parsed = Cli::try_parse_from([words, &["--help"]].concat());

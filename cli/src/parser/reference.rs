@@ -64,9 +64,10 @@ fn describe(page: &mut String, command: &Command) {
     let about = command.get_long_about().or(command.get_about()).cloned().unwrap_or_default();
     write!(page, "\n## {name}\n\n{}\n", about.to_string().trim_end()).unwrap();
     let below: Vec<&Command> = command.get_subcommands().collect();
-    if below.is_empty() {
+    if !command.is_subcommand_required_set() {
         let usage = command.clone().render_usage().to_string();
-        let usage = usage.trim_start_matches("Usage:").trim();
+        let usage = usage.trim_start_matches("Usage:").lines().map(str::trim);
+        let usage = usage.collect::<Vec<_>>().join("\n");
         write!(page, "\n```text\n{usage}\n```\n\n").unwrap();
         let own = command.get_arguments().filter(|arg| !arg.is_global_set());
         for arg in own.filter(|arg| arg.get_id() != "help") {

@@ -6,7 +6,7 @@ use crate::support::{Cluster, noise};
 
 /// Keeps the port of a server that has ended from being given to anybody else, until this is dropped. The server may
 /// come back to it: both say that they share, and only one listens.
-fn hold(address: &str) -> TcpSocket {
+pub(crate) fn hold(address: &str) -> TcpSocket {
     let held = TcpSocket::new_v4().unwrap();
     held.set_reuseaddr(true).unwrap();
     held.bind(address.parse().unwrap()).unwrap();

@@ -13,6 +13,7 @@ use tokio::io::AsyncWriteExt;
 
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
+use crate::failover::Failovers;
 use crate::output::size::human_bytes;
 use crate::output::time::utc;
 use crate::session::Session;
@@ -75,21 +76,23 @@ pub(crate) async fn run(session: &mut Session, args: BackupArgs) -> CommandResul
         .filter(|dir| !dir.as_os_str().is_empty())
         .unwrap_or(Path::new("."))
         .to_owned();
-    let partial = tempfile::Builder::new().prefix(".doldam-backup-").tempfile_in(&dir);
-    let partial = partial.map_err(CommandError::local("create a file in", &dir))?;
-    let bytes = download(session, &partial, &path).await?;
-
-    let (disk, written) = (session.seams.disk.clone(), partial.path().to_owned());
-    let verified = in_thread(move || verify_file(disk.as_ref(), &written, &|_bytes| ())).await;
-    let BackupInfo { cluster, index, created_ms, .. } =
-        verified.map_err(|cause| CommandError::Server {
-            what: format!(
-                "the backup is incomplete or damaged, and {} was not written",
-                path.display()
-            ),
-            next_step: "check that the namenode is running, and try again".to_owned(),
-            source: Some(Box::new(cause)),
-        })?;
+    let create = || {
+        let partial = tempfile::Builder::new().prefix(".doldam-backup-").tempfile_in(&dir);
+        partial.map_err(CommandError::local("create a file in", &dir))
+    };
+    let mut partial = create()?;
+    let mut failovers = Failovers::detect(&session.connect().await?).await;
+    session.progress.start("backup");
+    session.progress.expect_file(0);
+    let (bytes, BackupInfo { cluster, index, created_ms, .. }) = loop {
+        match download_and_verify(session, &partial, &path).await {
+            Err(error) if failovers.should_restart(&error) => {
+                session.messages.warn(&format!("{}; starting again", error.one_line()));
+                partial = create()?;
+            }
+            result => break result?,
+        }
+    };
     let saved = if overwrite { partial.persist(&path) } else { partial.persist_noclobber(&path) };
     saved.map_err(|failure| CommandError::local("create", &path)(failure.error))?;
     session.seams.disk.sync_dir(&dir).map_err(CommandError::local("sync", &dir))?;
@@ -125,6 +128,26 @@ fn check_target(path: &Path, overwrite: bool) -> Result<(), CommandError> {
     }
 }
 
+/// Writes the backup to `partial` and verifies it. Returns its size and its description.
+async fn download_and_verify(
+    session: &Session,
+    partial: &NamedTempFile,
+    path: &Path,
+) -> Result<(u64, BackupInfo), CommandError> {
+    let bytes = download(session, partial, path).await?;
+    let (disk, written) = (session.seams.disk.clone(), partial.path().to_owned());
+    let verified = in_thread(move || verify_file(disk.as_ref(), &written, &|_bytes| ())).await;
+    let info = verified.map_err(|cause| CommandError::Server {
+        what: format!(
+            "the backup is incomplete or damaged, and {} was not written",
+            path.display()
+        ),
+        next_step: "check that the namenode is running, and try again".to_owned(),
+        source: Some(Box::new(cause)),
+    })?;
+    Ok((bytes, info))
+}
+
 /// Writes the backup to `partial` and syncs it. Returns its size.
 async fn download(
     session: &Session,
@@ -136,8 +159,6 @@ async fn download(
     let mut file = tokio::fs::File::from_std(partial.as_file().try_clone().map_err(local())?);
     let client = session.connect().await?;
     let mut parts = pin!(client.backup().await.map_err(remote())?);
-    session.progress.start("backup");
-    session.progress.expect_file(0);
     let progress = session.progress.start_file(&path.display().to_string(), Some(0));
     let (advance, mut bytes) = (progress.advance(), 0);
     while let Some(part) = parts.try_next().await.map_err(remote())? {
@@ -153,7 +174,7 @@ async fn download(
 }
 
 /// Runs `work`, which blocks on the disk, so that signals are still handled.
-pub(super) async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let ended = tokio::task::spawn_blocking(work).await;
     ended.unwrap_or_else(|failure| std::panic::resume_unwind(failure.into_panic()))
 }

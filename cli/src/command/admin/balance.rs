@@ -22,7 +22,8 @@ const PERCENT_PPM: f64 = 10_000.0;
 /// Move blocks until all datanodes have a similar utilization.
 ///
 /// The balancer runs in the namenode and continues after this command exits. Re-replication takes priority over it. It
-/// stops when the cluster is balanced or the namenode restarts. Starting or stopping it requires a superuser.
+/// stops when the cluster is balanced, the namenode restarts or the leader changes. Starting or stopping it requires a
+/// superuser.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -47,7 +48,7 @@ pub(crate) struct BalanceArgs {
     #[arg(long, conflicts_with_all = ["wait", "bandwidth"])]
     status: bool,
 
-    /// Wait until the balancer has finished.
+    /// Wait until the balancer has finished. Start it again if a namenode restart or a failover ends it.
     #[arg(long, short)]
     wait: bool,
 
@@ -101,7 +102,7 @@ pub(crate) async fn run(session: &mut Session, args: BalanceArgs) -> CommandResu
     };
     let mut report = answer.map_err(CommandError::cluster("balance", session.cluster_name()))?;
     if args.wait {
-        report = wait(session, &client, report, args.wait_max).await?;
+        report = wait(session, &client, report, &args).await?;
     }
     let is_reached = !args.wait || report.farthest_ppm <= report.threshold_ppm;
     session.output.record(&BalanceRecord(report))?;
@@ -112,13 +113,24 @@ async fn wait(
     session: &Session,
     client: &Client,
     mut report: BalanceReport,
-    wait_max: Option<Duration>,
+    args: &BalanceArgs,
 ) -> Result<BalanceReport, CommandError> {
     let started = session.now();
     let mut told_at = started;
-    while report.running {
+    let failed = || CommandError::cluster("balance", session.cluster_name());
+    loop {
+        // A restarted namenode or a new leader knows of no balancing, which must not be taken for its end.
+        if report.threshold_ppm == 0 {
+            session
+                .messages
+                .warn("a namenode restart or a failover ended the balancing; starting it again");
+            report = client.start_balance(args.threshold, args.bandwidth).await.map_err(failed())?;
+        }
+        if !report.running && report.threshold_ppm != 0 {
+            return Ok(report);
+        }
         let waited = session.now().saturating_sub(started);
-        if wait_max.is_some_and(|max| waited >= max) {
+        if args.wait_max.is_some_and(|max| waited >= max) {
             return Err(CommandError::Unmet {
                 what: format!(
                     "not balanced after {}: {}",
@@ -135,10 +147,8 @@ async fn wait(
             session.messages.note(&BalanceRecord(report).to_string());
         }
         tokio::time::sleep(LOOK_EVERY).await;
-        let looked = client.balance().await;
-        report = looked.map_err(CommandError::cluster("balance", session.cluster_name()))?;
+        report = client.balance().await.map_err(failed())?;
     }
-    Ok(report)
 }
 
 fn percent(ppm: u32) -> String {

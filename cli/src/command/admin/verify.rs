@@ -31,6 +31,9 @@ const PROBLEMS_MAX: usize = 100;
 ///
 /// Checking the invariants takes memory in proportion to the number of files. For a backup it also restores a copy in
 /// the directory for temporary files (`TMPDIR`).
+///
+/// For a member of a group it also prints the end of its log. Before `doldam namenode recover`, choose the survivor
+/// with the highest last term, and among those the highest last index.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -63,6 +66,22 @@ struct VerifiedRecord {
     problems: Vec<String>,
     /// Damage that loses nothing and does not prevent a start.
     warnings: Vec<String>,
+    /// The position of a group member in the replicated log; absent for a backup or a lone namenode.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    member: Option<PositionRecord>,
+}
+
+/// The position of a member in the replicated log.
+#[derive(Debug, Serialize)]
+struct PositionRecord {
+    /// `HOST:PORT` of the member.
+    address: String,
+    /// The term of its last log entry. Compare this first to find the most advanced member.
+    last_term: u64,
+    /// The index of its last log entry.
+    last_index: u64,
+    /// The last entry that it knows to be committed.
+    commit_index: u64,
 }
 
 impl fmt::Display for VerifiedRecord {
@@ -74,6 +93,13 @@ impl fmt::Display for VerifiedRecord {
                     line.chars().map(|c| if c.is_control() { '?' } else { c }).collect();
                 writeln!(formatter, "{label}: {line}")?;
             }
+        }
+        if let Some(PositionRecord { address, last_term, last_index, commit_index }) = &self.member
+        {
+            writeln!(
+                formatter,
+                "member {address}: last term {last_term}, last index {last_index}, committed up to {commit_index}"
+            )?;
         }
         let path = &self.path;
         if let (true, Some(cluster), Some(index)) =
@@ -164,6 +190,12 @@ fn check_directory(
         journal_index: Some(verified.store.applied_index().0),
         problems: violations.iter().take(PROBLEMS_MAX).map(describe).collect(),
         warnings: verified.warnings.clone(),
+        member: verified.member.as_ref().map(|member| PositionRecord {
+            address: member.address.clone(),
+            last_term: member.last_term,
+            last_index: member.last_index,
+            commit_index: member.commit_index,
+        }),
         ..VerifiedRecord::default()
     })
 }

@@ -3,12 +3,13 @@
 use std::io;
 
 use doldam_datanode::{DatanodeConfig, DatanodeHandle};
-use doldam_namenode::{NamenodeConfig, NamenodeHandle};
+use doldam_namenode::NamenodeConfig;
 use doldam_runtime::descriptors;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
 
 use super::folder::{Addresses, Folder};
+use super::namenodes::{Launcher, Namenode};
 use crate::config::NAMENODE_DEFAULT;
 use crate::error::CommandError;
 use crate::server::{self, io_kind};
@@ -19,21 +20,28 @@ const ANY_PORT: &str = "127.0.0.1:0";
 /// The page of a namenode at its usual port.
 const HTTP_DEFAULT: &str = "127.0.0.1:8021";
 
+/// How many servers to start.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Counts {
+    pub(crate) namenodes: usize,
+    pub(crate) datanodes: usize,
+}
+
 /// All parts, serving.
 pub(crate) struct Cluster {
-    /// `HOST:PORT` of the namenode.
-    pub(crate) namenode: String,
+    /// `HOST:PORT` of each namenode; never empty.
+    pub(crate) namenodes: Vec<String>,
     /// `HOST:PORT` of the page.
     pub(crate) http: Option<String>,
     /// `HOST:PORT` of each datanode.
     pub(crate) datanodes: Vec<String>,
-    _namenode: NamenodeHandle,
+    _namenodes: Vec<Namenode>,
     _datanodes: Vec<DatanodeHandle>,
     _folder: Folder,
 }
 
 impl Cluster {
-    /// Starts a namenode with `namenode` and `count` datanodes where they were last time.
+    /// Starts the namenodes with the settings `namenode`, and the datanodes, at their previous addresses.
     ///
     /// # Errors
     /// If any part does not start; `tasks` then still runs what did.
@@ -42,28 +50,27 @@ impl Cluster {
         folder: Folder,
         mut known: Addresses,
         mut namenode: NamenodeConfig,
-        count: usize,
+        counts: Counts,
         web: &Web,
         tasks: &BackgroundTasks,
     ) -> Result<Self, CommandError> {
-        descriptors::share_between(count + 1);
-        namenode.dir = folder.namenode();
+        let count = counts.datanodes;
+        descriptors::share_between(count + counts.namenodes);
         if namenode.http.is_none() {
             namenode.http = Some(free_http_address(session, &known, &namenode.listen).await);
         }
         // With fewer datanodes than replicas every file would be in debt for ever.
         namenode.default_replication = namenode.default_replication.min(count as u32);
-        let routes = if namenode.http_read_only { web.read_only_router() } else { web.router() };
-        let (seams, routes) = (session.seams.clone(), Some(routes));
-        let started = doldam_namenode::run_with(namenode, seams, tasks, routes).await;
-        let namenode = started.map_err(|error| server::not_started("the namenode", error))?;
-        let address = namenode.local_addr().to_owned();
-        web.serve(vec![address.clone()]);
+        let launcher = Launcher { session, folder: &folder, first: namenode, web, tasks };
+        let namenodes = launcher.start(counts.namenodes, &mut known).await?;
+        let addresses: Vec<String> =
+            namenodes.iter().map(|node| node.handle.local_addr().to_owned()).collect();
+        web.serve(addresses.clone());
         let mut handles = Vec::with_capacity(count);
         for index in 0..count {
             let config = DatanodeConfig {
                 dirs: vec![folder.datanode(index)],
-                namenodes: vec![address.clone()],
+                namenodes: addresses.clone(),
                 data_threads: data_threads(session.file.datanode.data_threads, count),
                 auto_format: true,
                 advertise: None,
@@ -77,16 +84,16 @@ impl Cluster {
         }
         let datanodes: Vec<String> =
             handles.iter().map(|node| node.local_addr().to_owned()).collect();
-        known.namenode = Some(address.clone());
-        known.http = namenode.http_addr().map(ToOwned::to_owned);
+        let http = namenodes.iter().find_map(|node| node.handle.http_addr()).map(ToOwned::to_owned);
+        known.http = http.clone().or(known.http);
         // Those that are not started this time keep their places.
         known.datanodes.splice(..count.min(known.datanodes.len()), datanodes.iter().cloned());
         folder.keep(&known)?;
         Ok(Self {
-            http: namenode.http_addr().map(ToOwned::to_owned),
-            namenode: address,
+            http,
+            namenodes: addresses,
             datanodes,
-            _namenode: namenode,
+            _namenodes: namenodes,
             _datanodes: handles,
             _folder: folder,
         })

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use doldam_namenode::driver::identity;
 use doldam_runtime::Seams;
 use doldam_runtime::config::load_toml;
 use doldam_runtime::disk::{DirLock, write_file_durably};
@@ -23,11 +24,36 @@ pub(crate) struct Folder {
 pub(crate) struct Addresses {
     /// `HOST:PORT`; none in a new folder.
     pub(crate) namenode: Option<String>,
+    /// `HOST:PORT` of the second and later namenodes. Omitted if empty, so that older releases can read the file.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) other_namenodes: Vec<String>,
     /// `HOST:PORT` of the page.
     pub(crate) http: Option<String>,
     /// `HOST:PORT` of each datanode, in their order.
     #[serde(default)]
     pub(crate) datanodes: Vec<String>,
+}
+
+impl Addresses {
+    /// The address of namenode `index`, counted from 0.
+    pub(crate) fn namenode(&self, index: usize) -> Option<&str> {
+        let address = match index.checked_sub(1) {
+            None => self.namenode.as_ref(),
+            Some(other) => self.other_namenodes.get(other),
+        };
+        address.map(String::as_str).filter(|address| !address.is_empty())
+    }
+
+    /// Records the address of namenode `index`, counted from 0.
+    pub(crate) fn set_namenode(&mut self, index: usize, address: &str) {
+        let Some(other) = index.checked_sub(1) else {
+            self.namenode = Some(address.to_owned());
+            return;
+        };
+        let count = self.other_namenodes.len().max(index);
+        self.other_namenodes.resize(count, String::new());
+        address.clone_into(&mut self.other_namenodes[other]);
+    }
 }
 
 impl Folder {
@@ -83,9 +109,18 @@ impl Folder {
         kept.map_err(CommandError::local("write", &path))
     }
 
-    /// Where the namenode keeps its state.
-    pub(crate) fn namenode(&self) -> PathBuf {
-        self.path.join("namenode")
+    /// Where namenode `index`, counted from 0, keeps its state.
+    pub(crate) fn namenode(&self, index: usize) -> PathBuf {
+        match index {
+            0 => self.path.join("namenode"),
+            _ => self.path.join(format!("namenode-{}", index + 1)),
+        }
+    }
+
+    /// Whether namenode `index` has run here. A directory that cannot be read counts, so that its start reports why.
+    pub(crate) fn has_namenode(&self, index: usize) -> bool {
+        let version = self.namenode(index).join(identity::FILE_NAME);
+        !matches!(self.seams.disk.file_bytes(&version), Ok(None))
     }
 
     /// Where datanode `index`, counted from 0, keeps its blocks.
@@ -110,6 +145,7 @@ mod tests {
         assert_eq!(folder.addresses().unwrap(), Addresses::default());
         let addresses = Addresses {
             namenode: Some("a:1".into()),
+            other_namenodes: vec!["a:5".into()],
             http: Some("a:4".into()),
             datanodes: vec!["a:2".into(), "a:3".into()],
         };

@@ -68,12 +68,16 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("admin balance", ONE, "BalanceReport"),
     ("admin discard-unknown", ONE, "DiscardedRecord"),
     ("admin health", ONE, "HealthRecord"),
+    ("admin members", LINES, "Member"),
+    ("admin handover", ONE, "Handover"),
+    ("admin remove-member", ONE, "RemovedMember"),
     ("admin backup", ONE, "BackupRecord"),
     ("admin verify", ONE, "VerifiedRecord"),
     ("admin restore", ONE, "RestoredDirectoryRecord"),
     ("local", ONE, "ClusterRecord"),
     ("namenode, datanode, web", ONE, "ReadyRecord"),
     ("namenode --format", ONE, "FormattedRecord"),
+    ("namenode recover", ONE, "RecoveredRecord"),
     ("bench io", ONE, "IoRecord"),
     ("bench pread", ONE, "PreadRecord"),
     ("bench meta", ONE, "MetaRecord"),
@@ -88,6 +92,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("Connection attempt", OTHER, "Probe"),
     ("State of a datanode", OTHER, "NodeState"),
     ("Mode of a datanode", OTHER, "NodeMode"),
+    ("Role of a member", OTHER, "MemberRole"),
     ("Health of a block", OTHER, "BlockHealth"),
     ("Reason for a copy", OTHER, "CopyReason"),
     ("Severity", OTHER, "Severity"),
@@ -124,13 +129,12 @@ fn every_command_is_in_the_reference_of_records() {
     assert_eq!(told, commands);
 }
 
-/// Adds the leaf subcommands of `command`.
+/// Adds the subcommands of `command` that can be run.
 fn add_commands(found: &mut BTreeSet<String>, command: &Command, above: &str) {
     for command in command.get_subcommands().filter(|command| !command.is_hide_set()) {
         let name = format!("{above}{}", command.get_name());
-        if command.has_subcommands() {
-            add_commands(found, command, &format!("{name} "));
-        } else {
+        add_commands(found, command, &format!("{name} "));
+        if !command.is_subcommand_required_set() {
             found.insert(name);
         }
     }

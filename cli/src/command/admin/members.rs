@@ -1,0 +1,113 @@
+//! `admin members`: lists the namenodes of the cluster.
+
+use std::fmt;
+
+use doldam_client::{Client, ClientError, FsError, Group, Member};
+use serde::Serialize;
+
+use crate::error::{CommandError, CommandResult};
+use crate::exit_code::ExitCode;
+use crate::output::size::{grouped, human_seconds};
+use crate::output::table::table;
+use crate::session::Session;
+
+/// List the namenodes with their roles and replication lag.
+///
+/// The leader serves all requests. Followers replicate its log and vote in elections. Learners replicate the log but do
+/// not vote; they are promoted automatically. The lag is the number of committed log entries that a member lacks.
+///
+/// This command needs no quorum. If there is no leader, it lists what a responding member knows and exits with 3.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  doldam admin members
+  doldam admin members --json | jq -r 'select(.role == \"leader\").address'")]
+pub(crate) struct MembersArgs {}
+
+/// A member; with `--json` with the fields of [`Member`].
+#[derive(Debug, Serialize)]
+#[serde(transparent)]
+struct MemberRecord<'a>(&'a Member);
+
+impl fmt::Display for MemberRecord<'_> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}: {}", self.0.address, self.0.role)
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If no namenode responds, or there is no leader.
+pub(crate) async fn run(session: &mut Session, _args: MembersArgs) -> CommandResult {
+    let namenodes = session.settings.namenodes.iter().cloned();
+    let builder = Client::builder().namenodes(namenodes).config(session.client_config());
+    let group = builder.members().await;
+    let group = group.map_err(CommandError::cluster("reach", session.cluster_name()))?;
+    session.output.outlive_reader();
+    if session.output.is_json() {
+        for member in &group.members {
+            session.output.record(&MemberRecord(member))?;
+        }
+    } else if !group.members.is_empty() {
+        session.output.text(&members_table(&group.members))?;
+    }
+    session.output.flush()?;
+    if group.leader().is_none_or(|leader| !leader.reachable) {
+        return Err(no_leader(&session.cluster_name(), &group));
+    }
+    Ok(ExitCode::Done)
+}
+
+fn members_table(members: &[Member]) -> String {
+    let header = ["address", "role", "state", "lag", "version", "external address"];
+    let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
+    let rows = members.iter().map(|member| {
+        let state = if member.reachable {
+            "reachable".to_owned()
+        } else {
+            format!("unresponsive for {}", human_seconds(member.silent_ms as f64 / 1000.0))
+        };
+        [
+            member.address.clone(),
+            member.role.to_string(),
+            state,
+            grouped(member.lag),
+            or_dash(&member.version),
+            or_dash(member.external_address.as_deref().unwrap_or_default()),
+        ]
+    });
+    table(header, rows.collect(), &[3])
+}
+
+fn no_leader(cluster: &str, group: &Group) -> CommandError {
+    let (reachable, voters) = (group.reachable_voters(), group.voters());
+    let quorum = voters / 2 + 1;
+    let (cause, next_step) = if voters == 0 {
+        ("the namenode is still starting or joining".to_owned(), "try again shortly; see its log")
+    } else if reachable >= quorum {
+        ("an election is in progress".to_owned(), "try again shortly")
+    } else {
+        (
+            format!(
+                "the responding member reaches {reachable} of {voters} voters, and a quorum is {quorum}"
+            ),
+            "start the other members, and check the network between them; if a majority is permanently lost, see \
+             `doldam namenode recover --help`",
+        )
+    };
+    let what = format!("{cluster} has no leader: {cause}");
+    CommandError::Unmet { what, next_step: next_step.to_owned() }
+}
+
+/// Gives a refused handover or removal the next step that fits it. The namenode words its own as "cause; next step".
+pub(super) fn explain(action: &'static str, member: &str, error: ClientError) -> CommandError {
+    match error.refusal() {
+        Some(FsError::NotAllowed { why, .. } | FsError::InvalidArgument { why, .. }) => {
+            let listing = "list the members with `doldam admin members`";
+            let (cause, next_step) = why.split_once("; ").unwrap_or((why, listing));
+            CommandError::request(format!("cannot {action} {member}: {cause}"), next_step)
+        }
+        _ => CommandError::cluster(action, member)(error),
+    }
+}

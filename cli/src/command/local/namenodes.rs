@@ -1,0 +1,262 @@
+//! The namenodes of a local cluster: a lone one, or the members of a group.
+//!
+//! Each member has its own tasks, so that removing one with `admin remove-member` does not stop the others.
+
+use std::time::Duration;
+
+use doldam_client::Client;
+use doldam_namenode::{NamenodeConfig, NamenodeError, NamenodeHandle};
+use doldam_proto::wire::{GroupView, MemberRole};
+use doldam_runtime::tasks::{BackgroundTasks, with_causes};
+use doldam_web::Web;
+use futures::future::try_join_all;
+
+use super::folder::{Addresses, Folder};
+use crate::error::CommandError;
+use crate::server::{self, STOP_GRACE};
+use crate::session::Session;
+
+/// The distance between the ports of consecutive members: 8020, 8120, 8220. A member cannot move, so it should not
+/// have a port that the system may give to an outgoing connection.
+const PORT_STEP: usize = 100;
+/// How long the members may take to elect a leader and to become voters.
+const FORMED_WITHIN: Duration = Duration::from_secs(60);
+/// The interval between checks of whether they have.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A running namenode.
+pub(super) struct Namenode {
+    pub(super) handle: NamenodeHandle,
+    tasks: BackgroundTasks,
+}
+
+/// What is needed to start the namenodes.
+pub(super) struct Launcher<'a> {
+    pub(super) session: &'a Session,
+    pub(super) folder: &'a Folder,
+    /// The settings of the first namenode. Only that one serves HTTP.
+    pub(super) first: NamenodeConfig,
+    pub(super) web: &'a Web,
+    /// The tasks of the whole cluster.
+    pub(super) tasks: &'a BackgroundTasks,
+}
+
+impl Launcher<'_> {
+    /// Starts `count` namenodes, records their addresses in `known`, and waits until they have formed their group.
+    ///
+    /// # Errors
+    /// If one does not start, or they elect no leader.
+    pub(super) async fn start(
+        &self,
+        count: usize,
+        known: &mut Addresses,
+    ) -> Result<Vec<Namenode>, CommandError> {
+        known.other_namenodes.truncate(count - 1);
+        let (mut existing, mut new): (Vec<usize>, Vec<usize>) =
+            (0..count).partition(|index| self.folder.has_namenode(*index));
+        if existing.is_empty() {
+            existing.push(new.remove(0));
+        }
+        // Concurrently, because a damaged member needs the others to rebuild itself.
+        let starts = existing.iter().map(|index| {
+            let is_other = |other: &&usize| *other != index;
+            let others = existing.iter().filter(is_other);
+            // Only an interrupted join needs them. With them, a lone namenode would refuse to start.
+            let others =
+                others.filter(|_| *index > 0).filter_map(|other| self.address(known, *other));
+            let listen = self.address(known, *index).unwrap_or_else(|| self.with_port(0));
+            self.start_one(*index, count, listen, others.collect())
+        });
+        let mut started: Vec<(usize, Namenode)> =
+            existing.iter().copied().zip(try_join_all(starts).await?).collect();
+        for (index, namenode) in &started {
+            known.set_namenode(*index, namenode.handle.local_addr());
+        }
+        for index in new {
+            let seeds = started.iter().map(|(_, namenode)| namenode.handle.local_addr().to_owned());
+            let seeds: Vec<String> = seeds.collect();
+            let listen = match self.address(known, index) {
+                Some(listen) if index == 0 => listen,
+                _ => self.choose_address(known, index).await?,
+            };
+            let former = known.namenode(index).unwrap_or(&listen);
+            self.remove_former(&started, former, &seeds).await?;
+            known.set_namenode(index, &listen);
+            self.folder.keep(known)?;
+            let namenode = self.start_one(index, count, listen, seeds).await?;
+            known.set_namenode(index, namenode.handle.local_addr());
+            started.push((index, namenode));
+        }
+        started.sort_by_key(|(index, _)| *index);
+        let mut namenodes: Vec<Namenode> = started.into_iter().map(|(_, node)| node).collect();
+        if count > 1 {
+            self.wait_until_formed(&mut namenodes).await?;
+        }
+        Ok(namenodes)
+    }
+
+    /// The address on which namenode `index` listens, if it is configured or known.
+    fn address(&self, known: &Addresses, index: usize) -> Option<String> {
+        let address = if index == 0 { Some(&*self.first.listen) } else { known.namenode(index) };
+        address.map(ToOwned::to_owned)
+    }
+
+    /// An address on the host of the first namenode.
+    fn with_port(&self, port: usize) -> String {
+        let host = self.first.listen.rsplit_once(':').map_or("127.0.0.1", |(host, _)| host);
+        format!("{host}:{port}")
+    }
+
+    /// A free address for the new member `index`: the usual one if possible.
+    async fn choose_address(
+        &self,
+        known: &Addresses,
+        index: usize,
+    ) -> Result<String, CommandError> {
+        let first = known.namenode(0).and_then(|first| first.rsplit_once(':')?.1.parse().ok());
+        let usual = first.map(|first: usize| self.with_port(first + index * PORT_STEP));
+        let net = &self.session.seams.net;
+        if let Some(usual) = usual
+            && !known.datanodes.contains(&usual)
+            && net.bind(&usual).await.is_ok()
+        {
+            return Ok(usual);
+        }
+        let bound = net.bind(&self.with_port(0)).await.and_then(|free| free.local_addr());
+        bound.map_err(|error| server::not_started(&name(index), error))
+    }
+
+    /// Removes the member at `address`, whose directory was deleted, if the group still has it.
+    async fn remove_former(
+        &self,
+        started: &[(usize, Namenode)],
+        address: &str,
+        seeds: &[String],
+    ) -> Result<(), CommandError> {
+        let mut members = started.iter().flat_map(|(_, namenode)| namenode.handle.group().members);
+        if !members.any(|member| member.address == address) {
+            return Ok(());
+        }
+        let removal = async {
+            let client = Client::builder().namenodes(seeds.iter().cloned()).connect().await?;
+            // A member's view may be out of date until there is a leader.
+            if client.members().await?.members.iter().any(|member| member.address == address) {
+                client.remove_member(address).await?;
+            }
+            Ok::<_, doldam_client::ClientError>(())
+        };
+        removal.await.map_err(|error| CommandError::Server {
+            what: format!("cannot replace the namenode at {address}, whose directory is missing"),
+            next_step: NO_QUORUM.to_owned(),
+            source: Some(Box::new(error)),
+        })
+    }
+
+    async fn start_one(
+        &self,
+        index: usize,
+        count: usize,
+        listen: String,
+        join: Vec<String>,
+    ) -> Result<Namenode, CommandError> {
+        let mut config =
+            NamenodeConfig { dir: self.folder.namenode(index), listen, join, ..self.first.clone() };
+        if index > 0 {
+            (config.http, config.metrics_listen) = (None, None);
+            (config.advertise, config.advertise_external) = (None, None);
+            // Each member rotates its own file.
+            if let Some(path) = &mut config.audit_log {
+                path.as_mut_os_string().push(format!("-{}", index + 1));
+            }
+        }
+        let tasks = if count == 1 { self.tasks.clone() } else { self.supervised(index) };
+        let routes = (index == 0).then(|| {
+            if config.http_read_only { self.web.read_only_router() } else { self.web.router() }
+        });
+        let seams = self.session.seams.clone();
+        match Box::pin(doldam_namenode::run_with(config, seams, &tasks, routes)).await {
+            Ok(handle) => Ok(Namenode { handle, tasks }),
+            Err(error) if count == 1 => Err(server::namenode_not_started("the namenode", error)),
+            Err(NamenodeError::Listen { address, source }) if index > 0 => {
+                Err(CommandError::Server {
+                    what: format!("cannot start {}: cannot listen at {address}", name(index)),
+                    next_step:
+                        "stop the process that uses this port; a member cannot change its address"
+                            .to_owned(),
+                    source: Some(Box::new(source)),
+                })
+            }
+            Err(error) => Err(server::namenode_not_started(&name(index), error)),
+        }
+    }
+
+    /// Tasks for member `index` that stop with the cluster's. Their failure stops the cluster, unless it is a removal.
+    fn supervised(&self, index: usize) -> BackgroundTasks {
+        let tasks = BackgroundTasks::default();
+        let (member, cluster) = (tasks.clone(), self.tasks.clone());
+        let (messages, dir) = (self.session.messages.clone(), self.folder.namenode(index));
+        self.tasks.spawn(name(index), async move {
+            let (cluster_stops, member_stops) = (cluster.stopping(), member.stopping());
+            tokio::select! {
+                biased;
+                () = cluster_stops.cancelled() => {}
+                () = member_stops.cancelled() => {}
+            }
+            let stopped = member.shutdown(STOP_GRACE).await;
+            match (member.first_failure(), stopped) {
+                (Some(failure), _) if server::is_removal(&failure) => messages.warn(&format!(
+                    "{} was removed from the group and has stopped{}; delete {} to let it rejoin at the next start",
+                    name(index),
+                    if index == 0 { ", and the web UI with it" } else { "" },
+                    dir.display()
+                )),
+                (Some(failure), _) => {
+                    cluster.fail(&format!("{} of {}", failure.name, name(index)), &failure.cause);
+                }
+                (None, Err(late)) => cluster.fail(&format!("stop of {}", name(index)), &with_causes(&late)),
+                (None, Ok(())) => {}
+            }
+        });
+        tasks
+    }
+
+    /// Waits until one of `namenodes` leads and the others vote. Drops those that turn out to have been removed.
+    async fn wait_until_formed(&self, namenodes: &mut Vec<Namenode>) -> Result<(), CommandError> {
+        let deadline = self.session.now() + FORMED_WITHIN;
+        loop {
+            namenodes.retain(|namenode| !namenode.tasks.stopping().is_cancelled());
+            let views: Vec<GroupView> = namenodes.iter().map(|node| node.handle.group()).collect();
+            let leader = views.iter().find(|view| view.epoch != 0 || view.group_id.is_empty());
+            let is_formed = |leader: &GroupView| {
+                views.iter().all(|view| has_final_role(leader, view.responder_id))
+            };
+            if leader.is_some_and(is_formed) {
+                return Ok(());
+            }
+            if namenodes.is_empty() || self.session.now() >= deadline {
+                let (what, next_step) = match leader {
+                    Some(_) => ("not all namenodes became voters", "run with -v and check the log"),
+                    None => ("the namenodes elected no leader", NO_QUORUM),
+                };
+                let (what, next_step) = (what.to_owned(), next_step.to_owned());
+                return Err(CommandError::Unmet { what, next_step });
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// The next step if too few members are left.
+const NO_QUORUM: &str = "start the missing members; if a majority is permanently lost, see `doldam namenode recover \
+                         --help`";
+
+/// Whether member `id` votes, or is the second of two members, which stays a learner.
+fn has_final_role(leader: &GroupView, id: u64) -> bool {
+    let member = leader.members.iter().find(|member| member.id == id);
+    member.is_some_and(|member| member.role() != MemberRole::Learner || leader.members.len() == 2)
+}
+
+/// Names namenode `index` in messages, counting from 1 as the directories do.
+fn name(index: usize) -> String {
+    format!("namenode {}", index + 1)
+}
