@@ -50,8 +50,8 @@ pub(crate) struct LocalArgs {
     /// Start this many namenodes as a group. Use an odd number: three tolerate one failure, and five tolerate two
     /// [default: as in the previous run, or 1].
     ///
-    /// A higher number adds namenodes to an existing cluster. Their ports are those of --listen plus 100, 200 and so on,
-    /// if these are free.
+    /// A higher number adds namenodes to an existing cluster. Their ports are those of --listen plus 100, 200 and so
+    /// on, if these are free.
     #[arg(long, env = "DOLDAM_LOCAL_NAMENODES", value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=MEMBERS_MAX as i64))]
     namenodes: Option<u8>,

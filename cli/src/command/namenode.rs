@@ -53,8 +53,8 @@ pub(crate) struct NamenodeArgs {
 
     /// Join the cluster of the namenode at this address. Repeat the option, or separate several addresses with commas.
     ///
-    /// The directory must be empty. The namenode copies the metadata, joins as a learner, and is promoted automatically.
-    /// A namenode that is already a member ignores this option.
+    /// The directory must be empty. The namenode copies the metadata, joins as a learner, and is promoted
+    /// automatically. A namenode that is already a member ignores this option.
     #[arg(long, env = "DOLDAM_NAMENODE_JOIN", value_name = "HOST[:PORT]")]
     #[arg(value_delimiter = ',', value_parser = parse_namenode, conflicts_with = "format")]
     join: Vec<String>,

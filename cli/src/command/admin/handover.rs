@@ -13,8 +13,8 @@ use crate::session::Session;
 
 /// Move the leadership to another namenode.
 ///
-/// Clients pause briefly, and no operation fails. A leader that is stopped with SIGTERM hands over by itself. Requires a
-/// superuser.
+/// Clients pause briefly, and no operation fails. A leader that is stopped with SIGTERM hands over by itself. Requires
+/// a superuser.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

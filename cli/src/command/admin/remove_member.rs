@@ -17,8 +17,8 @@ const TOLERANT_VOTERS_MIN: u32 = 3;
 
 /// Permanently remove a namenode from the group.
 ///
-/// The member exits if it is running. To add it again, empty its directory and start it with --join. A leader hands over
-/// before it is removed. The removal is refused if the remaining members that are reachable would have no quorum.
+/// The member exits if it is running. To add it again, empty its directory and start it with --join. A leader hands
+/// over before it is removed. The removal is refused if the remaining members that are reachable would have no quorum.
 /// Requires a superuser.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
