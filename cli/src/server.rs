@@ -4,11 +4,12 @@ pub(crate) mod ready;
 
 use std::error::Error;
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use doldam_namenode::NamenodeError;
-use doldam_runtime::tasks::{BackgroundTasks, TaskFailure};
+use doldam_namenode::{GroupError, NamenodeError};
+use doldam_runtime::tasks::{BackgroundTasks, TaskFailure, with_causes};
 
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
@@ -110,6 +111,11 @@ fn outcome(
     failure: Option<TaskFailure>,
     stopped: Result<(), CommandError>,
 ) -> CommandResult {
+    // A namenode that must leave its group has not failed, and starting it again would not help.
+    let leaves = failure.as_ref().filter(|failure| failure.cause.contains("--join"));
+    if let Some((cause, next_step)) = leaves.and_then(|failure| split_next_step(&failure.cause)) {
+        return Err(CommandError::Server { what: cause.to_owned(), next_step, source: None });
+    }
     let what = match failure {
         // It comes first because it is often why the stop did not finish.
         Some(failure) => format!("the {} failed: {}", failure.name, failure.cause),
@@ -167,12 +173,32 @@ pub(crate) fn not_started<E: Error + Send + Sync + 'static>(name: &str, error: E
 
 /// As [`not_started`], for a namenode.
 pub(crate) fn namenode_not_started(name: &str, error: NamenodeError) -> CommandError {
-    not_started(name, error)
+    let text = with_causes(&error);
+    match split_next_step(&text).filter(|_| matches!(error, NamenodeError::Group(_))) {
+        Some((cause, next_step)) => CommandError::Server {
+            what: format!("cannot start {name}: {cause}"),
+            next_step,
+            source: None,
+        },
+        None => not_started(name, error),
+    }
+}
+
+/// Splits a message about a group into its cause and its next step: "Cause. Next step" or "cause; next step".
+fn split_next_step(text: &str) -> Option<(&str, String)> {
+    let (cause, next_step) = text.split_once(". ").or_else(|| text.split_once("; "))?;
+    let mut letters = next_step.chars();
+    Some((cause, letters.next()?.to_lowercase().chain(letters).collect()))
 }
 
 /// Whether a namenode stopped because it is no longer a member of its group.
 pub(crate) fn is_removal(failure: &TaskFailure) -> bool {
-    failure.cause.contains("removed")
+    // A failure keeps only the text of its error.
+    let dir = PathBuf::new;
+    [GroupError::Removed { dir: dir() }, GroupError::Retired { dir: dir() }].iter().any(|error| {
+        split_next_step(&error.to_string())
+            .is_some_and(|(cause, _)| failure.cause.starts_with(cause))
+    })
 }
 
 /// The kind of the system's error somewhere among the causes.
@@ -212,6 +238,27 @@ mod tests {
             assert_eq!(error.one_line(), text);
             assert_ne!(error.exit_code(), ExitCode::Done);
         }
+    }
+
+    #[test]
+    fn an_error_of_a_group_has_its_own_next_step() {
+        let error = GroupError::OldRelease { address: "a:1".into() };
+        let error = namenode_not_started("the namenode", error.into());
+        assert!(error.one_line().ends_with("too old to form a group"), "{}", error.one_line());
+        assert_eq!(error.next_step(), "upgrade it first");
+
+        let failure =
+            |error: GroupError| TaskFailure { name: "namenode".into(), cause: error.to_string() };
+        let removed = failure(GroupError::Removed { dir: "nn".into() });
+        assert!(is_removal(&removed));
+        assert!(!is_removal(&failure(GroupError::Wiped { dir: "nn".into(), peer: "a:1".into() })));
+        let error = outcome("namenode", false, Some(removed), Ok(())).unwrap_err();
+        assert_eq!(error.one_line(), "this namenode was removed from its group");
+        assert!(
+            error.next_step().starts_with("to add it again, empty nn"),
+            "{}",
+            error.next_step()
+        );
     }
 
     #[test]

@@ -102,12 +102,11 @@ fn no_leader(cluster: &str, group: &Group) -> CommandError {
 
 /// Gives a refused handover or removal the next step that fits it. The namenode words its own as "cause; next step".
 pub(super) fn explain(action: &'static str, member: &str, error: ClientError) -> CommandError {
-    match error.refusal() {
-        Some(FsError::NotAllowed { why, .. } | FsError::InvalidArgument { why, .. }) => {
-            let listing = "list the members with `doldam admin members`";
-            let (cause, next_step) = why.split_once("; ").unwrap_or((why, listing));
-            CommandError::request(format!("cannot {action} {member}: {cause}"), next_step)
-        }
-        _ => CommandError::cluster(action, member)(error),
-    }
+    let listing = "list the members with `doldam admin members`";
+    let (cause, next_step) = match error.refusal() {
+        Some(FsError::NotAllowed { why, .. }) => why.split_once("; ").unwrap_or((why, listing)),
+        Some(FsError::InvalidArgument { why, .. }) => (why.as_str(), listing),
+        _ => return CommandError::cluster(action, member)(error),
+    };
+    CommandError::request(format!("cannot {action} {member}: {cause}"), next_step)
 }

@@ -123,6 +123,12 @@ impl Folder {
         !matches!(self.seams.disk.file_bytes(&version), Ok(None))
     }
 
+    /// Whether namenode `index` is a member of a group, or has begun to join one.
+    pub(crate) fn has_member(&self, index: usize) -> bool {
+        let found = identity::read(self.seams.disk.as_ref(), &self.namenode(index));
+        found.is_ok_and(|found| found.is_some_and(|found| found.format > identity::FORMAT))
+    }
+
     /// Where datanode `index`, counted from 0, keeps its blocks.
     pub(crate) fn datanode(&self, index: usize) -> PathBuf {
         self.path.join(format!("datanode-{}", index + 1))

@@ -62,8 +62,9 @@ impl Launcher<'_> {
             let is_other = |other: &&usize| *other != index;
             let others = existing.iter().filter(is_other);
             // Only an interrupted join needs them. With them, a lone namenode would refuse to start.
-            let others =
-                others.filter(|_| *index > 0).filter_map(|other| self.address(known, *other));
+            let others = others
+                .filter(|_| self.folder.has_member(*index))
+                .filter_map(|other| self.address(known, *other));
             let listen = self.address(known, *index).unwrap_or_else(|| self.with_port(0));
             self.start_one(*index, count, listen, others.collect())
         });

@@ -94,9 +94,7 @@ pub(crate) async fn run(session: &mut Session, args: RecoverArgs) -> CommandResu
 fn next_step(error: &StartError) -> &'static str {
     match error {
         StartError::InUse { .. } => "stop the namenode first",
-        StartError::NotAMember { .. } => {
-            "start the namenode on it; a lone namenode needs no recovery"
-        }
+        StartError::NotAMember { .. } => "check the path, or start the namenode on it as usual",
         StartError::Identity { source: IdentityError::Missing, .. } => {
             "specify the directory of a member"
         }
