@@ -11,6 +11,7 @@ use doldam_proto::limits::{
     BLOCK_BYTES_DEFAULT, BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, LEASE_HARD, LEASE_SOFT,
     REPLICATION_DEFAULT, REPLICATION_MAX,
 };
+use doldam_runtime::address::namenode_address;
 use doldam_runtime::config::{ByteSize, HumanDuration};
 use serde::{Deserialize, Serialize};
 
@@ -21,11 +22,15 @@ use crate::engine::repair::RepairLimits;
 use crate::engine::repair::copy::budget::BudgetLimits;
 use crate::engine::repair::policy::pause::PauseLimits;
 use crate::journal::JournalOptions;
+use crate::member::address::is_connectable;
 
 /// Lengths of a segment of the journal. The shortest holds the largest record. A simulation has only small records, and
 /// must fill segments within seconds.
 const JOURNAL_SEGMENT_BYTES: RangeInclusive<u64> =
     (if cfg!(feature = "simulation") { 16 << 10 } else { 5 << 20 })..=1 << 30;
+
+const ELECTION_TIMEOUT: RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_mins(1);
 
 /// Settings of a namenode. Omitted settings take their value from [`default`](Self::default).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -287,7 +292,28 @@ impl NamenodeConfig {
             }
         }
         self.check_backups()?;
+        self.check_group()?;
         self.check_accounts()
+    }
+
+    fn check_group(&self) -> Result<(), BadSetting> {
+        let advertised =
+            [("advertise", &self.advertise), ("advertise_external", &self.advertise_external)];
+        let advertised = advertised.into_iter().filter_map(|(name, it)| Some((name, it.as_ref()?)));
+        for (setting, address) in advertised.chain(self.join.iter().map(|it| ("join", it))) {
+            let complete =
+                if setting == "join" { namenode_address(address) } else { address.clone() };
+            if !is_connectable(&complete) {
+                let why =
+                    format!("{address:?} is not a HOST:PORT that another process can connect to");
+                return Err(BadSetting { setting, why });
+            }
+        }
+        if !ELECTION_TIMEOUT.contains(&self.election_timeout.0) {
+            let why = format!("{} is not between 100ms and 1m", self.election_timeout);
+            return Err(BadSetting { setting: "election_timeout", why });
+        }
+        Ok(())
     }
 
     fn check_backups(&self) -> Result<(), BadSetting> {
@@ -383,6 +409,9 @@ mod tests {
         assert_eq!(refused(|config| config.default_replication = 17), "default_replication");
         assert_eq!(refused(|config| config.min_replication = 4), "min_replication");
         assert_eq!(refused(|config| config.backup_keep = 0), "backup_keep");
+        assert_eq!(refused(|config| config.election_timeout = secs(0)), "election_timeout");
+        assert_eq!(refused(|config| config.advertise = Some("0.0.0.0:1".into())), "advertise");
+        assert_eq!(refused(|config| config.join = vec!["a:0".into()]), "join");
         assert_eq!(refused(|config| config.backup_dir = Some(config.dir.join("b"))), "backup_dir");
         let odd = ByteSize(BLOCK_BYTES_MIN + 1);
         assert_eq!(refused(|config| config.default_block_bytes = odd), "default_block_bytes");

@@ -10,6 +10,7 @@ pub(crate) mod links;
 pub(crate) mod periodic;
 pub(crate) mod repair_queries;
 pub(crate) mod shared_state;
+mod start;
 mod trash;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -32,7 +33,8 @@ use tracing::{error, info, warn};
 use self::periodic::PeriodicTasks;
 use self::repair_queries::RepairQuery;
 use self::shared_state::{ClusterState, NodeMessage};
-use crate::driver::{BlockChanges, Driver};
+pub(crate) use self::start::start;
+use crate::driver::{BlockChanges, Driver, Fence};
 use crate::engine::cluster::block_report::BlockReports;
 use crate::engine::cluster::{Transition, Uptime};
 use crate::engine::lease_recovery::{LeaseRecoveryPlanner, RecoveryStats};
@@ -70,8 +72,8 @@ pub(crate) struct Control {
     wanted: VecDeque<Change>,
     proposals: FuturesUnordered<BoxFuture<'static, Proposed>>,
     periodic: PeriodicTasks,
-    /// Orders by node, each batch with the command that must be durable before it goes out.
-    outgoing: VecDeque<(JournalIndex, Orders)>,
+    /// Orders by node, each batch with the condition under which it may be sent.
+    outgoing: VecDeque<(Fence, Orders)>,
     /// Orders that could not be sent: the planner is told at the next look.
     unsent: Vec<Event>,
     was_paused: bool,
@@ -148,7 +150,7 @@ impl Control {
         let (actions, index) = self.plan(now, transitions, events);
         let orders = self.sort_out(actions);
         if !orders.is_empty() {
-            self.outgoing.push_back((index, orders));
+            self.outgoing.push_back((self.driver.fence(index), orders));
         }
         self.send_durable();
         while self.proposals.len() < PROPOSALS_MAX {
@@ -212,7 +214,7 @@ impl Control {
     /// that cannot be handed over.
     fn send_durable(&mut self) {
         while let Some((_, orders)) =
-            self.outgoing.pop_front_if(|(index, _)| self.driver.is_durable(*index))
+            self.outgoing.pop_front_if(|(fence, _)| self.driver.has_passed(*fence))
         {
             for (node, orders) in orders {
                 let unsent = self.cluster_state.links.send(node, orders).into_iter();
@@ -338,10 +340,10 @@ fn end_of_maintenance(transition: &Transition) -> Option<Change> {
 }
 
 /// Resolves when the next batch of orders may go out; never if there is none.
-async fn next_durable(driver: &Driver, next: Option<&(JournalIndex, Orders)>) {
+async fn next_durable(driver: &Driver, next: Option<&(Fence, Orders)>) {
     match next {
-        Some((index, _)) if driver.durable(*index).await.is_ok() => {}
-        // Nothing waits, or nothing will be durable any more: then the process stops.
+        Some((fence, _)) if driver.pass(*fence).await.is_ok() => {}
+        // Nothing waits, or nothing will be durable any more: then this loop is stopped.
         Some(_) | None => std::future::pending().await,
     }
 }

@@ -10,13 +10,18 @@
 //! read, not an order. If the journal or the store fails, the process stops: nothing is answered from a state that
 //! may be lost, and a restart replays what was acknowledged. It may replay more, so whoever waits for an answer then is
 //! told that it is lost, not that nothing was done.
+//!
+//! In a group there is one driver for each term that this member leads (`term`). The thread is then the
+//! [member's](crate::member), and "durable" means committed by a quorum.
 
 mod checkpoint;
 mod durable_index;
 pub mod identity;
 mod open;
 mod queue;
+mod quorum;
 mod scrub;
+mod term;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -37,9 +42,14 @@ use tokio::sync::{Notify, oneshot};
 
 use self::durable_index::DurableIndex;
 pub use self::open::{DriverOptions, StartError};
-pub(crate) use self::open::{JOURNAL_DIR, LOCK_FILE, STORE_DIR};
+pub(crate) use self::open::{JOURNAL_DIR, LOCK_FILE, STORE_DIR, lock_dir};
+pub(crate) use self::queue::Wakeup;
 use self::queue::{Proposal, ProposalQueue, Refused};
+use self::quorum::Quorum;
+pub(crate) use self::quorum::{Fence, Ticket};
+pub(crate) use self::scrub::start as start_scrub;
 pub use self::scrub::{ScrubMetrics, ScrubOptions};
+pub(crate) use self::term::{Term, TermParts};
 pub use self::verify::{VerifiedDirectory, verify};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::tables::Tables;
@@ -57,8 +67,12 @@ struct Shared {
     cluster: ClusterId,
     epoch: Epoch,
     seams: Seams,
-    store: RwLock<Store>,
-    journal: JournalWriter,
+    store: Arc<RwLock<Store>>,
+    journal: Arc<JournalWriter>,
+    /// `None` on a lone namenode.
+    quorum: Option<Quorum>,
+    /// The store now belongs to a successor, and must not be read.
+    ended: AtomicBool,
     queue: ProposalQueue,
     progress: DurableIndex,
     block_changes: Mutex<BlockChanges>,
@@ -146,6 +160,7 @@ impl Driver {
         let proposal = Proposal { command, payload: payload.into(), answer };
         self.shared.queue.push(proposal).map_err(|refused| match refused {
             Refused::Full => unavailable("too many changes are waiting"),
+            Refused::Closed if self.shared.quorum.is_some() => not_leader(),
             Refused::Closed => unavailable("the namenode is stopping"),
         })?;
         answered.await.unwrap_or(Err(FsError::AnswerLost))
@@ -163,6 +178,7 @@ impl Driver {
     ) -> Result<T, FsError> {
         let (result, index) = {
             let store = self.shared.store.read();
+            self.check_current()?;
             let reader = store.reader();
             (read(&reader), reader.rests_on())
         };
@@ -178,8 +194,11 @@ impl Driver {
         read: impl FnOnce(&dyn Tables) -> Result<T, NamespaceError>,
     ) -> (Result<T, FsError>, JournalIndex) {
         let store = self.shared.store.read();
-        let result = read(&*store);
         let index = store.applied_index();
+        if let Err(ended) = self.check_current() {
+            return (Err(ended), index);
+        }
+        let result = read(&*store);
         drop(store);
         (self.judge(result), index)
     }
@@ -189,14 +208,36 @@ impl Driver {
     /// # Errors
     /// If the store or the journal failed.
     pub async fn pin(&self) -> Result<crate::store::PinnedState, FsError> {
-        let pinned = self.shared.store.read().pin();
+        let pinned = {
+            let store = self.shared.store.read();
+            self.check_current()?;
+            store.pin()
+        };
         let pinned = self.judge(pinned.map_err(NamespaceError::Store))?;
         self.durable(pinned.applied_index()).await?;
         Ok(pinned)
     }
 
+    /// Call it with the store locked: a successor changes the store only after this driver has ended.
+    fn check_current(&self) -> Result<(), FsError> {
+        if self.has_ended() { Err(FsError::AnswerLost) } else { Ok(()) }
+    }
+
+    /// Whether this driver has been replaced, by another leader or by the conversion to a group.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.shared.ended.load(Ordering::Acquire)
+    }
+
+    /// Refuses all further reads.
+    pub(crate) fn end(&self) {
+        self.shared.ended.store(true, Ordering::Release);
+    }
+
     /// Stops the namenode because a read of a pinned state failed, and returns the error for the caller.
     pub(crate) fn store_failed(&self, cause: crate::engine::tables::StoreError) -> FsError {
+        if let Some(quorum) = &self.shared.quorum {
+            quorum.store_damaged.fetch_or(cause.is_damage(), Ordering::AcqRel);
+        }
         self.shared.fail(&cause);
         FsError::Internal { what: "the metadata store failed; see the log".to_owned() }
     }
@@ -281,6 +322,11 @@ impl Shared {
         drop(all);
         self.has_news.notify_one();
     }
+}
+
+/// The caller fills in the leader, if it knows one.
+const fn not_leader() -> FsError {
+    FsError::NotLeader { leader: String::new() }
 }
 
 fn unavailable(why: &str) -> FsError {

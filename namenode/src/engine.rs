@@ -10,6 +10,7 @@
 pub mod cluster;
 pub mod invariant;
 pub mod lease_recovery;
+pub(crate) mod membership;
 pub mod namespace;
 pub mod placement;
 pub mod records;

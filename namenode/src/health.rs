@@ -1,37 +1,48 @@
 //! The health page: not ready before the journal was replayed, unhealthy once the namenode cannot go on.
 
 use std::fmt::Write;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
+use doldam_proto::id::ClusterId;
 use doldam_proto::node::NodeState;
+use doldam_proto::wire::{Member, MemberRole};
 use doldam_runtime::http::{Health, Pages, escape_html};
 use prometheus_client::registry::Registry;
 
-use crate::control::shared_state::ClusterState;
-use crate::driver::Driver;
 use crate::engine::cluster::Mode;
+use crate::rpc::{Context, Gate};
 
 /// What is said while repair holds still.
 const PAUSED: &str =
     "repair is paused: many datanodes went offline together, which suggests a network partition";
 
 /// What the pages look at.
-#[derive(Default)]
-pub(crate) struct Status {
-    serving: OnceLock<(Driver, Arc<ClusterState>)>,
-}
+struct Status(Arc<Gate>);
 
 impl Status {
-    /// The namenode serves from now on.
-    pub(crate) fn serve(&self, driver: Driver, cluster_state: Arc<ClusterState>) {
-        // Set once, at the start.
-        let _ = self.serving.set((driver, cluster_state));
-    }
-
     fn health(&self) -> Health {
-        let Some((driver, cluster_state)) = self.serving.get() else {
+        let view = self.0.view();
+        let Some(cluster) = ClusterId::from_slice(&view.cluster_id) else {
             return Health::new(false).with("state", "starting");
         };
+        let own = view.members.iter().find(|member| member.id == view.responder_id);
+        let role = match own.map(Member::role) {
+            Some(MemberRole::Leader) => "leader",
+            Some(MemberRole::Learner) => "learner",
+            _ => "follower",
+        };
+        let leader = view.members.iter().find(|member| member.role() == MemberRole::Leader);
+        let health = match (self.0.serving(), leader) {
+            (Some(serving), _) => Self::health_of_leader(&serving.context),
+            (None, Some(_)) if role == "leader" => Health::new(false).with("state", "starting"),
+            (None, Some(_)) => Health::new(true).with("state", "following"),
+            (None, None) => Health::new(false).with("state", "no leader"),
+        };
+        let leader = leader.map_or("", |leader| &leader.address);
+        health.with("cluster", cluster.to_string()).with("role", role).with("leader", leader)
+    }
+
+    fn health_of_leader(Context { driver, cluster_state, .. }: &Context) -> Health {
         if driver.has_failed() {
             return Health::new(false).with("state", "failed");
         }
@@ -39,7 +50,6 @@ impl Status {
         let cluster = cluster_state.cluster();
         Health::new(true)
             .with("state", if repair.paused { "degraded" } else { "serving" })
-            .with("cluster", driver.cluster_id().to_string())
             .with("nodes_live", cluster.count(NodeState::Live))
             .with("nodes_suspect", cluster.count(NodeState::Suspect))
             .with("nodes_dead", cluster.count(NodeState::Dead))
@@ -50,9 +60,10 @@ impl Status {
     }
 
     fn page(&self) -> String {
-        let Some((_, cluster_state)) = self.serving.get() else {
-            return "<p>starting</p>".to_owned();
+        let Some(serving) = self.0.serving() else {
+            return "<p>starting, or not the leader</p>".to_owned();
         };
+        let cluster_state = &serving.context.cluster_state;
         let mut page = "<table><tr><th>datanode<th>address<th>rack<th>state<th>replicas<th>used\
                         <th>available</tr>\n"
             .to_owned();
@@ -87,8 +98,8 @@ impl Status {
 }
 
 /// The pages of a namenode.
-pub(crate) fn pages(registry: Arc<Registry>, status: Arc<Status>) -> Pages {
-    let shown = Arc::clone(&status);
+pub(crate) fn pages(registry: Arc<Registry>, gate: Arc<Gate>) -> Pages {
+    let (status, shown) = (Status(Arc::clone(&gate)), Status(gate));
     Pages {
         title: "Doldam namenode".to_owned(),
         registry,

@@ -35,6 +35,7 @@ mod crash_test;
 #[cfg(test)]
 mod damage_test;
 mod group_commit;
+mod reader;
 mod record;
 mod replay;
 mod segment;
@@ -54,7 +55,9 @@ use std::time::Duration;
 use doldam_proto::id::JournalIndex;
 
 pub use self::covered::CoveredDamage;
+pub(crate) use self::group_commit::append_now;
 pub use self::group_commit::{AppendDone, CommitLoop, JournalWriter, OnBatch, WrittenBatch, start};
+pub(crate) use self::reader::{JournalReader, SegmentStart, first_record};
 pub use self::record::{Record, RecordRef};
 pub use self::replay::{CutTail, JournalEnd, Replay};
 pub(crate) use self::segment::create_after;
@@ -160,6 +163,11 @@ pub enum JournalError {
 }
 
 impl JournalError {
+    /// Whether stored records are wrong or missing, as opposed to a disk that fails.
+    pub(crate) const fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::MissingStart { .. } | Self::MissingEnd { .. })
+    }
+
     fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
         let path = path.to_owned();
         move |source| Self::Io { what, path, source }

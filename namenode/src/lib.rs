@@ -1,7 +1,8 @@
 //! The metadata server of Doldam: namespace, block map, placement and repair.
 //!
 //! [`engine`] decides and does nothing else; [`journal`] and [`store`] keep what was decided; [`rpc`] speaks with
-//! clients and datanodes; the [`driver`] is the one write path between them. [`run`] puts the parts together.
+//! clients and datanodes; the [`driver`] is the one write path between them. A [`member`] replicates that path
+//! to other namenodes. [`run`] puts the parts together.
 
 mod audit;
 pub mod backup;
@@ -13,48 +14,39 @@ pub mod driver;
 pub mod engine;
 mod health;
 pub mod journal;
+pub mod member;
 pub mod metrics;
 pub mod rpc;
+mod server;
 pub mod store;
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::id::ClusterId;
+use doldam_proto::wire::GroupView;
 use doldam_runtime::Seams;
 use doldam_runtime::http::{self, Listeners, Router};
 use doldam_runtime::net::Listener;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_runtime::user::system_user;
+use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use tokio::sync::mpsc;
+use tokio::sync::oneshot;
 use tracing::info;
 
 use self::audit::AuditLog;
-use self::backup::schedule::{BackupMetrics, Schedule};
+use self::backup::schedule::BackupMetrics;
 use self::callers::Callers;
 pub use self::config::{BadSetting, NamenodeConfig};
-use self::control::access_times::AccessTimes;
-use self::control::leases::Leases;
-use self::control::periodic::PeriodicTasks;
-use self::control::repair_queries::QUERIES_WAITING_MAX;
-use self::control::shared_state::ClusterState;
-use self::control::{Control, MESSAGES_WAITING_MAX};
 pub use self::driver::StartError;
-use self::driver::{Driver, DriverOptions, ScrubMetrics};
-use self::engine::cluster::{Cluster, Mode, NodeIdentity};
-use self::engine::namespace::view;
-use self::health::Status;
+use self::driver::{DriverOptions, ScrubMetrics};
+pub use self::member::GroupError;
+use self::member::metrics::GroupMetrics;
 use self::metrics::Metrics;
-use self::rpc::{CallerContext, Context};
-
-/// Time that requests in progress have to end when the server stops.
-const STOP_GRACE: Duration = Duration::from_secs(3);
-/// Writing clients read at a time when the leases of an earlier run are taken over.
-const LEASES_AT_ONCE: usize = 1000;
+use self::rpc::{CallerContext, Gate};
+use self::server::Server;
 
 /// A namenode that is up. It runs until the tasks it was started with are stopped.
 #[derive(Debug, Clone)]
@@ -63,8 +55,7 @@ pub struct NamenodeHandle {
     http_addr: Option<String>,
     metrics_addr: Option<String>,
     cluster: ClusterId,
-    #[cfg(feature = "simulation")]
-    driver: Driver,
+    gate: Arc<Gate>,
 }
 
 impl NamenodeHandle {
@@ -88,14 +79,21 @@ impl NamenodeHandle {
         self.cluster
     }
 
+    /// What it currently knows about its group. A lone namenode lists itself as the leader.
+    pub fn group(&self) -> GroupView {
+        self.gate.view()
+    }
+
     /// What does not hold in its state that must. Reads all of it: for a simulator.
     #[cfg(feature = "simulation")]
     pub fn violations(&self) -> Vec<String> {
-        let (found, _) = self.driver.peek(|tables| Ok(engine::invariant::check(tables)));
-        match found {
-            Ok(found) => found.into_iter().map(|found| format!("{found:?}")).collect(),
-            Err(_stopping) => Vec::new(),
-        }
+        let found = if let Some(member) = self.gate.member() {
+            Some(engine::invariant::check(&*member.store.read()))
+        } else {
+            let check = |tables: &dyn engine::tables::Tables| Ok(engine::invariant::check(tables));
+            self.gate.serving().and_then(|serving| serving.context.driver.peek(check).0.ok())
+        };
+        found.into_iter().flatten().map(|found| format!("{found:?}")).collect()
     }
 }
 
@@ -119,10 +117,13 @@ pub enum NamenodeError {
     /// The state cannot be read.
     #[error("the namenode's state cannot be read")]
     State(#[source] FsError),
+    /// It cannot join its group, or cannot stay in it.
+    #[error(transparent)]
+    Group(#[from] GroupError),
 }
 
-/// Starts a namenode, and returns when it serves. It then works in `tasks`; if it cannot go on (its journal or store
-/// failed) it stops them all.
+/// Starts a namenode, and returns when it serves or, as a member, takes part in its group. It then works in `tasks`,
+/// and stops them all if its journal or store fails. A leader hands over when `tasks` are stopped.
 ///
 /// # Errors
 /// If a setting makes no sense, an address is taken, or the folder is another's, in use or damaged.
@@ -146,17 +147,19 @@ pub async fn run_with(
     routes: Option<Router>,
 ) -> Result<NamenodeHandle, NamenodeError> {
     config.check()?;
-    let (listener, local_addr) = listen(&seams, &config.listen).await?;
+    let (listener, local_addr) = listen(&seams, &listen_address(&config, &seams)).await?;
     let mut registry = Registry::default();
     let metrics = Arc::new(Metrics::register(&mut registry));
     let backup_metrics = BackupMetrics::register(&mut registry);
     let scrub_metrics = ScrubMetrics::register(&mut registry);
-    let status = Arc::new(Status::default());
+    let group_metrics = GroupMetrics::register(&mut registry);
+    let rpc = tasks.child();
+    let gate = Arc::new(Gate::new(group_metrics.clone(), rpc.stopping()));
     let (http, http_addr) = listen_if(&seams, config.http.as_deref()).await?;
     let (monitoring, metrics_addr) = listen_if(&seams, config.metrics_listen.as_deref()).await?;
-    let pages = health::pages(Arc::new(registry), Arc::clone(&status));
+    let pages = health::pages(Arc::new(registry), Arc::clone(&gate));
     http::serve_on(Listeners { http, metrics: monitoring }, pages, routes, None, tasks);
-    let callers = Callers::new(&config, &system_user());
+    let callers = Arc::new(Callers::new(&config, &system_user()));
     let options = DriverOptions {
         founder: Some(callers.founder().clone()),
         overlay_bytes: config.overlay_bytes.0 as usize,
@@ -168,34 +171,40 @@ pub async fn run_with(
         scrub_metrics,
         ..DriverOptions::new(&config.dir)
     };
-    let driver = Driver::start(options, seams.clone(), tasks, Arc::clone(&metrics)).await?;
     let (disk, stopping) = (Arc::clone(&seams.disk), tasks.stopping());
     let watching = disk_monitor::watch(disk, config.dir.clone(), Arc::clone(&metrics));
-    tasks.spawn("room", async move { _ = stopping.run_until_cancelled(watching).await });
-    if let Some(schedule) = Schedule::new(&config, &driver, &seams, backup_metrics) {
-        let stopping = tasks.stopping();
-        tasks.spawn("backups", async move {
-            _ = stopping.run_until_cancelled(Box::pin(schedule.run())).await;
-        });
-    }
-    let cluster_state = start_control(&config, &seams, &driver, &metrics, tasks).await?;
-    status.serve(driver.clone(), Arc::clone(&cluster_state));
-    let cluster = driver.cluster_id();
-    #[cfg(feature = "simulation")]
-    let handle_driver = driver.clone();
     let audit = AuditLog::start(&config, &seams, &metrics.gauges.audit_lines_dropped, tasks);
-    let who = CallerContext { callers, audit };
-    let context = Arc::new(Context::new(driver, cluster_state, metrics, seams, config, who, tasks));
-    serve(&context, listener, tasks);
+    let (ready, started) = oneshot::channel();
+    let server = Server {
+        who: CallerContext { callers, audit: audit.map(Arc::new) },
+        local_addr: local_addr.clone(),
+        gate: Arc::clone(&gate),
+        tasks: tasks.clone(),
+        ready: Mutex::new(Some(ready)),
+        config,
+        options,
+        seams,
+        metrics,
+        group_metrics,
+        backup_metrics,
+        rpc,
+    };
+    tasks.spawn_critical("namenode", server.run(listener));
+    let cluster = started.await.unwrap_or(Err(StartError::Panicked.into()))?;
+    tasks.spawn("room", async move { _ = stopping.run_until_cancelled(watching).await });
     info!(address = local_addr, %cluster, "the namenode is ready");
-    Ok(NamenodeHandle {
-        local_addr,
-        http_addr,
-        metrics_addr,
-        cluster,
-        #[cfg(feature = "simulation")]
-        driver: handle_driver,
-    })
+    Ok(NamenodeHandle { local_addr, http_addr, metrics_addr, cluster, gate })
+}
+
+/// A member's address is fixed, so port 0 means the port that it had.
+fn listen_address(config: &NamenodeConfig, seams: &Seams) -> String {
+    let reused =
+        config.listen.strip_suffix(":0").filter(|_| config.advertise.is_none()).and_then(|host| {
+            // The start reports a directory that cannot be read.
+            let identity = member::read_identity(seams.disk.as_ref(), &config.dir).ok()??;
+            Some(format!("{host}:{}", member::address::port_of(&identity.address)?))
+        });
+    reused.unwrap_or_else(|| config.listen.clone())
 }
 
 async fn listen_if(
@@ -214,78 +223,4 @@ async fn listen(
     let listener = seams.net.bind(address).await.map_err(failed)?;
     let local_addr = listener.local_addr().map_err(failed)?;
     Ok((listener, local_addr))
-}
-
-/// Starts the control loop with the nodes and writers that the state knows.
-async fn start_control(
-    config: &NamenodeConfig,
-    seams: &Seams,
-    driver: &Driver,
-    metrics: &Arc<Metrics>,
-    tasks: &BackgroundTasks,
-) -> Result<Arc<ClusterState>, NamenodeError> {
-    let now = seams.clock.now();
-    let known = driver.read(|tables| Ok(view::nodes(tables)?)).await;
-    let known = known.map_err(NamenodeError::State)?;
-    let identities = known.iter().map(|node| NodeIdentity {
-        id: node.id,
-        uuid: node.uuid,
-        address: node.address.clone(),
-        rack: node.rack.clone(),
-    });
-    let mut cluster = Cluster::new(config.liveness(), identities, now)
-        .with_maintenance_live_min(config.maintenance_live_replicas)
-        .with_rejoin_wait(config.rejoin_wait.0);
-    for node in &known {
-        let replicas = driver.read(|tables| Ok(view::replica_sum(tables, node.id)?.count)).await;
-        // It may have been gone for years. If it stays away, repair has nothing to wait for.
-        if replicas.map_err(NamenodeError::State)? == 0 {
-            cluster.write_off(node.id);
-        }
-    }
-    let mut leases = Leases::new(config.lease_soft.0, config.lease_hard.0);
-    let mut after = None;
-    loop {
-        let read = driver.read(|tables| Ok(view::lease_holders(tables, after, LEASES_AT_ONCE)?));
-        let writers = read.await.map_err(NamenodeError::State)?;
-        for client in &writers {
-            leases.inherit(*client, now);
-        }
-        match writers.last() {
-            Some(last) if writers.len() == LEASES_AT_ONCE => after = Some(*last),
-            Some(_) | None => break,
-        }
-    }
-    let (sender, messages) = mpsc::channel(MESSAGES_WAITING_MAX);
-    let (asking, questions) = mpsc::channel(QUERIES_WAITING_MAX);
-    let clock = Arc::clone(&seams.clock);
-    let ways_in = (sender, asking);
-    let reads = AccessTimes::new(config.access_time_precision.0);
-    let cluster_state =
-        ClusterState::new(Arc::clone(&clock), cluster, leases, driver.epoch(), ways_in, reads);
-    let cluster_state = Arc::new(cluster_state);
-    for node in &known {
-        let mode = Mode::of(node.decision, now, clock.wall_ms());
-        if node.forgotten {
-            cluster_state.forget(node.id);
-        } else if mode != Mode::InService {
-            cluster_state.set_mode(node.id, mode);
-        }
-    }
-    let periodic = PeriodicTasks::new(clock, Arc::clone(metrics), config);
-    let (control_state, seed) = (Arc::clone(&cluster_state), seams.random.next_u64());
-    let inbox = (messages, questions);
-    let control =
-        Control::new(driver.clone(), control_state, inbox, config.repair(), periodic, seed)
-            .with_block_report_interval(config.block_report_interval.0);
-    tasks.spawn_critical("control", control.run(tasks.clone()));
-    Ok(cluster_state)
-}
-
-fn serve(context: &Arc<Context>, listener: Box<dyn Listener>, tasks: &BackgroundTasks) {
-    let (services, connections) = (rpc::services(context, tasks), tasks.clone());
-    tasks.spawn_critical("rpc", async move {
-        doldam_runtime::grpc::serve(services, listener, STOP_GRACE, &connections).await;
-        Ok::<_, Infallible>(())
-    });
 }

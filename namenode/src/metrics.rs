@@ -41,7 +41,7 @@ methods! {
     RenewLease, Locate, Stat, StatBatch, List, Rename, Delete, Trash, ListTrash, SetReplication, SetTimes,
     SetAttributes, SetXattr, RemoveXattr, GetXattrs, SetPolicy, CreateSnapshot, DeleteSnapshot,
     ReportBadReplica, Register, Heartbeat, Report, Fsck, Repair, Explain, SetNodeMode, Balance,
-    DiscardUnknown, Backup, ForgetNode, ResumeRepair,
+    DiscardUnknown, Backup, ForgetNode, ResumeRepair, Handover, RemoveMember,
 }
 
 /// How a call ended.
@@ -255,8 +255,22 @@ impl Metrics {
 }
 
 impl Gauges {
-    fn register_datanodes(&self, registry: &mut Registry) {
-        let gauges: [(&str, &str, &Gauge); _] = [
+    /// Sets the gauges to 0: only the leader knows the state of the cluster.
+    pub(crate) fn reset(&self) {
+        for (_, _, gauge) in self.of_cluster().into_iter().chain(self.of_datanodes()) {
+            gauge.set(0);
+        }
+    }
+
+    fn register(&self, registry: &mut Registry) {
+        for (name, help, gauge) in self.of_cluster().into_iter().chain(self.of_datanodes()) {
+            registry.register(name, help, gauge.clone());
+        }
+        self.register_counters(registry);
+    }
+
+    fn of_datanodes(&self) -> Vec<(&'static str, &'static str, &Gauge)> {
+        vec![
             ("nodes_live", "Datanodes with a recent heartbeat", &self.nodes_live),
             (
                 "nodes_suspect",
@@ -274,14 +288,11 @@ impl Gauges {
                 "Datanodes refused because they belong to another cluster",
                 &self.nodes_foreign,
             ),
-        ];
-        for (name, help, gauge) in gauges {
-            registry.register(name, help, gauge.clone());
-        }
+        ]
     }
 
-    fn register(&self, registry: &mut Registry) {
-        let gauges: [(&str, &str, &Gauge); _] = [
+    fn of_cluster(&self) -> Vec<(&'static str, &'static str, &Gauge)> {
+        vec![
             (
                 "capacity_bytes",
                 "Disk capacity of the datanodes that are not dead",
@@ -345,12 +356,7 @@ impl Gauges {
                 &self.repair_todo_bytes,
             ),
             ("balance_moves_running", "Balancer moves in progress", &self.balance_moves_running),
-        ];
-        for (name, help, gauge) in gauges {
-            registry.register(name, help, gauge.clone());
-        }
-        self.register_datanodes(registry);
-        self.register_counters(registry);
+        ]
     }
 
     fn register_counters(&self, registry: &mut Registry) {

@@ -12,9 +12,12 @@ mod client_service;
 mod datanode_service;
 mod explain;
 mod fsck;
+mod gate;
 mod heartbeat;
 mod locate;
+mod member_service;
 mod node_mode;
+mod peer_service;
 mod policy;
 mod repair;
 mod restore_guard;
@@ -31,13 +34,10 @@ use std::sync::Arc;
 
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, ClientId, NodeId};
-use doldam_proto::limits::{GRPC_MESSAGE_BYTES_MAX, TEXT_BYTES_MAX};
-use doldam_proto::wire::admin_service_server::AdminServiceServer;
-use doldam_proto::wire::backup_service_server::BackupServiceServer;
-use doldam_proto::wire::client_service_server::ClientServiceServer;
-use doldam_proto::wire::datanode_service_server::DatanodeServiceServer;
+use doldam_proto::limits::TEXT_BYTES_MAX;
 use doldam_proto::wire::{self, Caller};
 use doldam_runtime::Seams;
+use doldam_runtime::planted::{Bug, is_planted};
 use doldam_runtime::tasks::BackgroundTasks;
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
@@ -46,11 +46,13 @@ use crate::audit::AuditLog;
 use crate::callers::Callers;
 use crate::config::NamenodeConfig;
 use crate::control::shared_state::ClusterState;
-use crate::driver::{Driver, RequestContext};
+use crate::driver::{Driver, RequestContext, Ticket};
 use crate::engine::namespace::view;
 use crate::engine::placement::SeededRng;
 use crate::engine::repair::policy::rack_repair;
 use crate::metrics::{CallOutcome, Method, Metrics};
+use crate::server::Server;
+pub(crate) use gate::{Gate, Serving};
 pub(crate) use services::Services;
 
 /// What the services work with.
@@ -60,8 +62,10 @@ pub(crate) struct Context {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) seams: Seams,
     pub(crate) config: NamenodeConfig,
-    pub(crate) callers: Callers,
-    pub(crate) audit: Option<AuditLog>,
+    local_addr: String,
+    gate: Arc<Gate>,
+    pub(crate) callers: Arc<Callers>,
+    pub(crate) audit: Option<Arc<AuditLog>>,
     pub(crate) stopping: CancellationToken,
     /// Held while an administrator's decision about a node is made durable and told to the cluster view: the two are of
     /// one order.
@@ -72,49 +76,31 @@ pub(crate) struct Context {
 }
 
 /// Who calls, and where that is noted.
+#[derive(Clone)]
 pub(crate) struct CallerContext {
-    pub(crate) callers: Callers,
-    pub(crate) audit: Option<AuditLog>,
-}
-
-/// The services, ready to be served.
-pub(crate) fn services(context: &Arc<Context>, tasks: &BackgroundTasks) -> Services {
-    let client = ClientServiceServer::new(client_service::ClientApi(Arc::clone(context)))
-        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let datanode = DatanodeServiceServer::new(datanode_service::DatanodeApi(Arc::clone(context)))
-        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let admin = AdminServiceServer::new(admin_service::AdminApi(Arc::clone(context)))
-        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let backup = BackupServiceServer::new(backup_service::BackupApi::new(
-        Arc::clone(context),
-        tasks.clone(),
-    ));
-    Services { client, datanode, admin, backup }
+    pub(crate) callers: Arc<Callers>,
+    pub(crate) audit: Option<Arc<AuditLog>>,
 }
 
 impl Context {
     pub(crate) fn new(
+        server: &Server,
         driver: Driver,
         cluster_state: Arc<ClusterState>,
-        metrics: Arc<Metrics>,
-        seams: Seams,
-        config: NamenodeConfig,
-        who: CallerContext,
         tasks: &BackgroundTasks,
     ) -> Self {
         let (stopping, deciding) = (tasks.stopping(), tokio::sync::Mutex::default());
-        let CallerContext { callers, audit } = who;
+        let CallerContext { callers, audit } = server.who.clone();
         // A store that failed has stopped the process already.
         let first_block = driver.peek(|tables| Ok(view::next_block(tables)?)).0.unwrap_or_default();
         Self {
             driver,
             cluster_state,
-            metrics,
-            seams,
-            config,
+            metrics: Arc::clone(&server.metrics),
+            seams: server.seams.clone(),
+            config: server.config.clone(),
+            local_addr: server.local_addr.clone(),
+            gate: Arc::clone(&server.gate),
             callers,
             audit,
             stopping,
@@ -124,14 +110,35 @@ impl Context {
         }
     }
 
-    /// Answers a call and counts it.
+    /// Releases the result of a call that arrived at `ticket`, once a quorum has confirmed this leader.
+    async fn confirmed<T>(
+        &self,
+        method: Method,
+        ticket: Ticket,
+        result: Result<T, FsError>,
+    ) -> Result<T, FsError> {
+        let bug = if method == Method::Register {
+            Bug::RegisterWithoutQuorum
+        } else {
+            Bug::ReadWithoutQuorum
+        };
+        let is_deposed = match &result {
+            Err(FsError::AnswerLost) => false,
+            Err(FsError::NotLeader { .. }) => true,
+            _ => !is_planted(bug) && self.driver.confirm(ticket).await.is_err(),
+        };
+        if is_deposed { Err(Box::pin(self.gate.redirect()).await) } else { result }
+    }
+
+    /// Answers a call and counts it. Every response passes through here, so none comes from a deposed leader.
     async fn answer<T>(
         &self,
         method: Method,
         call: impl Future<Output = Result<T, FsError>>,
     ) -> Result<Response<T>, Status> {
         let started = self.seams.clock.now();
-        let result = call.await;
+        let ticket = self.driver.ticket();
+        let result = self.confirmed(method, ticket, call.await).await;
         let took = self.seams.clock.now().saturating_sub(started);
         match result {
             Ok(answer) => {

@@ -16,6 +16,7 @@
 //! runs [`FlushJob`]s on a thread of its own. The layout on disk is in `docs/formats.md`.
 
 mod backend;
+mod builder;
 mod checkpoint;
 mod checksums;
 #[cfg(test)]
@@ -46,6 +47,7 @@ use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::Disk;
 
+pub(crate) use self::builder::{StoreBuilder, exists, move_files};
 pub use self::checkpoint::{
     CHECKPOINT_INTERVAL_DEFAULT, CheckpointPolicy, CheckpointStep, FlushJob, Flushed,
     OVERLAY_BYTES_DEFAULT, Retired, StoreLoad,
@@ -223,6 +225,18 @@ impl Store {
         );
         let snapshot = std::mem::replace(&mut self.snapshot, flushed.snapshot);
         Retired::new(flushed.frozen, snapshot)
+    }
+
+    /// Discards every change that no checkpoint has, or will have. `cancelled` is a job that was never run.
+    ///
+    /// Give the lock back before dropping the result: freeing a large overlay takes time.
+    #[must_use = "drop it outside the lock"]
+    pub(crate) fn roll_back(&mut self, cancelled: Option<FlushJob>) -> impl Sized + use<> {
+        if cancelled.is_some() {
+            self.frozen = None;
+        }
+        let kept = self.frozen.as_ref().map_or(self.snapshot.checkpointed, |it| it.applied());
+        (cancelled, std::mem::replace(&mut self.active, Overlay::after(kept)))
     }
 
     /// Writes everything to the database now: at a clean stop, and now and then during a long

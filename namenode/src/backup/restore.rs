@@ -7,18 +7,16 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::{Disk, create_dir_durably};
 use tracing::warn;
 
 use super::{BackupError, BackupInfo, BackupReader};
 use crate::driver::{JOURNAL_DIR, LOCK_FILE, STORE_DIR, StartError, identity};
+use crate::engine::records::meta;
 use crate::engine::tables::{Change, Changes};
 use crate::journal;
-use crate::store::{Store, StoreOptions};
-
-/// The memory of restored records at which they are written to the store.
-const BATCH_BYTES: usize = 32 << 20;
+use crate::member::{RECOVERED_FILE, mark_recovered};
+use crate::store::StoreBuilder;
 
 /// Verifies every checksum of the backup at `path`, in bounded memory. `progress` receives numbers of bytes.
 ///
@@ -81,24 +79,28 @@ fn fill(
     for path in [&store_dir, &journal_dir] {
         create_dir_durably(disk.as_ref(), path).map_err(BackupError::io("create", path))?;
     }
-    let mut store =
-        Store::open(disk, &store_dir, StoreOptions::default()).map_err(StartError::from)?;
-    read_all(reader, progress, |changes| {
-        let index = store.applied_index().next();
-        store.commit(changes, index);
-        if store.load().active_bytes >= BATCH_BYTES {
-            store.checkpoint(index).map_err(StartError::from)?;
-        }
-        Ok(())
-    })?;
-    // The journal continues at the backup's index, unless there were more chunks than commands.
-    let last = JournalIndex(reader.info().index.0.max(store.applied_index().next().0));
-    store.commit(Changes::new(), last);
-    store.checkpoint(last).map_err(StartError::from)?;
-    drop(store);
+    let from_group = build_store(disk, reader, &store_dir, progress)?;
+    if from_group {
+        mark_recovered(disk.as_ref(), dir)?;
+    }
+    let last = reader.info().index;
     journal::create_after(disk.as_ref(), &journal_dir, last).map_err(StartError::from)?;
     let written = identity::write(disk.as_ref(), dir, reader.info().cluster);
     Ok(written.map_err(|source| StartError::Identity { dir: dir.to_owned(), source })?)
+}
+
+/// Writes the rest of the backup as a store in the empty directory `dir`. Returns whether a group wrote that state.
+fn build_store(
+    disk: &Arc<dyn Disk>,
+    reader: &mut BackupReader,
+    dir: &Path,
+    progress: &dyn Fn(u64),
+) -> Result<bool, BackupError> {
+    let builder = StoreBuilder::create(disk, dir, reader.info().index);
+    let mut builder = builder.map_err(StartError::from)?;
+    read_all(reader, progress, |changes| Ok(builder.add(changes).map_err(StartError::from)?))?;
+    let membership = builder.finish().and_then(|store| meta::membership(&store));
+    Ok(membership.map_err(StartError::from)?.is_some())
 }
 
 /// Removes what a failed restore wrote: `VERSION` first, so that the rest is never taken for a namenode directory.
@@ -109,6 +111,7 @@ fn undo(disk: &dyn Disk, dir: &Path) {
     };
     let removed = ignore_missing(disk.remove_file(&dir.join(identity::FILE_NAME)))
         .and_then(|()| disk.sync_dir(dir))
+        .and_then(|()| ignore_missing(disk.remove_file(&dir.join(RECOVERED_FILE))))
         .and_then(|()| ignore_missing(disk.remove_dir_all(&dir.join(STORE_DIR))))
         .and_then(|()| ignore_missing(disk.remove_dir_all(&dir.join(JOURNAL_DIR))));
     if let Err(cause) = removed {

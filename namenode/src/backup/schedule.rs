@@ -58,6 +58,11 @@ impl BackupMetrics {
         metrics
     }
 
+    /// This member takes no backups while it does not lead.
+    pub(crate) fn pause(&self) {
+        self.interval.set(0);
+    }
+
     fn succeeded(&self, created_ms: u64) {
         self.last_success.set(i64::try_from(created_ms / 1000).unwrap_or(i64::MAX));
     }

@@ -12,7 +12,6 @@ use doldam_proto::wire::{
     outcome,
 };
 use doldam_runtime::clock::{Clock, Uptime};
-use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use tracing::info;
 
@@ -52,6 +51,8 @@ pub(crate) struct PeriodicTasks {
     aged_to: Uptime,
     measure_at: Uptime,
     note_reads_at: Uptime,
+    /// The planners' totals at the last measurement. The counters outlive a leadership, and the planners do not.
+    counted: [u64; 5],
 }
 
 impl PeriodicTasks {
@@ -72,6 +73,7 @@ impl PeriodicTasks {
             aged_to: started,
             measure_at: started,
             note_reads_at: started,
+            counted: [0; 5],
         }
     }
 
@@ -165,7 +167,7 @@ impl PeriodicTasks {
         })
     }
 
-    fn measure(&self, driver: &Driver, cluster_state: &ClusterState) {
+    fn measure(&mut self, driver: &Driver, cluster_state: &ClusterState) {
         let gauges = &self.metrics.gauges;
         {
             let cluster = cluster_state.cluster();
@@ -182,12 +184,6 @@ impl PeriodicTasks {
         set(&gauges.disputed, repair.disputed as u64);
         set(&gauges.repair_todo_bytes, repair.todo_bytes);
         set(&gauges.balance_moves_running, repair.moves_running as u64);
-        let count = |counter: &Counter, total: u64| {
-            counter.inc_by(total.saturating_sub(counter.get()));
-        };
-        count(&gauges.repair_copies, repair.copied.copies);
-        count(&gauges.repair_copied_bytes, repair.copied.bytes);
-        count(&gauges.repair_failures, repair.failures);
         set(&gauges.missing, repair.counts.missing);
         set(&gauges.repairs_running, repair.running as u64);
         set(&gauges.repairs_waiting, repair.waiting as u64);
@@ -197,8 +193,17 @@ impl PeriodicTasks {
         set(&gauges.recoveries_running, recovery.running as u64);
         set(&gauges.recoveries_waiting, recovery.waiting as u64);
         set(&gauges.recoveries_stuck, recovery.stuck as u64);
-        count(&gauges.recoveries_shortened, recovery.shortened);
-        count(&gauges.recoveries_lost_bytes, recovery.lost_bytes);
+        let totals = [
+            (&gauges.repair_copies, repair.copied.copies),
+            (&gauges.repair_copied_bytes, repair.copied.bytes),
+            (&gauges.repair_failures, repair.failures),
+            (&gauges.recoveries_shortened, recovery.shortened),
+            (&gauges.recoveries_lost_bytes, recovery.lost_bytes),
+        ];
+        for ((counter, total), counted) in totals.into_iter().zip(&mut self.counted) {
+            counter.inc_by(total.saturating_sub(*counted));
+            *counted = total.max(*counted);
+        }
         set(&gauges.proposals_waiting, driver.waiting() as u64);
         let (unsure, _) =
             driver.peek(|tables| Ok(unsure_blocks(&cluster_state.cluster(), tables)?));

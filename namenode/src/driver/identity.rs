@@ -7,6 +7,8 @@
 //! format 2
 //! cluster 0123456789abcdef0123456789abcdef
 //! ```
+//!
+//! A member of a group has format 3, with further lines.
 
 use std::io;
 use std::path::Path;
@@ -23,12 +25,14 @@ const UNFINISHED_NAME: &str = "VERSION.new";
 /// The root of a new ext4 file system contains it.
 const LOST_AND_FOUND: &str = "lost+found";
 /// What the first line says.
-const MAGIC: &str = "doldam namenode";
+pub(crate) const MAGIC: &str = "doldam namenode";
 /// The format that this program writes: the store has page checksums.
 pub const FORMAT: u32 = 2;
+/// The format of a group member's directory.
+pub const MEMBER_FORMAT: u32 = 3;
 /// The oldest format that this program migrates.
 const FORMAT_MIN: u32 = 1;
-const FILE_BYTES_MAX: u64 = 4096;
+pub(crate) const FILE_BYTES_MAX: u64 = 4096;
 
 /// Why a folder cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -43,11 +47,16 @@ pub enum IdentityError {
         what: String,
     },
     /// Written by another version of Doldam.
-    #[error("the directory has format {found}, but this release reads format {FORMAT}")]
+    #[error(
+        "the directory has format {found}, but this release reads formats {FORMAT_MIN} to {MEMBER_FORMAT}"
+    )]
     UnknownFormat {
         /// What the file says.
         found: u32,
     },
+    /// A lone namenode was to start on a member's directory.
+    #[error("it belongs to a member of a group of namenodes")]
+    Member,
     /// The directory was never formatted.
     #[error("it has no file {FILE_NAME}; check the path, and that its disk is mounted")]
     Missing,
@@ -99,21 +108,31 @@ pub fn open(
     if let Some(identity) = read(disk, dir)? {
         return Ok(identity.cluster);
     }
+    require_empty(disk, dir, known)?;
+    let cluster = choose();
+    write(disk, dir, cluster)?;
+    Ok(cluster)
+}
+
+/// Refuses a directory that contains anything but the names in `known`.
+pub(crate) fn require_empty(
+    disk: &dyn Disk,
+    dir: &Path,
+    known: &[&str],
+) -> Result<(), IdentityError> {
     let is_known =
         |name: &str| [UNFINISHED_NAME, LOST_AND_FOUND].contains(&name) || known.contains(&name);
     if let Some(entry) = disk.list(dir)?.into_iter().find(|entry| !is_known(&entry.name)) {
         return Err(IdentityError::Foreign { found: entry.name });
     }
-    let cluster = choose();
-    write(disk, dir, cluster)?;
-    Ok(cluster)
+    Ok(())
 }
 
 fn text(cluster: ClusterId) -> String {
     format!("{MAGIC}\nformat {FORMAT}\ncluster {cluster}\n")
 }
 
-fn parse(bytes: &[u8]) -> Result<Identity, IdentityError> {
+pub(crate) fn parse(bytes: &[u8]) -> Result<Identity, IdentityError> {
     let damaged = |what: &str| IdentityError::Damaged { what: what.to_owned() };
     let text = std::str::from_utf8(bytes).map_err(|_| damaged("it is not valid text"))?;
     let mut lines = text.lines();
@@ -124,16 +143,17 @@ fn parse(bytes: &[u8]) -> Result<Identity, IdentityError> {
     let found = format
         .and_then(|format| format.parse().ok())
         .ok_or_else(|| damaged("the format is missing"))?;
-    if !(FORMAT_MIN..=FORMAT).contains(&found) {
+    if !(FORMAT_MIN..=MEMBER_FORMAT).contains(&found) {
         return Err(IdentityError::UnknownFormat { found });
     }
     let cluster = lines.next().and_then(|line| line.strip_prefix("cluster "));
     let cluster = cluster
         .and_then(ClusterId::from_hex)
         .ok_or_else(|| damaged("the cluster id is missing"))?;
-    match lines.next() {
-        None => Ok(Identity { cluster, format: found }),
-        Some(_) => Err(damaged("it has extra lines")),
+    match (lines.next(), found == MEMBER_FORMAT) {
+        (None, false) | (Some(_), true) => Ok(Identity { cluster, format: found }),
+        (Some(_), false) => Err(damaged("it has extra lines")),
+        (None, true) => Err(damaged("the member is missing")),
     }
 }
 
@@ -176,7 +196,7 @@ mod tests {
             bad[position] ^= 0x02;
             assert!(parse(&bad).is_err(), "{position}");
         }
-        let newer = text(CLUSTER).replace("format 2", "format 3");
-        assert!(matches!(parse(newer.as_bytes()), Err(IdentityError::UnknownFormat { found: 3 })));
+        let newer = text(CLUSTER).replace("format 2", "format 4");
+        assert!(matches!(parse(newer.as_bytes()), Err(IdentityError::UnknownFormat { found: 4 })));
     }
 }

@@ -158,10 +158,60 @@ pub enum StartError {
     /// A thread of the driver panicked.
     #[error("a thread of the namenode panicked")]
     Panicked,
+    /// A member's log is incomplete, or does not belong to its store.
+    #[error("the Raft log is damaged: {what}")]
+    DamagedLog {
+        /// What is wrong.
+        what: String,
+    },
+    /// This member would apply an entry differently than the leader did.
+    #[error(
+        "log entry {index} cannot be applied as the leader applied it: {what}. Run the same release on all \
+         namenodes. If you do, remove this member with `doldam admin remove-member`, empty its directory and join again"
+    )]
+    Diverged {
+        /// Which.
+        index: JournalIndex,
+        /// The difference.
+        what: String,
+    },
+    /// The group has enabled features of a newer release.
+    #[error(
+        "the group has feature level {found}, but this release supports {known}; upgrade this namenode"
+    )]
+    FeatureLevel {
+        /// The group's.
+        found: u32,
+        /// This release's.
+        known: u32,
+    },
+    /// Only a member's directory can be recovered.
+    #[error("{dir} is not the directory of a group member; a lone namenode needs no recovery", dir = dir.display())]
+    NotAMember {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// A member's directory is between two states.
+    #[error("{dir} is incomplete: {what}", dir = dir.display())]
+    Unfinished {
+        /// The directory.
+        dir: PathBuf,
+        /// What was interrupted, and the next step.
+        what: &'static str,
+    },
 }
 
 impl StartError {
-    pub(super) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+    /// Whether stored metadata is wrong or missing, so that a member can replace it with a snapshot.
+    pub(crate) const fn is_damage(&self) -> bool {
+        match self {
+            Self::Store(cause) => cause.is_damage(),
+            Self::Journal(cause) => cause.is_damage(),
+            other => matches!(other, Self::DamagedLog { .. }),
+        }
+    }
+
+    pub(crate) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Io { what, path, source }
     }
@@ -244,12 +294,12 @@ fn open(options: &DriverOptions, seams: &Seams) -> Result<Opened, StartError> {
         return Err(format_disabled());
     }
     create_dir_durably(disk.as_ref(), dir).map_err(StartError::io("creating", dir))?;
-    let lock = disk.lock_dir(dir).map_err(|cause| match cause.kind() {
-        io::ErrorKind::WouldBlock => StartError::InUse { dir: dir.clone() },
-        _ => StartError::io("locking", dir)(cause),
-    })?;
+    let lock = lock_dir(disk.as_ref(), dir)?;
     let cluster = match identity::read(disk.as_ref(), dir).map_err(unusable)? {
         Some(identity) if identity.format == identity::FORMAT => identity.cluster,
+        Some(identity) if identity.format == identity::MEMBER_FORMAT => {
+            return Err(unusable(IdentityError::Member));
+        }
         Some(identity) => migrate(disk, dir, identity)?,
         None => {
             let new_id = || ClusterId(seams.random.next_id());
@@ -267,6 +317,14 @@ fn open(options: &DriverOptions, seams: &Seams) -> Result<Opened, StartError> {
         return Err(format_disabled());
     }
     Ok(Opened { lock, cluster, store, end })
+}
+
+/// Takes the directory for this process.
+pub(crate) fn lock_dir(disk: &dyn Disk, dir: &Path) -> Result<DirLock, StartError> {
+    disk.lock_dir(dir).map_err(|cause| match cause.kind() {
+        io::ErrorKind::WouldBlock => StartError::InUse { dir: dir.to_owned() },
+        _ => StartError::io("locking", dir)(cause),
+    })
 }
 
 /// Migrates a directory of format 1. Replacing `VERSION` commits the migration: until then the previous release can
@@ -340,8 +398,10 @@ fn start_threads(
     let shared = Arc::new(Shared {
         cluster,
         epoch,
-        store: RwLock::new(store),
-        journal,
+        store: Arc::new(RwLock::new(store)),
+        journal: Arc::new(journal),
+        quorum: None,
+        ended: AtomicBool::new(false),
         queue: ProposalQueue::new(options.proposals_max),
         progress: DurableIndex::new(applied),
         block_changes: Mutex::new(BlockChanges::default()),
@@ -371,7 +431,7 @@ fn start_threads(
         })
     };
     threads().map_err(failed)?;
-    start_scrub(&shared, options);
+    scrub::start(shared.store.read().scrubber(), options, &shared.seams, tasks);
     let stopping = tasks.stopping();
     tasks.spawn("driver stop", async move {
         stopping.cancelled().await;
@@ -380,18 +440,6 @@ fn start_threads(
         }
     });
     Ok(Driver { shared })
-}
-
-fn start_scrub(shared: &Shared, options: &DriverOptions) {
-    if options.scrub.bytes_per_second == 0 {
-        return;
-    }
-    let (scrubber, clock) = (shared.store.read().scrubber(), Arc::clone(&shared.seams.clock));
-    let scrubbing = scrub::run(scrubber, options.scrub, options.scrub_metrics.clone(), clock);
-    let stopping = shared.tasks.stopping();
-    shared.tasks.spawn_critical("store scrub", async move {
-        stopping.run_until_cancelled(scrubbing).await.unwrap_or(Ok(()))
-    });
 }
 
 /// As the last line of the log is to say it: a full disk, say, is some causes below the journal's failure.

@@ -1,6 +1,7 @@
 //! Proposals on their way to the driver's thread: bounded, and refused when full.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -30,9 +31,33 @@ pub(super) enum Refused {
     Closed,
 }
 
+/// Wakes a thread that has several sources of work.
+#[derive(Debug, Default)]
+pub(crate) struct Wakeup {
+    is_set: Mutex<bool>,
+    signal: Signal,
+}
+
+impl Wakeup {
+    /// Call it after making the work visible.
+    pub(crate) fn wake(&self) {
+        if !std::mem::replace(&mut *self.is_set.lock(), true) {
+            self.signal.notify_one();
+        }
+    }
+
+    /// Returns when there was a wakeup since the last call, or after `timeout`.
+    pub(crate) async fn wait(&self, timeout: Duration) {
+        let take = |is_set: &mut bool| std::mem::take(is_set).then_some(());
+        self.signal.wait_for(&self.is_set, timeout, take).await;
+    }
+}
+
 /// See the module.
 #[derive(Debug)]
 pub(super) struct ProposalQueue {
+    /// For a consumer that does not wait in [`take`](Self::take).
+    wakeup: Option<Arc<Wakeup>>,
     inner: Mutex<Inner>,
     arrived: Signal,
     count: AtomicUsize,
@@ -57,7 +82,25 @@ impl ProposalQueue {
     /// Takes up to `count_max` proposals.
     pub(super) fn new(count_max: usize) -> Self {
         let (inner, count) = (Mutex::default(), AtomicUsize::new(0));
-        Self { inner, arrived: Signal::default(), count, count_max }
+        Self { wakeup: None, inner, arrived: Signal::default(), count, count_max }
+    }
+
+    /// A queue that signals arrivals through `wakeup`.
+    pub(super) fn waking(count_max: usize, wakeup: Arc<Wakeup>) -> Self {
+        Self { wakeup: Some(wakeup), ..Self::new(count_max) }
+    }
+
+    /// The oldest proposals: at most `count_max`, ending with the one that reaches `bytes_max`.
+    pub(super) fn take_some(&self, count_max: usize, bytes_max: usize) -> Vec<Proposal> {
+        let mut inner = self.inner.lock();
+        let (mut taken, mut bytes) = (Vec::new(), 0);
+        while taken.len() < count_max && bytes < bytes_max {
+            let Some(next) = inner.waiting.pop_front() else { break };
+            bytes += next.payload.len();
+            taken.push(next);
+        }
+        self.count.store(inner.waiting.len(), Ordering::Relaxed);
+        taken
     }
 
     pub(super) fn push(&self, proposal: Proposal) -> Result<(), Refused> {
@@ -72,8 +115,10 @@ impl ProposalQueue {
         self.count.store(inner.waiting.len(), Ordering::Relaxed);
         let was_empty = inner.waiting.len() == 1;
         drop(inner);
-        if was_empty {
-            self.arrived.notify_one();
+        match &self.wakeup {
+            _ if !was_empty => {}
+            Some(wakeup) => wakeup.wake(),
+            None => self.arrived.notify_one(),
         }
         Ok(())
     }

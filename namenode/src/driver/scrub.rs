@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use doldam_runtime::Seams;
 use doldam_runtime::clock::Clock;
-use doldam_runtime::tasks::{run_blocking, with_causes};
+use doldam_runtime::tasks::{BackgroundTasks, run_blocking, with_causes};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
@@ -15,6 +16,7 @@ use tokio::task::JoinError;
 use tokio::time::sleep;
 use tracing::{debug, error};
 
+use super::DriverOptions;
 use crate::store::Scrubber;
 
 /// Bytes verified in one step, during which no checkpoint can start.
@@ -64,8 +66,33 @@ impl ScrubMetrics {
     }
 }
 
+impl ScrubMetrics {
+    /// Whether the scrub of the current store has found damage.
+    pub(crate) fn has_errors(&self) -> bool {
+        self.errors.get() > 0
+    }
+}
+
+/// Scrubs in the background until `tasks` stop, unless the scrub is disabled.
+pub(crate) fn start(
+    scrubber: Scrubber,
+    options: &DriverOptions,
+    seams: &Seams,
+    tasks: &BackgroundTasks,
+) {
+    options.scrub_metrics.errors.set(0);
+    if options.scrub.bytes_per_second == 0 {
+        return;
+    }
+    let (metrics, clock) = (options.scrub_metrics.clone(), Arc::clone(&seams.clock));
+    let (scrubbing, stopping) = (run(scrubber, options.scrub, metrics, clock), tasks.stopping());
+    tasks.spawn_critical("store scrub", async move {
+        stopping.run_until_cancelled(scrubbing).await.unwrap_or(Ok(()))
+    });
+}
+
 /// Runs passes until it is dropped. Returns only if a step panics.
-pub(super) async fn run(
+async fn run(
     mut scrubber: Scrubber,
     options: ScrubOptions,
     metrics: ScrubMetrics,

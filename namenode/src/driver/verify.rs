@@ -11,6 +11,7 @@ use super::identity::{self, IdentityError};
 use super::open::{JOURNAL_DIR, LOCK_FILE, STORE_DIR, StartError, apply_record};
 use crate::engine::namespace::view;
 use crate::journal::Replay;
+use crate::member::{self, MemberPosition};
 use crate::store::Store;
 
 /// A namenode directory that passed [`verify`]. No namenode can start on it while this exists.
@@ -23,6 +24,8 @@ pub struct VerifiedDirectory {
     pub store: Store,
     /// Damage that loses nothing and does not prevent a start, one sentence each.
     pub warnings: Vec<String>,
+    /// The state of its log, if it is a member of a group. `store` then has the entries known to be committed.
+    pub member: Option<MemberPosition>,
     _lock: Option<DirLock>,
 }
 
@@ -47,8 +50,10 @@ pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<VerifiedDirectory, Sta
     let identity = identity::read(disk.as_ref(), dir)
         .and_then(|found| found.ok_or(IdentityError::Missing))
         .map_err(|source| StartError::Identity { dir: dir.to_owned(), source })?;
+    let member = (identity.format == identity::MEMBER_FORMAT).then(|| member::complete(disk, dir));
+    let member = member.transpose()?;
     let store_dir = dir.join(STORE_DIR);
-    let mut store = if identity.format == identity::FORMAT {
+    let mut store = if identity.format >= identity::FORMAT {
         Store::verify(disk, &store_dir)?
     } else {
         Store::verify_unmigrated(disk, &store_dir)?
@@ -62,16 +67,20 @@ pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<VerifiedDirectory, Sta
         ));
     }
     let checkpoint = store.applied_index();
-    let mut replay = Replay::inspect(Arc::clone(disk), &dir.join(JOURNAL_DIR), checkpoint.next())?;
-    while let Some(record) = replay.next_record()? {
-        apply_record(&mut store, record)?;
+    let member = member.map(|it| member::inspect(disk, dir, it, &mut store)).transpose()?;
+    if member.is_none() {
+        let journal_dir = dir.join(JOURNAL_DIR);
+        let mut replay = Replay::inspect(Arc::clone(disk), &journal_dir, checkpoint.next())?;
+        while let Some(record) = replay.next_record()? {
+            apply_record(&mut store, record)?;
+        }
+        warnings.extend(replay.covered_damage().iter().map(ToString::to_string));
     }
-    warnings.extend(replay.covered_damage().iter().map(ToString::to_string));
     let cluster = identity.cluster;
     match view::cluster_id(&store)? {
         Some(state) if state != cluster => Err(StartError::MixedUp { folder: cluster, state }),
         Some(_) | None => {
-            Ok(VerifiedDirectory { cluster, checkpoint, store, warnings, _lock: lock })
+            Ok(VerifiedDirectory { cluster, checkpoint, store, warnings, member, _lock: lock })
         }
     }
 }

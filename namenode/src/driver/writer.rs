@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use doldam_proto::id::{BlockId, Generation, JournalIndex, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Command, Outcome};
@@ -17,7 +18,7 @@ use crate::engine::tables::{Changes, StoreError, Table};
 use crate::journal::{JournalError, Record};
 
 /// Commands applied between two hand-overs to the journal.
-const BATCH_COMMANDS_MAX: usize = 256;
+pub(super) const BATCH_COMMANDS_MAX: usize = 256;
 /// How long the thread sleeps at the most when there is nothing to do.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -52,7 +53,16 @@ async fn work(shared: &Arc<Shared>, mut checkpoints: Checkpoints) -> Result<(), 
                 while !proposals.is_empty() {
                     let count = proposals.len().min(BATCH_COMMANDS_MAX);
                     shared.journal.room().await;
-                    decide(shared, &mut refusals, proposals.drain(..count))?;
+                    let mut records = Vec::new();
+                    decide(
+                        shared,
+                        &mut refusals,
+                        proposals.drain(..count),
+                        |index, payload, _| {
+                            records.push(Record { index, epoch: shared.epoch, payload });
+                        },
+                    )?;
+                    append(shared, records)?;
                     checkpoints.keep_up(shared).await?;
                 }
                 checkpoints.keep_up(shared).await?;
@@ -62,13 +72,14 @@ async fn work(shared: &Arc<Shared>, mut checkpoints: Checkpoints) -> Result<(), 
     }
 }
 
-/// Applies a batch of proposals and hands their records to the journal.
-fn decide(
+/// Applies a batch of proposals, and holds their responses until it is durable. `record` gets each command that
+/// changed something, and must make it durable.
+pub(super) fn decide(
     shared: &Arc<Shared>,
     refusals: &mut Watermarks,
     proposals: impl Iterator<Item = Proposal>,
-) -> Result<(), WriterError> {
-    let mut records = Vec::new();
+    mut record: impl FnMut(JournalIndex, Bytes, &Changes),
+) -> Result<(), StoreError> {
     let mut held = PendingReplies::default();
     for Proposal { command, payload, answer } in proposals {
         let applied = {
@@ -83,29 +94,23 @@ fn decide(
             }
             let mut store = shared.store.write();
             let index = store.applied_index().next();
+            record(index, payload, &applied.changes);
             store.commit(applied.changes, index);
-            drop(store);
-            records.push(Record { index, epoch: shared.epoch, payload });
         }
         held.answers.push((answer, outcome));
     }
-    let last = records.last().map(|record| record.index);
-    let rests_on = last.unwrap_or_else(|| shared.store.read().applied_index());
-    let rests_on = if is_planted(Bug::AnswerBeforeJournal) { JournalIndex(0) } else { rests_on };
+    let bug =
+        if shared.quorum.is_some() { Bug::AnswerBeforeCommit } else { Bug::AnswerBeforeJournal };
+    let rests_on =
+        if is_planted(bug) { JournalIndex(0) } else { shared.store.read().applied_index() };
     if let Some(mut block_changes) = shared.progress.hold(rests_on, held) {
         shared.add_block_changes(&mut block_changes);
     }
-    match last {
-        Some(last) => Ok(append(shared, records, last)?),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
-fn append(
-    shared: &Arc<Shared>,
-    records: Vec<Record>,
-    last: JournalIndex,
-) -> Result<(), JournalError> {
+fn append(shared: &Arc<Shared>, records: Vec<Record>) -> Result<(), JournalError> {
+    let Some(last) = records.last().map(|record| record.index) else { return Ok(()) };
     let progress = Arc::clone(shared);
     shared.journal.append(
         records,

@@ -135,6 +135,13 @@ pub enum StoreError {
     },
 }
 
+impl StoreError {
+    /// Whether stored data is wrong, as opposed to a disk that fails.
+    pub const fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::DamagedStore { .. })
+    }
+}
+
 /// Called with each entry of a scan, in order of keys.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 

@@ -68,6 +68,21 @@ pub fn start(
     Ok((writer, commit_loop, SegmentKeeper(spares)))
 }
 
+/// Durably appends one batch to a journal that is not running. The records must follow its end, in one epoch.
+pub(crate) fn append_now(
+    end: JournalEnd,
+    records: &[Record],
+    options: JournalOptions,
+) -> Result<(), JournalError> {
+    let Some(first) = records.first() else { return Ok(()) };
+    assert!(first.index == end.last_index.next() && first.epoch >= end.last_epoch);
+    let segment_bytes = options.checked().segment_bytes;
+    let spares = Arc::new(Spares::new(Arc::clone(&end.disk), end.dir.clone(), segment_bytes));
+    let mut appender = open_appender(end, &spares, first.epoch)?;
+    appender.append(records)?;
+    appender.mark()
+}
+
 fn open_appender(
     end: JournalEnd,
     spares: &Arc<Spares>,
@@ -162,6 +177,11 @@ impl JournalWriter {
     /// If the medium fails: the process should stop, as it does when a write fails.
     pub fn remove_before(&self, index: JournalIndex) -> Result<usize, JournalError> {
         self.list.remove_before(index)
+    }
+
+    /// The segments, oldest first.
+    pub(crate) fn segments(&self) -> Vec<super::SegmentStart> {
+        self.list.all()
     }
 
     /// How many segments there are.

@@ -102,6 +102,11 @@ impl JournalEnd {
         self.last_epoch
     }
 
+    /// The segments, oldest first.
+    pub(crate) fn segments(&self) -> &[super::SegmentStart] {
+        &self.segments
+    }
+
     /// What was cut off; worth a line in the log.
     pub const fn cut_tail(&self) -> Option<&CutTail> {
         self.cut.as_ref()
@@ -399,7 +404,7 @@ impl Replay {
 }
 
 /// Reads and checks the record at `position`, or says why there is none.
-fn read_record(
+pub(super) fn read_record(
     segment: &Segment,
     window: &mut Window,
     position: u64,

@@ -153,6 +153,10 @@ impl SegmentList {
         self.segments.lock().push((number, first_index));
     }
 
+    pub(super) fn all(&self) -> Vec<(u64, JournalIndex)> {
+        self.segments.lock().clone()
+    }
+
     pub(super) fn count(&self) -> usize {
         self.segments.lock().len()
     }

@@ -35,6 +35,7 @@ impl AdminService for AdminApi {
         let wire::FsckRequest { path, only_findings, check_placement } = request.into_inner();
         let started = self.0.seams.clock.now();
         let path = view::parse_path(&path)?;
+        self.0.confirmed(Method::Fsck, self.0.driver.ticket(), Ok(())).await?;
         let metrics = Arc::clone(&self.0.metrics);
         let clock = Arc::clone(&self.0.seams.clock);
         let files = fsck::files(Arc::clone(&self.0), path, only_findings, check_placement);
@@ -171,7 +172,7 @@ impl Context {
             namenode_available: disk.available,
             refused: self.refused_datanodes(),
             replaced,
-            group: None,
+            group: Some(self.gate.view()),
             datanodes,
         })
     }

@@ -36,7 +36,7 @@ impl Context {
             default_block_bytes: self.config.default_block_bytes.0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             wall_ms: self.seams.clock.wall_ms(),
-            group: None,
+            group: Some(self.gate.view()).filter(|view| !view.group_id.is_empty()),
         })
     }
 

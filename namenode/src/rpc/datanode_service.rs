@@ -69,6 +69,12 @@ impl Context {
         }
         let cluster = self.driver.cluster_id();
         let their_cluster = parse_cluster(&request.cluster_id)?;
+        let group = self.gate.view().group_id;
+        if !group.is_empty() && request.retired_groups.contains(&group) {
+            let why = "this namenode's group was replaced by a recovery or a restore; stop its members, empty their \
+                       directories and join them to the recovered namenode";
+            return Err(FsError::NotAllowed { path: "datanode".to_owned(), why: why.to_owned() });
+        }
         let uuid = NodeUuid::from_slice(&request.node_uuid)
             .ok_or_else(|| BadMessage::new("node_uuid", "not 16 bytes"))?;
         check_text("address", &request.address)?;

@@ -1,63 +1,163 @@
-//! Which of the services a request is for.
+//! Routes a request to its service.
 //!
-//! `tonic::service::Routes` would find that out, too, but by a router for any kind of path, which costs a request a
-//! dozen allocations.
+//! `tonic::service::Routes` would do that too, but with a general router, which costs a dozen allocations per request.
 
 use std::convert::Infallible;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{self, Poll};
 
+use doldam_proto::FsError;
+use doldam_proto::group::{EPOCH_KEY, MEMBERSHIP_KEY};
+use doldam_proto::limits::GRPC_MESSAGE_BYTES_MAX;
 use doldam_proto::wire::admin_service_server::{AdminServiceServer, SERVICE_NAME as ADMIN};
 use doldam_proto::wire::backup_service_server::{BackupServiceServer, SERVICE_NAME as BACKUP};
 use doldam_proto::wire::client_service_server::{ClientServiceServer, SERVICE_NAME as CLIENT};
 use doldam_proto::wire::datanode_service_server::{
     DatanodeServiceServer, SERVICE_NAME as DATANODE,
 };
+use doldam_proto::wire::member_service_server::{MemberServiceServer, SERVICE_NAME as MEMBER};
+use doldam_proto::wire::peer_service_server::{PeerServiceServer, SERVICE_NAME as PEER};
 use doldam_runtime::grpc::Incoming;
+use doldam_runtime::tasks::BackgroundTasks;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 
+use super::Context;
 use super::admin_service::AdminApi;
 use super::backup_service::BackupApi;
 use super::client_service::ClientApi;
 use super::datanode_service::DatanodeApi;
+use super::gate::{Gate, Serving};
+use super::member_service::MemberApi;
+use super::peer_service::PeerApi;
 
-/// All of them.
-#[derive(Clone)]
-pub(crate) struct Services {
-    pub(super) client: ClientServiceServer<ClientApi>,
-    pub(super) datanode: DatanodeServiceServer<DatanodeApi>,
-    pub(super) admin: AdminServiceServer<AdminApi>,
-    pub(super) backup: BackupServiceServer<BackupApi>,
+type Answer = BoxFuture<Response<Body>, Infallible>;
+
+macro_rules! limited {
+    ($server:expr) => {
+        $server
+            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+    };
 }
 
-impl Service<Request<Incoming>> for Services {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<Self::Response, Self::Error>;
+/// The services that only a lone namenode or a leader has.
+pub(super) struct LeaderServices {
+    client: ClientServiceServer<ClientApi>,
+    datanode: DatanodeServiceServer<DatanodeApi>,
+    admin: AdminServiceServer<AdminApi>,
+    backup: BackupServiceServer<BackupApi>,
+}
 
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
+impl Serving {
+    pub(crate) fn new(context: Arc<Context>, tasks: &BackgroundTasks) -> Self {
+        let services = LeaderServices {
+            client: limited!(ClientServiceServer::new(ClientApi(Arc::clone(&context)))),
+            datanode: limited!(DatanodeServiceServer::new(DatanodeApi(Arc::clone(&context)))),
+            admin: limited!(AdminServiceServer::new(AdminApi(Arc::clone(&context)))),
+            backup: BackupServiceServer::new(BackupApi::new(Arc::clone(&context), tasks.clone())),
+        };
+        Self { context, services }
     }
 
-    fn call(&mut self, request: Request<Incoming>) -> Self::Future {
-        // `/doldam.v1.ClientService/Stat`
-        let path = request.uri().path().trim_start_matches('/');
-        match path.split_once('/').map(|(service, _method)| service) {
-            Some(CLIENT) => self.client.call(request),
-            Some(DATANODE) => self.datanode.call(request),
-            Some(BACKUP) => self.backup.call(request),
-            Some(ADMIN) => {
-                let answer = self.admin.call(request);
-                // Such a call may look at everything there is. What waits gets a task of its own, so that it holds up
-                // nothing else on the connection.
+    fn call(&self, request: Request<Incoming>) -> Answer {
+        let Context { gate, driver, .. } = &*self.context;
+        if let Some(epoch) = request.headers().get(EPOCH_KEY)
+            && epoch.to_str().ok().and_then(|text| text.parse().ok()) != Some(driver.epoch().0)
+            && !request.uri().path().ends_with("/Hello")
+        {
+            return refuse(FsError::NotLeader { leader: gate.own_address() }.into());
+        }
+        let answer = self.services.call(request);
+        let version = gate.membership_version();
+        if version == 0 {
+            return answer;
+        }
+        Box::pin(async move {
+            let mut response = answer.await?;
+            response.headers_mut().insert(MEMBERSHIP_KEY, version.into());
+            Ok(response)
+        })
+    }
+}
+
+impl LeaderServices {
+    fn call(&self, request: Request<Incoming>) -> Answer {
+        match service_of(&request) {
+            CLIENT => self.client.clone().call(request),
+            DATANODE => self.datanode.clone().call(request),
+            BACKUP => self.backup.clone().call(request),
+            _ => {
+                let answer = self.admin.clone().call(request);
+                // Such a call may read the whole state. Yielding gives it a task of its own, so that it does not delay
+                // the other calls on its connection.
                 Box::pin(async {
                     tokio::task::yield_now().await;
                     answer.await
                 })
             }
-            Some(_) | None => Box::pin(async { Ok(Status::unimplemented("").into_http()) }),
         }
     }
+}
+
+/// Everything that a namenode's port serves.
+#[derive(Clone)]
+pub(crate) struct Services(Arc<AllServices>);
+
+struct AllServices {
+    gate: Arc<Gate>,
+    member: MemberServiceServer<MemberApi>,
+    peer: PeerServiceServer<PeerApi>,
+}
+
+impl Services {
+    pub(crate) fn new(gate: &Arc<Gate>, tasks: &BackgroundTasks) -> Self {
+        Self(Arc::new(AllServices {
+            gate: Arc::clone(gate),
+            member: MemberServiceServer::new(MemberApi(Arc::clone(gate))),
+            peer: limited!(PeerServiceServer::new(PeerApi::new(Arc::clone(gate), tasks.clone()))),
+        }))
+    }
+}
+
+impl Service<Request<Incoming>> for Services {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Answer;
+
+    fn poll_ready(&mut self, _context: &mut task::Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Incoming>) -> Answer {
+        match service_of(&request) {
+            CLIENT | DATANODE | BACKUP | ADMIN => {}
+            MEMBER => return self.0.member.clone().call(request),
+            PEER => return self.0.peer.clone().call(request),
+            _ => return refuse(Status::unimplemented("")),
+        }
+        if let Some(serving) = self.0.gate.serving() {
+            return serving.call(request);
+        }
+        let gate = Arc::clone(&self.0.gate);
+        Box::pin(async move {
+            let answer = gate
+                .leader()
+                .await
+                .map_or_else(|refusal| refuse(refusal.into()), |it| it.call(request));
+            answer.await
+        })
+    }
+}
+
+/// The service in a path such as `/doldam.v1.ClientService/Stat`.
+fn service_of(request: &Request<Incoming>) -> &str {
+    let path = request.uri().path().trim_start_matches('/');
+    path.split_once('/').map_or("", |(service, _method)| service)
+}
+
+fn refuse(status: Status) -> Answer {
+    Box::pin(async { Ok(status.into_http()) })
 }

@@ -45,14 +45,20 @@ struct Shared {
     stopping: CancellationToken,
     /// The grace period is over: threads that own a runtime leave their tasks behind.
     abandoned: CancellationToken,
-    running: Mutex<Running>,
+    running: Arc<Mutex<Running>>,
     first_failure: Mutex<Option<TaskFailure>>,
+    /// The set that fails with this one.
+    parent: Option<Arc<Shared>>,
 }
 
 impl Shared {
     fn record_failure(&self, name: &str, cause: &str) {
         let failure = || TaskFailure { name: name.to_owned(), cause: cause.to_owned() };
         self.first_failure.lock().get_or_insert_with(failure);
+        if let Some(parent) = &self.parent {
+            parent.record_failure(name, cause);
+            parent.stopping.cancel();
+        }
     }
 }
 
@@ -88,6 +94,33 @@ impl BackgroundTasks {
     /// task that ended.
     pub fn stopping(&self) -> CancellationToken {
         self.shared.stopping.clone()
+    }
+
+    /// A set for a part of the server that has its own lifetime. A failure in it also stops this set.
+    ///
+    /// It does not stop with this set: a task of this set must [`finish`](Self::finish) it.
+    #[must_use]
+    pub fn child(&self) -> Self {
+        self.part(Some(Arc::clone(&self.shared)))
+    }
+
+    /// As [`child`](Self::child), but a failure stops only the new set. Its owner decides what follows.
+    #[must_use]
+    pub fn isolated(&self) -> Self {
+        self.part(None)
+    }
+
+    fn part(&self, parent: Option<Arc<Shared>>) -> Self {
+        let (abandoned, running) =
+            (self.shared.abandoned.clone(), Arc::clone(&self.shared.running));
+        Self { shared: Arc::new(Shared { abandoned, running, parent, ..Shared::default() }) }
+    }
+
+    /// Asks everything to stop, and waits for it without a timeout.
+    pub async fn finish(&self) {
+        self.stop();
+        self.shared.tracker.close();
+        self.shared.tracker.wait().await;
     }
 
     /// Stops the server because its part `name` failed, and does not wait. The process then exits with an error.

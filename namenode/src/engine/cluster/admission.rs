@@ -80,6 +80,13 @@ impl Cluster {
         })
     }
 
+    /// Shortens the wait for a datanode that the previous leader had already lost.
+    pub fn expect_only_until(&mut self, id: NodeId, until: Uptime) {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.expected_until = node.expected_until.min(until);
+        }
+    }
+
     /// A datanode with a new address is held back for one `rejoin_wait`, and then gets another to return.
     fn last_expected(&self) -> Uptime {
         self.started.saturating_add(self.rejoin_wait.saturating_mul(2))

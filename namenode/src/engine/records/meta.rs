@@ -5,10 +5,12 @@
 //! them at once. `forgotten_to`: key in `Requests` up to which the last slice of forgetting came;
 //! absent before the first. `trash_ms`: how long the trash has been there by the namenode's own count, u64; absent
 //! until that begins. `skipped_blocks`: `SkippedBlocks`; absent unless an old copy of the state was started again.
+//! `membership`: the `Membership` of the group that wrote this state, and `term`: the Raft term of the last entry, u64;
+//! both are absent until a group forms.
 
 use bytes::Bytes;
 use doldam_proto::id::ClusterId;
-use doldam_proto::wire::{CountersRecord, SkippedBlocks};
+use doldam_proto::wire::{CountersRecord, Membership, SkippedBlocks};
 
 use super::{damaged, decode, encode, exactly};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
@@ -18,6 +20,8 @@ const COUNTERS: &[u8] = b"counters";
 const FORGOTTEN_TO: &[u8] = b"forgotten_to";
 const TRASH_MS: &[u8] = b"trash_ms";
 const SKIPPED_BLOCKS: &[u8] = b"skipped_blocks";
+const MEMBERSHIP: &[u8] = b"membership";
+const TERM: &[u8] = b"term";
 
 /// The cluster; `None` before the first command.
 pub(crate) fn cluster_id(tables: &dyn Tables) -> Result<Option<ClusterId>, StoreError> {
@@ -77,4 +81,25 @@ pub(crate) fn skipped_blocks(tables: &dyn Tables) -> Result<SkippedBlocks, Store
 /// Sets the block ids that a newer state gave.
 pub(crate) fn put_skipped_blocks(set: &mut WriteSet<'_>, skipped: &SkippedBlocks) {
     set.put(Table::Meta, SKIPPED_BLOCKS, encode(skipped));
+}
+
+/// The membership. A lone namenode has one only if it was recovered or restored from a group.
+pub(crate) fn membership(tables: &dyn Tables) -> Result<Option<Membership>, StoreError> {
+    tables.get(Table::Meta, MEMBERSHIP)?.map(|value| decode(Table::Meta, value)).transpose()
+}
+
+/// Sets the membership.
+pub(crate) fn put_membership(set: &mut WriteSet<'_>, membership: &Membership) {
+    set.put(Table::Meta, MEMBERSHIP, encode(membership));
+}
+
+/// The term of the last entry in this state. Everything before the first election has term 1.
+pub(crate) fn term(tables: &dyn Tables) -> Result<u64, StoreError> {
+    let value = tables.get(Table::Meta, TERM)?;
+    value.map_or(Ok(1), |value| exactly(Table::Meta, &value).map(u64::from_be_bytes))
+}
+
+/// Sets the term.
+pub(crate) fn put_term(set: &mut WriteSet<'_>, term: u64) {
+    set.put(Table::Meta, TERM, term.to_be_bytes().to_vec());
 }

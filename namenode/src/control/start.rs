@@ -1,0 +1,104 @@
+//! Builds the state of the control loop from the stored state, at a start and for each new term.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_proto::FsError;
+use doldam_proto::id::NodeId;
+use doldam_runtime::clock::Uptime;
+use doldam_runtime::tasks::BackgroundTasks;
+use tokio::sync::mpsc;
+
+use super::access_times::AccessTimes;
+use super::leases::Leases;
+use super::periodic::PeriodicTasks;
+use super::repair_queries::QUERIES_WAITING_MAX;
+use super::shared_state::ClusterState;
+use super::{Control, MESSAGES_WAITING_MAX};
+use crate::config::NamenodeConfig;
+use crate::driver::Driver;
+use crate::engine::cluster::{Cluster, Mode, NodeIdentity};
+use crate::engine::namespace::view;
+use crate::server::Server;
+
+/// Lease holders that are read at a time.
+const LEASES_AT_ONCE: usize = 1000;
+/// How long writes wait for a datanode that the previous leader had already lost.
+const LOST_DATANODE_WAIT: Duration = Duration::from_millis(100);
+
+/// Starts the control loop with the nodes and writers that the state knows.
+pub(crate) async fn start(
+    server: &Server,
+    driver: &Driver,
+    tasks: &BackgroundTasks,
+) -> Result<Arc<ClusterState>, FsError> {
+    let Server { config, seams, metrics, gate, .. } = server;
+    let now = seams.clock.now();
+    let known = driver.read(|tables| Ok(view::nodes(tables)?)).await?;
+    let identities = known.iter().map(|node| NodeIdentity {
+        id: node.id,
+        uuid: node.uuid,
+        address: node.address.clone(),
+        rack: node.rack.clone(),
+    });
+    let mut cluster = Cluster::new(config.liveness(), identities, now)
+        .with_maintenance_live_min(config.maintenance_live_replicas)
+        .with_rejoin_wait(config.rejoin_wait.0);
+    for node in &known {
+        let replicas = driver.read(|tables| Ok(view::replica_sum(tables, node.id)?.count)).await;
+        // It may have been gone for years. If it stays away, repair has nothing to wait for.
+        if replicas? == 0 {
+            cluster.write_off(node.id);
+        }
+    }
+    for id in gate.take_lost_datanodes() {
+        cluster.expect_only_until(NodeId(id), now + LOST_DATANODE_WAIT);
+    }
+    let leases = inherit_leases(config, driver, now).await?;
+    let (sender, messages) = mpsc::channel(MESSAGES_WAITING_MAX);
+    let (asking, questions) = mpsc::channel(QUERIES_WAITING_MAX);
+    let clock = Arc::clone(&seams.clock);
+    let ways_in = (sender, asking);
+    let reads = AccessTimes::new(config.access_time_precision.0);
+    let cluster_state =
+        ClusterState::new(Arc::clone(&clock), cluster, leases, driver.epoch(), ways_in, reads);
+    let cluster_state = Arc::new(cluster_state);
+    for node in &known {
+        let mode = Mode::of(node.decision, now, clock.wall_ms());
+        if node.forgotten {
+            cluster_state.forget(node.id);
+        } else if mode != Mode::InService {
+            cluster_state.set_mode(node.id, mode);
+        }
+    }
+    let periodic = PeriodicTasks::new(clock, Arc::clone(metrics), config);
+    let (control_state, seed) = (Arc::clone(&cluster_state), seams.random.next_u64());
+    let inbox = (messages, questions);
+    let control =
+        Control::new(driver.clone(), control_state, inbox, config.repair(), periodic, seed)
+            .with_block_report_interval(config.block_report_interval.0);
+    tasks.spawn_critical("control", control.run(tasks.clone()));
+    Ok(cluster_state)
+}
+
+/// The leases of all writers, counted as renewed now.
+async fn inherit_leases(
+    config: &NamenodeConfig,
+    driver: &Driver,
+    now: Uptime,
+) -> Result<Leases, FsError> {
+    let mut leases = Leases::new(config.lease_soft.0, config.lease_hard.0);
+    let mut after = None;
+    loop {
+        let read = driver.read(|tables| Ok(view::lease_holders(tables, after, LEASES_AT_ONCE)?));
+        let writers = read.await?;
+        for client in &writers {
+            leases.inherit(*client, now);
+        }
+        match writers.last() {
+            Some(last) if writers.len() == LEASES_AT_ONCE => after = Some(*last),
+            Some(_) | None => break,
+        }
+    }
+    Ok(leases)
+}

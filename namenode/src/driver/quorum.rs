@@ -1,0 +1,83 @@
+//! Confirms that this member still leads before it responds to a call or commands a datanode.
+//!
+//! A call takes a [`Ticket`] when it arrives. The ticket is confirmed once a quorum has acknowledged something that was
+//! sent later: a new entry, or a round of heartbeats (Raft's read index) that all waiting calls share. No other leader
+//! can then have committed anything before the call arrived. Clocks play no part.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use doldam_proto::FsError;
+use doldam_proto::id::JournalIndex;
+use doldam_runtime::planted::{Bug, is_planted};
+
+use super::durable_index::DurableIndex;
+use super::{Driver, Wakeup, not_leader};
+
+/// What the driver of a term shares with the member's thread.
+pub(super) struct Quorum {
+    /// The last entry that may have been sent.
+    pub(super) proposed: AtomicU64,
+    /// The last round that may have been sent.
+    pub(super) started: AtomicU64,
+    /// The last round that a ticket waits for.
+    pub(super) wanted: AtomicU64,
+    /// Counts confirmed rounds, not commands.
+    pub(super) rounds: DurableIndex,
+    pub(super) wakeup: Arc<Wakeup>,
+    pub(super) store_damaged: Arc<AtomicBool>,
+}
+
+/// A moment in a term. A lone namenode's ticket is always confirmed.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Ticket {
+    entry: JournalIndex,
+    round: JournalIndex,
+}
+
+/// The condition for sending datanode commands: the state that they were planned on is durable and was current.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Fence {
+    index: JournalIndex,
+    ticket: Ticket,
+}
+
+impl Driver {
+    pub(crate) fn ticket(&self) -> Ticket {
+        self.shared.quorum.as_ref().map_or_else(Ticket::default, |quorum| Ticket {
+            entry: JournalIndex(quorum.proposed.load(Ordering::SeqCst)).next(),
+            round: JournalIndex(quorum.started.load(Ordering::SeqCst)).next(),
+        })
+    }
+
+    pub(crate) fn is_confirmed(&self, ticket: Ticket) -> bool {
+        let Some(quorum) = &self.shared.quorum else { return true };
+        self.is_durable(ticket.entry) || quorum.rounds.durable() >= ticket.round
+    }
+
+    /// Waits until `ticket` is confirmed. Fails with `NotLeader` if the term ends first. Cancel-safe.
+    pub(crate) async fn confirm(&self, ticket: Ticket) -> Result<(), FsError> {
+        let quorum = self.shared.quorum.as_ref().filter(|_| !self.is_confirmed(ticket));
+        let Some(quorum) = quorum else { return Ok(()) };
+        if quorum.wanted.fetch_max(ticket.round.0, Ordering::SeqCst) < ticket.round.0 {
+            quorum.wakeup.wake();
+        }
+        if quorum.rounds.wait(ticket.round).await { Ok(()) } else { Err(not_leader()) }
+    }
+
+    /// The fence for commands that were just planned on the state at `index`.
+    pub(crate) fn fence(&self, index: JournalIndex) -> Fence {
+        let is_skipped = is_planted(Bug::RegisterWithoutQuorum);
+        Fence { index, ticket: if is_skipped { Ticket::default() } else { self.ticket() } }
+    }
+
+    pub(crate) fn has_passed(&self, fence: Fence) -> bool {
+        self.is_durable(fence.index) && self.is_confirmed(fence.ticket)
+    }
+
+    /// Waits until [`has_passed`](Self::has_passed). Fails if it never will. Cancel-safe.
+    pub(crate) async fn pass(&self, fence: Fence) -> Result<(), FsError> {
+        self.durable(fence.index).await?;
+        self.confirm(fence.ticket).await
+    }
+}

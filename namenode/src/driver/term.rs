@@ -1,0 +1,137 @@
+//! The driver of one term in which this member leads, as the member's thread works it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::Bytes;
+use doldam_proto::id::{ClusterId, Epoch, JournalIndex};
+use doldam_runtime::Seams;
+use doldam_runtime::tasks::BackgroundTasks;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
+
+use super::durable_index::DurableIndex;
+use super::queue::ProposalQueue;
+use super::quorum::Quorum;
+use super::writer::{BATCH_COMMANDS_MAX, decide};
+use super::{Driver, Shared, Wakeup, not_leader};
+use crate::engine::namespace::Watermarks;
+use crate::engine::tables::{Changes, StoreError};
+use crate::journal::JournalWriter;
+use crate::metrics::Metrics;
+use crate::store::Store;
+
+/// The size of the commands at which a batch ends.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// What all terms of a running member share.
+#[derive(Clone)]
+pub(crate) struct TermParts {
+    pub(crate) cluster: ClusterId,
+    pub(crate) seams: Seams,
+    pub(crate) store: Arc<RwLock<Store>>,
+    pub(crate) journal: Arc<JournalWriter>,
+    pub(crate) tasks: BackgroundTasks,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) proposals_max: usize,
+    pub(crate) wakeup: Arc<Wakeup>,
+    /// Set before `tasks` fail, if the cause is damaged metadata.
+    pub(crate) store_damaged: Arc<AtomicBool>,
+}
+
+/// Dropping it ends the term: applied changes fail with `AnswerLost`, and waiting ones with `NotLeader`.
+pub(crate) struct Term {
+    driver: Driver,
+    refusals: Watermarks,
+}
+
+impl Term {
+    /// Begins to serve. Everything in the store must be committed, including this term's first entry.
+    pub(crate) fn begin(parts: TermParts) -> Self {
+        let applied = parts.store.read().applied_index();
+        let quorum = Quorum {
+            proposed: AtomicU64::new(applied.0),
+            started: AtomicU64::new(0),
+            wanted: AtomicU64::new(0),
+            rounds: DurableIndex::new(JournalIndex(0)),
+            wakeup: Arc::clone(&parts.wakeup),
+            store_damaged: parts.store_damaged,
+        };
+        let shared = Shared {
+            cluster: parts.cluster,
+            // Not the term: terms repeat after a recovery, and datanodes remember the commands of an epoch.
+            epoch: Epoch(parts.seams.random.next_u64().max(1)),
+            seams: parts.seams,
+            store: parts.store,
+            journal: parts.journal,
+            quorum: Some(quorum),
+            ended: AtomicBool::new(false),
+            queue: ProposalQueue::waking(parts.proposals_max, parts.wakeup),
+            progress: DurableIndex::new(applied),
+            block_changes: Mutex::default(),
+            has_news: Notify::new(),
+            failed: AtomicBool::new(false),
+            tasks: parts.tasks,
+            metrics: parts.metrics,
+        };
+        Self { driver: Driver { shared: Arc::new(shared) }, refusals: Watermarks::default() }
+    }
+
+    pub(crate) const fn driver(&self) -> &Driver {
+        &self.driver
+    }
+
+    fn quorum(&self) -> &Quorum {
+        let Some(quorum) = &self.driver.shared.quorum else { unreachable!("a term has a quorum") };
+        quorum
+    }
+
+    /// Applies a batch of waiting proposals. `record` gets the commands that must be appended to the log, in order.
+    pub(crate) fn decide(
+        &mut self,
+        mut record: impl FnMut(Bytes, &Changes),
+    ) -> Result<(), StoreError> {
+        let shared = &self.driver.shared;
+        let batch = shared.queue.take_some(BATCH_COMMANDS_MAX, BATCH_BYTES).into_iter();
+        decide(shared, &mut self.refusals, batch, |_, payload, changes| record(payload, changes))
+    }
+
+    /// Call it before any entry up to `index` is sent.
+    pub(crate) fn proposing(&self, index: JournalIndex) {
+        self.quorum().proposed.store(index.0, Ordering::SeqCst);
+    }
+
+    /// Releases the responses that wait for the entries up to `index`.
+    pub(crate) fn committed(&self, index: JournalIndex) {
+        let shared = &self.driver.shared;
+        if index > shared.progress.durable() {
+            shared.progress.advance(index, |changes| shared.add_block_changes(changes));
+        }
+    }
+
+    /// The round of heartbeats to start now, if a ticket waits for one and none is in progress.
+    pub(crate) fn next_round(&self) -> Option<u64> {
+        let quorum = self.quorum();
+        let started = quorum.started.load(Ordering::SeqCst);
+        let is_due =
+            quorum.wanted.load(Ordering::SeqCst) > started && quorum.rounds.durable().0 == started;
+        is_due.then(|| quorum.started.fetch_add(1, Ordering::SeqCst) + 1)
+    }
+
+    pub(crate) fn confirmed(&self, round: u64) {
+        self.quorum().rounds.advance(JournalIndex(round), |_| {});
+    }
+}
+
+impl Drop for Term {
+    fn drop(&mut self) {
+        let shared = &self.driver.shared;
+        self.driver.end();
+        shared.queue.close();
+        for proposal in shared.queue.take_some(usize::MAX, usize::MAX) {
+            _ = proposal.answer.send(Err(not_leader())); // The caller may be gone.
+        }
+        shared.progress.fail();
+        self.quorum().rounds.fail();
+    }
+}

@@ -1,0 +1,142 @@
+//! A namenode as a member of a group that replicates the metadata with Raft.
+//!
+//! One thread, the `runner`, owns the `consensus` state and all writes to the store. While it leads, it applies each
+//! change at once and responds when a quorum has the entry. Otherwise it applies committed entries only. The `log` is
+//! a journal whose records carry entries and votes. A member that lacks old entries downloads a `snapshot`.
+//!
+//! The `lifecycle` opens the directory, runs the runner, and opens it again after a snapshot or a rebuild. Every step
+//! that replaces files is recorded in the `identity` first, so that a crash resumes it.
+
+pub(crate) mod address;
+mod consensus;
+mod directory;
+mod error;
+mod identity;
+mod join;
+pub(crate) mod lifecycle;
+mod link;
+mod log;
+mod log_index;
+mod messages;
+pub(crate) mod metrics;
+mod peers;
+pub mod probe;
+mod recovery;
+mod replay;
+mod runner;
+mod snapshot;
+
+use std::sync::Arc;
+
+use doldam_proto::FsError;
+use doldam_proto::wire::peer_ack::Verdict;
+use doldam_proto::wire::{
+    HandoverResponse, JoinRequest, LogPosition, Membership, PeerBatch, PeerStatus,
+};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::directory::{convert, remove_leftovers};
+pub use self::error::GroupError;
+pub(crate) use self::identity::{MemberIdentity, complete, read as read_identity};
+pub use self::recovery::{MemberPosition, Recovered, recover};
+pub(crate) use self::recovery::{RECOVERED_FILE, confirm_recovery, inspect, mark_recovered};
+use crate::driver::Wakeup;
+use crate::engine::membership::{member, successor};
+
+/// Inputs that wait for the runner. More of them wait in their streams.
+const INPUTS_MAX: usize = 64;
+
+type Reply<T> = oneshot::Sender<Result<T, FsError>>;
+
+/// What other tasks send to the runner.
+enum Input {
+    Batch {
+        from: u64,
+        incarnation: u64,
+        batch: PeerBatch,
+    },
+    /// A peer says that this member no longer belongs to the group.
+    Rejected(Verdict),
+    Change(MembershipChange, Reply<Membership>),
+    Handover(Option<u64>, Reply<HandoverResponse>),
+    /// A snapshot is ready. The runner drops the sender to install it, and responds to discard it.
+    Downloaded(LogPosition, oneshot::Sender<()>),
+}
+
+/// A change that an administrator or a new member requests.
+pub(crate) enum MembershipChange {
+    Join(JoinRequest),
+    Remove(u64),
+}
+
+/// The handle of a running member.
+pub(crate) struct Member {
+    pub(crate) identity: MemberIdentity,
+    /// Cancelled when this run ends.
+    pub(crate) stopping: CancellationToken,
+    /// The last one that it applied.
+    membership: Mutex<Membership>,
+    inputs: mpsc::Sender<Input>,
+    wakeup: Arc<Wakeup>,
+    #[cfg(feature = "simulation")]
+    pub(crate) store: Arc<parking_lot::RwLock<crate::store::Store>>,
+}
+
+impl Member {
+    /// Returns false if the runner has ended.
+    async fn send(&self, input: Input) -> bool {
+        let is_sent = self.inputs.send(input).await.is_ok();
+        self.wakeup.wake();
+        is_sent
+    }
+
+    async fn request<T>(&self, input: impl FnOnce(Reply<T>) -> Input) -> Result<T, FsError> {
+        let (reply, response) = oneshot::channel();
+        self.send(input(reply)).await;
+        response.await.unwrap_or(Err(FsError::AnswerLost))
+    }
+
+    /// Passes on a batch from a peer that [`judge`](Self::judge) accepted. Returns false if the runner has ended.
+    pub(crate) async fn deliver(&self, from: u64, incarnation: u64, batch: PeerBatch) -> bool {
+        self.send(Input::Batch { from, incarnation, batch }).await
+    }
+
+    /// Changes the membership, and returns the new one once it is committed.
+    pub(crate) async fn change(&self, change: MembershipChange) -> Result<Membership, FsError> {
+        self.request(|reply| Input::Change(change, reply)).await
+    }
+
+    /// Moves the leadership to the member `to`, or to the most up-to-date follower.
+    pub(crate) async fn hand_over(&self, to: Option<u64>) -> Result<HandoverResponse, FsError> {
+        self.request(|reply| Input::Handover(to, reply)).await
+    }
+
+    pub(crate) fn has_member(&self, id: u64) -> bool {
+        member(&self.membership.lock(), id).is_some()
+    }
+
+    /// Decides whether the sender of `status` may exchange messages with this member.
+    pub(crate) fn judge(&self, status: &PeerStatus) -> Verdict {
+        let membership = self.membership.lock();
+        if status.cluster_id != self.identity.cluster.0[..] {
+            Verdict::Stranger
+        } else if membership.retired_groups.contains(&status.group_id) {
+            Verdict::Retired
+        } else if status.group_id != membership.group_id
+            || status.to != self.identity.id
+            || [0, self.identity.id].contains(&status.from)
+        {
+            Verdict::Stranger
+        } else if member(&membership, status.from).is_some()
+            || status.membership_version >= membership.version
+        {
+            Verdict::Unspecified
+        } else if member(&membership, successor(status.from)).is_some() {
+            Verdict::Replaced
+        } else {
+            Verdict::Removed
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Why a namenode cannot join its group, or cannot stay in it.
+
+use std::path::PathBuf;
+
+use doldam_proto::FsError;
+use doldam_proto::id::ClusterId;
+
+/// See the module. Each message includes the next step.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "each variant has its message")]
+pub enum GroupError {
+    #[error(
+        "{dir} already holds the namespace of cluster {cluster}, and was not changed. To join, use an empty \
+         directory; to serve this namespace, start without --join",
+        dir = dir.display()
+    )]
+    HoldsNamespace { dir: PathBuf, cluster: ClusterId },
+    #[error(
+        "{dir} began to join cluster {ours}, but the namenode at {address} serves cluster {theirs}. Correct --join, \
+         or empty the directory",
+        dir = dir.display()
+    )]
+    WrongCluster { dir: PathBuf, address: String, ours: ClusterId, theirs: ClusterId },
+    #[error(
+        "--join names this namenode's own address, {address}; give the address of a running namenode"
+    )]
+    JoinsItself { address: String },
+    #[error("cannot determine this namenode's address from {listen}; pass --advertise HOST:PORT")]
+    NoAddress { listen: String },
+    #[error(
+        "cannot join the cluster: {why}. Check --join, and that a majority of the cluster's namenodes is running"
+    )]
+    Unreachable { why: String },
+    #[error("the namenode at {address} is too old to form a group; upgrade it first")]
+    OldRelease { address: String },
+    #[error("the cluster refused this namenode")]
+    Refused(#[source] FsError),
+    #[error(
+        "{dir} belongs to the member at {recorded}, but this namenode's address is {now}. A member cannot change its \
+         address: start it with --listen or --advertise {recorded}, or run `doldam admin remove-member {recorded}` \
+         and join with an empty directory",
+        dir = dir.display()
+    )]
+    AddressChanged { dir: PathBuf, recorded: String, now: String },
+    #[error(
+        "this namenode was removed from its group. To add it again, empty {dir} and start it with --join",
+        dir = dir.display()
+    )]
+    Removed { dir: PathBuf },
+    #[error(
+        "this namenode's group was replaced by a recovery or a restore. Empty {dir} and start it with --join",
+        dir = dir.display()
+    )]
+    Retired { dir: PathBuf },
+    #[error(
+        "{dir} was recovered or restored from a group that still has a quorum, with its leader at {leader}. Empty \
+         the directory and join that group instead. To replace the group, stop its members first; to start an \
+         unrelated copy, delete the file RECOVERED",
+        dir = dir.display()
+    )]
+    GroupAlive { dir: PathBuf, leader: String },
+    #[error(
+        "{dir} holds a new, empty cluster, but the namenode at {peer} expects a member of its group at this address. \
+         Check that the disk is mounted. If the member's directory is lost, run `doldam admin remove-member` for it, \
+         empty the directory, and start with --join {peer}",
+        dir = dir.display()
+    )]
+    Wiped { dir: PathBuf, peer: String },
+    #[error("the namenode was stopped before it was ready")]
+    Stopped,
+}

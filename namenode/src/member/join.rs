@@ -1,0 +1,179 @@
+//! Finds the leader of a running cluster, and asks it to admit this namenode.
+
+use std::time::Duration;
+
+use doldam_proto::FsError;
+use doldam_proto::id::{ClusterId, GroupId};
+use doldam_proto::wire::member_service_client::MemberServiceClient;
+use doldam_proto::wire::{self, GroupView, JoinRequest, MemberRole, MembersRequest};
+use doldam_runtime::address::namenode_address;
+use doldam_runtime::clock::Uptime;
+use doldam_runtime::tasks::with_causes;
+use doldam_runtime::{Seams, grpc};
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
+use tracing::warn;
+
+use super::identity::MemberIdentity;
+use super::{GroupError, link};
+use crate::engine::membership::FEATURE_LEVEL;
+use crate::server::Server;
+
+/// How long an unreachable or leaderless cluster is retried.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) async fn view_of(seams: &Seams, address: &str) -> Result<GroupView, Status> {
+    let channel = grpc::channel(std::sync::Arc::clone(&seams.net), address, VIEW_TIMEOUT);
+    let mut client =
+        MemberServiceClient::new(channel.map_err(|bad| Status::unavailable(bad.to_string()))?);
+    let view = timeout(VIEW_TIMEOUT, client.members(MembersRequest {})).await;
+    Ok(view.map_err(|_elapsed| Status::deadline_exceeded("no response"))??.into_inner())
+}
+
+pub(super) fn leader_in(view: &GroupView) -> Option<&wire::Member> {
+    view.members.iter().find(|member| member.role() == MemberRole::Leader)
+}
+
+/// The attempts to reach a leader, until the timeout.
+pub(super) struct Search<'a> {
+    server: &'a Server,
+    deadline: Uptime,
+    /// Why the last attempt failed.
+    why: String,
+    has_warned: bool,
+}
+
+impl<'a> Search<'a> {
+    pub(super) fn new(server: &'a Server) -> Self {
+        let why = "no other namenode is known".to_owned();
+        Self { server, deadline: server.seams.clock.now() + JOIN_TIMEOUT, why, has_warned: false }
+    }
+
+    /// Pauses before the next attempt, or fails if the time is up.
+    async fn retry(&mut self) -> Result<(), GroupError> {
+        let left = self.deadline.saturating_sub(self.server.seams.clock.now());
+        if left.is_zero() {
+            return Err(GroupError::Unreachable { why: std::mem::take(&mut self.why) });
+        }
+        if JOIN_TIMEOUT.saturating_sub(left) > VIEW_TIMEOUT
+            && !std::mem::replace(&mut self.has_warned, true)
+        {
+            warn!(why = self.why, ?left, "cannot join the cluster yet; retrying");
+        }
+        sleep(RETRY_PAUSE).await;
+        Ok(())
+    }
+
+    /// Returns the cluster and the address of its leader. A namenode of another cluster than `known`'s is not used.
+    pub(super) async fn leader(
+        &mut self,
+        known: Option<&MemberIdentity>,
+    ) -> Result<(ClusterId, String), GroupError> {
+        loop {
+            let mut addresses =
+                known.map(|known| self.server.gate.callers(known)).unwrap_or_default();
+            addresses
+                .extend(self.server.config.join.iter().map(|address| namenode_address(address)));
+            let is_only = addresses.len() == 1;
+            for address in addresses {
+                match self.ask(&address, known).await {
+                    Ok(Some(found)) => return Ok(found),
+                    Ok(None) => {}
+                    // A former member may yet be contacted by its group.
+                    Err(error)
+                        if is_only && known.is_none_or(|it| it.group == GroupId([0; 16])) =>
+                    {
+                        return Err(error);
+                    }
+                    Err(error) => self.why = error.to_string(),
+                }
+            }
+            self.retry().await?;
+        }
+    }
+
+    async fn ask(
+        &mut self,
+        address: &str,
+        known: Option<&MemberIdentity>,
+    ) -> Result<Option<(ClusterId, String)>, GroupError> {
+        let address = address.to_owned();
+        let view = match view_of(&self.server.seams, &address).await {
+            Ok(view) => view,
+            Err(status) if status.code() == Code::Unimplemented => {
+                return Err(GroupError::OldRelease { address });
+            }
+            Err(status) => {
+                self.why = format!("no namenode responds at {address}: {}", cause_of(&status));
+                return Ok(None);
+            }
+        };
+        let Some((theirs, leader)) = ClusterId::from_slice(&view.cluster_id).zip(leader_in(&view))
+        else {
+            self.why = format!("the namenode at {address} knows no leader");
+            return Ok(None);
+        };
+        if let Some(ours) = known.map(|known| known.cluster).filter(|ours| *ours != theirs) {
+            return Err(GroupError::WrongCluster {
+                dir: self.server.config.dir.clone(),
+                address,
+                ours,
+                theirs,
+            });
+        }
+        if known.is_some_and(|known| view.retired_groups.contains(&known.group.to_bytes())) {
+            self.why = format!("the namenode at {address} has replaced this member's group");
+            return Ok(None);
+        }
+        Ok(Some((
+            theirs,
+            if leader.id == view.responder_id { address } else { leader.address.clone() },
+        )))
+    }
+
+    /// Becomes a learner, in place of the member `replaces` unless that is 0. Returns the group and its leader.
+    pub(super) async fn join(
+        &mut self,
+        identity: &MemberIdentity,
+        replaces: u64,
+    ) -> Result<(GroupId, String), GroupError> {
+        loop {
+            let (cluster, leader) = self.leader(Some(identity)).await?;
+            let request = JoinRequest {
+                cluster_id: cluster.to_bytes(),
+                member_id: identity.id,
+                address: identity.address.clone(),
+                contacted_address: leader.clone(),
+                replaces,
+                feature_level: FEATURE_LEVEL,
+            };
+            let call = async {
+                link::client(&self.server.seams.net, &leader, VIEW_TIMEOUT)?.join(request).await
+            };
+            let late = |_elapsed| Err(Status::deadline_exceeded("no response"));
+            let status = match timeout(CALL_TIMEOUT, call).await.unwrap_or_else(late) {
+                Ok(response) => match GroupId::from_slice(&response.get_ref().group_id) {
+                    Some(group) => return Ok((group, leader)),
+                    None => Status::internal("the response has no group id"),
+                },
+                Err(status) => status,
+            };
+            match FsError::from_status(&status) {
+                Some(refusal) if status.code() != Code::Unavailable => {
+                    return Err(GroupError::Refused(refusal));
+                }
+                Some(_) | None => {
+                    self.why = format!("the namenode at {leader}: {}", cause_of(&status))
+                }
+            }
+            self.retry().await?;
+        }
+    }
+}
+
+fn cause_of(status: &Status) -> String {
+    std::error::Error::source(status).map_or_else(|| status.message().to_owned(), with_causes)
+}

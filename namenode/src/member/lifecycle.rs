@@ -1,0 +1,273 @@
+//! Takes a member's directory through its states: joining, running, installing a snapshot and rebuilding.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_proto::id::GroupId;
+use doldam_runtime::address::namenode_address;
+use doldam_runtime::disk::create_dir_durably;
+use doldam_runtime::tasks::{BackgroundTasks, with_causes};
+use tokio::time::{sleep, timeout};
+use tracing::{error, info, warn};
+
+use super::directory::{self, Opened, remove_tree};
+use super::identity::{self, MemberIdentity, State};
+use super::join::{Search, view_of};
+use super::log::LOG_DIR;
+use super::probe::{self, Event};
+use super::runner::{self, Ending, Running};
+use super::snapshot::{Fetch, FetchError, blocking};
+use super::{GroupError, address};
+use crate::NamenodeError;
+use crate::driver::identity::{FILE_NAME, require_empty};
+use crate::driver::{LOCK_FILE, STORE_DIR, StartError, lock_dir};
+use crate::engine::membership::successor;
+use crate::server::Server;
+
+/// The pause after a failed snapshot transfer.
+pub(super) const FETCH_PAUSE: Duration = Duration::from_secs(1);
+
+/// Runs a member, or a namenode that is to become one, until the server stops.
+pub(crate) async fn run(server: &Server) -> Result<(), NamenodeError> {
+    let (disk, dir) = (Arc::clone(&server.seams.disk), server.config.dir.clone());
+    let (_lock, found) = blocking(move || {
+        create_dir_durably(disk.as_ref(), &dir).map_err(StartError::io("creating", &dir))?;
+        let lock = lock_dir(disk.as_ref(), &dir)?;
+        let found = identity::read(disk.as_ref(), &dir)?;
+        if found.is_none() {
+            require_empty(disk.as_ref(), &dir, &[LOCK_FILE])
+                .map_err(|source| StartError::Identity { dir, source })?;
+        }
+        Ok::<_, StartError>((lock, found))
+    })
+    .await?;
+    let mut identity = match found {
+        Some(found) => check_address(server, found)?,
+        None => new_identity(server).await?,
+    };
+    loop {
+        let stepped = match identity.state {
+            State::Joining => join(server, &mut identity).await,
+            State::Installing => install(server, &mut identity).await,
+            State::Member | State::Recovering => participate(server, &mut identity).await,
+        };
+        match stepped {
+            Err(NamenodeError::Start(damage))
+                if damage.is_damage() && identity.state != State::Joining =>
+            {
+                if let Err(cause) = rebuild(server, &mut identity, &with_causes(&damage)).await {
+                    error!(
+                        cause = with_causes(&cause),
+                        "cannot rebuild this member from the others"
+                    );
+                    return Err(damage.into());
+                }
+            }
+            stepped => stepped?,
+        }
+        if server.tasks.stopping().is_cancelled() {
+            return Ok(());
+        }
+    }
+}
+
+fn check_address(server: &Server, identity: MemberIdentity) -> Result<MemberIdentity, GroupError> {
+    let (config, local) = (&server.config, &server.local_addr);
+    if address::fits(config, local, &identity.address) {
+        return Ok(identity);
+    }
+    let now = address::configured(config, local).unwrap_or_else(|| local.clone());
+    Err(GroupError::AddressChanged { dir: config.dir.clone(), recorded: identity.address, now })
+}
+
+/// Waits for something on the network, unless the server stops.
+async fn unless_stopped<T>(
+    server: &Server,
+    wait: impl Future<Output = Result<T, GroupError>>,
+) -> Result<T, GroupError> {
+    server.tasks.stopping().run_until_cancelled(wait).await.unwrap_or(Err(GroupError::Stopped))
+}
+
+async fn write(server: &Server, identity: &MemberIdentity) -> Result<(), StartError> {
+    let (disk, dir, identity) =
+        (Arc::clone(&server.seams.disk), server.config.dir.clone(), identity.clone());
+    blocking(move || identity.write(disk.as_ref(), &dir)).await
+}
+
+/// Chooses an id, and stores it before any leader learns of it.
+async fn new_identity(server: &Server) -> Result<MemberIdentity, NamenodeError> {
+    let Server { config, seams, local_addr, .. } = server;
+    let configured = address::configured(config, local_addr);
+    let own = configured.as_ref().unwrap_or(local_addr);
+    if config.join.iter().map(|it| namenode_address(it)).all(|it| it == *own || it == *local_addr) {
+        return Err(GroupError::JoinsItself { address: own.clone() }.into());
+    }
+    let (cluster, leader) =
+        unless_stopped(server, Box::pin(Search::new(server).leader(None))).await?;
+    let address = match configured {
+        Some(address) => address,
+        None => address::towards(seams.net.as_ref(), &leader, local_addr)
+            .await
+            .ok_or_else(|| GroupError::NoAddress { listen: local_addr.clone() })?,
+    };
+    let (group, id) = (GroupId([0; 16]), seams.random.next_u64().max(1));
+    let identity = MemberIdentity { cluster, group, id, address, state: State::Joining };
+    write(server, &identity).await?;
+    Ok(identity)
+}
+
+/// Becomes a learner, and gets the first snapshot.
+async fn join(server: &Server, identity: &mut MemberIdentity) -> Result<(), NamenodeError> {
+    let (disk, dir) = (Arc::clone(&server.seams.disk), server.config.dir.clone());
+    let joined = unless_stopped(server, Box::pin(Search::new(server).join(identity, 0))).await;
+    if matches!(joined, Err(GroupError::Refused(_))) && identity.group == GroupId([0; 16]) {
+        // It was never admitted, so the directory becomes empty again.
+        let path = dir.join(FILE_NAME);
+        let remove = move || {
+            disk.remove_file(&path)
+                .and_then(|()| disk.sync_dir(&dir))
+                .map_err(StartError::io("removing", &path))
+        };
+        blocking(remove).await?;
+        return Ok(joined.map(drop)?);
+    }
+    let (group, leader) = joined?;
+    identity.group = group;
+    write(server, identity).await?;
+    info!(%group, address = identity.address, "admitted to the group as a learner");
+    blocking(move || {
+        [STORE_DIR, LOG_DIR].into_iter().try_for_each(|name| remove_tree(disk.as_ref(), &dir, name))
+    })
+    .await?;
+    let (seams, dir, stopping) =
+        (server.seams.clone(), server.config.dir.clone(), server.tasks.stopping());
+    let fetch = Fetch { seams, dir, identity: identity.clone(), stopping };
+    match Box::pin(fetch.run(&leader)).await {
+        Ok(_) => install(server, identity).await,
+        Err(FetchError::Local(cause)) => Err(cause.into()),
+        Err(FetchError::Stopped) => Ok(()),
+        Err(cause @ FetchError::Transfer(_)) => {
+            warn!(%cause, "retrying the snapshot");
+            server.tasks.stopping().run_until_cancelled(sleep(FETCH_PAUSE)).await;
+            Ok(())
+        }
+    }
+}
+
+async fn install(server: &Server, identity: &mut MemberIdentity) -> Result<(), NamenodeError> {
+    let (disk, options, before) =
+        (Arc::clone(&server.seams.disk), server.options.clone(), identity.clone());
+    let index = blocking(move || directory::install(&disk, &options, &before)).await?;
+    identity.state = State::Member;
+    server.group_metrics.snapshots_installed.inc();
+    probe::emit(|| Event::Installed { member: identity.id, index });
+    info!(index, "installed a snapshot");
+    Ok(())
+}
+
+/// Joins again under a new id. A member that lost data must not vote under its old one: it may have forgotten a vote
+/// or an acknowledged entry. Its files stay until a quorum without it has committed the change.
+async fn rebuild(
+    server: &Server,
+    identity: &mut MemberIdentity,
+    damage: &str,
+) -> Result<(), NamenodeError> {
+    error!(damage, "this member's metadata is damaged; it will be rebuilt from the other members");
+    let next =
+        MemberIdentity { id: successor(identity.id), state: State::Joining, ..identity.clone() };
+    unless_stopped(server, Box::pin(Search::new(server).join(&next, identity.id))).await?;
+    write(server, &next).await?;
+    server.group_metrics.rebuilds.inc();
+    probe::emit(|| Event::Rebuilt { member: identity.id });
+    *identity = next;
+    Ok(())
+}
+
+/// Opens the directory and runs until the server stops, or the directory has to change.
+async fn participate(server: &Server, identity: &mut MemberIdentity) -> Result<(), NamenodeError> {
+    let (disk, options) = (Arc::clone(&server.seams.disk), server.options.clone());
+    let open = move || directory::open(&disk, &options, &identity::complete(&disk, &options.dir)?);
+    let opened = blocking(open).await?;
+    let tasks = server.tasks.isolated();
+    let ending = Box::pin(serve(server, identity, opened, &tasks)).await;
+    tasks.finish().await;
+    server.gate.leave();
+    let dir = server.config.dir.clone();
+    match ending? {
+        Ending::Stopped => {
+            if let Some(failure) = tasks.first_failure() {
+                server.tasks.fail(&failure.name, &failure.cause);
+            }
+        }
+        Ending::Install => install(server, identity).await?,
+        Ending::Damaged(damage) => match rebuild(server, identity, &damage).await {
+            // The group may need this member's vote, and the damage may be in records that it does not read.
+            Err(NamenodeError::Group(cause)) => {
+                warn!(cause = with_causes(&cause), "cannot rebuild this member now")
+            }
+            rebuilt => rebuilt?,
+        },
+        Ending::Removed => return Err(GroupError::Removed { dir }.into()),
+        Ending::Retired => return Err(GroupError::Retired { dir }.into()),
+    }
+    Ok(())
+}
+
+/// Runs the runner, and the leader's services during each term that it leads.
+async fn serve(
+    server: &Server,
+    identity: &MemberIdentity,
+    opened: Opened,
+    tasks: &BackgroundTasks,
+) -> Result<Ending, NamenodeError> {
+    let Running { member, mut leading, mut ended } =
+        runner::start(server, identity, opened, tasks).await?;
+    server.gate.enter(Arc::clone(&member));
+    if server.ready(identity.cluster) {
+        warn_of_foreign_join(server, identity, tasks);
+    }
+    let (stopping, mut services) = (server.tasks.stopping(), tasks.child());
+    let ending = loop {
+        tokio::select! {
+            biased;
+            ending = &mut ended => break ending,
+            () = stopping.cancelled(), if !member.stopping.is_cancelled() => {
+                if server.tasks.first_failure().is_none() {
+                    // A follower is refused at once. If it fails, the others elect a leader.
+                    _ = timeout(4 * server.config.election_timeout.0, member.hand_over(None)).await;
+                }
+                tasks.stop();
+            }
+            Ok(()) = leading.changed() => {
+                server.stop_serving(&services).await;
+                services = tasks.child();
+                let driver = leading.borrow_and_update().clone();
+                if let Some(driver) = driver {
+                    // It fails only if the term has ended, or the store has failed and stopped the runner.
+                    _ = Box::pin(server.serve(driver, &services)).await;
+                }
+            }
+        }
+    };
+    server.stop_serving(&services).await;
+    Ok(ending.unwrap_or(Ok(Ending::Stopped))?)
+}
+
+/// A member ignores `join`, but an address of another cluster there is probably a mistake.
+fn warn_of_foreign_join(server: &Server, identity: &MemberIdentity, tasks: &BackgroundTasks) {
+    let (seams, addresses, cluster) =
+        (server.seams.clone(), server.config.join.clone(), identity.cluster);
+    let check = async move {
+        for address in addresses {
+            let view = view_of(&seams, &namenode_address(&address)).await.unwrap_or_default();
+            if !view.cluster_id.is_empty() && view.cluster_id != cluster.0[..] {
+                warn!(address, %cluster, "ignoring --join, which names another cluster: this namenode is already a member");
+            }
+        }
+    };
+    let stopping = tasks.stopping();
+    tasks.spawn(
+        "join check",
+        async move { _ = stopping.run_until_cancelled(Box::pin(check)).await },
+    );
+}

@@ -1,0 +1,120 @@
+//! The ordered stream from this member to one peer. Messages that cannot be sent are dropped: Raft repeats them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_proto::limits::GRPC_MESSAGE_BYTES_MAX;
+use doldam_proto::wire::peer_ack::Verdict;
+use doldam_proto::wire::peer_service_client::PeerServiceClient;
+use doldam_proto::wire::{PeerBatch, PeerStatus, RaftMessage};
+use doldam_runtime::grpc::{self, Channel};
+use doldam_runtime::net::Net;
+use doldam_runtime::tasks::BackgroundTasks;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::DropGuard;
+use tonic::Status;
+use tracing::debug;
+
+use super::{Input, Member};
+
+const BATCHES_WAITING_MAX: usize = 256;
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) fn client(
+    net: &Arc<dyn Net>,
+    address: &str,
+    within: Duration,
+) -> Result<PeerServiceClient<Channel>, Status> {
+    let channel = grpc::channel(Arc::clone(net), address, within);
+    let channel = channel.map_err(|bad| Status::invalid_argument(bad.to_string()))?;
+    Ok(PeerServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+}
+
+/// What all links of a member share.
+#[derive(Clone)]
+pub(super) struct Linker {
+    pub(super) member: Arc<Member>,
+    pub(super) net: Arc<dyn Net>,
+    pub(super) tasks: BackgroundTasks,
+    /// The runner's thread has no runtime of its own.
+    pub(super) runtime: tokio::runtime::Handle,
+    /// The time without an acknowledgement after which a new connection is made.
+    pub(super) timeout: Duration,
+}
+
+/// Dropping it closes the stream.
+pub(super) struct Link {
+    outgoing: Arc<Mutex<Outgoing>>,
+    _stop: DropGuard,
+}
+
+struct Outgoing {
+    stream: Option<mpsc::Sender<PeerBatch>>,
+    /// The newest one, with which the next stream begins.
+    status: PeerStatus,
+}
+
+impl Linker {
+    pub(super) fn open(&self, address: String, status: PeerStatus) -> Link {
+        let outgoing = Arc::new(Mutex::new(Outgoing { stream: None, status }));
+        let stop = self.tasks.stopping().child_token();
+        let (linker, shared, stopped) = (self.clone(), Arc::clone(&outgoing), stop.clone());
+        let _entered = self.runtime.enter();
+        self.tasks.spawn("peer link", async move {
+            stopped.run_until_cancelled(Box::pin(linker.keep(&address, &shared))).await;
+        });
+        Link { outgoing, _stop: stop.drop_guard() }
+    }
+
+    async fn keep(&self, address: &str, outgoing: &Mutex<Outgoing>) {
+        loop {
+            let ended = self.exchange(address, outgoing).await;
+            outgoing.lock().stream = None;
+            match ended {
+                Ok(Verdict::Unspecified | Verdict::Stranger) => {
+                    debug!(address, "the peer is not ready")
+                }
+                Ok(verdict) => _ = self.member.send(Input::Rejected(verdict)).await,
+                Err(cause) => debug!(address, %cause, "lost the stream to a peer"),
+            }
+            sleep(RECONNECT_PAUSE).await;
+        }
+    }
+
+    async fn exchange(&self, address: &str, outgoing: &Mutex<Outgoing>) -> Result<Verdict, Status> {
+        let silent = |_elapsed| Status::deadline_exceeded("the peer does not respond");
+        let (sender, mut batches) = mpsc::channel(BATCHES_WAITING_MAX);
+        let status = Some(outgoing.lock().status.clone());
+        _ = sender.try_send(PeerBatch { status, ..PeerBatch::default() }); // The channel is empty.
+        let batches = futures::stream::poll_fn(move |context| batches.poll_recv(context));
+        let mut client = client(&self.net, address, self.timeout / 2)?;
+        let mut acks =
+            timeout(self.timeout, client.exchange(batches)).await.map_err(silent)??.into_inner();
+        outgoing.lock().stream = Some(sender);
+        while let Some(ack) = timeout(self.timeout, acks.message()).await.map_err(silent)?? {
+            if ack.verdict() != Verdict::Unspecified {
+                return Ok(ack.verdict());
+            }
+        }
+        Ok(Verdict::Unspecified)
+    }
+}
+
+impl Link {
+    pub(super) fn send(
+        &self,
+        sequence: u64,
+        status: Option<PeerStatus>,
+        messages: Vec<RaftMessage>,
+    ) {
+        let mut outgoing = self.outgoing.lock();
+        if let Some(status) = &status {
+            outgoing.status = status.clone();
+        }
+        if let Some(stream) = &outgoing.stream {
+            _ = stream.try_send(PeerBatch { status, sequence, messages });
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! What a member knows about the other members, and its links to them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use doldam_proto::group::MEMBERS_MAX;
+use doldam_proto::wire::raft_message::Kind;
+use doldam_proto::wire::{Membership, PeerBatch, PeerStatus, RaftMessage};
+use doldam_runtime::clock::Uptime;
+
+use super::link::{Link, Linker};
+use super::log::entry_bytes;
+use crate::engine::membership::member;
+
+/// The size of the entries at which a batch ends.
+const BATCH_BYTES: usize = 1 << 20;
+
+pub(super) struct Peer {
+    pub(super) address: String,
+    /// The last one that it sent.
+    pub(super) status: PeerStatus,
+    /// When anything last arrived from it, or when it became known.
+    pub(super) heard_at: Uptime,
+    pub(super) was_heard: bool,
+    /// When it last responded to this member as its leader, which shows that both directions work.
+    pub(super) responded_at: Option<Uptime>,
+    /// The incarnation and sequence of its last batch.
+    last_batch: (u64, u64),
+    link: Link,
+}
+
+pub(super) struct Peers {
+    linker: Linker,
+    peers: BTreeMap<u64, Peer>,
+    /// This member's newest status.
+    status: PeerStatus,
+    sequence: u64,
+}
+
+impl Peers {
+    pub(super) const fn new(linker: Linker, status: PeerStatus) -> Self {
+        Self { linker, peers: BTreeMap::new(), status, sequence: 0 }
+    }
+
+    pub(super) fn get(&self, id: u64) -> Option<&Peer> {
+        self.peers.get(&id)
+    }
+
+    pub(super) fn is_heard(&self, id: u64, now: Uptime, within: Duration) -> bool {
+        self.get(id)
+            .is_some_and(|peer| peer.was_heard && now.saturating_sub(peer.heard_at) <= within)
+    }
+
+    pub(super) fn has_responded_since(&self, id: u64, since: Uptime) -> bool {
+        self.get(id).and_then(|peer| peer.responded_at).is_some_and(|at| at >= since)
+    }
+
+    /// Keeps links to the members, and to peers that know a newer membership.
+    pub(super) fn follow(&mut self, membership: &Membership, now: Uptime) {
+        self.status.membership_version = membership.version;
+        self.peers.retain(|id, peer| {
+            member(membership, *id).is_some() || peer.status.membership_version > membership.version
+        });
+        for member in &membership.members {
+            self.add(member.id, &member.address, now);
+        }
+    }
+
+    fn add(&mut self, id: u64, address: &str, now: Uptime) {
+        if id == self.status.from || self.peers.contains_key(&id) {
+            return;
+        }
+        let link =
+            self.linker.open(address.to_owned(), PeerStatus { to: id, ..self.status.clone() });
+        let (address, status) = (address.to_owned(), PeerStatus::default());
+        let peer = Peer {
+            address,
+            status,
+            heard_at: now,
+            was_heard: false,
+            responded_at: None,
+            last_batch: (0, 0),
+            link,
+        };
+        self.peers.insert(id, peer);
+    }
+
+    /// Notes a batch, and returns its messages unless a later batch has overtaken it on another connection.
+    pub(super) fn receive(
+        &mut self,
+        from: u64,
+        incarnation: u64,
+        batch: PeerBatch,
+        now: Uptime,
+    ) -> Vec<RaftMessage> {
+        if let Some(status) = &batch.status
+            && status.membership_version > self.status.membership_version
+            && self.peers.len() < 2 * MEMBERS_MAX
+        {
+            self.add(from, &status.address, now);
+        }
+        let Some(peer) = self.peers.get_mut(&from) else { return Vec::new() };
+        (peer.heard_at, peer.was_heard) = (now, true);
+        if let Some(status) = batch.status {
+            peer.status = status;
+        }
+        if incarnation == peer.last_batch.0 && batch.sequence <= peer.last_batch.1 {
+            return Vec::new();
+        }
+        peer.last_batch = (incarnation, batch.sequence);
+        if batch
+            .messages
+            .iter()
+            .any(|it| matches!(it.kind(), Kind::HeartbeatResponse | Kind::AppendResponse))
+        {
+            peer.responded_at = Some(now);
+        }
+        batch.messages
+    }
+
+    /// Updates this member's status, and sends it to all peers.
+    pub(super) fn announce(&mut self, update: impl FnOnce(&mut PeerStatus)) {
+        update(&mut self.status);
+        self.sequence += 1;
+        for (id, peer) in &self.peers {
+            peer.link.send(
+                self.sequence,
+                Some(PeerStatus { to: *id, ..self.status.clone() }),
+                Vec::new(),
+            );
+        }
+    }
+
+    pub(super) fn send(&mut self, mut messages: Vec<(u64, RaftMessage)>) {
+        while let Some(to) = messages.first().map(|(to, _)| *to) {
+            let mut bytes = 0;
+            let batch = messages.extract_if(.., |(receiver, message)| {
+                let is_taken = *receiver == to && bytes < BATCH_BYTES;
+                bytes += if is_taken { message.entries.iter().map(entry_bytes).sum() } else { 0 };
+                is_taken
+            });
+            let batch = batch.map(|(_, message)| message).collect();
+            self.sequence += 1;
+            if let Some(peer) = self.peers.get(&to) {
+                peer.link.send(self.sequence, None, batch);
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Turns a stopped member into a lone namenode after its group has lost the quorum permanently.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use doldam_proto::id::{ClusterId, JournalIndex};
+use doldam_proto::wire::Membership;
+use doldam_runtime::Seams;
+use doldam_runtime::disk::{Disk, write_file_durably};
+use doldam_runtime::tasks::run_blocking;
+use futures::future::join_all;
+
+use super::directory::{self, recreate, remove_leftovers};
+use super::identity::{self, MemberIdentity, State};
+use super::log::StoredLog;
+use super::replay::replay;
+use super::{GroupError, join};
+use crate::NamenodeError;
+use crate::driver::{self, DriverOptions, JOURNAL_DIR, StartError, lock_dir};
+use crate::engine::records::meta;
+use crate::journal;
+use crate::store::Store;
+
+/// Marks a state from a group that has not been served since its recovery or restore.
+pub(crate) const RECOVERED_FILE: &str = "RECOVERED";
+
+/// How far a member's log reaches. The most advanced member has the highest `last_term`, then `last_index`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberPosition {
+    /// The member's address.
+    pub address: String,
+    /// The term of its last entry.
+    pub last_term: u64,
+    /// The index of its last entry.
+    pub last_index: u64,
+    /// The last entry that it knew to be committed.
+    pub commit_index: u64,
+}
+
+/// The result of [`recover`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Recovered {
+    /// The cluster, whose id does not change.
+    pub cluster: ClusterId,
+    /// The last entry in the recovered state.
+    pub index: JournalIndex,
+    /// How many of the entries were not known to be committed.
+    pub uncommitted: u64,
+    /// The addresses of the other members. Their directories must be emptied before they join again.
+    pub former_members: Vec<String>,
+}
+
+/// Verifies a member's log, and applies its committed entries to `store` in memory.
+pub(crate) fn inspect(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    identity: MemberIdentity,
+    store: &mut Store,
+) -> Result<MemberPosition, StartError> {
+    let mut log = StoredLog::scan(disk, dir, false)?;
+    let commit_index = log.state.commit.max(store.applied_index().0);
+    replay(store, &mut log, commit_index, usize::MAX)?;
+    let (address, last) = (identity.address, log.index.last());
+    Ok(MemberPosition { address, last_term: last.term, last_index: last.index, commit_index })
+}
+
+/// Makes the member directory `dir` a lone namenode's, with every entry of its log. Blocks until that is durable.
+///
+/// Changes that only other members stored are lost. If this is interrupted, call it again.
+///
+/// # Errors
+/// If the directory is not a member's, is in use or is damaged, or the disk fails.
+pub fn recover(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Recovered, StartError> {
+    let not_a_member = || StartError::NotAMember { dir: dir.to_owned() };
+    // Before the lock, which would create a file in any directory.
+    identity::read(disk.as_ref(), dir)?.ok_or_else(not_a_member)?;
+    let _lock = lock_dir(disk.as_ref(), dir)?;
+    let identity = identity::read(disk.as_ref(), dir)?.ok_or_else(not_a_member)?;
+    let options = DriverOptions::new(dir);
+    match identity.state {
+        State::Joining => drop(identity::complete(disk, dir)?),
+        State::Installing => drop(directory::install(disk, &options, &identity)?),
+        State::Member | State::Recovering => {}
+    }
+    let mut store = directory::open_store(disk, dir, options.cache_bytes)?;
+    let mut log = StoredLog::scan(disk, dir, true)?;
+    let (commit, last) = (log.state.commit.max(store.applied_index().0), log.index.last().index);
+    replay(&mut store, &mut log, commit, options.overlay_bytes)?;
+    // The rest may have been acknowledged, by a quorum that included this member.
+    identity.with(State::Recovering).write(disk.as_ref(), dir)?;
+    replay(&mut store, &mut log, last, options.overlay_bytes)?;
+    let index = store.applied_index();
+    store.checkpoint(index)?;
+    let members = meta::membership(&store)?.unwrap_or_default().members.into_iter();
+    let former_members = members.filter(|it| it.id != identity.id).map(|it| it.address).collect();
+    recreate(disk.as_ref(), dir, JOURNAL_DIR)?;
+    journal::create_after(disk.as_ref(), &dir.join(JOURNAL_DIR), index)?;
+    mark_recovered(disk.as_ref(), dir)?;
+    driver::identity::write(disk.as_ref(), dir, identity.cluster)
+        .map_err(|source| StartError::Identity { dir: dir.to_owned(), source })?;
+    remove_leftovers(disk.as_ref(), dir)?;
+    Ok(Recovered { cluster: identity.cluster, index, uncommitted: last - commit, former_members })
+}
+
+pub(crate) fn mark_recovered(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
+    let path = dir.join(RECOVERED_FILE);
+    write_file_durably(disk, &path, &[]).map_err(StartError::io("writing", &path))
+}
+
+/// Before a recovered state is served for the first time, refuses to replace a group that still has a leader.
+pub(crate) async fn confirm_recovery(
+    seams: &Seams,
+    dir: &Path,
+    former: &Membership,
+) -> Result<(), NamenodeError> {
+    let (disk, path) = (Arc::clone(&seams.disk), dir.join(RECOVERED_FILE));
+    if disk.file_bytes(&path).map_err(StartError::io("reading", &path))?.is_none() {
+        return Ok(());
+    }
+    let views =
+        join_all(former.members.iter().map(|member| join::view_of(seams, &member.address))).await;
+    let mut views = views.into_iter().flatten().filter(|view| view.group_id == former.group_id);
+    if let Some(leader) = views.find_map(|view| join::leader_in(&view).map(|it| it.address.clone()))
+    {
+        return Err(GroupError::GroupAlive { dir: dir.to_owned(), leader }.into());
+    }
+    let dir = dir.to_owned();
+    let remove = move || {
+        let removed = disk.remove_file(&path).and_then(|()| disk.sync_dir(&dir));
+        removed.map_err(StartError::io("removing", &path))
+    };
+    Ok(run_blocking(remove).await.map_err(|_panicked| StartError::Panicked)??)
+}

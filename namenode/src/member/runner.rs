@@ -1,0 +1,306 @@
+//! The thread that owns a member's consensus state and writes its store.
+//!
+//! It never waits for the disk or for a checkpoint: a backlog pauses proposals, not heartbeats.
+
+mod admin;
+mod checkpoints;
+mod start;
+mod state;
+mod view;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use doldam_proto::wire::peer_ack::Verdict;
+use doldam_proto::wire::raft_message::Kind;
+use doldam_proto::wire::{PeerBatch, RaftMessage};
+use doldam_runtime::clock::Uptime;
+use doldam_runtime::tasks::{inline, with_causes};
+use tokio::sync::{mpsc, watch};
+use tracing::{info, warn};
+
+use self::admin::Requests;
+use self::checkpoints::Checkpoints;
+pub(super) use self::start::{Running, start};
+use super::consensus::{Consensus, ELECTION_TICKS, Finding, HEARTBEAT_TICKS};
+use super::directory::{SNAPSHOT_DIR, remove_tree};
+use super::lifecycle::FETCH_PAUSE;
+use super::link::Linker;
+use super::metrics::GroupMetrics;
+use super::peers::Peers;
+use super::probe::{self, Event};
+use super::snapshot::{Fetch, blocking};
+use super::{INPUTS_MAX, Input, Member};
+use crate::config::NamenodeConfig;
+use crate::driver::{Driver, ScrubMetrics, StartError, Term, TermParts};
+use crate::engine::membership::{self, successor};
+use crate::rpc::Gate;
+
+/// Why the runner ended, other than by a failure.
+#[derive(Debug)]
+pub(super) enum Ending {
+    Stopped,
+    /// A snapshot is ready to replace the store.
+    Install,
+    /// The metadata is damaged in the stated way, and other voters exist.
+    Damaged(String),
+    Removed,
+    Retired,
+}
+
+struct Runner {
+    id: u64,
+    member: Arc<Member>,
+    config: NamenodeConfig,
+    parts: TermParts,
+    gate: Arc<Gate>,
+    metrics: GroupMetrics,
+    scrub: ScrubMetrics,
+    inputs: mpsc::Receiver<Input>,
+    consensus: Consensus,
+    linker: Linker,
+    peers: Peers,
+    checkpoints: Checkpoints,
+    requests: Requests,
+    /// The term in which this member serves, and its number.
+    term: Option<(Term, u64)>,
+    leading: watch::Sender<Option<Driver>>,
+    is_fetching: Arc<AtomicBool>,
+    now: Uptime,
+    tick_at: Uptime,
+    ticks: u32,
+    /// The term, leader and membership version of the last published view.
+    published: (u64, Option<u64>, u64),
+    /// The last leader that was seen, with its term.
+    last_leader: Option<(u64, u64)>,
+    reported_commit: u64,
+}
+
+impl Runner {
+    /// Works until the member stops or must change its directory.
+    async fn run(mut self) -> Result<Ending, StartError> {
+        let ended = self.work().await;
+        self.end_term_if(true);
+        let is_failed = self.parts.tasks.first_failure().is_some();
+        let has_others = membership::voters(self.consensus.membership()).any(|it| it.id != self.id);
+        self.parts.tasks.stop();
+        let ended = match ended {
+            Ok(Ending::Stopped)
+                if has_others && self.parts.store_damaged.load(Ordering::Acquire) =>
+            {
+                let failure = self.parts.tasks.first_failure();
+                Ok(Ending::Damaged(failure.map(|failure| failure.cause).unwrap_or_default()))
+            }
+            Ok(Ending::Stopped) if !is_failed => {
+                self.last_checkpoint().await.map(|()| Ending::Stopped)
+            }
+            Err(cause) if has_others && cause.is_damage() => {
+                Ok(Ending::Damaged(with_causes(&cause)))
+            }
+            // The journal's thread has reported the cause.
+            Err(StartError::Journal(_)) if is_failed => Ok(Ending::Stopped),
+            ended => ended,
+        };
+        self.parts.journal.close();
+        ended
+    }
+
+    async fn work(&mut self) -> Result<Ending, StartError> {
+        while !self.member.stopping.is_cancelled() {
+            self.now = self.parts.seams.clock.now();
+            let mut has_more = true;
+            for _ in 0..INPUTS_MAX {
+                let Ok(input) = self.inputs.try_recv() else {
+                    has_more = false;
+                    break;
+                };
+                if let Some(ending) = self.take(input) {
+                    return Ok(ending);
+                }
+            }
+            let has_ticked = self.tick();
+            self.end_term_if(false);
+            self.advance()?;
+            has_more |= self.apply_committed()?;
+            self.publish(has_ticked && self.ticks.is_multiple_of(HEARTBEAT_TICKS));
+            self.begin_term();
+            self.serve_requests(has_ticked);
+            has_more |= self.propose()?;
+            self.advance()?;
+            self.checkpoint(has_ticked);
+            if let Some(ending) = self.departure(has_ticked) {
+                return Ok(ending);
+            }
+            inline::pause().await;
+            if !has_more {
+                let left = self.tick_at.saturating_sub(self.parts.seams.clock.now());
+                self.parts.wakeup.wait(left).await;
+            }
+        }
+        Ok(Ending::Stopped)
+    }
+
+    const fn election_timeout(&self) -> Duration {
+        self.config.election_timeout.0
+    }
+
+    /// At most one tick for each round, so that a process that was frozen first reads its messages.
+    fn tick(&mut self) -> bool {
+        if self.now < self.tick_at {
+            return false;
+        }
+        self.tick_at = self.now + self.election_timeout() / ELECTION_TICKS;
+        self.ticks = self.ticks.wrapping_add(1);
+        let is_behind = self.applied() + admin::CAUGHT_UP_ENTRIES < self.consensus.committed();
+        self.consensus.tick(self.parts.seams.random.as_ref(), is_behind);
+        if self.ticks.is_multiple_of(2 * HEARTBEAT_TICKS) {
+            self.announce();
+        }
+        true
+    }
+
+    fn take(&mut self, input: Input) -> Option<Ending> {
+        match input {
+            Input::Batch { from, incarnation, batch } => {
+                return self.receive(from, incarnation, batch);
+            }
+            Input::Rejected(Verdict::Retired) => return Some(Ending::Retired),
+            Input::Rejected(Verdict::Replaced) => return Some(replaced()),
+            Input::Rejected(_) => return Some(Ending::Removed),
+            Input::Change(change, reply) => self.request_change(change, reply),
+            Input::Handover(to, reply) => self.request_handover(to, Some(reply)),
+            Input::Downloaded(position, discard) if self.consensus.has(position) => {
+                _ = discard.send(())
+            }
+            Input::Downloaded(..) => return Some(Ending::Install),
+        }
+        None
+    }
+
+    fn receive(&mut self, from: u64, incarnation: u64, batch: PeerBatch) -> Option<Ending> {
+        for message in self.peers.receive(from, incarnation, batch, self.now) {
+            match self.consensus.receive(from, message) {
+                Some(Finding::NeedsSnapshot) => self.fetch_snapshot(from),
+                Some(Finding::LostEntries) => {
+                    let what =
+                        "its log lacks entries that it had acknowledged, so it is an old copy";
+                    return Some(Ending::Damaged(what.to_owned()));
+                }
+                None => {}
+            }
+        }
+        None
+    }
+
+    /// Stores what is new, sends what may be sent, and releases the responses of this term.
+    fn advance(&mut self) -> Result<(), StartError> {
+        let version = self.consensus.membership().version;
+        let output = self.consensus.advance()?;
+        if self.consensus.membership().version != version {
+            self.follow_membership();
+        }
+        self.note_votes(&output.messages);
+        self.peers.send(output.messages);
+        let committed = self.consensus.committed();
+        if committed > std::mem::replace(&mut self.reported_commit, committed) {
+            let term = || self.consensus.log().index().term(committed).unwrap_or(0);
+            probe::emit(|| Event::Committed { member: self.id, index: committed, term: term() });
+        }
+        if let Some((term, number)) = &self.term {
+            assert!(
+                self.consensus.is_leader() && self.consensus.term() == *number,
+                "the term has ended"
+            );
+            term.committed(doldam_proto::id::JournalIndex(committed));
+            if let Some((_, round)) = output.round.filter(|(of_term, _)| of_term == number) {
+                term.confirmed(round);
+            }
+        }
+        Ok(())
+    }
+
+    fn follow_membership(&mut self) {
+        let membership = self.consensus.membership();
+        let addresses = |voter| {
+            membership.members.iter().filter(move |it| it.voter == voter).map(|it| &it.address)
+        };
+        let (voters, learners): (Vec<_>, Vec<_>) =
+            (addresses(true).collect(), addresses(false).collect());
+        info!(?voters, ?learners, "the group's members");
+        self.member.membership.lock().clone_from(membership);
+        self.peers.follow(membership, self.now);
+        self.announce();
+    }
+
+    fn note_votes(&self, messages: &[(u64, RaftMessage)]) {
+        for (to, message) in messages {
+            let candidate = match message.kind() {
+                Kind::Vote => self.id,
+                Kind::VoteResponse if !message.reject => *to,
+                _ => continue,
+            };
+            probe::emit(|| Event::Voted { member: self.id, term: message.term, candidate });
+        }
+    }
+
+    /// Why this member must stop taking part, if it must.
+    fn departure(&mut self, has_ticked: bool) -> Option<Ending> {
+        let current = self.consensus.membership();
+        if membership::member(current, self.id).is_none() {
+            let is_replaced = membership::member(current, successor(self.id)).is_some();
+            return Some(if is_replaced { replaced() } else { Ending::Removed });
+        }
+        if !has_ticked || !self.scrub.has_errors() {
+            return None;
+        }
+        // Damage that only the scrub has met is no reason to cost the group its quorum.
+        let is_other =
+            |id| id != self.id && self.peers.is_heard(id, self.now, self.election_timeout());
+        if !membership::has_quorum(current, is_other) {
+            return None;
+        }
+        if self.consensus.is_leader() {
+            self.request_handover(None, None);
+            return None;
+        }
+        Some(Ending::Damaged("the scrub cannot verify the metadata store".to_owned()))
+    }
+
+    fn fetch_snapshot(&self, leader: u64) {
+        let Some(leader) = self.peers.get(leader).map(|peer| peer.address.clone()) else { return };
+        if self.is_fetching.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let (member, is_fetching) = (Arc::clone(&self.member), Arc::clone(&self.is_fetching));
+        let fetch = Fetch {
+            seams: self.parts.seams.clone(),
+            dir: self.config.dir.clone(),
+            identity: member.identity.clone(),
+            stopping: member.stopping.clone(),
+        };
+        let _entered = self.linker.runtime.enter();
+        self.parts.tasks.spawn("snapshot", async move {
+            match Box::pin(fetch.run(&leader)).await {
+                Ok(position) => {
+                    let (discard, discarded) = tokio::sync::oneshot::channel();
+                    member.send(Input::Downloaded(position, discard)).await;
+                    if discarded.await.is_err() {
+                        return;
+                    }
+                }
+                Err(_) if member.stopping.is_cancelled() => return,
+                Err(cause) => warn!(cause = with_causes(&cause), "cannot get a snapshot; retrying"),
+            }
+            // The next attempt, or the next start, reports it if this fails.
+            _ = blocking(move || remove_tree(fetch.seams.disk.as_ref(), &fetch.dir, SNAPSHOT_DIR))
+                .await;
+            member.stopping.run_until_cancelled(tokio::time::sleep(FETCH_PAUSE)).await;
+            is_fetching.store(false, Ordering::Release);
+        });
+    }
+}
+
+fn replaced() -> Ending {
+    Ending::Damaged("the group has already admitted its replacement".to_owned())
+}

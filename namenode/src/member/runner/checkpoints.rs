@@ -1,0 +1,156 @@
+//! A member's checkpoints, and the removal of old log segments. A thread of their own does the disk work.
+//!
+//! A leader's frozen overlay can contain uncommitted entries. It is written only when they are committed and durable on
+//! this member, and is discarded if the leadership ends first.
+
+use std::sync::atomic::Ordering;
+
+use doldam_proto::id::JournalIndex;
+use doldam_runtime::clock::Uptime;
+use doldam_runtime::planted::{Bug, is_planted};
+use doldam_runtime::tasks::{inline, with_causes};
+use tokio::sync::{mpsc, oneshot};
+use tracing::debug;
+
+use super::Runner;
+use crate::driver::{DriverOptions, StartError, TermParts};
+use crate::member::consensus::ELECTION_TICKS;
+use crate::member::probe::{self, Event};
+use crate::store::{CheckpointPolicy, CheckpointStep, FlushJob};
+
+/// One checkpoint, one removal and one barrier can wait.
+const JOBS_MAX: usize = 3;
+
+enum Job {
+    Flush(FlushJob),
+    RemoveBefore(JournalIndex),
+    /// Responds when the earlier jobs are done.
+    Barrier(oneshot::Sender<()>),
+}
+
+pub(super) struct Checkpoints {
+    policy: CheckpointPolicy,
+    frozen_at: Uptime,
+    /// Frozen, and waiting for its entries.
+    held: Option<FlushJob>,
+    jobs: mpsc::Sender<Job>,
+}
+
+impl Checkpoints {
+    pub(super) fn start(
+        options: &DriverOptions,
+        parts: &TermParts,
+        now: Uptime,
+    ) -> Result<Self, StartError> {
+        let (jobs, mut waiting) = mpsc::channel(JOBS_MAX);
+        let shared = parts.clone();
+        let work = async move {
+            while let Some(job) = waiting.recv().await {
+                if let Err(cause) = perform(&shared, job).await {
+                    shared.store_damaged.fetch_or(cause.is_damage(), Ordering::AcqRel);
+                    return Err(with_causes(&cause));
+                }
+                shared.wakeup.wake();
+            }
+            Ok(())
+        };
+        let failed = StartError::io("starting a thread for", &options.dir);
+        parts.tasks.spawn_critical_loop("checkpoints", work).map_err(failed)?;
+        let policy = CheckpointPolicy {
+            overlay_bytes_max: options.overlay_bytes,
+            interval: options.checkpoint_interval,
+        };
+        Ok(Self { policy, frozen_at: now, held: None, jobs })
+    }
+
+    /// Takes back a checkpoint that has not started, unless its last entry is committed.
+    pub(super) fn cancel_unless(
+        &mut self,
+        is_committed: impl Fn(JournalIndex) -> bool,
+    ) -> Option<FlushJob> {
+        self.held.take_if(|job| !is_committed(job.applied_index()))
+    }
+}
+
+async fn perform(parts: &TermParts, job: Job) -> Result<(), StartError> {
+    match job {
+        Job::Flush(job) => {
+            let (index, before) = (job.applied_index(), parts.seams.clock.now());
+            let flushed = job.run(index)?;
+            inline::pause().await;
+            let retired = parts.store.write().install(flushed);
+            drop(retired);
+            let took = parts.seams.clock.now().saturating_sub(before);
+            parts.metrics.checkpoint(took);
+            debug!(%index, ?took, "wrote a checkpoint");
+        }
+        Job::RemoveBefore(record) => _ = parts.journal.remove_before(record)?,
+        Job::Barrier(done) => _ = done.send(()),
+    }
+    Ok(())
+}
+
+impl Runner {
+    fn checkpoint_step(&self) -> CheckpointStep {
+        let age = self.now.saturating_sub(self.checkpoints.frozen_at);
+        self.checkpoints.policy.decide(self.parts.store.read().load(), age)
+    }
+
+    /// Whether nothing may be applied until the running checkpoint ends.
+    pub(super) fn is_store_full(&self) -> bool {
+        self.checkpoint_step() == CheckpointStep::HoldCommits
+    }
+
+    /// The last entry that a checkpoint may contain.
+    fn settled(&self) -> JournalIndex {
+        let is_unchecked = is_planted(Bug::CheckpointUncommitted);
+        let committed = if is_unchecked { u64::MAX } else { self.consensus.committed() };
+        JournalIndex(committed.min(self.consensus.persisted()))
+    }
+
+    pub(super) fn checkpoint(&mut self, has_ticked: bool) {
+        if self.checkpoint_step() == CheckpointStep::Freeze {
+            self.checkpoints.held = self.parts.store.write().freeze();
+            self.checkpoints.frozen_at = self.now;
+        }
+        self.release_checkpoint();
+        if has_ticked
+            && self.ticks.is_multiple_of(ELECTION_TICKS)
+            && self.checkpoints.jobs.capacity() == JOBS_MAX
+        {
+            let checkpoint = self.parts.store.read().checkpointed_index().0;
+            let segments =
+                self.config.raft_log_bytes.0.div_ceil(self.config.journal_segment_bytes.0);
+            let needed = self.needed_index();
+            if let Some(record) =
+                self.consensus.log_mut().compact(checkpoint, needed, segments as usize)
+            {
+                _ = self.checkpoints.jobs.try_send(Job::RemoveBefore(record)); // Its thread reports a failure.
+            }
+        }
+    }
+
+    fn release_checkpoint(&mut self) {
+        let settled = self.settled();
+        if let Some(job) = self.checkpoints.held.take_if(|job| job.applied_index() <= settled) {
+            let index = job.applied_index().0;
+            let term = || self.consensus.log().index().term(index).unwrap_or(0);
+            probe::emit(|| Event::Checkpointed { member: self.id, index, term: term() });
+            _ = self.checkpoints.jobs.try_send(Job::Flush(job)); // There is room, unless its thread has failed.
+        }
+    }
+
+    /// Writes the whole state if all of it is settled, so that the next start has nothing to replay.
+    pub(super) async fn last_checkpoint(&mut self) -> Result<(), StartError> {
+        self.release_checkpoint();
+        let (done, idle) = oneshot::channel();
+        _ = self.checkpoints.jobs.send(Job::Barrier(done)).await;
+        if idle.await.is_ok()
+            && self.checkpoints.held.is_none()
+            && self.applied() <= self.settled().0
+        {
+            self.parts.store.write().checkpoint(self.settled())?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,163 @@
+//! Starts the threads of a member whose directory is open.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_proto::id::Epoch;
+use doldam_proto::wire::PeerStatus;
+use doldam_runtime::tasks::{BackgroundTasks, inline, with_causes};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::admin::Requests;
+use super::checkpoints::Checkpoints;
+use super::{Ending, Runner};
+use crate::driver::{Driver, StartError, TermParts, start_scrub};
+use crate::engine::membership::FEATURE_LEVEL;
+use crate::journal::{self, JournalEnd, JournalWriter};
+use crate::member::consensus::Consensus;
+use crate::member::directory::Opened;
+use crate::member::link::Linker;
+use crate::member::log::{HardState, Log, StoredLog};
+use crate::member::peers::Peers;
+use crate::member::probe::{self, Event};
+use crate::member::snapshot::blocking;
+use crate::member::{INPUTS_MAX, Member, MemberIdentity};
+use crate::server::Server;
+
+/// The most memory for entries that are committed and durable.
+const CACHE_BYTES_MAX: u64 = 8 << 20;
+const LINK_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+
+/// A member that runs until its tasks are stopped, or it ends by itself.
+pub(in crate::member) struct Running {
+    pub(in crate::member) member: Arc<Member>,
+    /// The driver of the term in which it leads.
+    pub(in crate::member) leading: watch::Receiver<Option<Driver>>,
+    pub(in crate::member) ended: oneshot::Receiver<Result<Ending, StartError>>,
+}
+
+pub(in crate::member) async fn start(
+    server: &Server,
+    identity: &MemberIdentity,
+    opened: Opened,
+    tasks: &BackgroundTasks,
+) -> Result<Running, StartError> {
+    let Opened { store, log: StoredLog { index, state, end, reader }, tail, membership } = opened;
+    let HardState { term, vote, .. } = state;
+    probe::emit(|| Event::Opened { member: identity.id, term, vote });
+    start_scrub(store.scrubber(), &server.options, &server.seams, tasks);
+    let parts = TermParts {
+        cluster: identity.cluster,
+        seams: server.seams.clone(),
+        store: Arc::new(RwLock::new(store)),
+        journal: Arc::new(start_journal(server, end, Epoch(term), tasks).await?),
+        tasks: tasks.clone(),
+        metrics: Arc::clone(&server.metrics),
+        proposals_max: server.options.proposals_max,
+        wakeup: Arc::default(),
+        store_damaged: Arc::default(),
+    };
+    let cache_bytes = CACHE_BYTES_MAX.min(server.options.journal.segment_bytes / 4) as usize;
+    let (journal, wakeup) = (Arc::clone(&parts.journal), Arc::clone(&parts.wakeup));
+    let log = Log::new((index, state, reader), tail, journal, cache_bytes, wakeup);
+    let consensus = Consensus::new(identity.id, log, membership)?;
+    let runner = Runner::new(server, identity, parts, consensus)?;
+    let (member, leading) = (Arc::clone(&runner.member), runner.leading.subscribe());
+    let (end, ended) = oneshot::channel();
+    let work = async move {
+        _ = end.send(runner.run().await); // The receiver is gone only if the process is.
+        Ok::<_, std::convert::Infallible>(())
+    };
+    let failed = StartError::io("starting a thread for", &server.config.dir);
+    tasks.spawn_critical_loop("raft", work).map_err(failed)?;
+    Ok(Running { member, leading, ended })
+}
+
+async fn start_journal(
+    server: &Server,
+    end: JournalEnd,
+    term: Epoch,
+    tasks: &BackgroundTasks,
+) -> Result<JournalWriter, StartError> {
+    let (options, clock, metrics) =
+        (server.options.journal, Arc::clone(&server.seams.clock), Arc::clone(&server.metrics));
+    let on_batch = Box::new(move |batch| metrics.journal_batch(batch));
+    let start =
+        move || journal::start(end, term, options, clock, on_batch).map_err(StartError::from);
+    let (writer, commit_loop, keeper) = blocking(start).await?;
+    let failed = || StartError::io("starting a thread for", &server.config.dir);
+    let work = async move { commit_loop.work().await.map_err(|cause| with_causes(&cause)) };
+    tasks.spawn_critical_loop("journal", work).map_err(failed())?;
+    if !inline::is_entered() {
+        let work = move || keeper.run().map_err(|cause| with_causes(&cause));
+        tasks.spawn_critical_thread("journal segments", work).map_err(failed())?;
+    }
+    Ok(writer)
+}
+
+impl Runner {
+    fn new(
+        server: &Server,
+        identity: &MemberIdentity,
+        parts: TermParts,
+        consensus: Consensus,
+    ) -> Result<Self, StartError> {
+        let (config, now) = (server.config.clone(), server.seams.clock.now());
+        let (sender, inputs) = mpsc::channel(INPUTS_MAX);
+        let member = Arc::new(Member {
+            identity: identity.clone(),
+            stopping: parts.tasks.stopping(),
+            membership: Mutex::default(),
+            inputs: sender,
+            wakeup: Arc::clone(&parts.wakeup),
+            #[cfg(feature = "simulation")]
+            store: Arc::clone(&parts.store),
+        });
+        let linker = Linker {
+            member: Arc::clone(&member),
+            net: Arc::clone(&server.seams.net),
+            tasks: parts.tasks.clone(),
+            runtime: tokio::runtime::Handle::current(),
+            timeout: LINK_TIMEOUT_MIN.max(3 * config.election_timeout.0),
+        };
+        let status = PeerStatus {
+            cluster_id: identity.cluster.to_bytes(),
+            group_id: identity.group.to_bytes(),
+            from: identity.id,
+            incarnation: server.seams.random.next_u64(),
+            address: identity.address.clone(),
+            external_address: config.advertise_external.clone().unwrap_or_default(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            feature_level: FEATURE_LEVEL,
+            ..PeerStatus::default()
+        };
+        let mut runner = Self {
+            id: identity.id,
+            checkpoints: Checkpoints::start(&server.options, &parts, now)?,
+            peers: Peers::new(linker.clone(), status),
+            gate: Arc::clone(&server.gate),
+            metrics: server.group_metrics.clone(),
+            scrub: server.options.scrub_metrics.clone(),
+            requests: Requests::default(),
+            term: None,
+            leading: watch::Sender::new(None),
+            is_fetching: Arc::default(),
+            tick_at: now,
+            ticks: 0,
+            published: (0, None, 0),
+            last_leader: None,
+            reported_commit: 0,
+            member,
+            config,
+            parts,
+            inputs,
+            consensus,
+            linker,
+            now,
+        };
+        runner.follow_membership();
+        runner.publish(true);
+        Ok(runner)
+    }
+}

@@ -1,0 +1,120 @@
+//! Keeps the store in step with the log: ahead of the commit index while this member serves, behind it otherwise.
+
+use doldam_proto::id::JournalIndex;
+use doldam_proto::wire::Membership;
+use doldam_runtime::planted::{Bug, is_planted};
+use tracing::{info, warn};
+
+use super::Runner;
+use crate::driver::{StartError, Term};
+use crate::engine::records::meta;
+use crate::engine::tables::WriteSet;
+use crate::member::probe::{self, Event};
+use crate::member::replay::{changes_of, command_data};
+
+/// The entries that are applied between two looks at the messages.
+const APPLY_BYTES: usize = 64 << 10;
+
+impl Runner {
+    pub(super) fn applied(&self) -> u64 {
+        self.parts.store.read().applied_index().0
+    }
+
+    /// Starts to serve once this term's first entry is committed and applied.
+    pub(super) fn begin_term(&mut self) {
+        let last = self.consensus.last_index();
+        if self.term.is_some()
+            || !self.consensus.is_leader()
+            || self.applied() != last
+            || self.consensus.committed() != last
+        {
+            return;
+        }
+        let (term, number) = (Term::begin(self.parts.clone()), self.consensus.term());
+        info!(term = number, index = last, "this namenode is now the leader");
+        probe::emit(|| Event::Serves { member: self.id, term: number });
+        self.leading.send_replace(Some(term.driver().clone()));
+        self.term = Some((term, number));
+    }
+
+    /// Stops serving if the leadership is lost, or `is_forced`, and discards uncommitted changes.
+    ///
+    /// Call it after any Raft input, before the commit index is used: that may already count another leader's entries.
+    pub(super) fn end_term_if(&mut self, is_forced: bool) {
+        let is_over = |(_, number): &mut (Term, u64)| {
+            is_forced || !self.consensus.is_leader() || self.consensus.term() != *number
+        };
+        let Some((term, number)) = self.term.take_if(is_over) else { return };
+        let driver = term.driver().clone();
+        drop(term);
+        self.leading.send_replace(None);
+        self.requests.end_term();
+        info!(term = number, "this namenode is no longer the leader");
+        if driver.is_durable(JournalIndex(self.applied())) || is_planted(Bug::KeepSpeculativeState)
+        {
+            return;
+        }
+        let cancelled = self.checkpoints.cancel_unless(|index| driver.is_durable(index));
+        let discarded = self.parts.store.write().roll_back(cancelled);
+        drop(discarded);
+        warn!(checkpoint = self.applied(), "discarded uncommitted changes; replaying the log");
+        probe::emit(|| Event::RolledBack { member: self.id });
+    }
+
+    /// Applies some committed entries. Returns whether more are waiting.
+    pub(super) fn apply_committed(&mut self) -> Result<bool, StartError> {
+        let (applied, committed) = (self.applied(), self.consensus.committed());
+        if applied >= committed || self.is_store_full() {
+            return Ok(false);
+        }
+        for entry in self.consensus.log().entries(applied + 1..committed + 1, APPLY_BYTES)? {
+            let mut store = self.parts.store.write();
+            let changes = changes_of(&store, &entry)?;
+            store.commit(changes, JournalIndex(entry.index));
+            probe::applied(self.id, entry.term, &store);
+        }
+        Ok(self.applied() < committed)
+    }
+
+    /// Applies and appends a batch of changes, and starts a confirmation round. Returns whether more are waiting.
+    pub(super) fn propose(&mut self) -> Result<bool, StartError> {
+        let is_open =
+            self.consensus.has_room() && !self.requests.is_handing_over() && !self.is_store_full();
+        let Some((term, number)) = &mut self.term else { return Ok(false) };
+        if is_open && term.driver().waiting() > 0 {
+            let mut commands = Vec::new();
+            term.decide(|command, changes| commands.push(command_data(&command, changes)))?;
+            if !commands.is_empty() {
+                let store = self.parts.store.read();
+                term.proposing(store.applied_index());
+                self.consensus.propose(commands);
+                assert_eq!(
+                    store.applied_index().0,
+                    self.consensus.last_index(),
+                    "the store follows the log"
+                );
+                probe::applied(self.id, *number, &store);
+            }
+        }
+        if let Some(round) = term.next_round() {
+            self.consensus.start_round(round);
+        }
+        Ok(is_open && term.driver().waiting() > 0)
+    }
+
+    /// Applies and appends a membership. Raft starts to use it when it is committed.
+    pub(super) fn propose_membership(&mut self, next: &Membership) {
+        let Some((term, number)) = &self.term else {
+            unreachable!("only a leader changes the membership")
+        };
+        let mut store = self.parts.store.write();
+        let mut set = WriteSet::new(&*store);
+        meta::put_membership(&mut set, next);
+        let (changes, index) = (set.into_changes(), store.applied_index().next());
+        store.commit(changes, index);
+        term.proposing(index);
+        self.consensus.propose_membership(next);
+        assert_eq!(index.0, self.consensus.last_index(), "the store follows the log");
+        probe::applied(self.id, *number, &store);
+    }
+}

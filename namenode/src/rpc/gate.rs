@@ -1,0 +1,212 @@
+//! Decides who handles a call: this namenode's services while it leads, and otherwise the leader.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use doldam_proto::FsError;
+use doldam_proto::group::MEMBERS_MAX;
+use doldam_proto::wire::{GroupView, PeerStatus};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::Context;
+use super::services::LeaderServices;
+use crate::member::metrics::GroupMetrics;
+use crate::member::{Member, MemberIdentity};
+
+/// How long a call waits for an election or a handover.
+const HOLD: Duration = Duration::from_secs(1);
+/// The most datanodes that a leader reports as lost.
+pub(super) const LOST_DATANODES_MAX: usize = 1000;
+
+/// The services of a lone namenode, or of one term.
+pub(crate) struct Serving {
+    pub(crate) context: Arc<Context>,
+    pub(super) services: LeaderServices,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    serving: Option<Arc<Serving>>,
+    member: Option<Arc<Member>>,
+    /// The address of the leader, if that is another member.
+    leader: Option<String>,
+    /// No other namenode could serve, so calls wait for as long as their clients do.
+    is_alone: bool,
+}
+
+/// Shared by the listener, the HTTP pages and whatever currently runs the directory.
+pub(crate) struct Gate {
+    /// Also signals a new term or membership in `view`.
+    state: watch::Sender<State>,
+    view: Mutex<GroupView>,
+    membership_version: AtomicU64,
+    metrics: GroupMetrics,
+    /// The last members that contacted this namenode while it could not respond.
+    callers: Mutex<VecDeque<PeerStatus>>,
+    /// According to the last leader.
+    lost_datanodes: Mutex<Vec<u32>>,
+    /// The address under which a lone namenode is to found a group.
+    pub(crate) conversion: watch::Sender<Option<String>>,
+    pub(super) stopping: CancellationToken,
+}
+
+impl std::fmt::Debug for Gate {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Gate").finish_non_exhaustive()
+    }
+}
+
+impl Gate {
+    pub(crate) fn new(metrics: GroupMetrics, stopping: CancellationToken) -> Self {
+        Self {
+            state: watch::Sender::default(),
+            view: Mutex::default(),
+            membership_version: AtomicU64::new(0),
+            metrics,
+            callers: Mutex::default(),
+            lost_datanodes: Mutex::default(),
+            conversion: watch::Sender::new(None),
+            stopping,
+        }
+    }
+
+    pub(crate) fn serving(&self) -> Option<Arc<Serving>> {
+        self.state.borrow().serving.clone().filter(|serving| !serving.context.driver.has_ended())
+    }
+
+    pub(crate) fn set_serving(&self, serving: Option<Arc<Serving>>) {
+        self.state.send_modify(|state| {
+            state.is_alone &= serving.is_none();
+            state.serving = serving;
+        });
+    }
+
+    /// Holds all calls until this namenode serves.
+    pub(crate) fn hold(&self) {
+        self.state.send_modify(|state| (state.serving, state.is_alone) = (None, true));
+    }
+
+    pub(crate) fn member(&self) -> Option<Arc<Member>> {
+        self.state.borrow().member.clone()
+    }
+
+    pub(crate) fn enter(&self, member: Arc<Member>) {
+        self.state.send_modify(|state| state.member = Some(member));
+    }
+
+    /// Nothing runs the directory any longer.
+    pub(crate) fn leave(&self) {
+        self.publish(GroupView::default(), None);
+        self.state.send_replace(State::default());
+    }
+
+    /// `leader` is the address of the leader, if that is another member.
+    pub(crate) fn publish(&self, view: GroupView, leader: Option<String>) {
+        self.metrics.measure(&view);
+        self.membership_version.store(view.version, Ordering::Relaxed);
+        let key = |view: &GroupView| {
+            (view.term, view.version, view.members.iter().map(|it| it.role).sum::<i32>())
+        };
+        let new = key(&view);
+        let is_new = key(&std::mem::replace(&mut *self.view.lock(), view)) != new;
+        self.state.send_if_modified(|state| {
+            let is_changed = is_new || state.leader != leader;
+            state.leader = leader;
+            is_changed
+        });
+    }
+
+    pub(crate) fn view(&self) -> GroupView {
+        let view = self.view.lock().clone();
+        let serving = self.serving().filter(|_| !view.group_id.is_empty());
+        GroupView { epoch: serving.map_or(0, |it| it.context.driver.epoch().0), ..view }
+    }
+
+    /// 0 unless this namenode is a member.
+    pub(super) fn membership_version(&self) -> u64 {
+        self.membership_version.load(Ordering::Relaxed)
+    }
+
+    /// Signals when the leader or the membership may have changed.
+    pub(super) fn subscribe(&self) -> watch::Receiver<State> {
+        self.state.subscribe()
+    }
+
+    /// This namenode's services, or `NotLeader` with the leader. Waits a moment if no leader is known.
+    pub(super) async fn leader(&self) -> Result<Arc<Serving>, FsError> {
+        let mut states = self.state.subscribe();
+        let decided = async {
+            loop {
+                let leader = states.borrow_and_update().leader.clone();
+                match (self.serving(), leader) {
+                    (Some(serving), _) => return Ok(serving),
+                    (None, Some(leader)) => return Err(FsError::NotLeader { leader }),
+                    (None, None) => _ = states.changed().await,
+                }
+            }
+        };
+        let limit = if self.state.borrow().is_alone { Duration::from_hours(24) } else { HOLD };
+        match self.stopping.run_until_cancelled(timeout(limit, decided)).await {
+            Some(Ok(decided)) => decided,
+            Some(Err(_elapsed)) => Err(FsError::NotLeader { leader: String::new() }),
+            None => Err(match self.state.borrow().leader.clone() {
+                Some(leader) => FsError::NotLeader { leader },
+                None => FsError::Unavailable { why: "the namenode is stopping".to_owned() },
+            }),
+        }
+    }
+
+    /// The refusal that sends a caller to the current leader, which may be this namenode in a new term.
+    pub(super) async fn redirect(&self) -> FsError {
+        match self.leader().await {
+            Ok(_) => FsError::NotLeader { leader: self.own_address() },
+            Err(refusal) => refusal,
+        }
+    }
+
+    pub(super) fn own_address(&self) -> String {
+        let view = self.view.lock();
+        let own = view.members.iter().find(|member| member.id == view.responder_id);
+        own.map(|own| own.address.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn note_caller(&self, status: PeerStatus) {
+        let mut callers = self.callers.lock();
+        callers.retain(|known| known.address != status.address);
+        callers.truncate(MEMBERS_MAX);
+        callers.push_front(status);
+    }
+
+    /// The addresses of the members of `identity`'s group that have contacted this namenode.
+    pub(crate) fn callers(&self, identity: &MemberIdentity) -> Vec<String> {
+        let callers = self.callers.lock();
+        let peers = callers.iter().filter(|status| status.group_id == identity.group.0[..]);
+        peers.map(|status| status.address.clone()).collect()
+    }
+
+    /// The datanodes that this leader has lost; none if it does not serve.
+    pub(crate) fn lost_datanodes(&self) -> Vec<u32> {
+        let Some(serving) = self.serving() else { return Vec::new() };
+        let state = &serving.context.cluster_state;
+        let (now, cluster) = (state.now(), state.cluster());
+        if cluster.returning(now).next().is_some() {
+            return Vec::new();
+        }
+        let lost = cluster.nodes().filter(|node| !node.standing().is_live());
+        lost.map(|node| node.identity.id.0).take(LOST_DATANODES_MAX).collect()
+    }
+
+    pub(crate) fn note_lost_datanodes(&self, lost: &[u32]) {
+        lost.clone_into(&mut self.lost_datanodes.lock());
+    }
+
+    /// The datanodes that the previous leader had lost.
+    pub(crate) fn take_lost_datanodes(&self) -> Vec<u32> {
+        std::mem::take(&mut self.lost_datanodes.lock())
+    }
+}

@@ -1,0 +1,119 @@
+//! The members of the group, for clients, datanodes and administrators.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_proto::FsError;
+use doldam_proto::wire::member_service_server::MemberService;
+use doldam_proto::wire::{
+    GroupView, HandoverRequest, HandoverResponse, Member, MembersRequest, RemoveMemberRequest,
+    RemoveMemberResponse,
+};
+use doldam_runtime::address::namenode_address;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use tokio::time::timeout;
+use tonic::{Request, Response, Status};
+
+use super::check_text;
+use super::gate::Gate;
+use crate::engine::membership::{refusal, voters};
+use crate::member::MembershipChange;
+use crate::metrics::Method;
+
+/// The longest time between two views of a watch.
+const WATCH_INTERVAL: Duration = Duration::from_millis(900);
+
+pub(super) struct MemberApi(pub(super) Arc<Gate>);
+
+impl MemberApi {
+    /// The member with this address or external address.
+    fn find(&self, field: &str, address: &str) -> Result<Member, FsError> {
+        check_text(field, address)?;
+        let (address, members) = (namenode_address(address), self.0.view().members);
+        let internal = members.iter().find(|member| member.address == address);
+        let external =
+            || members.iter().find(|it| !address.is_empty() && it.external_address == address);
+        internal.or_else(external).cloned().ok_or_else(|| {
+            let known: Vec<&str> = members.iter().map(|member| member.address.as_str()).collect();
+            let why = format!("{address:?} is not a member; the members are {}", known.join(", "));
+            FsError::InvalidArgument { field: field.to_owned(), why }
+        })
+    }
+
+    fn member(&self, why: &str) -> Result<Arc<crate::member::Member>, FsError> {
+        self.0.member().ok_or_else(|| {
+            refusal(&self.0.own_address(), format!("it is the only namenode, {why}"))
+        })
+    }
+
+    async fn hand_over(&self, to: &str) -> Result<HandoverResponse, FsError> {
+        let to = (!to.is_empty()).then(|| self.find("address", to)).transpose()?;
+        self.member("so no follower can take over")?.hand_over(to.map(|member| member.id)).await
+    }
+
+    async fn remove(&self, address: &str) -> Result<RemoveMemberResponse, FsError> {
+        let Member { id, address, .. } = self.find("address", address)?;
+        let remaining =
+            self.member("so no quorum would remain")?.change(MembershipChange::Remove(id)).await?;
+        Ok(RemoveMemberResponse { address, voters: voters(&remaining).count() as u32 })
+    }
+}
+
+#[tonic::async_trait]
+impl MemberService for MemberApi {
+    async fn members(
+        &self,
+        _request: Request<MembersRequest>,
+    ) -> Result<Response<GroupView>, Status> {
+        Ok(Response::new(self.0.view()))
+    }
+
+    type WatchStream = BoxStream<'static, Result<GroupView, Status>>;
+
+    async fn watch(
+        &self,
+        _request: Request<MembersRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let mut changes = self.0.subscribe();
+        changes.mark_changed();
+        let views =
+            stream::unfold((Arc::clone(&self.0), changes), |(gate, mut changes)| async move {
+                let waited = gate
+                    .stopping
+                    .run_until_cancelled(timeout(WATCH_INTERVAL, changes.changed()))
+                    .await;
+                // The last view of a leader that stops names its successor.
+                let has_news = waited.is_some() || changes.has_changed().unwrap_or(false);
+                changes.mark_unchanged();
+                has_news.then(|| (Ok(gate.view()), (gate, changes)))
+            });
+        Ok(Response::new(views.boxed()))
+    }
+
+    async fn handover(
+        &self,
+        request: Request<HandoverRequest>,
+    ) -> Result<Response<HandoverResponse>, Status> {
+        let context = Arc::clone(&self.0.leader().await?.context);
+        context.callers.check_superuser(request.metadata(), "hand the leadership over")?;
+        // The leadership is confirmed first, because afterwards it is gone.
+        context.answer(Method::Handover, async { Ok(()) }).await?;
+        match self.hand_over(&request.get_ref().to).await {
+            Err(FsError::NotLeader { .. }) => Err(self.0.redirect().await.into()),
+            result => Ok(Response::new(result?)),
+        }
+    }
+
+    async fn remove_member(
+        &self,
+        request: Request<RemoveMemberRequest>,
+    ) -> Result<Response<RemoveMemberResponse>, Status> {
+        let context = Arc::clone(&self.0.leader().await?.context);
+        let remove = async {
+            context.callers.check_superuser(request.metadata(), "remove members")?;
+            self.remove(&request.get_ref().address).await
+        };
+        context.answer(Method::RemoveMember, remove).await
+    }
+}

@@ -1,0 +1,256 @@
+//! What the members of a group call on each other: joining, Raft messages and snapshots.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_proto::FsError;
+use doldam_proto::id::ClusterId;
+use doldam_proto::wire::peer_ack::Verdict;
+use doldam_proto::wire::peer_service_server::PeerService;
+use doldam_proto::wire::{
+    JoinRequest, JoinResponse, PeerAck, PeerBatch, PeerStatus, SnapshotPart, SnapshotRequest,
+};
+use doldam_runtime::tasks::BackgroundTasks;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tonic::{Request, Response, Status, Streaming};
+use tracing::{error, info};
+
+use super::gate::{Gate, LOST_DATANODES_MAX};
+use super::{Context, check_text};
+use crate::backup::BackupStream;
+use crate::engine::membership::{FEATURE_LEVEL, refusal};
+use crate::engine::namespace::view;
+use crate::member::address::{configured, is_connectable, is_loopback};
+use crate::member::{GroupError, Member, MembershipChange};
+
+/// Each snapshot copies an overlay.
+const SNAPSHOTS_MAX: usize = 2;
+const FIRST_BATCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// A batch with this many entries is acknowledged, so that a slow link does not look dead.
+const ACK_ENTRIES: usize = 256;
+const WARN_INTERVAL: Duration = Duration::from_mins(1);
+
+pub(super) struct PeerApi {
+    gate: Arc<Gate>,
+    /// Those of the whole server.
+    tasks: BackgroundTasks,
+    snapshots: Arc<Semaphore>,
+    warn_at: Mutex<Duration>,
+}
+
+fn invalid(field: &str, why: &str) -> FsError {
+    FsError::InvalidArgument { field: field.to_owned(), why: why.to_owned() }
+}
+
+fn check_status(status: &PeerStatus) -> Result<(), FsError> {
+    check_text("version", &status.version)?;
+    let is_valid = is_connectable(&status.address)
+        && (status.external_address.is_empty() || is_connectable(&status.external_address))
+        && [&status.cluster_id, &status.group_id].iter().all(|id| id.len() == 16)
+        && status.dead_datanodes.len() <= LOST_DATANODES_MAX;
+    if is_valid { Ok(()) } else { Err(invalid("status", "it is malformed")) }
+}
+
+impl PeerApi {
+    pub(super) fn new(gate: Arc<Gate>, tasks: BackgroundTasks) -> Self {
+        Self {
+            gate,
+            tasks,
+            snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
+            warn_at: Mutex::default(),
+        }
+    }
+
+    async fn admit(&self, request: JoinRequest) -> Result<JoinResponse, FsError> {
+        let context = Arc::clone(&self.gate.leader().await?.context);
+        let ours = context.driver.cluster_id();
+        let theirs = ClusterId::from_slice(&request.cluster_id)
+            .ok_or_else(|| invalid("cluster_id", "not 16 bytes"))?;
+        if theirs != ours {
+            return Err(FsError::WrongCluster {
+                expected: ours.to_string(),
+                found: theirs.to_string(),
+            });
+        }
+        if request.member_id == 0
+            || ![&request.address, &request.contacted_address]
+                .into_iter()
+                .all(|it| is_connectable(it))
+        {
+            return Err(invalid(
+                "address",
+                "expected a member id and two addresses of the form HOST:PORT",
+            ));
+        }
+        let member = self.gate.member();
+        let own = match &member {
+            Some(member) => member.identity.address.clone(),
+            None => configured(&context.config, &context.local_addr)
+                .unwrap_or_else(|| request.contacted_address.clone()),
+        };
+        if is_loopback(&own) != is_loopback(&request.address) {
+            let why = format!(
+                "it and the namenode at {own} could not reach each other, because only one has a loopback address; \
+                 set --listen or --advertise on that one"
+            );
+            return Err(refusal(&request.address, why));
+        }
+        if let Some(member) = member {
+            return Ok(JoinResponse {
+                group_id: member.change(MembershipChange::Join(request)).await?.group_id,
+            });
+        }
+        if request.replaces != 0 || request.address == own || request.feature_level < FEATURE_LEVEL
+        {
+            let why = "it cannot form a group with this lone namenode; join with an empty directory, an address of \
+                       its own and the same release";
+            return Err(refusal(&request.address, why));
+        }
+        self.gate.conversion.send_replace(Some(own));
+        Err(FsError::Unavailable { why: "the lone namenode is becoming a group".to_owned() })
+    }
+
+    /// Responds to a member while this namenode is not running as one.
+    fn turn_away(&self, status: PeerStatus) -> Verdict {
+        let view = self.gate.view();
+        if view.cluster_id == status.cluster_id && view.retired_groups.contains(&status.group_id) {
+            return Verdict::Retired;
+        }
+        if let Some(serving) = self.gate.serving().filter(|_| view.group_id.is_empty()) {
+            self.suspect_mistake(&serving.context, &status);
+        }
+        self.gate.note_caller(status);
+        Verdict::Stranger
+    }
+
+    /// A group expects a member where this lone namenode runs. If it is new, a wiped member was started by mistake.
+    fn suspect_mistake(&self, context: &Context, status: &PeerStatus) {
+        let (totals, _) = context.driver.peek(|tables| Ok(view::totals(tables)?));
+        let is_empty = totals.is_ok_and(|totals| totals.files == 0 && totals.directories <= 1);
+        let now = context.seams.clock.now();
+        if is_empty && context.cluster_state.cluster().nodes().next().is_none() {
+            let mistake =
+                GroupError::Wiped { dir: context.config.dir.clone(), peer: status.address.clone() };
+            self.tasks.fail("namenode", &mistake.to_string());
+        } else if *self.warn_at.lock() <= now {
+            *self.warn_at.lock() = now + WARN_INTERVAL;
+            error!(
+                peer = status.address,
+                "a group of namenodes expects a member at this address; check --dir and --listen"
+            );
+        }
+    }
+
+    async fn start_snapshot(
+        &self,
+        request: SnapshotRequest,
+    ) -> Result<BoxStream<'static, Result<SnapshotPart, Status>>, FsError> {
+        let context = Arc::clone(&self.gate.leader().await?.context);
+        let is_member = |member: Arc<Member>| {
+            request.group_id == member.identity.group.0[..] && member.has_member(request.member_id)
+        };
+        if !self.gate.member().is_some_and(is_member) {
+            return Err(invalid("member_id", "only a member can download a snapshot"));
+        }
+        let busy = |_| FsError::Unavailable { why: "other snapshots are being sent".to_owned() };
+        let permit = Arc::clone(&self.snapshots).try_acquire_owned().map_err(busy)?;
+        let snapshot = BackupStream::start(&context.driver, context.seams.clock.wall_ms()).await?;
+        info!(index = %snapshot.info().index, "sending a snapshot");
+        let state = (snapshot, context.driver.clone(), permit);
+        let parts = stream::try_unfold(state, |(mut snapshot, driver, permit)| async move {
+            if driver.has_ended() {
+                return Err(Status::unavailable("the leader changed"));
+            }
+            let part = snapshot.next_part().await?;
+            Ok(part.map(|(data, _)| (SnapshotPart { data }, (snapshot, driver, permit))))
+        });
+        Ok(parts.boxed())
+    }
+}
+
+/// One stream of batches from a peer.
+struct Exchange {
+    member: Arc<Member>,
+    batches: Streaming<PeerBatch>,
+    /// Read, but not yet delivered.
+    first: Option<PeerBatch>,
+    from: u64,
+    incarnation: u64,
+}
+
+impl Exchange {
+    /// Delivers batches until one has to be acknowledged. `None` ends the stream.
+    async fn next_verdict(&mut self) -> Option<Verdict> {
+        loop {
+            let batch = match self.first.take() {
+                Some(first) => first,
+                None => self
+                    .member
+                    .stopping
+                    .run_until_cancelled(self.batches.message())
+                    .await?
+                    .ok()??,
+            };
+            if let Some(status) = &batch.status {
+                check_status(status).ok().filter(|()| status.from == self.from)?;
+                let verdict = self.member.judge(status);
+                if verdict != Verdict::Unspecified {
+                    return Some(verdict);
+                }
+            }
+            let entries: usize = batch.messages.iter().map(|message| message.entries.len()).sum();
+            let is_acknowledged = batch.status.is_some() || entries >= ACK_ENTRIES;
+            if !self.member.deliver(self.from, self.incarnation, batch).await {
+                return None;
+            }
+            if is_acknowledged {
+                return Some(Verdict::Unspecified);
+            }
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl PeerService for PeerApi {
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        Ok(Response::new(self.admit(request.into_inner()).await?))
+    }
+
+    type ExchangeStream = BoxStream<'static, Result<PeerAck, Status>>;
+
+    async fn exchange(
+        &self,
+        request: Request<Streaming<PeerBatch>>,
+    ) -> Result<Response<Self::ExchangeStream>, Status> {
+        let mut batches = request.into_inner();
+        let first = timeout(FIRST_BATCH_TIMEOUT, batches.message()).await.unwrap_or(Ok(None))?;
+        let status = first.as_ref().and_then(|first| first.status.clone());
+        let status = status.ok_or_else(|| invalid("status", "the first batch has none"))?;
+        check_status(&status)?;
+        let ack = |verdict: Verdict| Ok(PeerAck { verdict: verdict.into() });
+        let Some(member) = self.gate.member() else {
+            return Ok(Response::new(stream::iter([ack(self.turn_away(status))]).boxed()));
+        };
+        let exchange =
+            Exchange { member, batches, first, from: status.from, incarnation: status.incarnation };
+        let acks = stream::unfold(Some(exchange), move |exchange| async move {
+            let mut exchange = exchange?;
+            let verdict = exchange.next_verdict().await?;
+            Some((ack(verdict), Some(exchange).filter(|_| verdict == Verdict::Unspecified)))
+        });
+        Ok(Response::new(acks.boxed()))
+    }
+
+    type SnapshotStream = BoxStream<'static, Result<SnapshotPart, Status>>;
+
+    async fn snapshot(
+        &self,
+        request: Request<SnapshotRequest>,
+    ) -> Result<Response<Self::SnapshotStream>, Status> {
+        Ok(Response::new(self.start_snapshot(request.into_inner()).await?))
+    }
+}

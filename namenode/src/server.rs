@@ -1,0 +1,209 @@
+//! Runs a namenode's directory: alone at first, and as a member once a group has formed.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_proto::id::ClusterId;
+use doldam_proto::wire::{self, GroupView, MemberRole, Membership};
+use doldam_runtime::Seams;
+use doldam_runtime::net::Listener;
+use doldam_runtime::tasks::{BackgroundTasks, run_blocking, with_causes};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tracing::error;
+
+use crate::backup::schedule::{BackupMetrics, Schedule};
+use crate::config::NamenodeConfig;
+use crate::driver::{Driver, DriverOptions, StartError, identity};
+use crate::engine::membership::retired_after;
+use crate::engine::records::meta;
+use crate::member::metrics::GroupMetrics;
+use crate::member::{self, GroupError, address};
+use crate::metrics::Metrics;
+use crate::rpc::{CallerContext, Context, Gate, Services, Serving};
+use crate::{NamenodeError, control};
+
+/// Time that requests in progress have to end when the server stops.
+const STOP_GRACE: Duration = Duration::from_secs(3);
+
+type Ready = oneshot::Sender<Result<ClusterId, NamenodeError>>;
+
+/// Everything that outlives a leadership.
+pub(crate) struct Server {
+    pub(crate) config: NamenodeConfig,
+    pub(crate) options: DriverOptions,
+    pub(crate) seams: Seams,
+    pub(crate) local_addr: String,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) group_metrics: GroupMetrics,
+    pub(crate) backup_metrics: BackupMetrics,
+    pub(crate) who: CallerContext,
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) tasks: BackgroundTasks,
+    /// The listener and its connections. A leader keeps them while it hands over.
+    pub(crate) rpc: BackgroundTasks,
+    pub(crate) ready: Mutex<Option<Ready>>,
+}
+
+impl Drop for Server {
+    /// The gate and the services refer to each other.
+    fn drop(&mut self) {
+        self.gate.leave();
+    }
+}
+
+impl Server {
+    /// Runs until the server stops. A failure before it is ready goes to the caller, and a later one stops the server.
+    pub(crate) async fn run(self, listener: Box<dyn Listener>) -> Result<(), String> {
+        let (services, connections) = (Services::new(&self.gate, &self.tasks), self.rpc.clone());
+        self.rpc.spawn_critical("rpc", async move {
+            doldam_runtime::grpc::serve(services, listener, STOP_GRACE, &connections).await;
+            Ok::<_, Infallible>(())
+        });
+        let ended = Box::pin(self.run_directory()).await;
+        self.rpc.finish().await;
+        let (ready, stopping) = (self.ready.lock().take(), self.tasks.stopping());
+        drop(self);
+        match (ready, ended) {
+            (Some(ready), ended) => {
+                _ = ready.send(Err(ended.err().unwrap_or(GroupError::Stopped.into())));
+                stopping.cancelled().await;
+                Ok(())
+            }
+            (None, Ok(()) | Err(NamenodeError::Group(GroupError::Stopped))) => Ok(()),
+            (None, Err(cause)) => Err(with_causes(&cause)),
+        }
+    }
+
+    /// Reports that the namenode has started. Returns false if it had before.
+    pub(crate) fn ready(&self, cluster: ClusterId) -> bool {
+        self.ready.lock().take().is_some_and(|ready| ready.send(Ok(cluster)).is_ok())
+    }
+
+    async fn run_directory(&self) -> Result<(), NamenodeError> {
+        let dir = &self.config.dir;
+        while !self.tasks.stopping().is_cancelled() {
+            let found = identity::read(self.seams.disk.as_ref(), dir)
+                .map_err(|source| StartError::Identity { dir: dir.clone(), source })?;
+            match (found, self.config.join.is_empty()) {
+                (Some(found), _) if found.format == identity::MEMBER_FORMAT => {
+                    return member::lifecycle::run(self).await;
+                }
+                (None, false) => return member::lifecycle::run(self).await,
+                (Some(found), false) => {
+                    return Err(GroupError::HoldsNamespace {
+                        dir: dir.clone(),
+                        cluster: found.cluster,
+                    }
+                    .into());
+                }
+                (_, true) => self.run_alone().await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Serves as a lone namenode until the server stops or another namenode joins.
+    async fn run_alone(&self) -> Result<(), NamenodeError> {
+        self.gate.hold();
+        let tasks = self.tasks.child();
+        let ended = self.serve_alone(&tasks).await;
+        if matches!(ended, Ok(Some(_))) {
+            self.gate.hold();
+        } else {
+            self.rpc.stop();
+        }
+        tasks.finish().await;
+        let Some((driver, address)) = ended? else { return Ok(()) };
+        driver.end();
+        let (seams, options, cluster) =
+            (self.seams.clone(), self.options.clone(), driver.cluster_id());
+        drop(driver);
+        if !self.tasks.stopping().is_cancelled() {
+            let converted =
+                run_blocking(move || member::convert(&seams, &options, cluster, address)).await;
+            if let Err(cause) = converted.unwrap_or(Err(StartError::Panicked)) {
+                error!(cause = with_causes(&cause), "cannot form a group");
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the driver and this namenode's address if it is to form a group.
+    async fn serve_alone(
+        &self,
+        tasks: &BackgroundTasks,
+    ) -> Result<Option<(Driver, String)>, NamenodeError> {
+        let (seams, dir) = (&self.seams, &self.config.dir);
+        let driver =
+            Driver::start(self.options.clone(), seams.clone(), tasks, Arc::clone(&self.metrics))
+                .await?;
+        member::remove_leftovers(seams.disk.as_ref(), dir)?;
+        let former = driver
+            .read(|tables| Ok(meta::membership(tables)?))
+            .await
+            .map_err(NamenodeError::State)?;
+        if let Some(former) = &former {
+            Box::pin(member::confirm_recovery(seams, dir, former)).await?;
+        }
+        self.gate.conversion.send_replace(None);
+        let mut conversion = self.gate.conversion.subscribe();
+        self.gate.publish(self.lone_view(driver.cluster_id(), former.as_ref()).await, None);
+        self.serve(driver.clone(), tasks).await?;
+        self.ready(driver.cluster_id());
+        let requested = async { conversion.wait_for(Option::is_some).await.ok()?.clone() };
+        let address = self.tasks.stopping().run_until_cancelled(requested).await.flatten();
+        Ok(address.map(|address| (driver, address)))
+    }
+
+    async fn lone_view(&self, cluster: ClusterId, former: Option<&Membership>) -> GroupView {
+        let local = &self.local_addr;
+        let address = if let Some(configured) = address::configured(&self.config, local) {
+            configured
+        } else {
+            let host = self.seams.net.local_names(local).await.into_iter().next();
+            host.zip(address::port_of(local))
+                .map_or_else(|| local.clone(), |(host, port)| format!("{host}:{port}"))
+        };
+        let own = wire::Member {
+            address,
+            role: MemberRole::Leader.into(),
+            external_address: self.config.advertise_external.clone().unwrap_or_default(),
+            reachable: true,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            ..wire::Member::default()
+        };
+        let (cluster_id, retired_groups) = (cluster.to_bytes(), retired_after(former));
+        GroupView { cluster_id, members: vec![own], retired_groups, ..GroupView::default() }
+    }
+
+    /// Starts everything that a leader runs, in `tasks`. Nothing of it survives from an earlier leadership.
+    pub(crate) async fn serve(
+        &self,
+        driver: Driver,
+        tasks: &BackgroundTasks,
+    ) -> Result<(), NamenodeError> {
+        if let Some(schedule) =
+            Schedule::new(&self.config, &driver, &self.seams, self.backup_metrics.clone())
+        {
+            let stopping = tasks.stopping();
+            tasks.spawn("backups", async move {
+                _ = stopping.run_until_cancelled(Box::pin(schedule.run())).await;
+            });
+        }
+        let cluster_state =
+            control::start(self, &driver, tasks).await.map_err(NamenodeError::State)?;
+        let context = Arc::new(Context::new(self, driver, cluster_state, tasks));
+        self.gate.set_serving(Some(Arc::new(Serving::new(context, tasks))));
+        Ok(())
+    }
+
+    /// Stops what [`serve`](Self::serve) started. That closes the datanodes' streams.
+    pub(crate) async fn stop_serving(&self, tasks: &BackgroundTasks) {
+        self.gate.set_serving(None);
+        tasks.finish().await;
+        self.metrics.gauges.reset();
+        self.backup_metrics.pause();
+    }
+}

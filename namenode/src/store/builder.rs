@@ -1,0 +1,74 @@
+//! Creates a store from the records of a backup or a snapshot, and moves it into place.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use doldam_proto::id::JournalIndex;
+use doldam_runtime::disk::Disk;
+
+use super::database::Database;
+use super::overlay::Overlay;
+use super::{Store, StoreOptions, file};
+use crate::engine::tables::{Changes, StoreError};
+
+/// The memory of pending records at which they are written.
+const BATCH_BYTES: usize = 32 << 20;
+/// Records arrive in key order, so only the newest pages are needed again.
+const CACHE_BYTES: usize = 32 << 20;
+
+/// A store that is being filled. It is incomplete until [`finish`](Self::finish), and nothing in its files says so.
+pub(crate) struct StoreBuilder {
+    database: Database,
+    index: JournalIndex,
+    pending: Changes,
+    pending_bytes: usize,
+}
+
+impl StoreBuilder {
+    /// Starts the state as of the command `index`, in the empty directory `dir`.
+    pub(crate) fn create(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+        index: JournalIndex,
+    ) -> Result<Self, StoreError> {
+        let options = StoreOptions { cache_bytes: CACHE_BYTES, ..StoreOptions::default() };
+        let database = Database::open(disk, dir, options)?;
+        // No formatted state has index 0.
+        let index = index.max(JournalIndex(1));
+        Ok(Self { database, index, pending: Changes::new(), pending_bytes: 0 })
+    }
+
+    pub(crate) fn add(&mut self, records: Changes) -> Result<(), StoreError> {
+        self.pending_bytes += Overlay::bytes_of(&records);
+        self.pending.merge(records);
+        if self.pending_bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    pub(crate) fn finish(mut self) -> Result<Store, StoreError> {
+        self.flush()?;
+        Store::over(self.database)
+    }
+
+    fn flush(&mut self) -> Result<(), StoreError> {
+        let mut overlay = Overlay::default();
+        overlay.commit(std::mem::take(&mut self.pending), self.index);
+        self.pending_bytes = 0;
+        self.database.flush(&overlay, self.index)
+    }
+}
+
+/// Whether `dir` contains a database.
+pub(crate) fn exists(disk: &Arc<dyn Disk>, dir: &Path) -> Result<bool, StoreError> {
+    super::has_file(disk, dir, file::TABLES_NAME)
+}
+
+/// Replaces the store in `to` with the one in `from`. After a crash, `to` is unusable until this is called again.
+pub(crate) fn move_files(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+    for name in [file::TABLES_NAME, file::CHECKSUMS_NAME] {
+        if file::exists(disk, &from.join(name))? {
+            disk.rename(&from.join(name), &to.join(name))?;
+        }
+    }
+    disk.sync_dir(to)
+}
