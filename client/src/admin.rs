@@ -2,6 +2,7 @@
 
 mod backup;
 mod explain;
+mod group;
 mod membership;
 mod operations;
 mod placement;
@@ -22,6 +23,7 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 
 pub use self::explain::{ExplainedBlock, ExplainedFile};
+pub use self::group::{Group, Handover, Member, MemberRole, RemovedMember};
 pub use self::membership::{
     ClusterStatus, ForgottenDatanode, RefusalCause, RefusedDatanode, ReplacedDatanode,
 };

@@ -16,7 +16,7 @@ use doldam_runtime::connection::Deadlines;
 use doldam_runtime::pool::{ConnectionPool, PoolLimits};
 use tokio_util::task::TaskTracker;
 
-use crate::admin::{ClusterReport, FsckStream};
+use crate::admin::{ClusterReport, FsckStream, Group};
 use crate::block_stream::Streams;
 use crate::compose::concat::ConcatOptions;
 use crate::compose::copy::CopyOptions;
@@ -68,7 +68,10 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Adds namenodes, as `HOST[:PORT]` (default port 8020); the first that answers is used, the others stand by.
+    /// Adds namenodes, as `HOST[:PORT]` (default port 8020); the first that responds is used.
+    ///
+    /// One member of a group is enough, because the client learns the others from it. List several, so that connecting
+    /// also works while that member is down.
     pub fn namenodes<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
         self.namenodes.extend(addresses.into_iter().map(Into::into));
         self
@@ -93,13 +96,8 @@ impl ClientBuilder {
     /// or the one that does speaks another version.
     pub async fn connect(self) -> Result<Client, ClientError> {
         self.config.validate()?;
+        let namenodes = self.addresses();
         let seams = self.seams.unwrap_or_else(Seams::system);
-        let mut namenodes = Vec::new();
-        for address in self.namenodes.iter().map(|text| namenode_address(text)) {
-            if !address.is_empty() && !namenodes.contains(&address) {
-                namenodes.push(address);
-            }
-        }
         let net = Arc::clone(&seams.net);
         let choice = Arc::new(ReplicaChoice::new(&self.config, Arc::clone(&seams.clock)));
         let (metadata, hello) = Metadata::connect(namenodes, self.config.clone(), seams).await?;
@@ -125,6 +123,32 @@ impl ClientBuilder {
         let (config, unfinished) = (self.config, TaskTracker::new());
         let inner = Inner { config, metadata, streams, choice, hello, unfinished };
         Ok(Client { inner: Arc::new(inner) })
+    }
+
+    /// Lists the namenodes without connecting to a leader, so it also works without a quorum. Cancel-safe.
+    ///
+    /// Returns the leader's view if a leader responds, and otherwise the newest view of any member. A namenode of a
+    /// release without groups is listed as a lone leader.
+    ///
+    /// # Errors
+    /// If no address was given, a setting is out of range, or no namenode responds within `connect_timeout`.
+    pub async fn members(self) -> Result<Group, ClientError> {
+        self.config.validate()?;
+        let (namenodes, within) = (self.addresses(), self.config.connect_timeout);
+        let metadata =
+            Metadata::new(namenodes, self.config, self.seams.unwrap_or_else(Seams::system))?;
+        Ok(metadata.members(within).await?.into())
+    }
+
+    /// The distinct addresses, each with a port.
+    fn addresses(&self) -> Vec<String> {
+        let mut addresses = Vec::new();
+        for address in self.namenodes.iter().map(|text| namenode_address(text)) {
+            if !address.is_empty() && !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+        addresses
     }
 }
 

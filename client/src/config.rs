@@ -12,7 +12,7 @@ use crate::error::ClientError;
 /// Client settings. The defaults suit a cluster in one data centre.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientConfig {
-    /// How long [`connect`](crate::Client::connect) tries to reach any of the namenodes. Default 5 s.
+    /// How long [`connect`](crate::Client::connect) tries to reach the leader. The default of 5 s outlasts an election.
     pub connect_timeout: Duration,
     /// How long one metadata operation may take, all retries included. Default 30 s.
     pub operation_timeout: Duration,

@@ -4,6 +4,7 @@
 
 pub(crate) mod hedge;
 pub(crate) mod latency;
+pub(crate) mod namenodes;
 pub(crate) mod ranges;
 pub(crate) mod read_plan;
 pub(crate) mod slow_node;

@@ -13,6 +13,9 @@ use doldam_proto::id::BlockId;
 use doldam_proto::node::NodeAddress;
 use doldam_proto::path::PathError;
 
+/// The next step when a group has no leader.
+const RESTORE_QUORUM: &str = "start or reconnect a majority of the namenodes; `doldam admin members` shows which are unreachable";
+
 /// A try to reach a namenode that failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamenodeFailure {
@@ -75,7 +78,8 @@ pub enum ClientError {
     /// No namenode answered in time, or none could say what became of a try whose answer was lost. A change that was
     /// asked for may or may not have been made.
     #[error(
-        "{operation}: no namenode responded within {}: {}{}",
+        "{operation}: no {} responded within {}: {}{}",
+        if lacks_quorum(tried) { "leader" } else { "namenode" },
         Seconds(*waited),
         ListNamenodes(tried),
         outcome_note(operation)
@@ -193,6 +197,7 @@ impl ClientError {
     pub fn next_step(&self) -> Option<String> {
         match self {
             Self::Refused(refusal) => refusal_next_step(refusal),
+            Self::Unreachable { tried, .. } if lacks_quorum(tried) => Some(RESTORE_QUORUM.to_owned()),
             Self::Unreachable { tried, .. } => {
                 let addresses: Vec<&str> =
                     tried.iter().map(|failure| failure.address.as_str()).collect();
@@ -329,6 +334,7 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
         FsError::NoDatanodes { .. } => {
             "check `doldam admin report`, then start datanodes or free space on them".to_owned()
         }
+        FsError::NotLeader { leader } if leader.is_empty() => RESTORE_QUORUM.to_owned(),
         FsError::NotLeader { .. } | FsError::Unavailable { .. } => {
             "try again shortly".to_owned()
         }
@@ -352,10 +358,16 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
     Some(step)
 }
 
+/// Whether a member reported that it cannot reach a quorum.
+fn lacks_quorum(tried: &[NamenodeFailure]) -> bool {
+    let no_quorum = FsError::NotLeader { leader: String::new() }.to_string();
+    tried.iter().any(|failure| failure.cause.contains(&no_quorum))
+}
+
 /// The final step of a write may have been applied although its response did not arrive.
 fn outcome_note(operation: &str) -> &'static str {
     match operation {
-        "complete" | "concat" | "rename" => {
+        "complete" | "concat" | "rename" | "handover" | "remove member" => {
             "; the outcome is unknown: the change may have been applied"
         }
         _ => "",

@@ -12,6 +12,8 @@
 //!   read goes on from another, without the caller noticing; [`Verification`] tells afterwards.
 //! * **A replica that is late does not hold up a read.** Another one is asked beside it, and who delivers first is read
 //!   on; see [`ClientConfig::hedged_reads`].
+//! * **A failover is only a pause.** The client learns all namenodes of a group from any one of them, and repeats an
+//!   interrupted call at the new leader, where it is applied at most once; see [`ClientBuilder::namenodes`].
 //! * **Every wait has a deadline**, every buffer a bound: see [`ClientConfig`].
 //!
 //! ```no_run
@@ -83,9 +85,9 @@ mod write;
 pub use admin::{
     AtRisk, BackupPart, BalanceReport, BlockHealth, CheckedFile, ClusterReport, ClusterStatus,
     CopyReason, DatanodeReport, ExplainedBlock, ExplainedFile, ForgottenDatanode, FsckBlock,
-    FsckFile, FsckStream, MisreplicatedBlock, NodeMode, NodeReason, Probe, ProbeFailure, ProbeStep,
-    RefusalCause, RefusedDatanode, RepairReport, ReplacedDatanode, RunningCopy, StuckFile,
-    VolumeReport, WaitingBlock,
+    FsckFile, FsckStream, Group, Handover, Member, MemberRole, MisreplicatedBlock, NodeMode,
+    NodeReason, Probe, ProbeFailure, ProbeStep, RefusalCause, RefusedDatanode, RemovedMember,
+    RepairReport, ReplacedDatanode, RunningCopy, StuckFile, VolumeReport, WaitingBlock,
 };
 pub use client::{Client, ClientBuilder};
 pub use compose::concat::ConcatOptions;

@@ -1,41 +1,45 @@
 //! Talks to the namenodes: finds the one that leads, tries again within a deadline, and never applies twice.
 //!
-//! * Several addresses are tried in turn; a namenode that does not lead names the one that does, and is followed
-//!   if that one was configured.
+//! * The members of a group are learned from any one of them. [`Namenodes`](crate::engine::namenodes::Namenodes)
+//!   chooses the address of each try, and [`failover`] finds a new leader while a try is late.
 //! * Every changing call carries a [`RequestId`](wire::RequestId) that stays the same on every try, so that a try
 //!   whose answer was lost changes nothing more. Only an answer to the request itself says whether that try changed
 //!   something: if none comes in time the outcome is open, whatever else the namenode said.
-//! * Before the first call to a namenode, and again after it was lost, `Hello` makes sure that it speaks our
-//!   protocol and serves our cluster.
+//! * Before the first call to a namenode, and again after it failed or redirected a call, `Hello` makes sure that it
+//!   speaks our protocol and leads our cluster. Each call names the epoch of that greeting, so no later leader applies
+//!   a delayed try.
 //!
 //! Dropping a call half-way is safe for the client; whether the change was made is then unknown.
 
 mod admin_calls;
 mod attribute_calls;
 mod calls;
+mod endpoints;
+mod failover;
 mod lease;
+mod member_calls;
 mod requests;
 mod retry;
 mod write_calls;
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::account::{FORWARDED_FOR_KEY, USER_KEY};
 use doldam_proto::block::BlockBytes;
+use doldam_proto::group::{EPOCH_KEY, MEMBERSHIP_KEY};
 use doldam_proto::id::ClusterId;
 use doldam_proto::limits::{GRPC_MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
 use doldam_proto::node::{Locality, NodeAddress};
 use doldam_proto::wire::{self, client_service_client::ClientServiceClient};
 use doldam_runtime::Seams;
 use doldam_runtime::external_address::ExternalAddresses;
-use doldam_runtime::grpc::{self, Channel};
-use doldam_runtime::leader::Leader;
+use doldam_runtime::grpc::Channel;
 use doldam_runtime::telemetry::{TraceId, inject_trace};
 use parking_lot::Mutex;
 use tonic::metadata::AsciiMetadataValue;
@@ -43,14 +47,16 @@ use tonic::{Code, Response, Status};
 
 pub(crate) use attribute_calls::Attributes;
 pub(crate) use calls::{Created, Located, Page, bad_answer};
+use endpoints::{Endpoint, Endpoints};
 pub(crate) use lease::Lease;
 use lease::Leases;
 use requests::RequestIds;
-use retry::Retry;
 pub(crate) use retry::cause_of;
+use retry::{Attempt, Retry};
 pub(crate) use write_calls::{Appended, Recovered};
 
 use crate::config::ClientConfig;
+use crate::engine::namenodes::Foreign;
 use crate::error::ClientError;
 
 /// How long to look for the names of our own host.
@@ -78,8 +84,7 @@ pub(crate) struct Metadata {
     user: AsciiMetadataValue,
     /// The address of the remote caller for whom a gateway makes the calls.
     forwarded_for: Option<AsciiMetadataValue>,
-    leader: Arc<Mutex<Leader>>,
-    endpoints: Arc<BTreeMap<String, Endpoint>>,
+    endpoints: Arc<Endpoints>,
     requests: Arc<RequestIds>,
     leases: Arc<Leases>,
     hello: Arc<OnceLock<Hello>>,
@@ -89,23 +94,6 @@ pub(crate) struct Metadata {
     rack: Arc<Mutex<String>>,
     /// Filled from every response that names datanodes to connect to.
     pub(crate) external: Arc<ExternalAddresses>,
-}
-
-/// One namenode.
-#[derive(Debug)]
-struct Endpoint {
-    address: String,
-    channels: Vec<Channel>,
-    turn: AtomicUsize,
-    /// Whether it has proved to be one of ours since it was last lost.
-    greeted: AtomicBool,
-}
-
-impl Endpoint {
-    fn channel(&self) -> Channel {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        self.channels[turn % self.channels.len()].clone()
-    }
 }
 
 /// How long a call may take.
@@ -131,19 +119,12 @@ impl Metadata {
     }
 
     /// Reaches nobody yet.
-    fn new(
+    pub(crate) fn new(
         addresses: Vec<String>,
         config: ClientConfig,
         seams: Seams,
     ) -> Result<Self, ClientError> {
-        let mut endpoints = BTreeMap::new();
-        for address in &addresses {
-            endpoints.insert(address.clone(), endpoint(address, &config, &seams)?);
-        }
-        let leader = Leader::new(addresses).map_err(|none| ClientError::InvalidOption {
-            option: "namenode",
-            why: none.to_string(),
-        })?;
+        let endpoints = Endpoints::new(addresses, &config, seams.clone())?;
         let user = config.user_name()?;
         let requests = RequestIds::new(Arc::clone(&seams.random));
         Ok(Self {
@@ -151,7 +132,6 @@ impl Metadata {
             user,
             config,
             forwarded_for: None,
-            leader: Arc::new(Mutex::new(leader)),
             endpoints: Arc::new(endpoints),
             requests: Arc::new(requests),
             leases: Arc::default(),
@@ -192,7 +172,7 @@ impl Metadata {
         let hosts = if let Some(configured) = &self.config.client_host {
             configured.clone()
         } else {
-            let namenode = self.leader.lock().current().to_owned();
+            let namenode = self.endpoints.read(|known| known.current().to_owned());
             let names = self.seams.net.local_names(&namenode);
             // Not to know costs a longer way, no more.
             tokio::time::timeout(HOSTS_TIMEOUT, names).await.unwrap_or_default().join(",")
@@ -207,13 +187,21 @@ impl Metadata {
 
     async fn first_hello(&self) -> Result<Hello, ClientError> {
         let timeouts = Timeouts { total: self.config.connect_timeout, placement: Duration::ZERO };
-        let trace = self.new_trace();
-        let mut retry = Retry::new(self, "connect", timeouts);
+        let retry = Retry::new(self, "connect", timeouts);
+        Ok(self.greet_leader(retry, &self.new_trace()).await?.0)
+    }
+
+    /// Greets namenodes until one responds as the leader.
+    async fn greet_leader(
+        &self,
+        mut retry: Retry<'_>,
+        trace: &TraceId,
+    ) -> Result<(Hello, wire::HelloResponse), ClientError> {
         loop {
-            let (endpoint, within) = retry.next().await?;
-            match self.greet(endpoint, within, &trace).await {
-                Ok(hello) => return Ok(hello),
-                Err(status) => retry.greeting_failed(endpoint, &status)?,
+            let attempt = retry.next().await?;
+            match self.watched(&attempt, pin!(self.greet(&attempt.endpoint, trace))).await {
+                Ok(greeting) => return Ok(greeting),
+                Err(status) => retry.greeting_failed(&attempt.endpoint, &status)?,
             }
         }
     }
@@ -232,20 +220,73 @@ impl Metadata {
         Fut: Future<Output = Result<Response<A>, Status>>,
     {
         loop {
-            let (endpoint, within) = retry.next().await?;
-            if !endpoint.greeted.load(Ordering::Acquire)
-                && let Err(status) = self.greet(endpoint, within, trace).await
-            {
-                retry.greeting_failed(endpoint, &status)?;
-                continue;
-            }
-            let message = self.signed(request.clone(), trace);
-            let answer = within_deadline(within, send(service(endpoint.channel()), message));
-            match answer.await {
-                Ok(answer) => return Ok(answer.into_inner()),
-                Err(status) => retry.failed(endpoint, &status)?,
+            let attempt = self.next_attempt(&mut retry, trace).await?;
+            let message = self.addressed(request.clone(), &attempt, trace);
+            let response = pin!(send(service(attempt.endpoint.channel()), message));
+            if let Some(response) = self.finish(&mut retry, &attempt, response).await? {
+                return Ok(response);
             }
         }
+    }
+
+    /// The next try, at a namenode that has been greeted.
+    async fn next_attempt(
+        &self,
+        retry: &mut Retry<'_>,
+        trace: &TraceId,
+    ) -> Result<Attempt, ClientError> {
+        loop {
+            let attempt = retry.next().await?;
+            if attempt.endpoint.greeted.load(Ordering::Acquire) {
+                return Ok(attempt);
+            }
+            let mut greeting = Box::pin(self.greet(&attempt.endpoint, trace));
+            let greeted = self.watched(&attempt, greeting.as_mut()).await;
+            drop(greeting);
+            match greeted {
+                Ok(_) => return Ok(attempt),
+                Err(status) => retry.greeting_failed(&attempt.endpoint, &status)?,
+            }
+        }
+    }
+
+    /// Waits for the response to a try. Returns `None` if the call is to be tried again.
+    async fn finish<A>(
+        &self,
+        retry: &mut Retry<'_>,
+        attempt: &Attempt,
+        response: Pin<&mut impl Future<Output = Result<Response<A>, Status>>>,
+    ) -> Result<Option<A>, ClientError> {
+        let (endpoint, response) = (&attempt.endpoint, self.watched(attempt, response).await);
+        let headers = response.as_ref().map_or_else(Status::metadata, Response::metadata);
+        let version = headers.get(MEMBERSHIP_KEY).and_then(|text| text.to_str().ok()?.parse().ok());
+        if let Some(version) = version
+            && endpoint.membership.swap(version, Ordering::AcqRel) != version
+        {
+            Box::pin(self.refresh(endpoint)).await;
+        }
+        match response {
+            Ok(response) => Ok(Some(response.into_inner())),
+            Err(status) => retry.failed(endpoint, &status).map(|()| None),
+        }
+    }
+
+    /// Learns a changed membership immediately: by the next call, this namenode may be gone.
+    async fn refresh(&self, endpoint: &Arc<Endpoint>) {
+        // If this greeting fails or is dropped, the next call repeats it.
+        endpoint.greeted.store(false, Ordering::Release);
+        let trace = self.new_trace();
+        let _failed = within_deadline(failover::LATE_AFTER, self.greet(endpoint, &trace)).await;
+    }
+
+    /// A request that only the leader that was greeted accepts.
+    fn addressed<Q>(&self, message: Q, attempt: &Attempt, trace: &TraceId) -> tonic::Request<Q> {
+        let mut request = self.signed(message, trace);
+        let epoch = attempt.endpoint.epoch.load(Ordering::Acquire);
+        if epoch != 0 {
+            request.metadata_mut().insert(EPOCH_KEY, epoch.into());
+        }
+        request
     }
 
     /// A request that says whose it is, and its trace. Its deadline is that of [`within_deadline`]: the namenode has no
@@ -260,23 +301,34 @@ impl Metadata {
         request
     }
 
-    /// Makes sure that a namenode is one of ours.
+    /// Makes sure that a namenode is our leader, and learns its group. The caller sets the timeout.
     async fn greet(
         &self,
-        endpoint: &Endpoint,
-        within: Duration,
+        endpoint: &Arc<Endpoint>,
         trace: &TraceId,
-    ) -> Result<Hello, Status> {
+    ) -> Result<(Hello, wire::HelloResponse), Status> {
         let request = wire::HelloRequest { protocol_version: PROTOCOL_VERSION };
         let mut service = service(endpoint.channel());
-        let answer = service.hello(self.signed(request, trace));
-        let answer = within_deadline(within, answer).await?.into_inner();
-        let hello = self.check_hello(&answer)?;
+        let answer = service.hello(self.signed(request, trace)).await?.into_inner();
+        let hello = Self::check_hello(&answer)?;
+        let view = answer.group.clone().map(|view| self.endpoints.without_invalid_addresses(view));
+        let (epoch, version) = view.as_ref().map_or((0, 0), |view| (view.epoch, view.version));
+        let has_others = self.endpoints.route().addresses > 1;
+        self.endpoints
+            .update(|known| known.handle_greeting(&endpoint.address, hello.cluster, view))
+            .map_err(|foreign| wrong_cluster(hello.cluster, foreign))?;
+        self.hello.get_or_init(|| hello);
+        endpoint.epoch.store(epoch, Ordering::Release);
+        endpoint.membership.store(version, Ordering::Release);
         endpoint.greeted.store(true, Ordering::Release);
-        Ok(hello)
+        if answer.group.is_none() && has_others {
+            // Only its view says whether the other addresses belong to a group that it has replaced.
+            self.poll(Arc::clone(endpoint));
+        }
+        Ok((hello, answer))
     }
 
-    fn check_hello(&self, answer: &wire::HelloResponse) -> Result<Hello, FsError> {
+    fn check_hello(answer: &wire::HelloResponse) -> Result<Hello, FsError> {
         if answer.protocol_version != PROTOCOL_VERSION {
             let (expected, found) = (answer.protocol_version, PROTOCOL_VERSION);
             return Err(FsError::WrongVersion { expected, found });
@@ -290,28 +342,24 @@ impl Metadata {
         if BlockBytes::new(answer.default_block_bytes).is_none() {
             return Err(malformed("default_block_bytes", "is not a valid block size"));
         }
-        let hello = Hello {
+        Ok(Hello {
             cluster,
             lease_soft: Duration::from_millis(answer.lease_soft_ms),
             default_replication: answer.default_replication,
             default_block_bytes: answer.default_block_bytes,
-        };
-        let ours = self.hello.get_or_init(|| hello).cluster;
-        if ours != cluster {
-            let (expected, found) = (cluster.to_string(), ours.to_string());
-            return Err(FsError::WrongCluster { expected, found });
-        }
-        Ok(hello)
+        })
     }
 }
 
-fn endpoint(address: &str, config: &ClientConfig, seams: &Seams) -> Result<Endpoint, ClientError> {
-    let channel = || grpc::channel(Arc::clone(&seams.net), address, config.attempt_timeout);
-    let channels = (0..config.metadata_channels).map(|_| channel()).collect::<Result<_, _>>();
-    let channels = channels
-        .map_err(|bad| ClientError::InvalidOption { option: "namenode", why: bad.to_string() })?;
-    let (turn, greeted) = (AtomicUsize::new(0), AtomicBool::new(false));
-    Ok(Endpoint { address: address.to_owned(), channels, turn, greeted })
+fn wrong_cluster(cluster: ClusterId, foreign: Foreign) -> FsError {
+    let (expected, found) = match foreign {
+        Foreign::Cluster { ours } => (cluster.to_string(), ours.to_string()),
+        Foreign::RetiredGroup => (
+            format!("{cluster} (a retired group)"),
+            "its recovered or restored successor".to_owned(),
+        ),
+    };
+    FsError::WrongCluster { expected, found }
 }
 
 pub(crate) fn service(channel: Channel) -> Service {
@@ -325,13 +373,11 @@ pub(crate) async fn within_deadline<A>(
     within: Duration,
     answer: impl Future<Output = Result<A, Status>>,
 ) -> Result<A, Status> {
-    match tokio::time::timeout(within, answer).await {
-        Ok(answer) => answer,
-        Err(_elapsed) => {
-            let message = format!("no response within {:.1} s", within.as_secs_f64());
-            Err(Status::new(Code::DeadlineExceeded, message))
-        }
-    }
+    tokio::time::timeout(within, answer).await.unwrap_or_else(|_elapsed| Err(timed_out(within)))
+}
+
+fn timed_out(within: Duration) -> Status {
+    Status::new(Code::DeadlineExceeded, format!("no response within {:.1} s", within.as_secs_f64()))
 }
 
 fn default_holder() -> String {

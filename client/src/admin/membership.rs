@@ -5,7 +5,7 @@ use doldam_proto::node::NodeAddress;
 use doldam_proto::wire;
 use serde::Serialize;
 
-use super::ClusterReport;
+use super::{ClusterReport, Group};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::metadata::bad_answer;
@@ -21,6 +21,8 @@ pub struct ClusterStatus {
     pub refused_datanodes: Vec<RefusedDatanode>,
     /// Offline datanodes whose address another datanode has taken, usually after a disk replacement.
     pub replaced_datanodes: Vec<ReplacedDatanode>,
+    /// The namenodes. It has no members if the namenode is of a release without groups.
+    pub group: Group,
 }
 
 /// A datanode process that may not register.
@@ -124,7 +126,12 @@ impl Client {
 impl From<ClusterReport> for ClusterStatus {
     /// The status of a cluster without refused or replaced datanodes.
     fn from(report: ClusterReport) -> Self {
-        Self { report, refused_datanodes: Vec::new(), replaced_datanodes: Vec::new() }
+        Self {
+            report,
+            refused_datanodes: Vec::new(),
+            replaced_datanodes: Vec::new(),
+            group: Group::default(),
+        }
     }
 }
 
@@ -138,6 +145,7 @@ impl TryFrom<wire::ReportResponse> for ClusterStatus {
             ReplacedDatanode { id, address: node.address, replaced_by, replicas: node.replicas }
         });
         Ok(Self {
+            group: report.group.take().map(Into::into).unwrap_or_default(),
             report: report.try_into()?,
             refused_datanodes: refused.collect::<Result<_, _>>()?,
             replaced_datanodes: replaced.collect(),

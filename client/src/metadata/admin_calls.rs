@@ -1,5 +1,7 @@
 //! The calls of administrators.
 
+use std::pin::pin;
+
 use doldam_proto::FsError;
 use doldam_proto::limits::GRPC_MESSAGE_BYTES_MAX;
 use doldam_proto::path::FsPath;
@@ -26,6 +28,15 @@ fn service(endpoint: &Endpoint) -> AdminServiceClient<Channel> {
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
 }
 
+/// The next message, or `None` if the namenode has marked the stream as complete.
+async fn next_message<A>(messages: &mut tonic::Streaming<A>) -> Result<Option<A>, Status> {
+    let message = messages.message().await?;
+    if message.is_none() && messages.trailers().await?.is_none() {
+        return Err(Status::unavailable("the stream was interrupted"));
+    }
+    Ok(message)
+}
+
 impl Metadata {
     pub(crate) async fn report(&self) -> Result<ClusterReport, ClientError> {
         Ok(self.cluster_status().await?.report)
@@ -33,7 +44,7 @@ impl Metadata {
 
     pub(crate) async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
         let request = wire::ReportRequest {};
-        let answer = self.ask("report", request, |mut service, request| async move {
+        let answer = self.ask(self.reading("report"), request, |mut service, request| async move {
             service.report(request).await
         });
         let report = answer.await?;
@@ -45,7 +56,7 @@ impl Metadata {
         &self,
         request: wire::RepairRequest,
     ) -> Result<RepairReport, ClientError> {
-        let answer = self.ask("repair", request, |mut service, request| async move {
+        let answer = self.ask(self.reading("repair"), request, |mut service, request| async move {
             service.repair(request).await
         });
         answer.await?.try_into()
@@ -55,9 +66,10 @@ impl Metadata {
         &self,
         request: wire::ExplainRequest,
     ) -> Result<ExplainedFile, ClientError> {
-        let answer = self.ask("explain", request, |mut service, request| async move {
-            service.explain(request).await
-        });
+        let answer =
+            self.ask(self.reading("explain"), request, |mut service, request| async move {
+                service.explain(request).await
+            });
         answer.await?.try_into()
     }
 
@@ -65,9 +77,10 @@ impl Metadata {
         &self,
         request: wire::SetNodeModeRequest,
     ) -> Result<DatanodeReport, ClientError> {
-        let answer = self.ask("set node mode", request, |mut service, request| async move {
-            service.set_node_mode(request).await
-        });
+        let answer =
+            self.ask(self.changing("set node mode"), request, |mut service, request| async move {
+                service.set_node_mode(request).await
+            });
         let node = answer.await?.node.ok_or_else(|| bad_answer("no datanode"))?;
         node.try_into()
     }
@@ -76,17 +89,20 @@ impl Metadata {
         &self,
         request: wire::BalanceRequest,
     ) -> Result<BalanceReport, ClientError> {
-        let answer = self.ask("balance", request, |mut service, request| async move {
-            service.balance(request).await
-        });
+        let answer =
+            self.ask(self.changing("balance"), request, |mut service, request| async move {
+                service.balance(request).await
+            });
         Ok(answer.await?.status.unwrap_or_default().into())
     }
 
     pub(crate) async fn discard_unknown(&self) -> Result<u64, ClientError> {
         let request = wire::DiscardUnknownRequest {};
-        let answer = self.ask("discard unknown", request, |mut service, request| async move {
-            service.discard_unknown(request).await
-        });
+        let answer = self.ask(
+            self.changing("discard unknown"),
+            request,
+            |mut service, request| async move { service.discard_unknown(request).await },
+        );
         Ok(answer.await?.replicas)
     }
 
@@ -94,24 +110,34 @@ impl Metadata {
         &self,
         request: wire::ForgetNodeRequest,
     ) -> Result<wire::ForgetNodeResponse, ClientError> {
-        let answer = self.ask("forget node", request, |mut service, request| async move {
-            service.forget_node(request).await
-        });
+        let answer =
+            self.ask(self.changing("forget node"), request, |mut service, request| async move {
+                service.forget_node(request).await
+            });
         answer.await
     }
 
     pub(crate) async fn resume_repair(&self) -> Result<wire::ResumeRepairResponse, ClientError> {
         let request = wire::ResumeRepairRequest {};
-        let answer = self.ask("resume repair", request, |mut service, request| async move {
-            service.resume_repair(request).await
-        });
+        let answer =
+            self.ask(self.changing("resume repair"), request, |mut service, request| async move {
+                service.resume_repair(request).await
+            });
         answer.await
+    }
+
+    fn reading(&self, operation: &'static str) -> Retry<'_> {
+        Retry::new(self, operation, self.timeouts())
+    }
+
+    fn changing(&self, operation: &'static str) -> Retry<'_> {
+        Retry::for_change(self, operation, self.timeouts())
     }
 
     /// Makes one call, again after failures that may pass: none of them does harm if it is made twice.
     async fn ask<Q: Clone, A, F>(
         &self,
-        operation: &'static str,
+        mut retry: Retry<'_>,
         question: Q,
         call: impl Fn(AdminServiceClient<Channel>, Request<Q>) -> F,
     ) -> Result<A, ClientError>
@@ -119,13 +145,12 @@ impl Metadata {
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let trace = self.new_trace();
-        let mut retry = Retry::new(self, operation, self.timeouts());
         loop {
-            let (endpoint, within) = retry.next().await?;
-            let request = self.signed(question.clone(), &trace);
-            match within_deadline(within, call(service(endpoint), request)).await {
-                Ok(answer) => return Ok(answer.into_inner()),
-                Err(status) => retry.failed(endpoint, &status)?,
+            let attempt = self.next_attempt(&mut retry, &trace).await?;
+            let request = self.addressed(question.clone(), &attempt, &trace);
+            let response = pin!(call(service(&attempt.endpoint), request));
+            if let Some(response) = self.finish(&mut retry, &attempt, response).await? {
+                return Ok(response);
             }
         }
     }
@@ -165,13 +190,13 @@ impl Metadata {
         call: fn(&Endpoint, Request<Q>) -> StreamCall<A>,
     ) -> Result<BoxStream<'static, Result<A, ClientError>>, ClientError> {
         let trace = self.new_trace();
-        let mut retry = Retry::new(self, operation, self.timeouts());
+        let mut retry = self.reading(operation);
         let (endpoint, messages) = loop {
-            let (endpoint, within) = retry.next().await?;
-            let request = self.signed(question.clone(), &trace);
-            match within_deadline(within, call(endpoint, request)).await {
-                Ok(messages) => break (endpoint, messages.into_inner()),
-                Err(status) => retry.failed(endpoint, &status)?,
+            let attempt = self.next_attempt(&mut retry, &trace).await?;
+            let request = self.addressed(question.clone(), &attempt, &trace);
+            let response = pin!(call(&attempt.endpoint, request));
+            if let Some(messages) = self.finish(&mut retry, &attempt, response).await? {
+                break (attempt.endpoint, messages);
             }
         };
         let (address, limit) = (endpoint.address.clone(), self.config.operation_timeout);
@@ -187,10 +212,9 @@ impl Metadata {
             let broken = broken.clone();
             async move {
                 let mut messages = messages?;
-                match within_deadline(limit, async { Ok(messages.next().await) }).await {
-                    Ok(Some(Ok(message))) => Some((Ok(message), Some(messages))),
-                    Ok(None) => None,
-                    Ok(Some(Err(status))) | Err(status) => Some((Err(broken(&status)), None)),
+                match within_deadline(limit, next_message(&mut messages)).await {
+                    Ok(message) => Some((Ok(message?), Some(messages))),
+                    Err(status) => Some((Err(broken(&status)), None)),
                 }
             }
         });

@@ -1,5 +1,6 @@
 //! When a call is made again, and where; and when no longer.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -8,11 +9,36 @@ use doldam_runtime::clock::Uptime;
 use doldam_runtime::retry::Backoff;
 use tonic::{Code, Status};
 
+use super::failover::LATE_AFTER;
 use super::{Endpoint, Metadata, Timeouts};
 use crate::error::{ClientError, NamenodeFailure};
 
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The longest pause while a group is known, or a namenode has redirected the call.
+const GROUP_PAUSE_MAX: Duration = Duration::from_millis(150);
+/// The redirects that are followed without a pause, beyond one try for each address.
+const EXTRA_REDIRECTS: usize = 2;
+
+/// One try of a call.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) endpoint: Arc<Endpoint>,
+    pub(super) within: Duration,
+    /// When to start looking for another leader; `None` if there is no other namenode.
+    pub(super) poll_after: Option<Duration>,
+}
+
+/// When the next try starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pace {
+    /// Immediately, unless every address has had its turn since the last pause.
+    Rotate,
+    /// Immediately, unless the redirects go in a circle.
+    Follow,
+    /// After a pause.
+    Wait,
+}
 
 /// What a failed try means.
 #[derive(Debug)]
@@ -101,7 +127,15 @@ pub(super) struct Retry<'a> {
     timeouts: Timeouts,
     started: Uptime,
     backoff: Backoff,
+    group_backoff: Backoff,
     tries: usize,
+    tries_since_pause: usize,
+    pace: Pace,
+    /// The endpoint of the last failed try.
+    last: Option<Arc<Endpoint>>,
+    was_redirected: bool,
+    /// The error of a namenode that was skipped because it is not ours.
+    foreign: Option<ClientError>,
     tried: Vec<Tried>,
     /// The last answer, if the last try had one.
     refusal: Option<FsError>,
@@ -119,7 +153,13 @@ impl<'a> Retry<'a> {
             timeouts,
             started: metadata.seams.clock.now(),
             backoff: Backoff::new(PAUSE_FIRST, PAUSE_MAX),
+            group_backoff: Backoff::new(PAUSE_FIRST, GROUP_PAUSE_MAX),
             tries: 0,
+            tries_since_pause: 0,
+            pace: Pace::Rotate,
+            last: None,
+            was_redirected: false,
+            foreign: None,
             tried: Vec::new(),
             refusal: None,
             is_change: false,
@@ -140,30 +180,56 @@ impl<'a> Retry<'a> {
     ///
     /// # Errors
     /// If the time is up: what the tries came to.
-    pub(super) async fn next(&mut self) -> Result<(&'a Endpoint, Duration), ClientError> {
-        let left = self.timeouts.total.saturating_sub(self.waited());
-        let namenodes = self.metadata.endpoints.len();
-        if self.tries > 0 && self.tries.is_multiple_of(namenodes) {
-            let pause = self.backoff.next_pause(&*self.metadata.seams.random);
-            if pause >= left {
-                return Err(self.give_up());
-            }
-            tokio::time::sleep(pause).await;
+    pub(super) async fn next(&mut self) -> Result<Attempt, ClientError> {
+        if let Some(last) = self.last.take() {
+            // Boxed to keep the future of every call small.
+            Box::pin(self.pause(&last.address)).await?;
         }
         let left = self.timeouts.total.saturating_sub(self.waited());
         if left.is_zero() {
             return Err(self.give_up());
         }
-        // A namenode that does not even refuse must leave time for the others.
-        let untried = namenodes.saturating_sub(self.tries).max(1) as u32;
+        let route = self.metadata.endpoints.route();
+        // A namenode that does not even refuse must leave time for the others. In a group, polls find the leader.
+        let untried =
+            if route.is_group { 1 } else { route.addresses.saturating_sub(self.tries).max(1) };
+        let within = (left / untried as u32).min(self.metadata.config.attempt_timeout);
+        let delay = if self.tries == 0 { LATE_AFTER } else { Duration::ZERO };
+        let poll_after = (route.addresses > 1 || self.was_redirected).then_some(delay);
         self.tries += 1;
-        let address = self.metadata.leader.lock().current().to_owned();
-        let within = (left / untried).min(self.metadata.config.attempt_timeout);
-        // Only configured addresses are ever current, and each has its endpoint.
-        match self.metadata.endpoints.get(&address) {
-            Some(endpoint) => Ok((endpoint, within)),
-            None => Err(self.give_up()),
+        self.tries_since_pause += 1;
+        Ok(Attempt { endpoint: route.endpoint, within, poll_after })
+    }
+
+    /// Pauses after a failure at `failed`, if a pause is due. Finding the leader at another address ends it early.
+    async fn pause(&mut self, failed: &str) -> Result<(), ClientError> {
+        let route = self.metadata.endpoints.route();
+        let tries_max = match self.pace {
+            Pace::Rotate => route.addresses,
+            Pace::Follow => route.addresses + EXTRA_REDIRECTS,
+            Pace::Wait => 0,
+        };
+        if self.tries_since_pause < tries_max {
+            return Ok(());
         }
+        self.tries_since_pause = 0;
+        let is_group = route.is_group || self.was_redirected;
+        let backoff = if is_group { &mut self.group_backoff } else { &mut self.backoff };
+        let pause = backoff.next_pause(&*self.metadata.seams.random);
+        if pause >= self.timeouts.total.saturating_sub(self.waited()) {
+            return Err(self.give_up());
+        }
+        if is_group {
+            let _elapsed = tokio::time::timeout(pause, self.metadata.other_leader(failed)).await;
+        } else {
+            tokio::time::sleep(pause).await;
+        }
+        Ok(())
+    }
+
+    /// Whether a try may have made the change without a response that says so.
+    pub(super) fn is_open(&self) -> bool {
+        self.is_open
     }
 
     /// Takes note of a failed try.
@@ -172,7 +238,7 @@ impl<'a> Retry<'a> {
     /// If trying again is useless.
     pub(super) fn failed(
         &mut self,
-        endpoint: &Endpoint,
+        endpoint: &Arc<Endpoint>,
         status: &Status,
     ) -> Result<(), ClientError> {
         let verdict = judge(&endpoint.address, status);
@@ -191,10 +257,17 @@ impl<'a> Retry<'a> {
     /// If trying again is useless.
     pub(super) fn greeting_failed(
         &mut self,
-        endpoint: &Endpoint,
+        endpoint: &Arc<Endpoint>,
         status: &Status,
     ) -> Result<(), ClientError> {
         match judge(&endpoint.address, status) {
+            Verdict::Final(error) if self.may_skip(endpoint, &error) => {
+                self.metadata.endpoints.update(|known| known.handle_failure(&endpoint.address));
+                self.note(&endpoint.address, Failure::Refused, error.to_string());
+                (self.pace, self.last) = (Pace::Rotate, Some(Arc::clone(endpoint)));
+                self.foreign = Some(error);
+                Ok(())
+            }
             // That this one is not ours, or not any more, says nothing of a request that was sent before.
             Verdict::Final(error) if self.is_open => {
                 self.note(&endpoint.address, Failure::Refused, error.to_string());
@@ -204,12 +277,25 @@ impl<'a> Retry<'a> {
         }
     }
 
-    fn handle(&mut self, endpoint: &Endpoint, verdict: Verdict) -> Result<(), ClientError> {
-        let address = &endpoint.address;
+    /// Whether other addresses remain after a refused greeting. A learned address may lead to any server.
+    fn may_skip(&self, endpoint: &Endpoint, error: &ClientError) -> bool {
+        let is_foreign = matches!(error.refusal(), Some(FsError::WrongCluster { .. }));
+        self.metadata.endpoints.read(|known| {
+            known.addresses().len() > 1 && (is_foreign || !known.is_configured(&endpoint.address))
+        })
+    }
+
+    fn handle(&mut self, endpoint: &Arc<Endpoint>, verdict: Verdict) -> Result<(), ClientError> {
+        let (address, endpoints) = (&endpoint.address, &self.metadata.endpoints);
+        (self.pace, self.last) = (Pace::Rotate, Some(Arc::clone(endpoint)));
         match verdict {
             Verdict::Final(error) => return Err(error),
             Verdict::Redirect { leader, refusal } => {
-                self.metadata.leader.lock().handle_redirect(address, &leader);
+                endpoint.greeted.store(false, Ordering::Release);
+                if endpoints.update(|known| known.handle_redirect(address, &leader)) {
+                    self.pace = Pace::Follow;
+                }
+                self.was_redirected = true;
                 self.note(address, Failure::Refused, refusal.to_string());
                 self.refusal = Some(refusal);
             }
@@ -218,8 +304,8 @@ impl<'a> Retry<'a> {
                 if placement && self.waited() >= self.timeouts.placement {
                     return Err(refusal.into());
                 }
-                if !placement {
-                    self.metadata.leader.lock().handle_silence(address);
+                if placement || endpoints.update(|known| known.handle_busy(address)) {
+                    self.pace = Pace::Wait;
                 }
                 self.note(address, Failure::Refused, refusal.to_string());
                 self.refusal = Some(refusal);
@@ -234,7 +320,7 @@ impl<'a> Retry<'a> {
         let address = &endpoint.address;
         tracing::debug!(namenode = %address, operation = self.operation, %cause, "lost");
         endpoint.greeted.store(false, Ordering::Release);
-        self.metadata.leader.lock().handle_silence(address);
+        self.metadata.endpoints.update(|known| known.handle_failure(address));
         self.note(address, failure, cause);
         self.refusal = None;
     }
@@ -256,8 +342,25 @@ impl<'a> Retry<'a> {
 
     /// A refusal means that nothing was done, so it is none while that is open.
     fn give_up(&mut self) -> ClientError {
-        match self.refusal.take() {
-            Some(refusal) if !self.is_open => refusal.into(),
+        let (leaderless, is_group) = self
+            .metadata
+            .endpoints
+            .read(|known| (known.leaderless().map(str::to_owned), known.view().is_some()));
+        // The last try often ends at a dead member or with the timeout, which must not hide the lack of a quorum.
+        if let Some(address) = leaderless
+            && matches!(self.refusal, None | Some(FsError::NotLeader { .. }))
+        {
+            let refusal = FsError::NotLeader { leader: String::new() };
+            self.note(&address, Failure::Refused, refusal.to_string());
+            self.refusal = Some(refusal);
+        }
+        // A redirect to a leader that does not respond explains less than the list of all tries.
+        self.refusal.take_if(
+            |refusal| matches!(refusal, FsError::NotLeader { leader } if !leader.is_empty()),
+        );
+        let foreign = self.foreign.take().filter(|_| !is_group);
+        match self.refusal.take().map(ClientError::from).or(foreign) {
+            Some(refusal) if !self.is_open => refusal,
             Some(_) | None => ClientError::Unreachable {
                 operation: self.operation,
                 tried: self.tried.drain(..).map(NamenodeFailure::from).collect(),
@@ -281,8 +384,10 @@ mod tests {
     /// What a call comes to whose tries end so until the time is up.
     fn end(mut retry: Retry<'_>, tries: &[Status]) -> ClientError {
         let metadata = retry.metadata;
+        // Clears a report of a missing quorum from an earlier call.
+        metadata.endpoints.update(|known| known.handle_redirect("a:1", "a:1"));
         for status in tries {
-            retry.failed(&metadata.endpoints["a:1"], status).unwrap();
+            retry.failed(&metadata.endpoints.route().endpoint, status).unwrap();
         }
         retry.give_up()
     }
@@ -327,7 +432,7 @@ mod tests {
     #[test]
     fn a_greeting_that_is_refused_says_nothing_of_a_try_before_it() {
         let metadata = metadata();
-        let endpoint = &metadata.endpoints["a:1"];
+        let endpoint = &metadata.endpoints.route().endpoint;
         let other = FsError::WrongVersion { expected: 2, found: 1 };
         let mut retry = Retry::for_change(&metadata, "complete", metadata.timeouts());
         let refused = retry.greeting_failed(endpoint, &other.clone().into()).unwrap_err();

@@ -5,6 +5,7 @@
 
 mod admin;
 mod append;
+mod failover;
 mod fakes;
 mod growing;
 mod hedged_reads;

@@ -75,21 +75,10 @@ async fn a_namenode_that_does_not_lead_points_to_the_one_that_does() {
 }
 
 #[tokio::test]
-async fn a_namenode_of_another_cluster_or_version_is_refused() {
-    let (ours, other) = (FakeCluster::start(0).await, FakeCluster::start(0).await);
-    other.namenode.set_hello(|hello| hello.cluster_id = vec![4; 16].into());
-    let addresses = [ours.namenode.address(), other.namenode.address()];
-    let client = connect(&addresses, config()).await.unwrap();
-    ours.namenode.kill().await;
-    // Ours may have made the change before it died; the other one cannot know.
-    let open = client.mkdir("/d", false).await.unwrap_err();
-    assert!(matches!(open, ClientError::Unreachable { operation: "mkdir", .. }), "{open:?}");
-    let error = client.stat("/d").await.unwrap_err();
-    assert!(matches!(error.refusal(), Some(FsError::WrongCluster { .. })), "{error:?}");
-    assert_eq!(error.kind(), ErrorKind::Mismatch);
-
+async fn a_namenode_of_another_version_is_refused() {
+    let other = FakeCluster::start(0).await;
     other.namenode.set_hello(|hello| hello.protocol_version = 99);
-    let error = connect(&addresses[1..], config()).await.unwrap_err();
+    let error = connect(&[other.namenode.address()], config()).await.unwrap_err();
     assert_eq!(
         error.refusal(),
         Some(&FsError::WrongVersion { expected: 99, found: PROTOCOL_VERSION })

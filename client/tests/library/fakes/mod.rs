@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub(crate) mod datanode;
 pub(crate) mod datanode_write;
+pub(crate) mod group;
 pub(crate) mod namenode;
 pub(crate) mod net;
 pub(crate) mod port;

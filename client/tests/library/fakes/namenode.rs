@@ -78,9 +78,9 @@ pub(crate) struct FakeNamenode {
 
 pub(crate) struct Shared {
     state: Arc<State>,
-    calls: Mutex<Vec<Call>>,
-    answers: Mutex<BTreeMap<&'static str, VecDeque<Answer>>>,
-    hello: Mutex<wire::HelloResponse>,
+    pub(super) calls: Mutex<Vec<Call>>,
+    pub(super) answers: Mutex<BTreeMap<&'static str, VecDeque<Answer>>>,
+    pub(super) hello: Mutex<wire::HelloResponse>,
     called: tokio::sync::Notify,
     /// What became of requests, so that a retry is not applied again.
     outcomes: Mutex<BTreeMap<(Vec<u8>, u64), Outcome>>,
@@ -194,7 +194,7 @@ impl Drop for FakeNamenode {
 }
 
 impl Shared {
-    fn new(state: Arc<State>) -> Arc<Self> {
+    pub(super) fn new(state: Arc<State>) -> Arc<Self> {
         let hello = wire::HelloResponse {
             protocol_version: doldam_proto::limits::PROTOCOL_VERSION,
             cluster_id: CLUSTER.to_bytes(),

@@ -1,0 +1,176 @@
+//! The namenodes of a cluster: listing them, moving the leadership, and removing a member.
+
+use std::fmt;
+
+use doldam_proto::id::GroupId;
+use doldam_proto::wire;
+use doldam_runtime::address::namenode_address;
+use serde::Serialize;
+
+use crate::client::Client;
+use crate::error::ClientError;
+
+/// The role of a namenode in its group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MemberRole {
+    /// Serves all calls. A lone namenode is a leader too.
+    Leader,
+    /// Replicates the log and votes.
+    Follower,
+    /// Replicates the log, but does not vote yet.
+    Learner,
+}
+
+/// A namenode, as the one that responded sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Member {
+    /// Its `HOST:PORT`.
+    pub address: String,
+    /// Its role.
+    pub role: MemberRole,
+    /// Its id, in hexadecimal; all zeros for a lone namenode.
+    pub id: String,
+    /// Its `HOST:PORT` for clients that cannot reach `address`.
+    pub external_address: Option<String>,
+    /// Whether the responding namenode heard from it recently, or is this member.
+    pub reachable: bool,
+    /// Time since the responding namenode last heard from it.
+    pub silent_ms: u64,
+    /// The index of the last log entry that it reported as applied.
+    pub applied_index: u64,
+    /// The number of committed log entries that it lacks.
+    pub lag: u64,
+    /// Its release; empty if unknown.
+    pub version: String,
+}
+
+/// The namenodes of a cluster, as one of them sees them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Group {
+    /// The group's id, in hexadecimal; `None` for a lone namenode.
+    pub group_id: Option<String>,
+    /// The Raft term, which grows with each election; 0 for a lone namenode.
+    pub term: u64,
+    /// The members. A lone namenode lists itself as the leader.
+    pub members: Vec<Member>,
+}
+
+/// The result of [`Client::handover`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Handover {
+    /// The address of the former leader.
+    pub from: String,
+    /// The address of the new leader; equal to `from` if the requested member was already the leader.
+    pub to: String,
+}
+
+/// The result of [`Client::remove_member`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct RemovedMember {
+    /// The address of the removed member.
+    pub address: String,
+    /// The number of voters that remain.
+    pub voters: u32,
+}
+
+impl Group {
+    /// The leader, if one is known.
+    pub fn leader(&self) -> Option<&Member> {
+        self.members.iter().find(|member| member.role == MemberRole::Leader)
+    }
+
+    /// The number of members that vote: the leader and the followers. A majority of them is a quorum.
+    pub fn voters(&self) -> usize {
+        self.voting_members().count()
+    }
+
+    /// The number of voters that are reachable.
+    pub fn reachable_voters(&self) -> usize {
+        self.voting_members().filter(|member| member.reachable).count()
+    }
+
+    fn voting_members(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| member.role != MemberRole::Learner)
+    }
+}
+
+impl Client {
+    /// The namenodes as the leader sees them or, if no leader responds, the newest view of any member. Cancel-safe.
+    ///
+    /// Connecting requires a leader. To inspect a group without one, use
+    /// [`ClientBuilder::members`](crate::ClientBuilder::members).
+    ///
+    /// # Errors
+    /// If no namenode responds.
+    pub async fn members(&self) -> Result<Group, ClientError> {
+        Ok(self.metadata().members(self.config().operation_timeout).await?.into())
+    }
+
+    /// Moves the leadership to the member with the address or external address `to`, or to the most up-to-date
+    /// follower. If the future is dropped, the leadership may still move.
+    ///
+    /// # Errors
+    /// If the caller is not a superuser, the address is not a member's, or no suitable follower can take over.
+    pub async fn handover(&self, to: Option<&str>) -> Result<Handover, ClientError> {
+        let response =
+            self.metadata().handover(&to.map(namenode_address).unwrap_or_default()).await?;
+        Ok(Handover { from: response.from, to: response.to })
+    }
+
+    /// Permanently removes the member with this address or external address. A leader hands over first. If the future
+    /// is dropped, the member may still be removed.
+    ///
+    /// # Errors
+    /// If the caller is not a superuser, the address is not a member's, or the remaining members would have no quorum.
+    pub async fn remove_member(&self, address: &str) -> Result<RemovedMember, ClientError> {
+        let response = self.metadata().remove_member(&namenode_address(address)).await?;
+        Ok(RemovedMember { address: response.address, voters: response.voters })
+    }
+}
+
+impl fmt::Display for MemberRole {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.pad(match self {
+            Self::Leader => "leader",
+            Self::Follower => "follower",
+            Self::Learner => "learner",
+        })
+    }
+}
+
+impl From<wire::Member> for Member {
+    fn from(member: wire::Member) -> Self {
+        let role = match member.role() {
+            wire::MemberRole::Leader => MemberRole::Leader,
+            wire::MemberRole::Follower => MemberRole::Follower,
+            // A role of a newer release must not count towards the quorum.
+            wire::MemberRole::Learner | wire::MemberRole::Unspecified => MemberRole::Learner,
+        };
+        Self {
+            address: member.address,
+            role,
+            id: format!("{:016x}", member.id),
+            external_address: Some(member.external_address).filter(|address| !address.is_empty()),
+            reachable: member.reachable,
+            silent_ms: member.silent_ms,
+            applied_index: member.applied_index,
+            lag: member.lag,
+            version: member.version,
+        }
+    }
+}
+
+impl From<wire::GroupView> for Group {
+    fn from(view: wire::GroupView) -> Self {
+        Self {
+            group_id: GroupId::from_slice(&view.group_id).map(|id| id.to_string()),
+            term: view.term,
+            members: view.members.into_iter().map(Into::into).collect(),
+        }
+    }
+}

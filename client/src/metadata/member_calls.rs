@@ -1,0 +1,177 @@
+//! The calls that show and change the group of namenodes.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_proto::FsError;
+use doldam_proto::wire::{self, member_service_client::MemberServiceClient};
+use doldam_runtime::telemetry::TraceId;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep, timeout_at};
+use tonic::{Code, Status};
+
+use super::retry::{Retry, cause_of};
+use super::{Endpoint, Metadata, within_deadline};
+use crate::engine::namenodes::{leader_of, member_at};
+use crate::error::{ClientError, NamenodeFailure};
+
+/// How long to wait for the leader's view once another member has responded.
+const LEADER_WAIT: Duration = Duration::from_secs(1);
+/// The pause after no namenode responded.
+const SURVEY_PAUSE: Duration = Duration::from_millis(200);
+
+impl Metadata {
+    /// The leader's view, or the newest view of any member if no leader responds.
+    pub(crate) async fn members(&self, within: Duration) -> Result<wire::GroupView, ClientError> {
+        let (started, mut causes) = (Instant::now(), BTreeMap::new());
+        loop {
+            let left = within.saturating_sub(started.elapsed());
+            if let Some(view) = self.survey(left, &mut causes).await {
+                return Ok(view);
+            }
+            if started.elapsed() + SURVEY_PAUSE >= within {
+                let tried =
+                    causes.into_iter().map(|(address, cause)| NamenodeFailure { address, cause });
+                let (tried, waited) = (tried.collect(), started.elapsed());
+                return Err(ClientError::Unreachable { operation: "members", tried, waited });
+            }
+            sleep(SURVEY_PAUSE).await;
+        }
+    }
+
+    /// Requests the view of each namenode once, including those that the responses name.
+    async fn survey(
+        &self,
+        within: Duration,
+        causes: &mut BTreeMap<String, String>,
+    ) -> Option<wire::GroupView> {
+        let (mut asked, mut requests) = (Vec::new(), FuturesUnordered::new());
+        let mut newest: Option<(wire::GroupView, Instant)> = None;
+        loop {
+            for endpoint in self.endpoints.candidates() {
+                if !asked.contains(&endpoint.address) {
+                    asked.push(endpoint.address.clone());
+                    requests.push(async move { (self.view_of(&endpoint, within).await, endpoint) });
+                }
+            }
+            let response = match &newest {
+                Some((_, until)) => timeout_at(*until, requests.next()).await.ok().flatten(),
+                None => requests.next().await,
+            };
+            let Some((response, endpoint)) = response else { return newest.map(|(view, _)| view) };
+            let view = match response {
+                Ok(view) => view,
+                Err(status) => {
+                    causes.insert(endpoint.address.clone(), cause_of(&status));
+                    continue;
+                }
+            };
+            let (known, until) = newest.unzip();
+            let leads = leader_of(&view).is_some_and(|leader| leader.id == view.responder_id);
+            let known = known.filter(|known| known.group_id == view.group_id);
+            if leads && known.as_ref().is_none_or(|known| known.term <= view.term) {
+                return Some(view);
+            }
+            let known =
+                known.filter(|known| (known.term, known.version) >= (view.term, view.version));
+            let until = until.unwrap_or_else(|| Instant::now() + LEADER_WAIT.min(within));
+            newest = Some((known.unwrap_or(view), until));
+        }
+    }
+
+    /// The view of one namenode. A release without groups is described as a lone namenode.
+    async fn view_of(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        within: Duration,
+    ) -> Result<wire::GroupView, Status> {
+        match self.request_view(endpoint, within).await {
+            Ok(view) => view.ok_or_else(|| {
+                Status::unavailable(
+                    "it is starting, or belongs to another cluster or a retired group",
+                )
+            }),
+            Err(status) if status.code() == Code::Unimplemented => {
+                let trace = self.new_trace();
+                let (_, response) = within_deadline(within, self.greet(endpoint, &trace)).await?;
+                let member = wire::Member {
+                    address: endpoint.address.clone(),
+                    role: wire::MemberRole::Leader as i32,
+                    reachable: true,
+                    version: response.version,
+                    ..wire::Member::default()
+                };
+                Ok(wire::GroupView { members: vec![member], ..wire::GroupView::default() })
+            }
+            Err(status) => Err(status),
+        }
+    }
+
+    /// Moves the leadership to `to`, or to any follower if that is empty.
+    pub(crate) async fn handover(&self, to: &str) -> Result<wire::HandoverResponse, ClientError> {
+        let trace = self.new_trace();
+        let mut retry = Retry::for_change(self, "handover", self.timeouts());
+        // The leader that received the first try with an unknown outcome.
+        let mut former: Option<String> = None;
+        loop {
+            let attempt = self.next_attempt(&mut retry, &trace).await?;
+            let leader =
+                self.endpoints.read(|known| Some(leader_of(known.view()?)?.address.clone()));
+            // If the leadership has moved since that try, name the new leader, so that it does not move again.
+            let moved = leader.clone().filter(|new| former.as_ref().is_some_and(|old| old != new));
+            let to = moved.filter(|_| to.is_empty()).unwrap_or_else(|| to.to_owned());
+            let request = self.addressed(wire::HandoverRequest { to }, &attempt, &trace);
+            let mut service = MemberServiceClient::new(attempt.endpoint.channel());
+            let response = pin!(service.handover(request));
+            if let Some(response) = self.finish(&mut retry, &attempt, response).await? {
+                let from = former.unwrap_or(response.from);
+                return Ok(wire::HandoverResponse { from, to: response.to });
+            }
+            former = former.or(leader.filter(|_| retry.is_open()));
+        }
+    }
+
+    pub(crate) async fn remove_member(
+        &self,
+        address: &str,
+    ) -> Result<wire::RemoveMemberResponse, ClientError> {
+        let trace = self.new_trace();
+        let before = self.confirmed_view(&trace).await?;
+        let mut retry = Retry::for_change(self, "remove member", self.timeouts());
+        let error = loop {
+            let attempt = self.next_attempt(&mut retry, &trace).await?;
+            let request = wire::RemoveMemberRequest { address: address.to_owned() };
+            let request = self.addressed(request, &attempt, &trace);
+            let mut service = MemberServiceClient::new(attempt.endpoint.channel());
+            match self.finish(&mut retry, &attempt, pin!(service.remove_member(request))).await {
+                Ok(Some(response)) => return Ok(response),
+                Ok(None) => {}
+                Err(error) => break error,
+            }
+        };
+        // The request has no id. After a lost try, "unknown address" may mean that this try removed the member.
+        let is_unknown = matches!(error.refusal(), Some(FsError::InvalidArgument { .. }));
+        let member = member_at(&before, address).filter(|_| is_unknown && retry.is_open());
+        let Some(member) = member else { return Err(error) };
+        let after = self.confirmed_view(&trace).await.map_err(|_| FsError::AnswerLost)?;
+        let remains =
+            |other: &wire::Member| other.id == member.id || other.address == member.address;
+        if after.group_id != before.group_id || after.members.iter().any(remains) {
+            return Err(error);
+        }
+        let voters = after.members.iter().filter(|other| other.role() != wire::MemberRole::Learner);
+        Ok(wire::RemoveMemberResponse {
+            address: member.address.clone(),
+            voters: voters.count() as u32,
+        })
+    }
+
+    /// The view in a new greeting of the leader, which a quorum confirms. It is empty for a lone namenode.
+    async fn confirmed_view(&self, trace: &TraceId) -> Result<wire::GroupView, ClientError> {
+        let retry = Retry::new(self, "remove member", self.timeouts());
+        Ok(self.greet_leader(retry, trace).await?.1.group.unwrap_or_default())
+    }
+}
