@@ -14,7 +14,8 @@ use doldam_proto::node::NodeAddress;
 use doldam_proto::path::PathError;
 
 /// The next step when a group has no leader.
-const RESTORE_QUORUM: &str = "start or reconnect a majority of the namenodes; `doldam admin members` shows which are unreachable";
+const RESTORE_QUORUM: &str =
+    "start or reconnect a majority of the namenodes (see `doldam admin members`)";
 
 /// A try to reach a namenode that failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
