@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, warn};
 
 use crate::blocks::StoreError;
-use crate::engine::orders::{Action, OrderBook, OrderLimits};
+use crate::engine::orders::{Action, NO_EPOCH, OrderBook, OrderLimits};
 use crate::engine::receive::Ordered;
 use crate::engine::replica::ReplicaKey;
 use crate::incremental_block_report::Report;
@@ -49,6 +49,8 @@ const LISTED_MAX: usize = 100_000;
 pub(crate) enum LinkEvent {
     /// The node registered in this epoch of the namenode.
     Registered(u64),
+    /// The namenode's group is retired, so its queued commands must not start.
+    Retired,
     /// Orders came in a message of this epoch.
     Orders(u64, Vec<Order>),
 }
@@ -126,6 +128,7 @@ impl Driver {
                 () = deadline => {}
                 event = self.events.recv() => match event {
                     Some(LinkEvent::Registered(epoch)) => self.book.registered(epoch),
+                    Some(LinkEvent::Retired) => self.book.registered(NO_EPOCH),
                     Some(LinkEvent::Orders(epoch, orders)) => {
                         self.book.received(self.node.seams.clock.now(), epoch, orders);
                     }

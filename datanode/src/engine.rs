@@ -11,6 +11,7 @@
 //! * [`open_blocks`]: blocks that are no replicas yet: who writes them, and who may go on with them.
 //! * [`startup_plan`]: what to make of the files a crash left behind.
 //! * [`orders`]: the namenode's orders, each carried out once, in time, and not too many at once.
+//! * [`namenode_choice`]: which namenode to register with, and when to leave it.
 //! * [`outbox`]: what the namenode has to be told, until it surely was.
 //! * [`repair_throttle`]: how far repair copies yield to everybody else.
 //! * [`scrub_plan`]: what to verify next, and how fast.
@@ -22,6 +23,7 @@
 
 pub(crate) mod failed_volume_grace;
 pub(crate) mod inventory;
+pub(crate) mod namenode_choice;
 pub(crate) mod open_blocks;
 pub(crate) mod orders;
 pub(crate) mod outbox;

@@ -4,13 +4,18 @@
 //! When the stream breaks, the node registers again, with the next namenode if several are known.
 //! What was sent shortly before is sent again ([`Outbox`](crate::engine::outbox)).
 //!
+//! The datanode also [`watch`]es every namenode. When a view shows a new leader, it abandons its session or attempt,
+//! because the old leader may be frozen, and registers with the new one immediately.
+//!
 //! A datanode that is refused keeps its data and retries: the namenode may have started on the wrong directory, or the
 //! process with the same identity or address may stop. A protocol version mismatch ends the link and the process.
 
 mod message;
 mod session;
+mod watch;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,11 +31,13 @@ use doldam_runtime::retry::Backoff;
 use doldam_runtime::tasks::run_blocking;
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Status};
-use tracing::{error, info, warn};
+use tracing::{debug, error, info, warn};
 
+use self::watch::{Namenodes, watch_all};
 use crate::blocks::format::version_file::FolderIdentity;
 use crate::blocks::volume::FolderError;
 use crate::driver::LinkEvent;
+use crate::engine::namenode_choice::{Leave, NamenodeChoice};
 use crate::node::Node;
 use crate::stream::failure::chain;
 
@@ -41,6 +48,8 @@ const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How often an unchanged refusal is logged.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_mins(1);
+/// How long a group may be unavailable before failed attempts are logged as warnings.
+const FAILOVER_QUIET: Duration = Duration::from_secs(5);
 /// Bounds of what a namenode may ask for.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(20);
 const HEARTBEAT_MAX: Duration = Duration::from_mins(1);
@@ -92,8 +101,21 @@ pub(crate) enum End {
     Lost(Status),
     /// The namenode refuses this datanode until an administrator acts. Contains the cause and the next step.
     Refused(String),
+    /// The datanode abandoned the attempt or the session.
+    Left(Leave),
     /// No attempt will succeed.
     Fatal(LinkError),
+}
+
+impl End {
+    /// The address that a `NotLeader` response names.
+    fn redirect(&self) -> Option<String> {
+        let Self::Lost(status) = self else { return None };
+        match FsError::from_status(status) {
+            Some(FsError::NotLeader { leader }) => Some(leader),
+            _ => None,
+        }
+    }
 }
 
 impl From<Status> for End {
@@ -118,111 +140,176 @@ pub(crate) async fn keep_link(
     node: Arc<Node>,
     driver: mpsc::Sender<LinkEvent>,
 ) -> Result<(), LinkError> {
-    let mut leader = Leader::new(node.config.namenodes.clone())?;
+    let leader = Leader::new(node.config.namenodes.clone())?;
     for address in leader.addresses() {
         grpc::channel(Arc::clone(&node.seams.net), address, PAUSE_MAX)?; // Only to check it.
     }
-    let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
-    let incarnation = node.seams.random.next_u64().max(1);
-    // The last refusal that was logged for each namenode, and when.
-    let mut logged: BTreeMap<String, (String, Uptime)> = BTreeMap::new();
-    loop {
-        let namenode = leader.current().to_owned();
-        let end = attempt(&node, &driver, &namenode, incarnation, &mut backoff).await;
-        node.membership.set_connected(false);
-        node.metrics.registered(false);
-        node.store.pending_reports().stream_lost();
-        let pause = backoff.next_pause(&*node.seams.random);
-        match end {
-            End::Stopping => return Ok(()),
-            End::Fatal(cause) => return Err(cause),
-            End::Refused(why) => {
-                leader.handle_silence(&namenode);
-                let now = node.seams.clock.now();
-                let is_repeated = logged.get(&namenode).is_some_and(|(last, at)| {
-                    *last == why && now.saturating_sub(*at) < REFUSAL_LOG_INTERVAL
-                });
-                if !is_repeated {
-                    error!(
+    let choice = NamenodeChoice::new(leader.addresses().to_vec(), node.membership.cluster());
+    let namenodes = Namenodes::new(choice);
+    let link = Link {
+        node: &node,
+        driver: &driver,
+        namenodes: &namenodes,
+        incarnation: node.seams.random.next_u64().max(1),
+        backoff: Backoff::new(PAUSE_FIRST, PAUSE_MAX),
+        refusals: BTreeMap::new(),
+        disconnected_at: node.seams.clock.now(),
+    };
+    let ended = tokio::select! {
+        biased;
+        () = node.stopping.cancelled() => Ok(()),
+        never = watch_all(&node, &namenodes) => match never {},
+        ended = link.run() => ended,
+    };
+    mark_disconnected(&node);
+    ended
+}
+
+fn mark_disconnected(node: &Node) {
+    node.membership.set_connected(false);
+    node.metrics.registered(false);
+    node.store.pending_reports().stream_lost();
+}
+
+/// Registers with the chosen namenode, again and again.
+struct Link<'a> {
+    node: &'a Arc<Node>,
+    driver: &'a mpsc::Sender<LinkEvent>,
+    namenodes: &'a Namenodes,
+    incarnation: u64,
+    backoff: Backoff,
+    /// The last refusal that was logged for each namenode, and when.
+    refusals: BTreeMap<String, (String, Uptime)>,
+    disconnected_at: Uptime,
+}
+
+impl Link<'_> {
+    async fn run(mut self) -> Result<(), LinkError> {
+        self.namenodes.until(|choice| choice.is_ready().then_some(())).await;
+        loop {
+            let namenode = self.namenodes.update(NamenodeChoice::begin);
+            let Err(end) = self.attempt(&namenode).await;
+            if self.node.membership.is_connected() {
+                self.disconnected_at = self.node.seams.clock.now();
+            }
+            mark_disconnected(self.node);
+            let redirect = end.redirect();
+            let is_redirected = self.namenodes.update(|choice| choice.ended(redirect.as_deref()));
+            if is_redirected || matches!(end, End::Left(Leave::NewLeader)) {
+                continue;
+            }
+            let pause = self.backoff.next_pause(&*self.node.seams.random);
+            match end {
+                End::Stopping => return Ok(()),
+                End::Fatal(cause) => return Err(cause),
+                End::Refused(why) => self.log_refusal(namenode, why),
+                End::Lost(status) => self.log_loss(&namenode, &status, pause),
+                End::Left(_retired) => {
+                    warn!(
                         namenode,
-                        "the namenode refuses this datanode, which keeps retrying: {why}"
+                        "left the namenode because a recovery or a restore replaced its group; stop that namenode"
                     );
-                    logged.insert(namenode, (why, now));
-                }
-            }
-            End::Lost(status) => {
-                match FsError::from_status(&status) {
-                    Some(FsError::NotLeader { leader: hint }) => {
-                        leader.handle_redirect(&namenode, &hint);
-                    }
-                    _ => {
-                        leader.handle_silence(&namenode);
+                    if self.driver.send(LinkEvent::Retired).await.is_err() {
+                        return Ok(()); // The driver ends only when the server stops.
                     }
                 }
-                let why = chain(&status);
-                warn!(namenode, why, ?pause, "not connected to the namenode; retrying");
-                logged.remove(&namenode);
             }
+            // A new leader ends the pause early.
+            _ = tokio::time::timeout(pause, self.namenodes.until(NamenodeChoice::must_leave)).await;
         }
-        tokio::select! {
-            biased;
-            () = tokio::time::sleep(pause) => {}
-            () = node.stopping.cancelled() => return Ok(()),
+    }
+
+    fn log_refusal(&mut self, namenode: String, why: String) {
+        let now = self.node.seams.clock.now();
+        self.refusals.retain(|_, (_, at)| now.saturating_sub(*at) < REFUSAL_LOG_INTERVAL);
+        if self.refusals.get(&namenode).is_none_or(|(last, _)| *last != why) {
+            error!(namenode, "the namenode refuses this datanode, which keeps retrying: {why}");
+            self.refusals.insert(namenode, (why, now));
+        }
+    }
+
+    fn log_loss(&mut self, namenode: &str, status: &Status, pause: Duration) {
+        let why = chain(status);
+        let outage = self.node.seams.clock.now().saturating_sub(self.disconnected_at);
+        if outage < FAILOVER_QUIET && self.namenodes.read(NamenodeChoice::group_id).is_some() {
+            debug!(namenode, why, ?pause, "not connected to the leader; retrying");
+        } else {
+            warn!(namenode, why, ?pause, "not connected to the namenode; retrying");
+        }
+        self.refusals.remove(namenode);
+    }
+
+    async fn attempt(&mut self, namenode: &str) -> Result<Infallible, End> {
+        let (node, driver, namenodes) = (self.node, self.driver, self.namenodes);
+        // Configured addresses were checked at the start. An invalid one from a namenode is not fatal.
+        let connect_timeout = node.config.connect_timeout.0;
+        let channel = grpc::channel(Arc::clone(&node.seams.net), namenode, connect_timeout)
+            .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
+        let mut client = DatanodeServiceClient::new(channel)
+            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+        let registering = register(&mut client, namenode, self.register_request());
+        let (cluster, registration) = unless_left(namenodes, registering).await?;
+        let expected = namenodes.read(NamenodeChoice::expected_cluster);
+        if node.membership.cluster().is_none() && expected.is_some_and(|it| it != cluster) {
+            return Err(End::Refused(format!(
+                "it serves cluster {cluster}, but other namenodes form a group of another cluster; check the \
+                 namenode addresses of this datanode, and restart it"
+            )));
+        }
+        // Never abandoned for another namenode: its thread would still write this cluster id to the data directories.
+        join(node, namenode, cluster).await?;
+        node.membership.register(registration.node);
+        namenodes.update(|choice| choice.registered(cluster, registration.epoch));
+        namenodes.registered.notify_waiters();
+        info!(namenode, node = %registration.node, epoch = registration.epoch, "registered");
+        if driver.send(LinkEvent::Registered(registration.epoch)).await.is_err() {
+            return Err(End::Stopping); // The driver ends only then.
+        }
+        tell_what_may_go(node);
+        self.backoff.reset();
+        let session = async { Err(session::run(node, driver, &mut client, registration).await) };
+        unless_left(namenodes, session).await
+    }
+
+    fn register_request(&self) -> wire::RegisterRequest {
+        let node = self.node;
+        let retired_groups = self
+            .namenodes
+            .read(|choice| choice.retired_groups().map(|id| id.to_vec().into()).collect());
+        wire::RegisterRequest {
+            protocol_version: PROTOCOL_VERSION,
+            node_uuid: node.membership.uuid.to_bytes(),
+            cluster_id: node.membership.cluster().map(ClusterId::to_bytes).unwrap_or_default(),
+            address: node.membership.address.clone(),
+            rack: node.config.rack.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            last_block: node.store.last_block().map_or(0, |block| block.0),
+            incarnation: self.incarnation,
+            external_address: node.config.advertise_external.clone().unwrap_or_default(),
+            retired_groups,
         }
     }
 }
 
-async fn attempt(
-    node: &Arc<Node>,
-    driver: &mpsc::Sender<LinkEvent>,
-    namenode: &str,
-    incarnation: u64,
-    backoff: &mut Backoff,
-) -> End {
-    let connect_timeout = node.config.connect_timeout.0;
-    let channel = match grpc::channel(Arc::clone(&node.seams.net), namenode, connect_timeout) {
-        Ok(channel) => channel,
-        Err(bad) => return End::Fatal(bad.into()),
-    };
-    let mut client = DatanodeServiceClient::new(channel)
-        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let registered = tokio::select! {
+/// Runs `work`, which must be cancel-safe, until the datanode has to leave its namenode.
+async fn unless_left<T>(
+    namenodes: &Namenodes,
+    work: impl Future<Output = Result<T, End>>,
+) -> Result<T, End> {
+    tokio::select! {
         biased;
-        () = node.stopping.cancelled() => return End::Stopping,
-        registered = register(node, &mut client, namenode, incarnation) => registered,
-    };
-    let registration = match registered {
-        Ok(registration) => registration,
-        Err(end) => return end,
-    };
-    info!(namenode, node = %registration.node, epoch = registration.epoch, "registered");
-    if driver.send(LinkEvent::Registered(registration.epoch)).await.is_err() {
-        return End::Stopping; // The driver ends only then.
+        reason = namenodes.until(NamenodeChoice::must_leave) => Err(End::Left(reason)),
+        done = work => done,
     }
-    tell_what_may_go(node);
-    backoff.reset();
-    session::run(node, driver, &mut client, registration).await
 }
 
 async fn register(
-    node: &Arc<Node>,
     client: &mut DatanodeServiceClient<Channel>,
     namenode: &str,
-    incarnation: u64,
-) -> Result<Registration, End> {
-    let mut request = Request::new(wire::RegisterRequest {
-        protocol_version: PROTOCOL_VERSION,
-        node_uuid: node.membership.uuid.to_bytes(),
-        cluster_id: node.membership.cluster().map(ClusterId::to_bytes).unwrap_or_default(),
-        address: node.membership.address.clone(),
-        rack: node.config.rack.clone(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        last_block: node.store.last_block().map_or(0, |block| block.0),
-        incarnation,
-        external_address: node.config.advertise_external.clone().unwrap_or_default(),
-        retired_groups: Vec::new(),
-    });
+    request: wire::RegisterRequest,
+) -> Result<(ClusterId, Registration), End> {
+    let mut request = Request::new(request);
     request.set_timeout(REGISTER_TIMEOUT);
     let answered = tokio::time::timeout(REGISTER_TIMEOUT, client.register(request)).await;
     let response = match answered {
@@ -234,14 +321,9 @@ async fn register(
     let (Some(cluster), true) = (cluster, response.node_id != 0) else {
         return Err(Status::internal("the namenode sent no cluster id or node id").into());
     };
-    join(node, namenode, cluster).await?;
-    node.membership.register(NodeId(response.node_id));
     let heartbeat = Duration::from_millis(u64::from(response.heartbeat_ms));
-    Ok(Registration {
-        node: NodeId(response.node_id),
-        epoch: response.epoch,
-        heartbeat: heartbeat.clamp(HEARTBEAT_MIN, HEARTBEAT_MAX),
-    })
+    let heartbeat = heartbeat.clamp(HEARTBEAT_MIN, HEARTBEAT_MAX);
+    Ok((cluster, Registration { node: NodeId(response.node_id), epoch: response.epoch, heartbeat }))
 }
 
 /// What a refused registration means.

@@ -15,6 +15,8 @@ use doldam_proto::convert::datanode::{Order, OrderKind};
 use doldam_proto::limits::RECOVERY_ORDERS_FROM;
 use doldam_runtime::clock::Uptime;
 
+/// The epoch of a datanode that is not registered.
+pub(crate) const NO_EPOCH: u64 = 0;
 /// Orders that may wait at once; more are refused, and the namenode plans anew.
 const WAITING_MAX: usize = 10_000;
 /// Orders by which abandoned files are closed that may wait beyond these.
@@ -142,7 +144,7 @@ impl OrderBook {
     pub(crate) fn new(limits: OrderLimits) -> Self {
         Self {
             limits,
-            epoch: 0,
+            epoch: NO_EPOCH,
             waiting: Waiting::default(),
             running: BTreeMap::new(),
             running_in: BTreeMap::new(),

@@ -32,6 +32,8 @@ const TELL_AGAIN_INTERVAL: Duration = Duration::from_mins(1);
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends heartbeats and hears orders until the stream breaks or the server stops.
+///
+/// Cancel-safe: dropping it loses no more than a broken stream does.
 pub(super) async fn run(
     node: &Arc<Node>,
     driver: &mpsc::Sender<LinkEvent>,

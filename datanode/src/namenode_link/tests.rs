@@ -1,5 +1,7 @@
 //! The link against a namenode that is played by the test, over real gRPC.
 
+mod group_test;
+
 use std::collections::VecDeque;
 use std::pin::Pin;
 
@@ -76,6 +78,10 @@ impl DatanodeService for Service {
 
 impl FakeNamenode {
     async fn start(answers: Vec<Result<RegisterResponse, Status>>) -> Self {
+        Self::start_beside(Routes::default(), answers).await
+    }
+
+    async fn start_beside(others: Routes, answers: Vec<Result<RegisterResponse, Status>>) -> Self {
         let listener = RealNet.bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (registered_in, registered) = mpsc::channel(100);
@@ -87,7 +93,7 @@ impl FakeNamenode {
             answers: Arc::clone(&answers),
         };
         let tasks = BackgroundTasks::default();
-        let routes = Routes::new(DatanodeServiceServer::new(service));
+        let routes = others.add_service(DatanodeServiceServer::new(service));
         let connections = tasks.clone();
         tasks.spawn("fake namenode", async move {
             grpc::serve(routes, listener, Duration::ZERO, &connections).await;

@@ -131,6 +131,17 @@ fn a_new_epoch_forgets_what_waits_and_mutes_what_runs_but_counts_it() {
 }
 
 #[test]
+fn a_numerically_lower_epoch_fences_the_previous_one() {
+    let mut book = book();
+    book.received(at(0), 7, vec![drop_order(1)]);
+    book.registered(3);
+    book.received(at(0), 7, vec![drop_order(2)]);
+    let result = Err("command from epoch 7 received in epoch 3".to_owned());
+    assert_eq!(book.poll_actions(at(0)), [Action::Answer(Answer { epoch: 3, order: 2, result })]);
+    assert_eq!(book.len(), 0);
+}
+
+#[test]
 fn too_many_orders_are_refused_and_not_hoarded() {
     let mut book = book();
     let orders = (0..=WAITING_MAX as u64).map(drop_order).collect();

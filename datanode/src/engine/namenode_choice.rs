@@ -1,0 +1,370 @@
+//! Chooses the namenode to register with, and the addresses to watch.
+//!
+//! [`NamenodeChoice`] learns from the *views* that namenodes send. It follows one group at a time, because terms are
+//! comparable only within a group. An address is *live* while its `Watch` stream delivers views. Without a group, the
+//! configured addresses are tried in turn.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use doldam_proto::group::{MEMBERS_MAX, RETIRED_GROUPS_MAX};
+use doldam_proto::id::ClusterId;
+use doldam_proto::wire::{GroupView, Member, MemberRole};
+
+/// Redirects that are followed without a pause in one term. Members with outdated views can redirect in a circle.
+const REDIRECTS_MAX: u32 = 2;
+
+/// Identifies a group of namenodes.
+pub(crate) type GroupId = [u8; 16];
+
+/// Why an attempt or a session must be abandoned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Leave {
+    /// There is a newer leader, or a working address of the leader.
+    NewLeader,
+    /// A recovery or a restore replaced the namenode's group.
+    Retired,
+}
+
+/// The namenode that is believed to serve.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Leadership {
+    /// The best address of the leader.
+    pub(crate) address: String,
+    /// 0 for a recovered lone namenode.
+    pub(crate) term: u64,
+    group: Option<GroupId>,
+    member: u64,
+    /// Whether the leader's own live view shows this leadership.
+    confirmed: bool,
+    /// 0 if unknown.
+    epoch: u64,
+}
+
+impl Leadership {
+    fn is_same_term(&self, other: &Self) -> bool {
+        (self.group, self.term) == (other.group, other.term)
+    }
+}
+
+/// What the latest view from a live address says about its sender.
+#[derive(Debug)]
+struct Responder {
+    cluster: ClusterId,
+    group: Option<GroupId>,
+    id: u64,
+    term: u64,
+    leads: bool,
+    epoch: u64,
+}
+
+#[derive(Debug)]
+struct Group {
+    cluster: ClusterId,
+    id: GroupId,
+    term: u64,
+    leader: Option<Member>,
+    version: u64,
+    members: Vec<Member>,
+}
+
+/// The attempt or session in progress.
+#[derive(Debug)]
+struct Target {
+    address: String,
+    group: Option<GroupId>,
+    /// Known once the datanode has registered.
+    epoch: Option<u64>,
+}
+
+/// What a datanode knows about the namenodes.
+#[derive(Debug)]
+pub(crate) struct NamenodeChoice {
+    configured: Vec<String>,
+    /// Configured addresses that have neither sent a view nor failed yet.
+    unprobed: BTreeSet<String>,
+    cluster: Option<ClusterId>,
+    live: BTreeMap<String, Responder>,
+    group: Option<Group>,
+    /// The lone namenode that replaced the followed group. Its address may not be configured.
+    recovered: Option<String>,
+    retired: VecDeque<(ClusterId, GroupId)>,
+    target: Option<Target>,
+    /// The leadership that was known when the last attempt began.
+    tried: Option<Leadership>,
+    redirect: Option<String>,
+    redirects: u32,
+    turn: usize,
+}
+
+impl NamenodeChoice {
+    /// `configured` must not be empty. `cluster` is the cluster that the datanode has joined, if any.
+    pub(crate) fn new(configured: Vec<String>, cluster: Option<ClusterId>) -> Self {
+        assert!(!configured.is_empty(), "a datanode needs a namenode address");
+        Self {
+            unprobed: configured.iter().cloned().collect(),
+            configured,
+            cluster,
+            live: BTreeMap::new(),
+            group: None,
+            recovered: None,
+            retired: VecDeque::new(),
+            target: None,
+            tried: None,
+            redirect: None,
+            redirects: 0,
+            turn: 0,
+        }
+    }
+
+    /// Learns from a view that arrived from `address`. Returns the leadership if it is new.
+    pub(crate) fn observe(&mut self, address: &str, view: &GroupView) -> Option<Leadership> {
+        let before = self.leadership();
+        self.watch_failed(address);
+        let cluster = ClusterId::from_slice(&view.cluster_id)?;
+        let group = GroupId::try_from(&view.group_id[..]).ok();
+        let leader = view.members.iter().find(|member| member.role() == MemberRole::Leader);
+        let leads = leader.is_some_and(|leader| leader.id == view.responder_id);
+        let (id, term, epoch) = (view.responder_id, view.term, view.epoch);
+        self.live.insert(address.to_owned(), Responder { cluster, group, id, term, leads, epoch });
+        if let Some(target) = self.target.as_mut().filter(|target| target.address == address) {
+            target.group = group;
+        }
+        if self.cluster.is_none_or(|ours| ours == cluster) && !self.is_retired(group) {
+            self.note_retired(cluster, view);
+            if self.is_retired(self.group_id()) {
+                self.group = None;
+                self.recovered = Some(address.to_owned());
+            }
+            if let Some(id) = group {
+                self.follow(cluster, id, view, leader);
+            }
+        }
+        let watched = self.watched();
+        self.live.retain(|address, _| watched.contains(address));
+        self.leadership().filter(|now| before.is_none_or(|before| !before.is_same_term(now)))
+    }
+
+    /// The `Watch` stream to `address` failed, ended or timed out.
+    pub(crate) fn watch_failed(&mut self, address: &str) {
+        self.unprobed.remove(address);
+        self.live.remove(address);
+    }
+
+    fn note_retired(&mut self, cluster: ClusterId, view: &GroupView) {
+        for id in view.retired_groups.iter().filter_map(|id| GroupId::try_from(&id[..]).ok()) {
+            if !self.is_retired(Some(id)) {
+                if self.retired.len() == RETIRED_GROUPS_MAX {
+                    self.retired.pop_front();
+                }
+                self.retired.push_back((cluster, id));
+            }
+        }
+    }
+
+    fn follow(
+        &mut self,
+        cluster: ClusterId,
+        id: GroupId,
+        view: &GroupView,
+        leader: Option<&Member>,
+    ) {
+        if self.group_id() != Some(id) {
+            if self.is_group_live() {
+                return;
+            }
+            self.group = None;
+        }
+        self.recovered = None;
+        let empty =
+            || Group { cluster, id, term: 0, leader: None, version: 0, members: Vec::new() };
+        let group = self.group.get_or_insert_with(empty);
+        if view.term < group.term {
+            return;
+        }
+        if view.term > group.term || leader.is_some() {
+            group.leader = leader.cloned();
+        }
+        group.term = view.term;
+        // A follower may lag. Only the leader can take back a membership change that was never committed.
+        let from_leader = leader.is_some_and(|leader| leader.id == view.responder_id);
+        if from_leader || view.version > group.version || group.members.is_empty() {
+            group.version = view.version;
+            group.members = view.members.iter().take(MEMBERS_MAX).cloned().collect();
+        }
+    }
+
+    /// The addresses that need a `Watch` stream, starting with the configured ones.
+    pub(crate) fn watched(&self) -> Vec<String> {
+        let mut wanted: Vec<&String> = self.configured.iter().chain(&self.recovered).collect();
+        for member in self.members() {
+            // Addresses that are preferred to the live one stay watched, so that they are used once they work.
+            if !self.configured.iter().any(|address| self.reaches(address, member.id)) {
+                wanted.push(&member.address);
+                if !self.reaches(&member.address, member.id) {
+                    wanted.push(&member.external_address);
+                }
+            }
+        }
+        let mut seen = BTreeSet::new();
+        wanted.into_iter().filter(|it| !it.is_empty() && seen.insert(*it)).cloned().collect()
+    }
+
+    /// Whether the first attempt may begin. Joining a cluster is permanent, so a new datanode with several addresses
+    /// first finds out whether one of them belongs to a group.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.cluster.is_some()
+            || self.group.is_some()
+            || self.configured.len() == 1
+            || self.unprobed.is_empty()
+    }
+
+    /// The datanode's cluster or, before it has joined one, the cluster of the followed group.
+    pub(crate) fn expected_cluster(&self) -> Option<ClusterId> {
+        self.cluster.or(self.group.as_ref().map(|group| group.cluster))
+    }
+
+    /// The followed group. There is none with a lone namenode.
+    pub(crate) fn group_id(&self) -> Option<GroupId> {
+        self.group.as_ref().map(|group| group.id)
+    }
+
+    /// The groups whose leaders must refuse this datanode.
+    pub(crate) fn retired_groups(&self) -> impl Iterator<Item = GroupId> {
+        self.retired.iter().map(|(_, id)| *id)
+    }
+
+    /// Begins an attempt, and returns the address to register with.
+    pub(crate) fn begin(&mut self) -> String {
+        let (leadership, is_new) = (self.leadership(), self.has_new_leader());
+        if is_new {
+            self.redirects = 0;
+        }
+        let address = match (self.redirect.take(), &leadership) {
+            (Some(redirect), _) if !is_new => redirect,
+            (_, Some(leader)) if is_new || leader.confirmed => leader.address.clone(),
+            _ => self.next_in_turn(),
+        };
+        self.tried = leadership.or(self.tried.take());
+        let group = match self.live.get(&address) {
+            Some(responder) => responder.group,
+            None => self.member_at(&address).and(self.group_id()),
+        };
+        self.target = Some(Target { address: address.clone(), group, epoch: None });
+        address
+    }
+
+    fn next_in_turn(&mut self) -> String {
+        // An attempt at a frozen member lasts until its timeout, so live addresses are preferred.
+        let rank = |address: &String| match (&self.group, self.live.get(address)) {
+            (None, _) => 0,
+            (Some(group), Some(it)) if it.cluster == group.cluster => {
+                u8::from(self.is_retired(it.group))
+            }
+            (Some(_), Some(_)) if self.cluster.is_none() => 2,
+            (Some(_), _) => 1,
+        };
+        let mut candidates = self.watched();
+        let best = candidates.iter().map(rank).min();
+        candidates.retain(|address| Some(rank(address)) == best);
+        let turn = self.turn;
+        self.turn = turn.wrapping_add(1);
+        candidates.swap_remove(turn % candidates.len())
+    }
+
+    /// The attempt succeeded, and the datanode belongs to `cluster`.
+    pub(crate) fn registered(&mut self, cluster: ClusterId, epoch: u64) {
+        if self.expected_cluster().is_some_and(|expected| expected != cluster) {
+            (self.group, self.recovered) = (None, None);
+        }
+        self.cluster = Some(cluster);
+        self.retired.retain(|(of, _)| *of == cluster);
+        if let Some(target) = &mut self.target {
+            target.epoch = Some(epoch);
+        }
+    }
+
+    /// The attempt or session ended, possibly with a redirect. Returns whether to follow it without a pause.
+    pub(crate) fn ended(&mut self, redirect: Option<&str>) -> bool {
+        let asked = self.target.take().map(|target| target.address);
+        let route = |address: &str| match self.member_at(address) {
+            Some(member) => self.route(member),
+            None => address.to_owned(),
+        };
+        let next = redirect.filter(|address| !address.is_empty()).map(route);
+        self.redirect = next.filter(|next| Some(next) != asked.as_ref());
+        if self.redirects == REDIRECTS_MAX {
+            self.redirect = None;
+        }
+        self.redirects = if self.redirect.is_some() { self.redirects + 1 } else { 0 };
+        self.redirect.is_some()
+    }
+
+    /// Whether the attempt, session or pause in progress must end now.
+    pub(crate) fn must_leave(&self) -> Option<Leave> {
+        let session = self.target.as_ref().filter(|target| target.epoch.is_some());
+        if session.is_some_and(|session| self.is_retired(session.group)) {
+            return Some(Leave::Retired);
+        }
+        self.has_new_leader().then_some(Leave::NewLeader)
+    }
+
+    fn has_new_leader(&self) -> bool {
+        let Some(leader) = self.leadership() else { return false };
+        let tried = self.tried.as_ref().filter(|tried| tried.is_same_term(&leader));
+        let became_reachable = leader.confirmed && tried.is_some_and(|tried| !tried.confirmed);
+        let Some(target) = &self.target else { return tried.is_none() || became_reachable };
+        let at_leader =
+            target.address == leader.address || self.reaches(&target.address, leader.member);
+        match (tried, target.epoch) {
+            (Some(_), Some(_)) => false,
+            (Some(_), None) => became_reachable && !at_leader,
+            // A redirect can be faster than the view, so the session may already belong to the new term.
+            (None, Some(epoch)) => !at_leader || (leader.epoch != 0 && leader.epoch != epoch),
+            (None, None) => !at_leader || self.tried.is_some(),
+        }
+    }
+
+    fn leadership(&self) -> Option<Leadership> {
+        let (address, member, term) = match &self.group {
+            Some(group) => group.leader.as_ref().map(|it| (self.route(it), it.id, group.term))?,
+            None => (self.recovered.clone()?, 0, 0),
+        };
+        let group = self.group_id();
+        let own_view = self
+            .live
+            .get(&address)
+            .filter(|it| it.leads && (it.group, it.id, it.term) == (group, member, term));
+        let (confirmed, epoch) = (own_view.is_some(), own_view.map_or(0, |it| it.epoch));
+        Some(Leadership { address, term, group, member, confirmed, epoch })
+    }
+
+    /// The best address of `member`.
+    fn route(&self, member: &Member) -> String {
+        let mut known = self.configured.iter().chain([&member.address, &member.external_address]);
+        known.find(|address| self.reaches(address, member.id)).unwrap_or(&member.address).clone()
+    }
+
+    fn reaches(&self, address: &str, member: u64) -> bool {
+        let is_member = |it: &Responder| it.group.is_some() && it.group == self.group_id();
+        self.live.get(address).is_some_and(|it| is_member(it) && it.id == member)
+    }
+
+    fn members(&self) -> impl Iterator<Item = &Member> {
+        self.group.iter().flat_map(|group| group.members.iter().chain(&group.leader))
+    }
+
+    fn member_at(&self, address: &str) -> Option<&Member> {
+        self.members().find(|it| it.address == address || it.external_address == address)
+    }
+
+    fn is_group_live(&self) -> bool {
+        self.group.is_some() && self.live.values().any(|it| it.group == self.group_id())
+    }
+
+    fn is_retired(&self, group: Option<GroupId>) -> bool {
+        self.retired_groups().any(|id| Some(id) == group)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,109 @@
+//! The link against a group of namenodes that the test plays.
+
+use doldam_proto::wire::member_service_server::{MemberService, MemberServiceServer};
+use doldam_proto::wire::{GroupView, MembersRequest};
+use tokio::sync::watch;
+
+use super::*;
+use crate::engine::namenode_choice::tests::{GROUP, lone, view_of};
+
+struct Views(watch::Receiver<GroupView>);
+
+#[tonic::async_trait]
+impl MemberService for Views {
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<GroupView, Status>> + Send>>;
+
+    async fn watch(
+        &self,
+        _: Request<MembersRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let mut views = self.0.clone();
+        views.mark_changed();
+        Ok(Response::new(Box::pin(futures::stream::unfold(views, |mut views| async {
+            views.changed().await.ok()?;
+            let view = views.borrow_and_update().clone();
+            Some((Ok(view), views))
+        }))))
+    }
+
+    async fn members(&self, _: Request<MembersRequest>) -> Result<Response<GroupView>, Status> {
+        Err(Status::unimplemented("not for datanodes"))
+    }
+
+    async fn handover(
+        &self,
+        _: Request<wire::HandoverRequest>,
+    ) -> Result<Response<wire::HandoverResponse>, Status> {
+        Err(Status::unimplemented("not for datanodes"))
+    }
+
+    async fn remove_member(
+        &self,
+        _: Request<wire::RemoveMemberRequest>,
+    ) -> Result<Response<wire::RemoveMemberResponse>, Status> {
+        Err(Status::unimplemented("not for datanodes"))
+    }
+}
+
+/// A namenode whose view the test sets. It accepts registrations in `epoch`.
+async fn member(epoch: u64) -> (FakeNamenode, watch::Sender<GroupView>) {
+    let (show, views) = watch::channel(GroupView::default());
+    let routes = Routes::new(MemberServiceServer::new(Views(views)));
+    (FakeNamenode::start_beside(routes, vec![Ok(welcome(epoch)); 10]).await, show)
+}
+
+fn view(addresses: &[&str], responder: u64, term: u64, leader: u64) -> GroupView {
+    GroupView { cluster_id: CLUSTER.to_bytes(), ..view_of(addresses, responder, term, leader) }
+}
+
+#[tokio::test]
+async fn a_live_session_is_left_for_a_learned_leader_which_gets_the_last_reports() {
+    let ((mut old, old_view), (mut new, new_view)) = (member(101).await, member(102).await);
+    let addresses = [old.address.clone(), new.address.clone()];
+    let addresses = [&addresses[0][..], &addresses[1][..]];
+    old_view.send_replace(view(&addresses, 1, 1, 1));
+    let _datanode = start_in(folder_with(2), &[&old]).await;
+    let mut stale = old.next_conversation().await;
+    let drop_order = Kind::Drop(wire::DropOrder { block_id: 2, generation: 1, only_bad: false });
+    stale.order(101, vec![(1, drop_order)]).await;
+    stale.until(|message| message.events.first().cloned()).await;
+
+    new_view.send_replace(view(&addresses, 2, 2, 2));
+    let mut stream = new.next_conversation().await;
+    let repeated = stream.until(|it| it.events.first().map(|event| (it.epoch, event.block_id)));
+    assert_eq!(repeated.await, (102, 2));
+    soon(async { while let Ok(Some(_)) = stale.heard.message().await {} }).await;
+}
+
+#[tokio::test]
+async fn a_redirect_is_followed_to_an_address_that_is_not_configured_unless_it_is_invalid() {
+    let mut leader = FakeNamenode::start(vec![]).await;
+    let redirect = |leader: &str| Err(FsError::NotLeader { leader: leader.to_owned() }.into());
+    let answers = vec![redirect("not an address"), redirect(&leader.address)];
+    let follower = FakeNamenode::start(answers).await;
+    let datanode = start(&follower).await;
+    leader.next_conversation().await.next().await;
+    assert_eq!(datanode.handle.failure(), None);
+}
+
+#[tokio::test]
+async fn a_new_datanode_joins_the_group_and_not_the_empty_namenode_listed_first() {
+    let ((empty, empty_view), (mut leader, leader_view)) = (member(1).await, member(101).await);
+    empty_view.send_replace(lone(ClusterId([99; 16]), &[]));
+    leader_view.send_replace(view(&[&leader.address, &empty.address], 1, 1, 1));
+    let _datanode = start_in(tempfile::tempdir().unwrap(), &[&empty, &leader]).await;
+    leader.next_conversation().await.next().await;
+    assert!(empty.registered.is_empty());
+}
+
+#[tokio::test]
+async fn a_retired_leader_is_left_and_its_group_is_named_in_registrations() {
+    let ((mut old, old_view), (mut recovered, new_view)) = (member(101).await, member(9).await);
+    old_view.send_replace(view(&[&old.address, &recovered.address], 1, 1, 1));
+    let _datanode = start(&old).await;
+    let mut stale = old.next_conversation().await;
+    stale.next().await;
+    new_view.send_replace(lone(CLUSTER, &[GROUP]));
+    assert_eq!(recovered.next_registration().await.retired_groups, [GROUP.to_vec()]);
+    soon(async { while let Ok(Some(_)) = stale.heard.message().await {} }).await;
+}

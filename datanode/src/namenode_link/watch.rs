@@ -1,0 +1,131 @@
+//! Keeps a `Watch` stream to each namenode, and passes the views to the [`NamenodeChoice`].
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_proto::wire::MembersRequest;
+use doldam_proto::wire::member_service_client::MemberServiceClient;
+use doldam_runtime::grpc;
+use doldam_runtime::retry::Backoff;
+use futures::StreamExt as _;
+use futures::future::{AbortHandle, abortable};
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+use tracing::{debug, info};
+
+use crate::engine::namenode_choice::NamenodeChoice;
+use crate::node::Node;
+
+/// How long a stream may deliver nothing. A namenode sends a view at least once a second.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(3);
+const VIEW_BYTES_MAX: usize = 64 << 10;
+/// Pauses before a stream is reopened.
+const PAUSE_FIRST: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The pause after a namenode responded that it has no `Watch`.
+const PAUSE_UNIMPLEMENTED: Duration = Duration::from_mins(1);
+
+/// The [`NamenodeChoice`] that the watchers and the link share.
+pub(super) struct Namenodes {
+    choice: Mutex<NamenodeChoice>,
+    changed: Notify,
+    /// Notified at each registration: the namenode may have been upgraded.
+    pub(super) registered: Notify,
+}
+
+impl Namenodes {
+    pub(super) fn new(choice: NamenodeChoice) -> Self {
+        Self { choice: Mutex::new(choice), changed: Notify::new(), registered: Notify::new() }
+    }
+
+    pub(super) fn read<T>(&self, read: impl FnOnce(&NamenodeChoice) -> T) -> T {
+        read(&self.choice.lock())
+    }
+
+    pub(super) fn update<T>(&self, update: impl FnOnce(&mut NamenodeChoice) -> T) -> T {
+        let result = update(&mut self.choice.lock());
+        self.changed.notify_waiters();
+        result
+    }
+
+    /// Waits until `wanted` returns a value. Cancel-safe.
+    pub(super) async fn until<T>(&self, wanted: impl Fn(&NamenodeChoice) -> Option<T>) -> T {
+        loop {
+            let changed = self.changed.notified(); // Before reading, so that no change is missed.
+            if let Some(found) = self.read(&wanted) {
+                return found;
+            }
+            changed.await;
+        }
+    }
+}
+
+/// Watches the addresses that the choice names, until it is dropped.
+pub(super) async fn watch_all(node: &Node, namenodes: &Namenodes) -> Infallible {
+    let mut watchers = FuturesUnordered::new();
+    let mut handles: BTreeMap<String, AbortHandle> = BTreeMap::new();
+    loop {
+        let wanted = namenodes.read(NamenodeChoice::watched);
+        handles.retain(|address, handle| {
+            if !wanted.contains(address) {
+                handle.abort();
+            }
+            !handle.is_aborted()
+        });
+        for address in &wanted {
+            handles.entry(address.clone()).or_insert_with(|| {
+                let (watcher, handle) = abortable(watch(node, namenodes, address.clone()));
+                watchers.push(watcher);
+                handle
+            });
+        }
+        tokio::select! {
+            biased;
+            () = namenodes.until(|choice| (choice.watched() != wanted).then_some(())) => {}
+            Some(_aborted) = watchers.next() => {}
+        }
+    }
+}
+
+async fn watch(node: &Node, namenodes: &Namenodes, address: String) -> Infallible {
+    let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
+    loop {
+        let registered = pin!(namenodes.registered.notified());
+        let Err(status) = read_views(node, namenodes, &address, &mut backoff).await;
+        debug!(namenode = address, %status, "cannot watch the namenode");
+        namenodes.update(|choice| choice.watch_failed(&address));
+        if status.code() == Code::Unimplemented {
+            _ = timeout(PAUSE_UNIMPLEMENTED, registered).await; // Either is a reason to retry.
+        } else {
+            tokio::time::sleep(backoff.next_pause(&*node.seams.random)).await;
+        }
+    }
+}
+
+async fn read_views(
+    node: &Node,
+    namenodes: &Namenodes,
+    address: &str,
+    backoff: &mut Backoff,
+) -> Result<Infallible, Status> {
+    let timed_out = |_elapsed| Status::deadline_exceeded("the namenode sent no view");
+    let channel = grpc::channel(Arc::clone(&node.seams.net), address, VIEW_TIMEOUT)
+        .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
+    let mut client = MemberServiceClient::new(channel).max_decoding_message_size(VIEW_BYTES_MAX);
+    let opened = timeout(VIEW_TIMEOUT, client.watch(MembersRequest {})).await;
+    let mut views = opened.map_err(timed_out)??.into_inner();
+    loop {
+        let view = timeout(VIEW_TIMEOUT, views.message()).await.map_err(timed_out)??;
+        let view = view.ok_or_else(|| Status::unavailable("the namenode ended the stream"))?;
+        backoff.reset();
+        if let Some(leader) = namenodes.update(|choice| choice.observe(address, &view)) {
+            info!(namenode = leader.address, term = leader.term, "found a new leader");
+        }
+    }
+}
