@@ -191,7 +191,7 @@ impl Driver {
                 }
             }
             OrderKind::Recover(recover) => {
-                let recovering = lease_recovery::recover(node, order.id, recover);
+                let recovering = lease_recovery::recover(node, epoch, order.id, recover);
                 self.in_task("recover", end, left, recovering);
             }
             OrderKind::Finish(finish) => {

@@ -26,8 +26,8 @@ pub(crate) enum Report {
     Buckets(Vec<wire::BucketHash>),
     /// What is in some buckets; each bucket is listed whole.
     Listings(Vec<wire::BucketListing>),
-    /// What was found of a block whose writer left.
-    Recovered(wire::RecoveredReplica),
+    /// What was found of a block whose writer left, with the epoch of the command.
+    Recovered(u64, wire::RecoveredReplica),
 }
 
 /// What is to be sent in one message.

@@ -23,6 +23,7 @@ use doldam_runtime::tasks::run_blocking;
 /// Fences writers off and reports what there is of the block.
 pub(super) async fn recover(
     node: Arc<Node>,
+    epoch: u64,
     order_id: u64,
     order: RecoverOrder,
 ) -> Result<(), StoreError> {
@@ -31,7 +32,7 @@ pub(super) async fn recover(
     node.store.writers_out(key, node.config.downstream_timeout.0).await?;
     let store = Arc::clone(&node.store);
     let recovered = in_thread(move || store.recover(&take, order)).await?;
-    let report = Report::Recovered(report_of(order_id, key, recovered));
+    let report = Report::Recovered(epoch, report_of(order_id, key, recovered));
     node.store.pending_reports().report(vec![report]).map_err(|why| failed("reporting", why))
 }
 

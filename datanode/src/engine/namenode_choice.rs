@@ -141,6 +141,7 @@ impl NamenodeChoice {
         }
         let watched = self.watched();
         self.live.retain(|address, _| watched.contains(address));
+        self.adopt_term();
         self.leadership().filter(|now| before.is_none_or(|before| !before.is_same_term(now)))
     }
 
@@ -280,6 +281,15 @@ impl NamenodeChoice {
         self.retired.retain(|(of, _)| *of == cluster);
         if let Some(target) = &mut self.target {
             target.epoch = Some(epoch);
+        }
+        self.adopt_term();
+    }
+
+    /// Notes that a session that began before the views arrived belongs to the current leadership.
+    fn adopt_term(&mut self) {
+        let epoch = self.target.as_ref().and_then(|target| target.epoch);
+        if let Some(leader) = self.leadership().filter(|leader| Some(leader.epoch) == epoch) {
+            self.tried = Some(leader);
         }
     }
 

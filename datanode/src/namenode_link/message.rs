@@ -69,8 +69,10 @@ pub(crate) fn compose(
             message.buckets_answered = true;
         }
         Some(Report::Listings(listings)) => message.listings = listings,
-        Some(Report::Recovered(recovered)) => message.recovered.push(recovered),
-        None => {}
+        Some(Report::Recovered(epoch, recovered)) if epoch == registration.epoch => {
+            message.recovered.push(recovered);
+        }
+        Some(Report::Recovered(..)) | None => {}
     }
     message
 }
@@ -166,5 +168,11 @@ mod tests {
         let bundle = Bundle { answers: vec![answer(1, 7), answer(2, 8)], ..Bundle::default() };
         let results = compose(&node.node, registration, 1, bundle).results;
         assert_eq!(results.iter().map(|result| result.order_id).collect::<Vec<_>>(), [8]);
+        let sent = [1, 2].map(|epoch| {
+            let report = Some(Report::Recovered(epoch, wire::RecoveredReplica::default()));
+            let bundle = Bundle { report, ..Bundle::default() };
+            compose(&node.node, registration, 2, bundle).recovered.len()
+        });
+        assert_eq!(sent, [0, 1]);
     }
 }

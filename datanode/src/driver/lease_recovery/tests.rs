@@ -41,7 +41,7 @@ fn finish_order(generation: u64, content: &[u8]) -> FinishOrder {
 
 fn reported(node: &TestNode) -> wire::RecoveredReplica {
     match node.store.pending_reports().take(Duration::ZERO, 9).report {
-        Some(Report::Recovered(recovered)) => recovered,
+        Some(Report::Recovered(1, recovered)) => recovered,
         other => panic!("{other:?}"),
     }
 }
@@ -61,7 +61,7 @@ async fn a_writer_is_ended_its_bytes_reported_and_made_a_replica() {
     let chaining_value = tree_of(0, seen).1.chaining_value;
     let shown = Some(BlockStart { length: seen.len() as u64, chaining_value });
     let order = RecoverOrder { shown, ..recover_order(3) };
-    recover(Arc::clone(&node.node), 77, order).await.unwrap();
+    recover(Arc::clone(&node.node), 1, 77, order).await.unwrap();
     let failure = loop {
         let response: wire::BlockResponse = connection.recv_message().await.unwrap();
         if let Some(Kind::Failure(failure)) = response.kind {
@@ -106,7 +106,7 @@ async fn a_writer_is_ended_its_bytes_reported_and_made_a_replica() {
 #[tokio::test]
 async fn a_node_without_the_block_says_so_and_takes_no_late_writer() {
     let node = TestNode::start(1).await;
-    recover(Arc::clone(&node.node), 5, recover_order(3)).await.unwrap();
+    recover(Arc::clone(&node.node), 1, 5, recover_order(3)).await.unwrap();
     let nothing = wire::RecoveredReplica {
         order_id: 5,
         block_id: 1,
@@ -118,7 +118,7 @@ async fn a_node_without_the_block_says_so_and_takes_no_late_writer() {
     let frames = frames(0, &bytes(10), GROUP);
     let refused = send_write(&mut node.connect().await, write, &frames).await.1.unwrap_err();
     assert_eq!(refused.code(), Code::StaleGeneration);
-    let older = recover(Arc::clone(&node.node), 6, recover_order(2)).await;
+    let older = recover(Arc::clone(&node.node), 1, 6, recover_order(2)).await;
     assert!(matches!(older, Err(StoreError::OtherGeneration { .. })), "{older:?}");
 }
 
@@ -127,7 +127,7 @@ async fn a_block_of_one_group_at_the_start_of_its_file_is_reported_with_its_dige
     let node = TestNode::start(1).await;
     let block = bytes(100);
     store_block(&node.store, key(1), &block, true);
-    recover(Arc::clone(&node.node), 5, recover_order(3)).await.unwrap();
+    recover(Arc::clone(&node.node), 1, 5, recover_order(3)).await.unwrap();
     let found = reported(&node);
     assert_eq!((found.generation, found.length), (1, 100));
     assert_eq!(found.first_root[..], *blake3::hash(&block).as_bytes());

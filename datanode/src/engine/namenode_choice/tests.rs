@@ -94,6 +94,16 @@ fn a_session_that_is_ahead_of_the_views_is_kept_until_the_epoch_changes() {
 }
 
 #[test]
+fn a_session_outlives_the_watch_stream_that_identified_its_namenode() {
+    let mut choice = choice(&["alias"], Some(OURS));
+    choice.begin();
+    choice.registered(OURS, 105);
+    choice.observe("alias", &view(1, 5, 1));
+    choice.watch_failed("alias");
+    assert_eq!(choice.must_leave(), None);
+}
+
+#[test]
 fn redirects_in_a_circle_lead_to_a_pause() {
     let mut choice = in_session();
     let followed = ["b", "a", "b", "a", ""].map(|leader| {
