@@ -126,7 +126,7 @@ impl Folder {
     /// Whether namenode `index` is a member of a group, or has begun to join one.
     pub(crate) fn has_member(&self, index: usize) -> bool {
         let found = identity::read(self.seams.disk.as_ref(), &self.namenode(index));
-        found.is_ok_and(|found| found.is_some_and(|found| found.format > identity::FORMAT))
+        found.is_ok_and(|found| found.is_some_and(|found| found.format == identity::MEMBER_FORMAT))
     }
 
     /// Where datanode `index`, counted from 0, keeps its blocks.

@@ -45,7 +45,7 @@ struct RecoveredRecord {
     journal_index: u64,
     /// Number of applied log entries that this member did not know to be committed.
     uncommitted: u64,
-    /// `HOST:PORT` of the members of the former group.
+    /// `HOST:PORT` of the other members of the former group.
     former_members: Vec<String>,
 }
 
@@ -77,7 +77,7 @@ pub(crate) async fn run(session: &mut Session, args: RecoverArgs) -> CommandResu
     );
     session.messages.warn(&format!(
         "do not start the other former members until you have emptied their directories, and then only with --join \
-         (former members: {})",
+         (other members: {})",
         recovered.former_members.join(", ")
     ));
     session.output.outlive_reader();
