@@ -237,10 +237,9 @@ fn namenode_count(
         ));
     }
     if count.is_multiple_of(2) {
-        let fewer = count - 1;
-        session.messages.warn(&format!(
-            "{count} namenodes tolerate no more failures than {fewer}; use an odd number"
-        ));
+        session.messages.warn(
+            "the last of an even number of namenodes adds no fault tolerance; use an odd number",
+        );
     }
     Ok(count)
 }

@@ -9,7 +9,7 @@ use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
 
 use super::folder::{Addresses, Folder};
-use super::namenodes::{Launcher, Namenode};
+use super::namenodes::{Launcher, Namenode, tasks_that_outlive};
 use crate::config::NAMENODE_DEFAULT;
 use crate::error::CommandError;
 use crate::server::{self, io_kind};
@@ -66,6 +66,7 @@ impl Cluster {
         let addresses: Vec<String> =
             namenodes.iter().map(|node| node.handle.local_addr().to_owned()).collect();
         web.serve(addresses.clone());
+        let tasks = &tasks_that_outlive(&namenodes, tasks);
         let mut handles = Vec::with_capacity(count);
         for index in 0..count {
             let config = DatanodeConfig {

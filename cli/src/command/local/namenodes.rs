@@ -9,7 +9,7 @@ use doldam_namenode::{NamenodeConfig, NamenodeError, NamenodeHandle};
 use doldam_proto::wire::{GroupView, MemberRole};
 use doldam_runtime::tasks::{BackgroundTasks, with_causes};
 use doldam_web::Web;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 
 use super::folder::{Addresses, Folder};
 use crate::error::CommandError;
@@ -28,6 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct Namenode {
     pub(super) handle: NamenodeHandle,
     tasks: BackgroundTasks,
+    /// Whether `tasks` are its own, rather than the cluster's.
+    is_supervised: bool,
 }
 
 /// What is needed to start the namenodes.
@@ -176,7 +178,7 @@ impl Launcher<'_> {
         });
         let seams = self.session.seams.clone();
         match Box::pin(doldam_namenode::run_with(config, seams, &tasks, routes)).await {
-            Ok(handle) => Ok(Namenode { handle, tasks }),
+            Ok(handle) => Ok(Namenode { handle, tasks, is_supervised: count > 1 }),
             Err(error) if count == 1 => Err(server::namenode_not_started("the namenode", error)),
             Err(NamenodeError::Listen { address, source }) if index > 0 => {
                 Err(CommandError::Server {
@@ -245,6 +247,27 @@ impl Launcher<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Tasks that stop with `cluster`, but only after `namenodes`. A leader needs a moment to stop, and would otherwise
+/// report the loss of all datanodes meanwhile.
+pub(super) fn tasks_that_outlive(
+    namenodes: &[Namenode],
+    cluster: &BackgroundTasks,
+) -> BackgroundTasks {
+    let members = namenodes.iter().filter(|namenode| namenode.is_supervised);
+    let members: Vec<BackgroundTasks> = members.map(|member| member.tasks.clone()).collect();
+    if members.is_empty() {
+        return cluster.clone();
+    }
+    let (tasks, stopping) = (cluster.child(), cluster.stopping());
+    let last = tasks.clone();
+    cluster.spawn("datanodes", async move {
+        stopping.cancelled().await;
+        join_all(members.iter().map(BackgroundTasks::finish)).await;
+        last.finish().await;
+    });
+    tasks
 }
 
 /// The next step if too few members are left.
