@@ -4,7 +4,9 @@ use std::net::TcpListener;
 use std::process::Stdio;
 
 use crate::restart::hold;
-use crate::support::{Cluster, Finished, Home, Server, read_all, signal, until};
+use crate::support::{
+    Cluster, Finished, Home, Server, interrupt, read_all, runs_until, signal, until,
+};
 
 /// The addresses of the members that have `role`.
 fn with_role(listed: &Finished, role: &str) -> Vec<String> {
@@ -111,4 +113,23 @@ fn a_signal_stops_a_namenode_that_is_still_joining() {
     let log = read_all(process.stderr.take().unwrap());
     assert_eq!(process.wait().unwrap().code(), Some(0), "{log}");
     assert_eq!(read_all(process.stdout.take().unwrap()), "", "it was never ready");
+}
+
+#[test]
+fn waiting_for_a_balance_starts_it_again_after_a_failover() {
+    let home = Home::of_servers("suspect_after = '1h'\ndead_after = '2h'\nrejoin_wait = '1h'");
+    let first = Cluster::in_home(home, &["--datanodes", "2"]);
+    // The balancer does not finish while it waits for a datanode that has replicas.
+    first.store("/a", "a");
+    let cluster = Cluster::in_home(first.stop(), &["--namenodes", "3", "--datanodes", "1"]);
+    let mut command = cluster.command();
+    command.args(["admin", "balance", "--wait"]).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut waiting = command.spawn().unwrap();
+    let is_running = || {
+        cluster.run(&["--json", "admin", "balance", "--status"]).ok().json()[0]["running"] == true
+    };
+    runs_until(&mut waiting, is_running);
+    cluster.run(&["admin", "handover"]).ok();
+    runs_until(&mut waiting, is_running);
+    assert!(interrupt(waiting).contains("a failover ended the balancing; starting it again"));
 }
