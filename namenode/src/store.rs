@@ -47,7 +47,7 @@ use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::Disk;
 
-pub(crate) use self::builder::{StoreBuilder, exists, move_files};
+pub(crate) use self::builder::{StoreBuilder, exists, replace_files};
 pub use self::checkpoint::{
     CHECKPOINT_INTERVAL_DEFAULT, CheckpointPolicy, CheckpointStep, FlushJob, Flushed,
     OVERLAY_BYTES_DEFAULT, Retired, StoreLoad,

@@ -14,7 +14,7 @@ use super::{BackupError, BackupInfo, BackupReader};
 use crate::driver::{JOURNAL_DIR, LOCK_FILE, STORE_DIR, StartError, identity};
 use crate::engine::records::meta;
 use crate::engine::tables::{Change, Changes};
-use crate::journal;
+use crate::journal::{self, JournalOptions};
 use crate::member::{RECOVERED_FILE, mark_recovered};
 use crate::store::StoreBuilder;
 
@@ -84,7 +84,8 @@ fn fill(
         mark_recovered(disk.as_ref(), dir)?;
     }
     let last = reader.info().index;
-    journal::create_after(disk.as_ref(), &journal_dir, last).map_err(StartError::from)?;
+    journal::create_after(disk.as_ref(), &journal_dir, last, JournalOptions::default())
+        .map_err(StartError::from)?;
     let written = identity::write(disk.as_ref(), dir, reader.info().cluster);
     Ok(written.map_err(|source| StartError::Identity { dir: dir.to_owned(), source })?)
 }

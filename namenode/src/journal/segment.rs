@@ -271,8 +271,9 @@ pub(crate) fn create_after(
     disk: &dyn Disk,
     dir: &Path,
     last: JournalIndex,
+    options: super::JournalOptions,
 ) -> Result<(), JournalError> {
-    let bytes = super::JournalOptions::default().segment_bytes;
+    let bytes = options.checked().segment_bytes;
     let header = SegmentHeader { number: 1, first_index: last.next(), epoch: Epoch(1), bytes };
     Segment::publish(disk, dir, Prepared::create(disk, dir, 1, bytes)?, header).map(drop)
 }

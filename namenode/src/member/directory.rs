@@ -1,5 +1,8 @@
 //! The steps that change a member's directory while it is not running. They block, and each survives a crash.
 
+#[cfg(test)]
+mod crash_test;
+
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -116,7 +119,7 @@ pub(super) fn install(
         identity.with(State::Installing).write(disk.as_ref(), dir)?;
     }
     let (from, to) = (dir.join(SNAPSHOT_DIR), dir.join(STORE_DIR));
-    store::move_files(disk.as_ref(), &from, &to).map_err(StartError::io("replacing", &to))?;
+    store::replace_files(disk.as_ref(), &from, &to).map_err(StartError::io("replacing", &to))?;
     let base = position_of(&open_store(disk, dir, options.cache_bytes)?)?;
     StoredLog::scan(disk, dir, true)?.reset(base, None, options.journal)?;
     identity.with(State::Member).write(disk.as_ref(), dir)?;

@@ -24,8 +24,8 @@ use crate::driver::{LOCK_FILE, STORE_DIR, StartError, lock_dir};
 use crate::engine::membership::successor;
 use crate::server::Server;
 
-/// The pause after a failed snapshot transfer.
-pub(super) const FETCH_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after a failed snapshot transfer or rebuild.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs a member, or a namenode that is to become one, until the server stops.
 pub(crate) async fn run(server: &Server) -> Result<(), NamenodeError> {
@@ -148,7 +148,7 @@ async fn join(server: &Server, identity: &mut MemberIdentity) -> Result<(), Name
         Err(FetchError::Stopped) => Ok(()),
         Err(cause @ FetchError::Transfer(_)) => {
             warn!(%cause, "retrying the snapshot");
-            server.tasks.stopping().run_until_cancelled(sleep(FETCH_PAUSE)).await;
+            server.tasks.stopping().run_until_cancelled(sleep(RETRY_PAUSE)).await;
             Ok(())
         }
     }
@@ -203,10 +203,12 @@ async fn participate(server: &Server, identity: &mut MemberIdentity) -> Result<(
         Ending::Damaged(damage) => match rebuild(server, identity, &damage).await {
             // The group may need this member's vote, and the damage may be in records that it does not read.
             Err(NamenodeError::Group(cause)) => {
-                warn!(cause = with_causes(&cause), "cannot rebuild this member now")
+                warn!(cause = with_causes(&cause), "cannot rebuild this member now");
+                server.tasks.stopping().run_until_cancelled(sleep(RETRY_PAUSE)).await;
             }
             rebuilt => rebuilt?,
         },
+        Ending::Replaced => rebuild(server, identity, "the group has already replaced it").await?,
         Ending::Removed => return Err(GroupError::Removed { dir }.into()),
         Ending::Retired => return Err(GroupError::Retired { dir }.into()),
     }

@@ -3,6 +3,9 @@
 //! Every record also carries the current term (as its epoch), the vote and the commit index. One sync therefore stores
 //! entries and votes in order, and removing old segments never loses the vote.
 
+#[cfg(test)]
+mod tests;
+
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
@@ -44,7 +47,7 @@ pub(super) struct HardState {
 }
 
 impl HardState {
-    fn record(self, number: JournalIndex, content: Option<Content>) -> Record {
+    pub(super) fn record(self, number: JournalIndex, content: Option<Content>) -> Record {
         // A crash may keep this record and lose the rest of its batch.
         let commit = match &content {
             Some(Content::Entry(entry)) => self.commit.min(entry.index),

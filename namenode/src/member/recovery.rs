@@ -73,15 +73,22 @@ pub(crate) fn inspect(
 /// # Errors
 /// If the directory is not a member's, is in use or is damaged, or the disk fails.
 pub fn recover(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Recovered, StartError> {
+    recover_with(disk, &DriverOptions::new(dir))
+}
+
+pub(super) fn recover_with(
+    disk: &Arc<dyn Disk>,
+    options: &DriverOptions,
+) -> Result<Recovered, StartError> {
+    let dir = options.dir.as_path();
     let not_a_member = || StartError::NotAMember { dir: dir.to_owned() };
     // Before the lock, which would create a file in any directory.
     identity::read(disk.as_ref(), dir)?.ok_or_else(not_a_member)?;
     let _lock = lock_dir(disk.as_ref(), dir)?;
     let identity = identity::read(disk.as_ref(), dir)?.ok_or_else(not_a_member)?;
-    let options = DriverOptions::new(dir);
     match identity.state {
         State::Joining => drop(identity::complete(disk, dir)?),
-        State::Installing => drop(directory::install(disk, &options, &identity)?),
+        State::Installing => drop(directory::install(disk, options, &identity)?),
         State::Member | State::Recovering => {}
     }
     let mut store = directory::open_store(disk, dir, options.cache_bytes)?;
@@ -96,7 +103,7 @@ pub fn recover(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Recovered, StartError
     let members = meta::membership(&store)?.unwrap_or_default().members.into_iter();
     let former_members = members.filter(|it| it.id != identity.id).map(|it| it.address).collect();
     recreate(disk.as_ref(), dir, JOURNAL_DIR)?;
-    journal::create_after(disk.as_ref(), &dir.join(JOURNAL_DIR), index)?;
+    journal::create_after(disk.as_ref(), &dir.join(JOURNAL_DIR), index, options.journal)?;
     mark_recovered(disk.as_ref(), dir)?;
     driver::identity::write(disk.as_ref(), dir, identity.cluster)
         .map_err(|source| StartError::Identity { dir: dir.to_owned(), source })?;

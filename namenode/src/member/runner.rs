@@ -25,7 +25,7 @@ use self::checkpoints::Checkpoints;
 pub(super) use self::start::{Running, start};
 use super::consensus::{Consensus, ELECTION_TICKS, Finding, HEARTBEAT_TICKS};
 use super::directory::{SNAPSHOT_DIR, remove_tree};
-use super::lifecycle::FETCH_PAUSE;
+use super::lifecycle::RETRY_PAUSE;
 use super::link::Linker;
 use super::metrics::GroupMetrics;
 use super::peers::Peers;
@@ -45,6 +45,8 @@ pub(super) enum Ending {
     Install,
     /// The metadata is damaged in the stated way, and other voters exist.
     Damaged(String),
+    /// The group has admitted this member's successor.
+    Replaced,
     Removed,
     Retired,
 }
@@ -85,7 +87,7 @@ impl Runner {
         let is_failed = self.parts.tasks.first_failure().is_some();
         let has_others = membership::voters(self.consensus.membership()).any(|it| it.id != self.id);
         self.parts.tasks.stop();
-        let ended = match ended {
+        match ended {
             Ok(Ending::Stopped)
                 if has_others && self.parts.store_damaged.load(Ordering::Acquire) =>
             {
@@ -101,9 +103,7 @@ impl Runner {
             // The journal's thread has reported the cause.
             Err(StartError::Journal(_)) if is_failed => Ok(Ending::Stopped),
             ended => ended,
-        };
-        self.parts.journal.close();
-        ended
+        }
     }
 
     async fn work(&mut self) -> Result<Ending, StartError> {
@@ -166,7 +166,7 @@ impl Runner {
                 return self.receive(from, incarnation, batch);
             }
             Input::Rejected(Verdict::Retired) => return Some(Ending::Retired),
-            Input::Rejected(Verdict::Replaced) => return Some(replaced()),
+            Input::Rejected(Verdict::Replaced) => return Some(Ending::Replaced),
             Input::Rejected(_) => return Some(Ending::Removed),
             Input::Change(change, reply) => self.request_change(change, reply),
             Input::Handover(to, reply) => self.request_handover(to, Some(reply)),
@@ -249,7 +249,7 @@ impl Runner {
         let current = self.consensus.membership();
         if membership::member(current, self.id).is_none() {
             let is_replaced = membership::member(current, successor(self.id)).is_some();
-            return Some(if is_replaced { replaced() } else { Ending::Removed });
+            return Some(if is_replaced { Ending::Replaced } else { Ending::Removed });
         }
         if !has_ticked || !self.scrub.has_errors() {
             return None;
@@ -295,12 +295,15 @@ impl Runner {
             // The next attempt, or the next start, reports it if this fails.
             _ = blocking(move || remove_tree(fetch.seams.disk.as_ref(), &fetch.dir, SNAPSHOT_DIR))
                 .await;
-            member.stopping.run_until_cancelled(tokio::time::sleep(FETCH_PAUSE)).await;
+            member.stopping.run_until_cancelled(tokio::time::sleep(RETRY_PAUSE)).await;
             is_fetching.store(false, Ordering::Release);
         });
     }
 }
 
-fn replaced() -> Ending {
-    Ending::Damaged("the group has already admitted its replacement".to_owned())
+impl Drop for Runner {
+    /// Also after a panic: the journal's thread must end before the directory is opened again.
+    fn drop(&mut self) {
+        self.parts.journal.close();
+    }
 }

@@ -64,11 +64,12 @@ pub(crate) fn exists(disk: &Arc<dyn Disk>, dir: &Path) -> Result<bool, StoreErro
 }
 
 /// Replaces the store in `to` with the one in `from`. After a crash, `to` is unusable until this is called again.
-pub(crate) fn move_files(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+///
+/// It links the files, because a crash can lose a file that is renamed from one directory to another.
+pub(crate) fn replace_files(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     for name in [file::TABLES_NAME, file::CHECKSUMS_NAME] {
-        if file::exists(disk, &from.join(name))? {
-            disk.rename(&from.join(name), &to.join(name))?;
-        }
+        file::remove_if_present(disk, &to.join(name))?;
+        disk.hard_link(&from.join(name), &to.join(name))?;
     }
     disk.sync_dir(to)
 }

@@ -197,3 +197,17 @@ fn a_critical_task_that_is_dropped_with_its_runtime_is_a_failure() {
     assert!(tasks.stopping().is_cancelled());
     assert_eq!(tasks.first_failure().unwrap().name, "rpc");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_child_outlives_its_parent_and_only_an_isolated_set_keeps_its_failure() {
+    let tasks = BackgroundTasks::default();
+    let (child, isolated) = (tasks.child(), tasks.isolated());
+    isolated.spawn_critical("store", async { Err("damaged") });
+    isolated.finish().await;
+    assert_eq!(isolated.first_failure().unwrap().cause, "damaged");
+    assert!(!tasks.stopping().is_cancelled());
+    let other = tasks.child();
+    other.fail("journal", "disk full");
+    assert_eq!(tasks.first_failure().unwrap().cause, "disk full");
+    assert!(tasks.stopping().is_cancelled() && !child.stopping().is_cancelled());
+}
