@@ -1,14 +1,82 @@
 # Alert rules for Prometheus. docs/operations.md explains how to respond to each.
+# The rules for a group of namenodes expect all of its members, and no other group, in one job.
 groups:
   - name: doldam
     rules:
       - alert: DoldamNamenodeDown
-        expr: absent(doldam_namenode_nodes_live) or up{job="doldam-namenode"} == 0
+        # While any member of a group responds, DoldamMemberDown and DoldamNoLeader apply instead.
+        expr: >-
+          absent(doldam_namenode_nodes_live)
+          or (up{job="doldam-namenode"} == 0 unless on (job) doldam_namenode_members > 1)
         for: 30s
         labels: { severity: critical }
         annotations:
           summary: The namenode is not responding. Clients are waiting for it.
           action: Restart it on the same directory. If it refuses to start, its error names the cause.
+      - alert: DoldamNoLeader
+        expr: max by (job) (doldam_namenode_has_leader and doldam_namenode_members > 1) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: The namenodes have no leader. Clients can neither read nor write.
+          action: Start or reconnect members until a majority of the voters is up. `doldam doctor` names the unreachable ones.
+      - alert: DoldamMemberDown
+        expr: up{job="doldam-namenode"} == 0 and on (job) doldam_namenode_members > 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The namenode {{ $labels.instance }} is not responding."
+          action: Restart it on the same directory. If it is lost, run `doldam admin remove-member` and join a new namenode.
+      - alert: DoldamMemberUnreachable
+        # A member that Prometheus cannot reach either has an alert of its own.
+        expr: >-
+          max by (job) (doldam_namenode_voters - doldam_namenode_voters_reachable and doldam_namenode_is_leader == 1)
+          > count by (job) (up{job="doldam-namenode"}) - sum by (job) (up{job="doldam-namenode"})
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The leader cannot reach {{ $value }} voting namenodes."
+          action: Check the network between the namenodes. `doldam admin members` names the unreachable ones.
+      - alert: DoldamNoFailureTolerance
+        # The reachable voters are a bare majority.
+        expr: >-
+          max by (job) (
+            doldam_namenode_voters_reachable <= floor(doldam_namenode_voters / 2) + 1
+            and doldam_namenode_is_leader == 1 and doldam_namenode_members > 1
+          )
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: One more namenode failure can stop the cluster.
+          action: Start the members that are down, or join namenodes until there are three voters. See `doldam doctor`.
+      - alert: DoldamMemberLagging
+        # The leader reports the largest lag. An unreachable voter also lags, but has its own alert.
+        expr: >-
+          max by (job) (
+            doldam_namenode_member_lag_entries > 10000 and doldam_namenode_is_leader == 1
+            unless doldam_namenode_voters_reachable < doldam_namenode_voters
+          )
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A namenode is {{ $value }} log entries behind the leader."
+          action: Check its disk and its network. `doldam admin members` shows the lag of each member.
+      - alert: DoldamLeaderChangesFrequent
+        # Every member counts the same changes. A rolling restart of five members causes at most five.
+        expr: max by (job) (increase(doldam_namenode_leader_changes_total[15m])) > 6
+        labels: { severity: warning }
+        annotations:
+          summary: The leader changed more than six times in 15 minutes. Each change pauses clients.
+          action: Check the namenodes' logs, disks and network. On a slow network, raise `election_timeout`.
+      - alert: DoldamMemberRebuilt
+        # A rebuild at startup is counted before the first scrape.
+        expr: >-
+          increase(doldam_namenode_rebuilds_total[1h]) > 0
+          or (doldam_namenode_rebuilds_total > 0 and time() - process_start_time_seconds < 3600)
+        labels: { severity: warning }
+        annotations:
+          summary: "The namenode {{ $labels.instance }} replaced its damaged or outdated metadata with the leader's."
+          action: Its log gives the cause. Check its disk, and replace the disk if this happens again.
       - alert: DoldamBlocksMissing
         expr: doldam_namenode_missing_blocks > 0
         for: 1m
@@ -57,8 +125,8 @@ groups:
           summary: "{{ $value }} datanodes are dead. Their replicas are being re-replicated."
           action: Start them again. If one will not return, run `doldam admin forget` once its replicas are re-replicated.
       - alert: DoldamDatanodeUnregistered
-        # A namenode that is down has an alert of its own.
-        expr: doldam_datanode_registered == 0 and on () doldam_namenode_nodes_live
+        # A namenode that is down and a group without a leader have alerts of their own.
+        expr: doldam_datanode_registered == 0 and on () (doldam_namenode_nodes_live unless doldam_namenode_is_leader == 0)
         for: 5m
         labels: { severity: warning }
         annotations:

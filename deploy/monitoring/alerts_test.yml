@@ -151,3 +151,181 @@ tests:
           - { labels: '{alertname="DoldamDatanodeBusy"}', value: 1 }
           - { labels: '{alertname="DoldamDatanodeLowOnInodes"}', value: 1 }
           - { labels: '{alertname="DoldamLogLinesDropped"}', value: 1 }
+
+  - name: a lone namenode with the metrics of a group
+    interval: 1m
+    input_series:
+      - { series: 'up{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_nodes_live{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_is_leader{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_has_leader{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_members{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_voters{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_voters_reachable{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1h
+        exp_samples: []
+
+  - name: a healthy group, with one failover
+    interval: 1m
+    input_series:
+      - { series: 'up{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_nodes_live{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_is_leader{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_has_leader{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_members{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_voters{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_voters_reachable{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_member_lag_entries{job="doldam-namenode", instance="nn1"}', values: "40+0x60" }
+      - { series: 'doldam_namenode_leader_changes_total{job="doldam-namenode", instance="nn1"}', values: "0x20 1+0x40" }
+      - { series: 'up{job="doldam-namenode", instance="nn2"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_nodes_live{job="doldam-namenode", instance="nn2"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_is_leader{job="doldam-namenode", instance="nn2"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_has_leader{job="doldam-namenode", instance="nn2"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_members{job="doldam-namenode", instance="nn2"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_voters{job="doldam-namenode", instance="nn2"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_voters_reachable{job="doldam-namenode", instance="nn2"}', values: "2+0x60" }
+      - { series: 'doldam_namenode_backup_interval_seconds{job="doldam-namenode", instance="nn2"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_backup_last_success_timestamp_seconds{job="doldam-namenode", instance="nn2"}', values: "0+0x60" }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: []
+
+  - name: one of three members is down
+    interval: 1m
+    input_series:
+      - { series: 'up{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_nodes_live{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_is_leader{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_has_leader{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_members{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_voters{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_voters_reachable{job="doldam-namenode", instance="nn1"}', values: "2+0x60" }
+      - { series: 'doldam_namenode_member_lag_entries{job="doldam-namenode", instance="nn1"}', values: "50000+0x60" }
+      - { series: 'up{job="doldam-namenode", instance="nn2"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_nodes_live{job="doldam-namenode", instance="nn2"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_is_leader{job="doldam-namenode", instance="nn2"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_has_leader{job="doldam-namenode", instance="nn2"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_members{job="doldam-namenode", instance="nn2"}', values: "3+0x60" }
+      - { series: 'up{job="doldam-namenode", instance="nn3"}', values: "0+0x60" }
+      - { series: 'doldam_datanode_registered{instance="datanode"}', values: "0+0x60" }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="DoldamMemberDown"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="DoldamDatanodeUnregistered"}', value: 1 }
+          - { labels: '{alertname="DoldamMemberDown"}', value: 1 }
+          - { labels: '{alertname="DoldamNoFailureTolerance"}', value: 1 }
+
+  - name: one of five members is cut off from the others
+    interval: 1m
+    input_series:
+      - { series: 'up{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_nodes_live{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_is_leader{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_has_leader{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_members{job="doldam-namenode", instance="nn1"}', values: "5+0x60" }
+      - { series: 'doldam_namenode_voters{job="doldam-namenode", instance="nn1"}', values: "5+0x60" }
+      - { series: 'doldam_namenode_voters_reachable{job="doldam-namenode", instance="nn1"}', values: "4+0x60" }
+      - { series: 'up{job="doldam-namenode", instance="nn2"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_nodes_live{job="doldam-namenode", instance="nn2"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_is_leader{job="doldam-namenode", instance="nn2"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_has_leader{job="doldam-namenode", instance="nn2"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_members{job="doldam-namenode", instance="nn2"}', values: "5+0x60" }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="DoldamMemberUnreachable"}', value: 1 }
+
+  - name: without a quorum the datanodes are not blamed
+    interval: 1m
+    input_series:
+      - { series: 'up{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_nodes_live{job="doldam-namenode", instance="nn1"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_is_leader{job="doldam-namenode", instance="nn1"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_has_leader{job="doldam-namenode", instance="nn1"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_members{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'up{job="doldam-namenode", instance="nn2"}', values: "0+0x60" }
+      - { series: 'up{job="doldam-namenode", instance="nn3"}', values: "0+0x60" }
+      - { series: 'doldam_datanode_registered{instance="datanode"}', values: "0+0x60" }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="DoldamMemberDown"}', value: 2 }
+          - { labels: '{alertname="DoldamNoLeader"}', value: 1 }
+
+  - name: a lone namenode is down while another one runs
+    interval: 1m
+    input_series:
+      - { series: 'up{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_nodes_live{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_is_leader{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_has_leader{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_members{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_voters{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_voters_reachable{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'up{job="doldam-namenode", instance="nn2"}', values: "0+0x60" }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="DoldamNamenodeDown"}', value: 1 }
+
+  - name: a lagging member and an unstable leader
+    interval: 1m
+    input_series:
+      - { series: 'up{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_nodes_live{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_is_leader{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_has_leader{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_members{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_voters{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_voters_reachable{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_member_lag_entries{job="doldam-namenode", instance="nn1"}', values: "50000+0x60" }
+      - { series: 'doldam_namenode_leader_changes_total{job="doldam-namenode", instance="nn1"}', values: "0+1x60" }
+      - { series: 'up{job="doldam-namenode", instance="nn2"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_nodes_live{job="doldam-namenode", instance="nn2"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_is_leader{job="doldam-namenode", instance="nn2"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_has_leader{job="doldam-namenode", instance="nn2"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_members{job="doldam-namenode", instance="nn2"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_member_lag_entries{job="doldam-namenode", instance="nn2"}', values: "50000+0x60" }
+      - { series: 'doldam_namenode_leader_changes_total{job="doldam-namenode", instance="nn2"}', values: "0+1x60" }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="DoldamLeaderChangesFrequent"}', value: 1 }
+          - { labels: '{alertname="DoldamMemberLagging"}', value: 1 }
+
+  - name: members rebuild themselves while running and at startup
+    interval: 1m
+    input_series:
+      - { series: 'doldam_namenode_nodes_live{job="doldam-namenode", instance="nn1"}', values: "3+0x90" }
+      - { series: 'doldam_namenode_rebuilds_total{job="doldam-namenode", instance="nn2"}', values: "0x5 1+0x90" }
+      - { series: 'doldam_namenode_rebuilds_total{job="doldam-namenode", instance="nn3"}', values: "_x5 1+0x90" }
+      - { series: 'process_start_time_seconds{job="doldam-namenode", instance="nn3"}', values: "_x5 300+0x90" }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="DoldamMemberRebuilt"}', value: 2 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 80m
+        exp_samples: []

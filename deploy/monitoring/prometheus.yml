@@ -8,7 +8,7 @@ global:
 rule_files: [alerts.yml]
 
 scrape_configs:
-  # The alert DoldamNamenodeDown depends on this job name.
+  # The alerts depend on this job name. For a group of namenodes, list every member.
   - job_name: doldam-namenode
     static_configs: [{ targets: ["10.0.0.1:8022"] }]
   - job_name: doldam-datanode
