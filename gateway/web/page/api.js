@@ -7,17 +7,19 @@ const ANSWER_MS = 40_000;
 
 /** The server's refusal: what is wrong, and what to do. */
 export class Refusal extends Error {
-  constructor(status, error, nextStep) {
+  constructor(status, error, nextStep, group = null) {
     super(error);
     this.status = status;
     this.nextStep = nextStep;
+    /** The namenodes, if they have no leader. */
+    this.group = group;
   }
 
   /** From the text of an answer, if it has one. */
   static of(status, text) {
     try {
       const body = JSON.parse(text);
-      return new Refusal(status, body.error, body.next_step);
+      return new Refusal(status, body.error, body.next_step, body.group);
     } catch {
       return new Refusal(status, "the server did not respond", "check that it is running");
     }
@@ -66,9 +68,9 @@ export const server = {
 
 /**
  * Asks again and again and hands each answer to `show(answer, refusal)`; not while the page is hidden, and less often if
- * answers take long. Returns what ends it.
+ * answers take long, but at least every `longestMs`. Returns what ends it.
  */
-export function watch(question, everyMs, show) {
+export function watch(question, everyMs, show, longestMs = Infinity) {
   let [timer, ended, asking] = [0, false, false];
   const look = async () => {
     clearTimeout(timer);
@@ -79,7 +81,7 @@ export function watch(question, everyMs, show) {
     asking = false;
     if (ended) return;
     show(answer, refusal);
-    timer = setTimeout(look, Math.max(everyMs, 10 * (performance.now() - started)));
+    timer = setTimeout(look, Math.min(longestMs, Math.max(everyMs, 10 * (performance.now() - started))));
   };
   document.addEventListener("visibilitychange", look);
   look();

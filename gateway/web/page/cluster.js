@@ -1,26 +1,37 @@
-// The view of the cluster: its status, alarms, datanodes, re-replication and namenode.
+// The view of the cluster: its status, alarms, namenodes, datanodes and re-replication.
 
 import { ask, watch } from "./api.js";
 import { DatanodeTable } from "./datanodes.js";
 import { h, patch } from "./dom.js";
+import { namenodes } from "./namenodes.js";
 import { repair } from "./repair.js";
 import { count, size, span } from "./words.js";
 
 const REFRESH_MS = 1000;
+/** A response that a failover delayed must not pause the view for long. */
+const REFRESH_MS_MAX = 5000;
 const SEVERITIES = { danger: "Critical", warning: "Warning", notice: "Notice" };
 
 export function showCluster(main) {
   const [status, problems, rest] = [h("header", { class: "headline" }, h("p", {}, "Loading …")), h("div"), h("div")];
   const datanodes = new DatanodeTable();
-  main.append(status, problems, datanodes.element, rest);
-  return watch(() => ask("/api/cluster"), REFRESH_MS, (state, refusal) => {
+  const members = namenodes(null);
+  main.append(status, problems, members, datanodes.element, rest);
+  const show = (state, refusal) => {
+    if (refusal?.group) {
+      patch(status, h("header", { class: "headline danger" }, h("h1", {}, "No leader"), h("p", {}, "Clients can neither read nor write. Only the table of namenodes is up to date.")));
+      patch(problems, h("div", {}, alarmList([{ severity: "danger", what: refusal.message, next_step: refusal.nextStep }])));
+      return patch(members, namenodes(refusal.group));
+    }
     // Only the headline changes, so that the last known state stays visible.
     if (refusal) return patch(status, h("header", { class: "headline danger" }, h("h1", {}, "Unreachable"), h("p", {}, `${refusal.message}: ${refusal.nextStep}`)));
     patch(status, headline(state.report, state.alarms));
     patch(problems, h("div", {}, alarmList(state.alarms)));
+    patch(members, namenodes(state.report.group));
     datanodes.update(state.report.datanodes);
     patch(rest, h("div", {}, repair(state.repair, state.report), facts(state.report)));
-  });
+  };
+  return watch(() => ask("/api/cluster"), REFRESH_MS, show, REFRESH_MS_MAX);
 }
 
 function headline(report, alarms) {
@@ -61,7 +72,7 @@ function facts(report) {
   return h(
     "section",
     {},
-    h("h2", {}, "Namenode"),
+    h("h2", {}, report.group.group_id ? "Leader" : "Namenode"),
     h(
       "dl",
       { class: "facts" },

@@ -1,5 +1,6 @@
 //! Derives alarms, each with a next step, from the state of a cluster. It does no I/O.
 
+pub(crate) mod group;
 mod membership;
 
 use doldam_client::{ClusterReport, DatanodeReport, NodeMode, NodeState, RepairReport};

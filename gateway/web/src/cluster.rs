@@ -33,7 +33,8 @@ struct ClusterState {
 /// An answer that may be given again.
 pub(crate) struct Snapshot {
     taken: Instant,
-    json: Bytes,
+    /// Errors are reused too: otherwise each waiting request would wait for its own timeout in turn.
+    json: Result<Bytes, HttpError>,
 }
 
 /// Answers `GET /api/cluster`.
@@ -43,10 +44,10 @@ pub(crate) async fn answer(State(web): State<Web>) -> Result<Response, HttpError
     let json = if let Some(last) = fresh {
         last.json.clone()
     } else {
-        let json = state(&web).await?;
+        let json = web.shared.outage.read(&web, Box::pin(state(&web))).await;
         *snapshot = Some(Snapshot { taken: Instant::now(), json: json.clone() });
         json
-    };
+    }?;
     Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
 }
 
@@ -54,6 +55,7 @@ async fn state(web: &Web) -> Result<Bytes, HttpError> {
     let client = web.client().await?;
     let (report, repair) =
         tokio::try_join!(client.cluster_status(), client.repair(ITEMS_MAX, ITEMS_MAX))?;
+    web.shared.outage.remember(&report.group);
     let alarms = Alarm::for_cluster(&report, &repair);
     let json = serde_json::to_vec(&ClusterState { report, repair, alarms });
     let json = json.map_err(|why| {

@@ -5,9 +5,11 @@ use std::fmt;
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use doldam_client::{ClientError, ErrorKind, FsError};
+use doldam_client::{ClientError, ErrorKind, FsError, Group};
 use doldam_runtime::tasks::with_causes;
 use serde::Serialize;
+
+use crate::alarms::Alarm;
 
 /// Seconds after which something that may go better is to be tried again.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("2");
@@ -15,7 +17,7 @@ const RETRY_AFTER: HeaderValue = HeaderValue::from_static("2");
 const SEE_MANUAL: &str = "see docs/http.md for the supported requests";
 
 /// The body of an error response.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct HttpError {
     /// The status.
     #[serde(serialize_with = "as_number")]
@@ -24,6 +26,9 @@ pub(crate) struct HttpError {
     pub(crate) error: String,
     /// The suggested next step.
     pub(crate) next_step: String,
+    /// The namenodes, if they have no leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) group: Option<Box<Group>>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde hands it so")]
@@ -38,7 +43,13 @@ impl HttpError {
         error: impl Into<String>,
         next_step: impl Into<String>,
     ) -> Self {
-        Self { status, error: error.into(), next_step: next_step.into() }
+        Self { status, error: error.into(), next_step: next_step.into(), group: None }
+    }
+
+    /// `group` has no leader, as `alarm` explains.
+    pub(crate) fn no_leader(alarm: Alarm, group: Group) -> Self {
+        let error = Self::new(StatusCode::SERVICE_UNAVAILABLE, alarm.what, alarm.next_step);
+        Self { group: Some(Box::new(group)), ..error }
     }
 
     /// The namenode is not there yet.

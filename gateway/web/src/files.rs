@@ -81,13 +81,14 @@ async fn answer_parts(web: &Web, parts: &Parts, body: &mut Body) -> Result<Respo
     }
     let conditions = Conditions::of(&parts.method, &parts.headers)?;
     let target = Target { web, parts, path: cluster_path(parts.uri.path())?, conditions };
+    let outage = &web.shared.outage;
     match parts.method.as_str() {
-        "GET" | "HEAD" => download::answer(&target).await,
-        "PUT" => upload::answer(&target, body).await,
-        "DELETE" => change::delete(&target).await,
-        "MKCOL" => change::create(&target).await,
-        "MOVE" => change::rename(&target).await,
-        "COPY" => Box::pin(copy::answer(&target)).await,
+        "GET" | "HEAD" => outage.read(web, Box::pin(download::answer(&target))).await,
+        "PUT" => outage.change(web, Box::pin(upload::answer(&target, body))).await,
+        "DELETE" => outage.change(web, Box::pin(change::delete(&target))).await,
+        "MKCOL" => outage.change(web, Box::pin(change::create(&target))).await,
+        "MOVE" => outage.change(web, Box::pin(change::rename(&target))).await,
+        "COPY" => outage.change(web, Box::pin(copy::answer(&target))).await,
         method => {
             let known = "GET, HEAD, PUT, DELETE, MKCOL, MOVE, COPY";
             let error = format!("the method {method} is not supported");

@@ -9,6 +9,8 @@
 //! * `/api/trash`: [`trash`]. `/api/server` reports whether the server is read-only.
 //! * `/`: [`page`], the web UI: static files that use the routes above.
 //!
+//! While a group of namenodes has no leader, these routes respond with 503 and the members: [`outage`].
+//!
 //! Nobody logs in, so a browser must not be made to act for another site: [`guard`].
 
 mod alarms;
@@ -18,6 +20,7 @@ mod error;
 mod files;
 mod guard;
 mod metrics;
+mod outage;
 mod page;
 mod selection;
 mod trash;
@@ -46,6 +49,7 @@ use crate::error::{HttpError, bad_request};
 use crate::files::conditions;
 use crate::guard::OwnNames;
 use crate::metrics::Metrics;
+use crate::outage::Outage;
 
 /// Requests for files that are served at once. The other connections are for the page, and for monitors, who would take
 /// the server for dead.
@@ -75,6 +79,7 @@ struct Shared {
     transfers: Arc<Semaphore>,
     scans: Arc<Semaphore>,
     snapshot: Mutex<Option<Snapshot>>,
+    outage: Outage,
     metrics: Metrics,
 }
 
@@ -93,6 +98,7 @@ impl Web {
             transfers: Arc::new(Semaphore::new(TRANSFERS_MAX)),
             scans: Arc::new(Semaphore::new(SCANS_MAX)),
             snapshot: Mutex::new(None),
+            outage: Outage::default(),
             metrics: Metrics::default(),
         };
         Self { shared: Arc::new(shared), read_only: false }

@@ -52,6 +52,7 @@ const FILES: &[(&str, &str, &str)] = files![
     ("/page/ask.js", SCRIPT, "ask.js"),
     ("/page/actions.js", SCRIPT, "actions.js"),
     ("/page/datanodes.js", SCRIPT, "datanodes.js"),
+    ("/page/namenodes.js", SCRIPT, "namenodes.js"),
     ("/page/listing.js", SCRIPT, "listing.js"),
     ("/page/preview.js", SCRIPT, "preview.js"),
     ("/page/snapshots.js", SCRIPT, "snapshots.js"),

@@ -34,10 +34,19 @@ pub(crate) async fn answer(
     State(web): State<Web>,
     parts: Parts,
 ) -> Result<Json<Page<TrashEntry>>, HttpError> {
-    let TrashOptions { filter, after, limit } = query(&parts)?;
+    let options = query(&parts)?;
+    web.shared.outage.read(&web, Box::pin(list(&web, &parts, options))).await.map(Json)
+}
+
+async fn list(
+    web: &Web,
+    parts: &Parts,
+    options: TrashOptions,
+) -> Result<Page<TrashEntry>, HttpError> {
+    let TrashOptions { filter, after, limit } = options;
     let mut selection = Selection::new(Order::Desc, &filter, &after, limit)?;
     let _permits = (web.file_request()?, web.scan().await?);
-    let mut trash = web.client_for(&parts).await?.list_trash();
+    let mut trash = web.client_for(parts).await?.list_trash();
     while let Some(file) = trash.try_next().await? {
         let position = (number_key(file.deleted_ms), file.path.to_string());
         let deleted = TrashEntry {
@@ -47,5 +56,5 @@ pub(crate) async fn answer(
         };
         selection.offer(position, file.original.as_str(), deleted)?;
     }
-    Ok(Json(selection.finish()))
+    Ok(selection.finish())
 }

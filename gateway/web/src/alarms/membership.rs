@@ -5,9 +5,11 @@ use doldam_client::{ClusterStatus, NodeMode, NodeState, RefusalCause, RepairRepo
 use super::{Alarm, NAMES_MAX, NO_DATANODES, Severity, alarms, listed};
 
 impl Alarm {
-    /// Everything that needs attention, the most severe first: [`alarms`], and refused, replaced and retired datanodes.
+    /// Everything that needs attention, the most severe first: [`alarms`], [`for_group`](Self::for_group), and refused,
+    /// replaced and retired datanodes.
     pub fn for_cluster(status: &ClusterStatus, repair: &RepairReport) -> Vec<Self> {
-        let mut found = foreign(status).into_iter().collect::<Vec<_>>();
+        let mut found = Self::for_group(&status.group);
+        found.extend(foreign(status));
         found.extend(conflicts(status));
         // A replaced datanode cannot be started again, which is the advice for a dead one.
         let mut report = status.report.clone();

@@ -1,0 +1,241 @@
+//! Alarms about a group of namenodes: its quorum, its size, and members that are unreachable or behind.
+
+use doldam_client::{Group, Member, MemberRole};
+
+use super::{Alarm, Severity, counted, listed};
+
+/// A follower that lacks more committed log entries is lagging. `DoldamMemberLagging` uses the same number.
+const LAG_MAX: u64 = 10_000;
+/// The smallest number of voters that tolerates a failure.
+const VOTERS_MIN: usize = 3;
+const JOIN: &str = "start another namenode with `doldam namenode --join HOST:PORT`";
+
+impl Alarm {
+    /// The problems of a group of namenodes, the most severe first. A lone namenode has none.
+    ///
+    /// Without a leader the result is that one alarm, because the rest of the view may be out of date.
+    pub fn for_group(group: &Group) -> Vec<Self> {
+        if group.group_id.is_none() {
+            return Vec::new();
+        }
+        if let Some(alarm) = no_leader(group) {
+            return vec![alarm];
+        }
+        let found = [unreachable, size, lagging, catching_up, versions];
+        let mut found: Vec<Self> = found.iter().filter_map(|check| check(group)).collect();
+        found.sort_by_key(|alarm| alarm.severity);
+        found
+    }
+}
+
+/// The alarm for a group without a leader; `None` if it has one, and for a lone namenode.
+pub(crate) fn no_leader(group: &Group) -> Option<Alarm> {
+    if group.group_id.is_none() || group.leader().is_some() {
+        return None;
+    }
+    let (reachable, voters, quorum) = (group.reachable_voters(), group.voters(), quorum(group));
+    let offline = addresses(group, |member| !member.reachable);
+    let offline = offline.map_or_else(String::new, |names| format!("; unreachable: {names}"));
+    let (what, next_step) = if reachable < quorum {
+        (
+            format!(
+                "the namenodes have no quorum: {reachable} of {voters} voters reachable, {quorum} needed{offline}"
+            ),
+            "start the unreachable namenodes or restore their network; only if they are permanently lost, see \
+             `doldam namenode recover --help`",
+        )
+    } else {
+        (
+            format!(
+                "the namenodes have no leader: {reachable} of {voters} voters reachable{offline}"
+            ),
+            "wait a few seconds for the election; if this persists, check the namenodes' logs and their network",
+        )
+    };
+    Some(alarm(Severity::Danger, what, next_step))
+}
+
+fn unreachable(group: &Group) -> Option<Alarm> {
+    let names = addresses(group, |member| !member.reachable)?;
+    let tolerated = match group.reachable_voters().saturating_sub(quorum(group)) {
+        0 => "no further failure".to_owned(),
+        spare => counted(spare as u64, "more failure"),
+    };
+    let what = format!("unreachable namenodes: {names}; the group tolerates {tolerated}");
+    let next_step = "restart them or restore their network; if one is permanently lost, run \
+                     `doldam admin remove-member HOST:PORT` and join a new namenode";
+    Some(alarm(Severity::Warning, what, next_step))
+}
+
+fn size(group: &Group) -> Option<Alarm> {
+    let voters = group.voters();
+    let size = counted(voters as u64, "voter");
+    if waits_for_third(group) {
+        let learner = addresses(group, is_joining)?;
+        let what = format!(
+            "the group tolerates no failure: the learner {learner} is not promoted until a third namenode joins"
+        );
+        return Some(alarm(Severity::Warning, what, JOIN));
+    }
+    // A promotion is about to change the number.
+    if group.members.iter().any(is_joining) {
+        None
+    } else if voters < VOTERS_MIN {
+        let what =
+            format!("the group has only {size} and tolerates no failure; it needs {VOTERS_MIN}");
+        Some(alarm(Severity::Warning, what, JOIN))
+    } else if voters.is_multiple_of(2) {
+        let what =
+            format!("the group has {size}, which tolerate no more failures than {}", voters - 1);
+        let next_step =
+            "join another namenode, or remove one with `doldam admin remove-member HOST:PORT`";
+        Some(alarm(Severity::Notice, what, next_step))
+    } else {
+        None
+    }
+}
+
+fn lagging(group: &Group) -> Option<Alarm> {
+    let is_lagging = |member: &Member| {
+        member.role == MemberRole::Follower && member.reachable && member.lag > LAG_MAX
+    };
+    let what = format!("lagging namenodes: {}", with_lag(group, is_lagging)?);
+    let next_step = "if the lag does not shrink, check their disks, their network and their logs";
+    Some(alarm(Severity::Warning, what, next_step))
+}
+
+fn catching_up(group: &Group) -> Option<Alarm> {
+    let names = with_lag(group, is_joining).filter(|_| !waits_for_third(group))?;
+    let what = format!("learners that do not vote yet: {names}");
+    let next_step =
+        "promotion is automatic once they have caught up; if this persists, check their logs";
+    Some(alarm(Severity::Notice, what, next_step))
+}
+
+fn versions(group: &Group) -> Option<Alarm> {
+    let version = &group.leader()?.version;
+    let others = group.members.iter().filter(|member| {
+        member.reachable && !member.version.is_empty() && member.version != *version
+    });
+    let names = listed(others.map(|member| format!("{} runs {}", member.address, member.version)))?;
+    let what = format!("the namenodes have mixed versions: the leader runs {version}, {names}");
+    Some(alarm(Severity::Notice, what, "finish the upgrade, one namenode at a time"))
+}
+
+fn quorum(group: &Group) -> usize {
+    group.voters() / 2 + 1
+}
+
+fn is_joining(member: &Member) -> bool {
+    member.role == MemberRole::Learner && member.reachable
+}
+
+/// One voter never becomes two, so a single learner waits for another.
+fn waits_for_third(group: &Group) -> bool {
+    group.voters() == 1 && group.members.iter().filter(|member| is_joining(member)).count() == 1
+}
+
+fn addresses(group: &Group, is_selected: impl Fn(&Member) -> bool) -> Option<String> {
+    let selected = group.members.iter().filter(|member| is_selected(member));
+    listed(selected.map(|member| member.address.clone()))
+}
+
+fn with_lag(group: &Group, is_selected: impl Fn(&Member) -> bool) -> Option<String> {
+    let selected = group.members.iter().filter(|member| is_selected(member));
+    listed(selected.map(|member| format!("{} (lag {})", member.address, member.lag)))
+}
+
+fn alarm(severity: Severity, what: String, next_step: &str) -> Alarm {
+    Alarm { severity, what, next_step: next_step.to_owned() }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use doldam_proto::wire;
+
+    use super::*;
+
+    /// A member per letter: `L` leader, `F` follower, `N` learner. Lowercase members are unreachable.
+    pub(crate) fn group(roles: &str) -> Group {
+        let member = |(id, letter): (u64, char)| wire::Member {
+            id,
+            address: format!("nn{id}:8020"),
+            role: match letter.to_ascii_uppercase() {
+                'L' => wire::MemberRole::Leader,
+                'F' => wire::MemberRole::Follower,
+                _ => wire::MemberRole::Learner,
+            }
+            .into(),
+            reachable: letter.is_uppercase(),
+            version: "1".to_owned(),
+            ..Default::default()
+        };
+        let members = (1..).zip(roles.chars()).map(member).collect();
+        wire::GroupView { group_id: vec![1; 16].into(), members, ..Default::default() }.into()
+    }
+
+    #[track_caller]
+    fn assert_alarms(group: &Group, expected: &[(Severity, &str)]) {
+        let found = Alarm::for_group(group);
+        assert_eq!(found.len(), expected.len(), "{found:?}");
+        for (alarm, (severity, text)) in found.iter().zip(expected) {
+            assert!(alarm.severity == *severity && alarm.what.contains(text), "{alarm:?}");
+        }
+    }
+
+    #[test]
+    fn a_lone_namenode_and_a_healthy_group_have_no_alarms() {
+        let mut lone = group("L");
+        lone.group_id = None;
+        for healthy in [Group::default(), lone, group("LFF"), group("FFLFF")] {
+            assert_alarms(&healthy, &[]);
+        }
+    }
+
+    #[test]
+    fn a_lost_quorum_is_distinguished_from_an_election() {
+        let lost = "no quorum: 1 of 3 voters reachable, 2 needed; unreachable: nn2:8020, nn3:8020";
+        assert_alarms(&group("FffN"), &[(Severity::Danger, lost)]);
+        assert_alarms(&group("FFff"), &[(Severity::Danger, "no quorum: 2 of 4")]);
+        assert_alarms(&group("FFf"), &[(Severity::Danger, "no leader: 2 of 3")]);
+    }
+
+    #[test]
+    fn only_reachable_voters_count_towards_the_tolerance() {
+        for (roles, text) in [
+            ("LFf", "nn3:8020; the group tolerates no further failure"),
+            ("LFFFf", "nn5:8020; the group tolerates 1 more failure"),
+            ("LFFn", "nn4:8020; the group tolerates 1 more failure"),
+        ] {
+            assert_alarms(&group(roles), &[(Severity::Warning, text)]);
+        }
+    }
+
+    #[test]
+    fn the_number_of_voters_is_judged_unless_a_promotion_is_pending() {
+        for (roles, severity, text) in [
+            ("L", Severity::Warning, "only 1 voter"),
+            ("LF", Severity::Warning, "only 2 voters"),
+            ("LN", Severity::Warning, "nn2:8020 is not promoted until a third"),
+            ("LNN", Severity::Notice, "do not vote yet: nn2:8020 (lag 0), nn3:8020"),
+            ("LFN", Severity::Notice, "do not vote yet: nn3:8020"),
+            ("LFFF", Severity::Notice, "4 voters, which tolerate no more failures than 3"),
+        ] {
+            assert_alarms(&group(roles), &[(severity, text)]);
+        }
+    }
+
+    #[test]
+    fn lag_and_versions_are_reported_for_reachable_members() {
+        let mut group = group("LFFFf");
+        for (member, lag) in group.members.iter_mut().zip([0, LAG_MAX, LAG_MAX + 1, 0, u64::MAX]) {
+            member.lag = lag;
+        }
+        group.members[3].version = "2".to_owned();
+        group.members[4].version = "3".to_owned();
+        let found = Alarm::for_group(&group);
+        let found: Vec<&str> = found.iter().skip(1).map(|alarm| alarm.what.as_str()).collect();
+        let mixed = "the namenodes have mixed versions: the leader runs 1, nn4:8020 runs 2";
+        assert_eq!(found, ["lagging namenodes: nn3:8020 (lag 10001)", mixed]);
+    }
+}
