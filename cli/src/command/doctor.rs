@@ -1,18 +1,20 @@
 //! `doctor`: tries the way to every server, and says what to do, the most urgent first.
 
 mod findings;
+pub(super) mod members;
 
 use std::fmt;
 use std::time::Duration;
 
 use doldam_client::{
-    Client, ClusterStatus, NodeMode, NodeState, Probe, RepairReport, VolumeReport,
+    Client, ClusterStatus, Group, NodeMode, NodeState, Probe, RepairReport, VolumeReport,
 };
 use doldam_proto::limits::PROTOCOL_VERSION;
 use doldam_web::{Alarm, Severity};
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
 
+use crate::command::admin::report;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::{human_bytes, human_millis};
@@ -26,11 +28,12 @@ const PARALLEL: usize = 64;
 
 /// Diagnose the cluster from this machine and suggest fixes.
 ///
-/// Resolves, connects to and queries the namenode and every datanode. Compares their clocks and versions, and checks
-/// free space, failed and slow disks, refused datanodes and re-replication. Changes nothing. Problems are listed last,
-/// in order of urgency.
+/// Resolves, connects to and queries every namenode and every datanode. Compares their clocks and versions, and checks
+/// the namenodes' quorum and lag, free space, failed and slow disks, refused datanodes and re-replication. Changes
+/// nothing. Problems are listed last, in order of urgency.
 ///
-/// The exit code is 0 if nothing needs attention, 1 if something does, and 3 if no namenode responds.
+/// The exit code is 0 if nothing needs attention, 1 if something does, and 3 if no namenode responds or the namenodes
+/// have no leader.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -48,6 +51,8 @@ struct Examination {
     protocol_version: u32,
     /// The attempts to reach the namenodes.
     namenodes: Vec<Probe>,
+    /// The members of a group of namenodes, also if it has no leader; `None` for a lone namenode.
+    group: Option<Group>,
     /// The attempts to reach the datanodes, in the order of the report.
     datanodes: Vec<Probe>,
     /// The output of `admin report`, if a namenode responds.
@@ -79,10 +84,20 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
                 let probes = nodes.map(|node| client.probe_datanode(&node.node, within));
                 examined.datanodes = stream::iter(probes).buffered(PARALLEL).collect().await;
                 findings.extend(findings::of_cluster(&status, &repair, &examined.datanodes));
+                examined.group = Some(status.group.clone()).filter(|it| it.group_id.is_some());
                 examined.report = Some(status);
             }
-            Err(error) => findings.push(findings::no_report(&error)),
+            Err(error) => {
+                examined.group = members::view(session, &Group::default(), within).await;
+                findings.extend(findings::without_report(&error, examined.group.as_ref()));
+            }
         }
+    }
+    if let Some(group) = &examined.group {
+        let (probes, missed) = members::probe(group, &examined.namenodes, within, &seams).await;
+        findings.extend(missed);
+        findings.extend(probes.iter().filter_map(findings::namenode_clock));
+        examined.namenodes.extend(probes);
     }
     findings.sort_by_key(|finding| finding.severity);
     examined.findings = findings;
@@ -128,14 +143,15 @@ impl fmt::Display for Examination {
             formatter,
             "\nclient version {version}, protocol {protocol}; all reachable servers use this protocol"
         )?;
-        if let Some(status @ ClusterStatus { report, .. }) = &self.report {
-            if report.journal_sync_us > 0 {
-                let sync = human_millis(report.journal_sync_us);
-                write!(formatter, "\njournal sync time: {sync}")?;
-            }
-            if !report.datanodes.is_empty() {
-                write!(formatter, "\n\n{}", datanodes(status, &self.datanodes))?;
-            }
+        if let Some(status) = self.report.as_ref().filter(|it| it.report.journal_sync_us > 0) {
+            let sync = human_millis(status.report.journal_sync_us);
+            write!(formatter, "\njournal sync time: {sync}")?;
+        }
+        if let Some(group) = &self.group {
+            write!(formatter, "\n\n{}\n{}", report::group_summary(group), report::members(group))?;
+        }
+        if let Some(status) = self.report.as_ref().filter(|it| !it.report.datanodes.is_empty()) {
+            write!(formatter, "\n\n{}", datanodes(status, &self.datanodes))?;
         }
         if self.findings.is_empty() {
             return formatter.write_str("\n\nNothing needs attention.");

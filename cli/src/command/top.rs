@@ -8,7 +8,7 @@ mod view;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use doldam_client::{Client, ClusterReport, NodeState, RepairReport};
+use doldam_client::{Client, ClusterStatus, NodeState, RepairReport};
 use tokio::time::sleep;
 
 use self::answers::Answers;
@@ -16,6 +16,7 @@ use self::rates::Rates;
 use self::screen::{Screen, quit_key};
 use self::view::{TopRecord, frame};
 use crate::args::parse_duration;
+use crate::command::doctor::members;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::session::Session;
@@ -29,7 +30,7 @@ const COPIES_MAX: u32 = 5;
 /// With --once: looks until every live datanode has told of itself twice, at the most.
 const LOOKS_MAX: u32 = 5;
 
-/// Show a live view of datanodes, throughput and re-replication.
+/// Show a live view of namenodes, datanodes, throughput and re-replication.
 ///
 /// Datanodes that need attention are listed first, then the busiest. SLOW marks a datanode whose disk, or whose
 /// response to this machine, is much slower than the others. CUT OFF marks one that sends heartbeats to the namenode
@@ -74,27 +75,27 @@ pub(crate) async fn run(session: &mut Session, args: TopArgs) -> CommandResult {
 async fn look(
     session: &Session,
     client: &Client,
-) -> Result<(ClusterReport, RepairReport), CommandError> {
-    let looked = tokio::try_join!(client.report(), client.repair(0, COPIES_MAX));
+) -> Result<(ClusterStatus, RepairReport), CommandError> {
+    let looked = tokio::try_join!(client.cluster_status(), client.repair(0, COPIES_MAX));
     looked.map_err(CommandError::cluster("query", session.cluster_name()))
 }
 
 async fn once(session: &mut Session, client: &Client, every: Duration) -> CommandResult {
     let mut rates = Rates::default();
     let mut looks = 0;
-    let (report, repair) = loop {
-        let (report, repair) = look(session, client).await?;
-        rates.note(session.now(), &report);
+    let (ClusterStatus { report, group, .. }, repair) = loop {
+        let (status, repair) = look(session, client).await?;
+        rates.note(session.now(), &status.report, status.group.term);
         looks += 1;
-        let live = report.datanodes.iter().filter(|node| node.node.state == NodeState::Live);
+        let live = status.report.datanodes.iter().filter(|node| node.node.state == NodeState::Live);
         if looks == LOOKS_MAX || live.clone().all(|node| rates.of_node(node.node.id).is_some()) {
-            break (report, repair);
+            break (status, repair);
         }
         sleep(every).await;
     };
     let mut answers = Answers::default();
     answers.ask(&report, client, TIMEOUT, &session.seams).await;
-    session.output.record(&TopRecord::new(&report, &repair, &rates, &answers))?;
+    session.output.record(&TopRecord::new(&report, group, &repair, &rates, &answers))?;
     Ok(ExitCode::Done)
 }
 
@@ -102,17 +103,25 @@ async fn once(session: &mut Session, client: &Client, every: Duration) -> Comman
 async fn watch(session: &mut Session, client: &Client, every: Duration) -> CommandResult {
     let colors = session.colors_output();
     let (mut rates, mut answers) = (Rates::default(), Answers::default());
-    let mut last = None;
+    let mut last: Option<TopRecord> = None;
     loop {
         let trouble = match look(session, client).await {
-            Ok((report, repair)) => {
-                rates.note(session.now(), &report);
+            Ok((ClusterStatus { report, group, .. }, repair)) => {
+                rates.note(session.now(), &report, group.term);
                 answers.ask(&report, client, TIMEOUT_WITH_NODES, &session.seams).await;
-                last = Some(TopRecord::new(&report, &repair, &rates, &answers));
+                last = Some(TopRecord::new(&report, group, &repair, &rates, &answers));
                 None
             }
-            // What was seen last stays in view.
-            Err(error) => Some(error.one_line()),
+            // The last known state stays in view. The members respond even without a leader.
+            Err(error) => {
+                if let Some(last) = last.as_mut().filter(|last| last.group.group_id.is_some())
+                    && let Some(group) =
+                        members::view(session, &last.group, TIMEOUT_WITH_NODES).await
+                {
+                    last.group = group;
+                }
+                Some(error.one_line())
+            }
         };
         let shown = frame(last.as_ref(), trouble.as_deref(), Screen::size(), colors);
         session.output.bytes(shown.as_bytes())?;

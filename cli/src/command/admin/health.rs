@@ -20,6 +20,8 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
 /// Check the health of one server, and exit with 0 if it is healthy or 1 if it is not.
+///
+/// A member of a group of namenodes is healthy while it knows a leader. The output includes its role.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use doldam_client::{ClusterStatus, NodeMode, NodeState};
+use doldam_client::{ClusterStatus, Group, NodeMode, NodeState};
 use serde::Serialize;
 
 use crate::command::admin::leaving::progress;
@@ -13,7 +13,7 @@ use crate::output::table::table;
 use crate::output::time::human_age;
 use crate::session::Session;
 
-/// Show the cluster's datanodes, free space and block health.
+/// Show the cluster's namenodes, datanodes, free space and block health.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -44,6 +44,10 @@ impl fmt::Display for ReportRecord {
         let uptime = human_seconds(report.uptime_ms as f64 / 1000.0);
         writeln!(formatter, "cluster      {}", report.cluster_id)?;
         writeln!(formatter, "namenode     version {}, up {uptime}", report.version)?;
+        let group = Some(&self.0.group).filter(|group| group.group_id.is_some());
+        if let Some(group) = group {
+            writeln!(formatter, "group        {}", group_summary(group))?;
+        }
         writeln!(
             formatter,
             "contents     {} files, {} directories, {} blocks",
@@ -96,10 +100,40 @@ impl fmt::Display for ReportRecord {
             )?;
         }
         if report.datanodes.is_empty() {
-            return write!(formatter, "(none has registered)");
+            write!(formatter, "(none has registered)")?;
+        } else {
+            write!(formatter, "\n{}", datanodes(&self.0))?;
         }
-        write!(formatter, "\n{}", datanodes(&self.0))
+        group.map_or(Ok(()), |group| write!(formatter, "\n\n{}", members(group)))
     }
+}
+
+/// The leader and the quorum of a group, in one line.
+pub(crate) fn group_summary(group: &Group) -> String {
+    let leader = group.leader().map(|leader| format!("leader {}", leader.address));
+    format!(
+        "{}, term {}, {} of {} reachable",
+        leader.as_deref().unwrap_or("NO LEADER"),
+        group.term,
+        group.reachable_voters(),
+        counted(group.voters() as u64, "voter", "voters")
+    )
+}
+
+/// One line per member.
+pub(crate) fn members(group: &Group) -> String {
+    let rows = group.members.iter().map(|member| {
+        let state = if member.reachable { "reachable" } else { "UNREACHABLE" };
+        [
+            member.address.clone(),
+            member.role.to_string(),
+            state.to_owned(),
+            human_seconds(member.silent_ms as f64 / 1000.0),
+            grouped(member.lag),
+            if member.version.is_empty() { "-".to_owned() } else { member.version.clone() },
+        ]
+    });
+    table(["member", "role", "state", "last contact", "lag", "version"], rows.collect(), &[3, 4])
 }
 
 /// One line per datanode.
@@ -160,8 +194,38 @@ fn verified(passes: u64, oldest_secs: u64) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
+    use doldam_proto::wire;
+
     use super::*;
+
+    /// A leader, a follower, and an unreachable follower that lags.
+    pub(crate) fn group() -> Group {
+        let member = |id: u64, role: wire::MemberRole, lag: u64| wire::Member {
+            id,
+            address: format!("nn{id}:8020"),
+            role: role.into(),
+            reachable: lag == 0,
+            lag,
+            ..Default::default()
+        };
+        let members = vec![
+            member(1, wire::MemberRole::Leader, 0),
+            member(2, wire::MemberRole::Follower, 0),
+            member(3, wire::MemberRole::Follower, 1_234),
+        ];
+        let group_id = vec![1; 16].into();
+        wire::GroupView { group_id, term: 7, members, ..Default::default() }.into()
+    }
+
+    #[test]
+    fn a_group_shows_its_leader_and_each_members_state_and_lag() {
+        assert_eq!(group_summary(&group()), "leader nn1:8020, term 7, 2 of 3 voters reachable");
+        let table = members(&group());
+        let last: Vec<&str> = table.lines().last().unwrap().split_whitespace().collect();
+        assert_eq!(last[..3], ["nn3:8020", "follower", "UNREACHABLE"]);
+        assert!(last.contains(&"1,234"), "{table}");
+    }
 
     #[test]
     fn what_was_never_verified_as_a_whole_is_told_apart() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use doldam_client::{
-    ClusterReport, ClusterStatus, DatanodeReport, NodeMode, NodeState, Probe, ProbeFailure,
+    ClusterReport, ClusterStatus, DatanodeReport, Group, NodeMode, NodeState, Probe, ProbeFailure,
     ProbeStep, RepairReport,
 };
 use doldam_web::{Alarm, Severity};
@@ -48,11 +48,7 @@ pub(super) fn of_namenodes(probes: &[Probe], our_version: &str) -> Vec<Alarm> {
             let what = format!("namenode {}: {}: {cause}", tried(probe), step(*failed));
             found.push(alarm(severity, what, next_step));
         }
-        let ahead = probe.clock_ahead_ms.unwrap_or(0);
-        if ahead.unsigned_abs() > CLOCK_MS_MAX {
-            let what = format!("the clock of namenode {address} is {} this machine's", off(ahead));
-            found.push(alarm(Severity::Warning, what, SET_CLOCKS));
-        }
+        found.extend(namenode_clock(probe));
         if let Some(version) = probe.version.as_ref().filter(|version| *version != our_version) {
             let what = format!("this is release {our_version}, namenode {address} is {version}");
             found.push(alarm(Severity::Notice, what, FINISH_UPGRADE));
@@ -61,13 +57,24 @@ pub(super) fn of_namenodes(probes: &[Probe], our_version: &str) -> Vec<Alarm> {
     found
 }
 
+/// The finding for a namenode whose clock differs from this machine's.
+pub(super) fn namenode_clock(probe: &Probe) -> Option<Alarm> {
+    let ahead = probe.clock_ahead_ms.filter(|ahead| ahead.unsigned_abs() > CLOCK_MS_MAX)?;
+    let what = format!("the clock of namenode {} is {} this machine's", probe.address, off(ahead));
+    Some(alarm(Severity::Warning, what, SET_CLOCKS))
+}
+
 const SET_CLOCKS: &str =
     "synchronize the clocks with NTP; this affects timestamps, but not stored data";
 const FINISH_UPGRADE: &str = "use one release everywhere when the upgrade is done";
 
-/// A namenode answers, and yet does not tell how the cluster is.
-pub(super) fn no_report(error: &CommandError) -> Alarm {
-    alarm(Severity::Danger, error.one_line(), &error.next_step())
+/// A namenode responds, but the report failed with `error`. A missing leader explains that better than the error.
+pub(super) fn without_report(error: &CommandError, group: Option<&Group>) -> Vec<Alarm> {
+    let mut found = group.map(Alarm::for_group).unwrap_or_default();
+    if group.is_none_or(|group| group.leader().is_some()) {
+        found.push(alarm(Severity::Danger, error.one_line(), &error.next_step()));
+    }
+    found
 }
 
 /// What is to be said about the cluster; `probes` are in the order of the report's datanodes.

@@ -20,6 +20,8 @@ pub(super) struct Rates {
     nodes: BTreeMap<NodeId, Seen>,
     calls: Option<(Duration, u64)>,
     calls_per_sec: Option<u64>,
+    /// The term of the leader that the counters came from.
+    term: u64,
 }
 
 /// Counters of a datanode as of its latest heartbeat.
@@ -32,8 +34,12 @@ struct Seen {
 }
 
 impl Rates {
-    /// Takes note of a report that came at `now`.
-    pub(super) fn note(&mut self, now: Duration, report: &ClusterReport) {
+    /// Records a report that the leader of `term` sent at `now`.
+    pub(super) fn note(&mut self, now: Duration, report: &ClusterReport, term: u64) {
+        // Each namenode counts its own calls, so the counters of two leaders cannot be compared.
+        if term != self.term {
+            *self = Self { term, ..Self::default() };
+        }
         self.calls_per_sec = self.calls.and_then(|(at, calls)| {
             per_second(report.calls.checked_sub(calls)?, now.saturating_sub(at))
         });
@@ -52,6 +58,12 @@ impl Rates {
         let took = at.saturating_sub(last.at);
         if took < HEARTBEAT_MIN && received >= last.received && sent >= last.sent {
             return *last; // Nothing new was told.
+        }
+        // A new leader reports zeros for a datanode until its first heartbeat.
+        let was_unknown =
+            self.term > 0 && last.rate.is_none() && (last.received, last.sent) == (0, 0);
+        if was_unknown && (received, sent) != (0, 0) {
+            return Seen { at, received, sent, rate: None };
         }
         // Counters that went back are those of a new process.
         let rate = || {
@@ -94,8 +106,26 @@ mod tests {
             sent_bytes: 2 * bytes,
             ..node(1, NodeState::Live)
         };
-        rates.note(Duration::from_millis(now_ms), &report(vec![datanode]));
+        rates.note(Duration::from_millis(now_ms), &report(vec![datanode]), 0);
         rates.of_node(NodeId(1))
+    }
+
+    #[test]
+    fn counters_that_jump_at_a_failover_give_no_rate() {
+        let mut rates = Rates::default();
+        let mut note = |second, term, calls| {
+            let datanode = DatanodeReport { sent_bytes: calls, ..node(1, NodeState::Live) };
+            let report = ClusterReport { calls, ..report(vec![datanode]) };
+            rates.note(Duration::from_secs(second), &report, term);
+            (rates.calls_per_sec(), rates.of_node(NodeId(1)).map(|rate| rate.sent))
+        };
+        assert_eq!(note(1, 4, 100), (None, None));
+        assert_eq!(note(2, 4, 110), (Some(10), Some(10)));
+        assert_eq!(note(3, 5, 9_000_000), (None, None));
+        assert_eq!(note(4, 5, 9_000_020), (Some(20), Some(20)));
+        assert_eq!(note(5, 6, 0), (None, None));
+        assert_eq!(note(6, 6, 9_000_040).1, None, "the datanode's first heartbeat");
+        assert_eq!(note(7, 6, 9_000_070).1, Some(30));
     }
 
     #[test]

@@ -2,12 +2,15 @@
 
 use std::fmt;
 
-use doldam_client::{ClusterReport, CopyReason, DatanodeReport, NodeMode, NodeState, RepairReport};
+use doldam_client::{
+    ClusterReport, CopyReason, DatanodeReport, Group, NodeMode, NodeState, RepairReport,
+};
 use serde::Serialize;
 
 use super::answers::Answers;
 use super::rates::Rates;
 use crate::command::admin::repair::purpose;
+use crate::command::admin::report::{group_summary, members};
 use crate::outliers::{ANSWER_US_FLOOR, SYNC_US_FLOOR, slow_above};
 use crate::output::size::{
     counted, grouped, human_bytes, human_millis, human_rate, human_seconds, percent,
@@ -50,6 +53,8 @@ pub(super) struct TopRecord {
     repair_minute_bytes: u64,
     /// Estimated time remaining, at the rate of the last minute; `None` if it is unknown or nothing is waiting.
     repair_estimate_ms: Option<u64>,
+    /// The namenodes.
+    pub(super) group: Group,
     /// The datanodes: those that need attention first, then the busiest.
     datanodes: Vec<NodeRecord>,
     /// The longest-running transfers.
@@ -107,6 +112,7 @@ struct CopyRecord {
 impl TopRecord {
     pub(super) fn new(
         report: &ClusterReport,
+        group: Group,
         repair: &RepairReport,
         rates: &Rates,
         answers: &Answers,
@@ -145,6 +151,7 @@ impl TopRecord {
             repair_todo_bytes: repair.todo_bytes,
             repair_minute_bytes: repair.minute_bytes,
             repair_estimate_ms: repair.estimate_ms,
+            group,
             datanodes,
             copies: copies.collect(),
         }
@@ -196,6 +203,11 @@ impl TopRecord {
             let todo = human_bytes(self.repair_todo_bytes);
             let rate = human_rate(self.repair_minute_bytes, MINUTE);
             lines.push(format!("           {todo} to copy at {rate}{estimate}"));
+        }
+        if self.group.group_id.is_some() {
+            lines.push(format!("namenodes  {}", group_summary(&self.group)));
+            lines.push(String::new());
+            lines.extend(members(&self.group).lines().map(str::to_owned));
         }
         lines
     }

@@ -91,14 +91,14 @@ fn look(nodes: &[DatanodeReport]) -> TopRecord {
 
 fn look_with(nodes: &[DatanodeReport], answers: &Answers) -> TopRecord {
     let mut rates = Rates::default();
-    rates.note(Duration::from_secs(1), &report(nodes.to_vec()));
+    rates.note(Duration::from_secs(1), &report(nodes.to_vec()), 0);
     let busy = |node: &DatanodeReport| DatanodeReport {
         received_bytes: u64::from(node.node.id.0) * 1_000_000,
         ..node.clone()
     };
     let later = report(nodes.iter().map(busy).collect());
-    rates.note(Duration::from_secs(2), &later);
-    TopRecord::new(&later, &repair(), &rates, answers)
+    rates.note(Duration::from_secs(2), &later, 0);
+    TopRecord::new(&later, Group::default(), &repair(), &rates, answers)
 }
 
 #[test]
@@ -142,6 +142,17 @@ fn a_frame_fits_its_terminal() {
     let header = lines.iter().map(text).find(|line| line.contains("datanode ")).unwrap();
     assert!(header.ends_with("use"), "no column is cut off: {header}");
     assert!(lines.iter().all(|line| !line.contains("[31m")), "no colours are wanted");
+}
+
+#[test]
+fn members_are_shown_only_for_a_group() {
+    let mut look = look(&[node(1, NodeState::Live)]);
+    assert!(!look.to_string().contains("namenodes"), "{look}");
+    look.group = crate::command::admin::report::tests::group();
+    let shown = frame(Some(&look), None, (24, 80), false);
+    for text in ["namenodes  leader nn1:8020", "UNREACHABLE", "1,234", "10.0.0.1:8030"] {
+        assert!(shown.contains(text), "{text}: {shown}");
+    }
 }
 
 #[test]

@@ -1,0 +1,91 @@
+//! The members of a group of namenodes, as this machine reaches them.
+
+use std::time::Duration;
+
+use doldam_client::{Client, Group, Member, Probe};
+use doldam_runtime::Seams;
+use doldam_web::{Alarm, Severity};
+use futures::future::{join, join_all};
+
+use crate::session::Session;
+
+/// The newest view among the configured namenodes and the members of `known`. Needs no leader.
+pub(crate) async fn view(session: &Session, known: &Group, within: Duration) -> Option<Group> {
+    let mut config = session.client_config();
+    config.connect_timeout = within;
+    let known = known.members.iter().flat_map(addresses).cloned();
+    let namenodes: Vec<String> = session.settings.namenodes.iter().cloned().chain(known).collect();
+    let view = Client::builder().namenodes(namenodes).config(config).members().await;
+    view.ok().filter(|group| group.group_id.is_some())
+}
+
+/// Probes the members that `probed` does not cover. Also returns findings for those that only this machine misses.
+pub(super) async fn probe(
+    group: &Group,
+    probed: &[Probe],
+    within: Duration,
+    seams: &Seams,
+) -> (Vec<Probe>, Vec<Alarm>) {
+    let others = group.members.iter().map(|member| async move {
+        if addresses(member).any(|address| covers(probed, address)) {
+            return None;
+        }
+        let probe = probe_member(member, within, seams).await;
+        // A configured address may be another name of this member.
+        let is_alias = probe.resolved.iter().any(|socket| covers(probed, socket));
+        (!is_alias).then(|| (finding(member, &probe), probe))
+    });
+    let (findings, probes): (Vec<_>, Vec<_>) = join_all(others).await.into_iter().flatten().unzip();
+    (probes, findings.into_iter().flatten().collect())
+}
+
+fn addresses(member: &Member) -> impl Iterator<Item = &String> {
+    std::iter::once(&member.address).chain(&member.external_address)
+}
+
+fn covers(probed: &[Probe], address: &String) -> bool {
+    probed.iter().any(|probe| probe.address == *address || probe.resolved.contains(address))
+}
+
+/// Like a client, falls back to the member's external address.
+async fn probe_member(member: &Member, within: Duration, seams: &Seams) -> Probe {
+    let advertised = Probe::namenode(&member.address, within, seams);
+    let Some(external) = &member.external_address else { return advertised.await };
+    let (advertised, external) = join(advertised, Probe::namenode(external, within, seams)).await;
+    if advertised.is_reached() { advertised } else { external }
+}
+
+/// A member that the group cannot reach either is among the alarms of the group.
+fn finding(member: &Member, probe: &Probe) -> Option<Alarm> {
+    let failure = probe.failure.as_ref().filter(|_| member.reachable)?;
+    Some(Alarm {
+        severity: Severity::Warning,
+        what: format!(
+            "namenode {} is connected to its group but unreachable from this machine, so clients here fail \
+             when it leads: {}",
+            probe.address, failure.cause
+        ),
+        next_step:
+            "open the firewall for clients, or give it an address that is reachable from here \
+                    (--advertise-external)"
+                .to_owned(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use doldam_client::{ProbeFailure, ProbeStep};
+
+    use super::*;
+    use crate::command::admin::report::tests::group;
+
+    #[test]
+    fn a_member_is_reported_if_only_this_machine_cannot_reach_it() {
+        let members = group().members;
+        let failure = ProbeFailure { step: ProbeStep::Connect, cause: "refused".to_owned() };
+        let failed = Probe { failure: Some(failure), ..Probe::default() };
+        assert!(finding(&members[1], &failed).unwrap().what.ends_with("when it leads: refused"));
+        assert_eq!(finding(&members[1], &Probe::default()), None);
+        assert_eq!(finding(&members[2], &failed), None, "the group misses it too");
+    }
+}
