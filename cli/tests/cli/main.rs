@@ -20,6 +20,7 @@ mod find;
 mod follow;
 mod get;
 mod getmerge;
+mod group_status;
 mod growing;
 mod hints;
 mod literal;
