@@ -31,6 +31,12 @@ class Cluster:
         place = ("--dir", self.folder / name, "--listen", f"127.0.{rack[-1]}.{index}:0", "--rack", rack)
         return self._start("datanode", *place, "--namenode", self.address, name=name)[3]
 
+    def join_namenode(self, name: str) -> tuple[subprocess.Popen, str]:
+        """Adds a namenode to the cluster; returns its process and its address."""
+        options = ("--dir", self.folder / name, "--listen", "127.0.0.1:0", "--join", self.address)
+        address = self._start("namenode", *options, name=name)[3]
+        return self.processes[-1], address
+
     def start_web(self) -> str:
         """Starts `doldam web`; returns the address of its page."""
         words = self._start("web", "--listen", "127.0.0.1:0", "--namenode", self.address)
