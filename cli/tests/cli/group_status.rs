@@ -20,9 +20,11 @@ struct Member {
 impl Member {
     fn start(home: &Home, dir: &str, options: &[&str]) -> Self {
         let mut command = home.command();
-        command.args(["--json", "namenode", "--dir", dir, "--listen", ANY_PORT, "--http", ANY_PORT]);
+        command
+            .args(["--json", "namenode", "--dir", dir, "--listen", ANY_PORT, "--http", ANY_PORT]);
         let process = command.args(options).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        let mut member = Self { address: String::new(), http: String::new(), process: process.unwrap() };
+        let mut member =
+            Self { address: String::new(), http: String::new(), process: process.unwrap() };
         let mut line = String::new();
         BufReader::new(member.process.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
         let ready: Value = serde_json::from_str(&line).unwrap();
@@ -39,7 +41,8 @@ impl Member {
     /// Sends `request`, a method and a path. Returns the status and the body.
     fn http(&self, request: &str, body: &str) -> (u16, String) {
         let mut stream = TcpStream::connect(&self.http).unwrap();
-        let headers = format!("Host: localhost\r\nConnection: close\r\nContent-Length: {}", body.len());
+        let headers =
+            format!("Host: localhost\r\nConnection: close\r\nContent-Length: {}", body.len());
         write!(stream, "{request} HTTP/1.1\r\n{headers}\r\n\r\n{body}").unwrap();
         let response = read_all(stream);
         let (head, body) = response.split_once("\r\n\r\n").unwrap();
@@ -105,7 +108,8 @@ fn commands_show_the_members_and_explain_each_failure() {
     assert!(probes.len() == 3 && probes.iter().all(|it| it["failure"].is_null()), "{examined}");
 
     let killed = kill_leader(&home, &mut members);
-    let warning = format!("unreachable namenodes: {killed}; the group tolerates no further failure");
+    let warning =
+        format!("unreachable namenodes: {killed}; the group tolerates no further failure");
     until(|| {
         let doctor = members[0].run(&home, &["doctor"]);
         (doctor.code == Some(1) && doctor.text().contains(&warning)).then_some(())
