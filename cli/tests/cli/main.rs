@@ -21,6 +21,7 @@ mod follow;
 mod get;
 mod getmerge;
 mod group;
+mod group_status;
 mod growing;
 mod hints;
 mod literal;
