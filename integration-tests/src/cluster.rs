@@ -4,6 +4,7 @@
 //! the servers wrote is printed when it does not. All processes end when the [`Cluster`] is dropped.
 //!
 //! * [`layout`]: what a cluster is like before it starts.
+//! * [`group`]: several namenodes.
 //! * [`fixture`]: data directories written by released versions.
 //! * [`process`]: one server: start, stop, `kill -9`, its log.
 //! * [`port`]: ports that no other test takes.
@@ -18,6 +19,7 @@
 pub mod content;
 pub mod disk_fault;
 pub mod fixture;
+pub mod group;
 pub mod layout;
 pub mod midway;
 pub mod mount;
@@ -37,6 +39,7 @@ use futures::TryStreamExt;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
+use group::Namenode;
 use layout::Layout;
 use network::{Host, Network};
 use port::ReservedPort;
@@ -61,17 +64,20 @@ pub struct Datanode {
     _port: Option<ReservedPort>,
 }
 
-/// One namenode and some datanodes.
+/// A namenode, or a [`group`] of them, and some datanodes.
 #[derive(Debug)]
 pub struct Cluster {
-    /// The namenode's process.
+    /// The first namenode's process.
     pub namenode: Server,
+    /// All namenodes ever added, in order. [`server`](Self::server) returns their processes.
+    pub namenodes: Vec<Namenode>,
     /// All datanodes ever added, in order.
     pub datanodes: Vec<Datanode>,
     /// The network they are in, if they are not all on loopback.
     pub network: Option<Network>,
+    /// The processes of all namenodes after the first.
+    added: Vec<Server>,
     address: String,
-    _port: Option<ReservedPort>,
     settings: PathBuf,
     datanode_dirs: Vec<Vec<PathBuf>>,
     dir: TempDir,
@@ -94,24 +100,31 @@ impl Cluster {
         let settings = dir.path().join("config.toml");
         std::fs::write(&settings, &layout.settings).unwrap();
         let network = layout.network;
-        let (address, port) = place(network.as_ref(), Host::Namenode);
-        let mut command = server_command(network.as_ref(), Host::Namenode, "namenode", &settings);
         let namenode_dir = layout.namenode_dir.unwrap_or_else(|| dir.path().join("namenode"));
-        command.arg("--dir").arg(namenode_dir).args(["--listen", &address]);
+        let first = Namenode::new(network.as_ref(), 0, namenode_dir, layout.namenodes.is_some());
+        let command = first.command(network.as_ref(), &settings);
         let namenode = Server::start("namenode", command, &dir.path().join("namenode.log"));
         let (datanodes, datanode_dirs) = (Vec::new(), layout.datanode_dirs);
         let mut cluster = Self {
             namenode,
+            address: first.address.clone(),
+            namenodes: vec![first],
+            added: Vec::new(),
             datanodes,
             network,
-            address,
-            _port: port,
             settings,
             datanode_dirs,
             dir,
         };
+        let namenodes = layout.namenodes.unwrap_or(1);
+        for _ in 1..namenodes {
+            cluster.add_namenode();
+        }
         for rack in &layout.racks {
             cluster.add_datanode(rack);
+        }
+        if namenodes > 1 {
+            cluster.wait_for_group(&Vec::from_iter(0..namenodes)).await;
         }
         cluster.wait_until_live(layout.racks.len()).await;
         cluster
@@ -152,7 +165,7 @@ impl Cluster {
         self.datanodes.push(Datanode { server, dir, dirs, address, _port: port });
     }
 
-    /// `HOST:PORT` of the namenode.
+    /// `HOST:PORT` of the namenode, or of all namenodes separated by commas.
     pub fn address(&self) -> &str {
         &self.address
     }
@@ -261,14 +274,16 @@ impl Cluster {
             .filter(|file| !is_whole(file))
             .take(3)
             .collect();
-        format!("\nreport: {report:#?}\nnot whole: {findings:#?}")
+        let views = self.describe_views().await;
+        format!("\nreport: {report:#?}\nnot whole: {findings:#?}{views}")
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            for server in self.datanodes.iter().map(|node| &node.server).chain([&self.namenode]) {
+            let datanodes = self.datanodes.iter().map(|node| &node.server);
+            for server in datanodes.chain([&self.namenode]).chain(&self.added) {
                 server.print_log();
             }
         }

@@ -7,6 +7,7 @@
 mod folder;
 mod journal;
 mod log_segment;
+mod member;
 mod memory_folder;
 mod message;
 mod namespace;
@@ -19,6 +20,7 @@ mod text;
 pub use folder::folder_file;
 pub use journal::journal_segment;
 pub use log_segment::log_segment;
+pub use member::raft_log;
 pub use message::{error_status, wire_message};
 pub use namespace::path;
 pub use settings::config;
@@ -51,6 +53,7 @@ pub const PARSERS: &[Parser] = &[
         feed: journal_segment,
         seeds: journal::journal_segment_seeds,
     },
+    Parser { name: "raft_log", feed: raft_log, seeds: member::raft_log_seeds },
     Parser { name: "sidecar", feed: sidecar, seeds: sidecar::sidecar_seeds },
     Parser { name: "log_segment", feed: log_segment, seeds: log_segment::log_segment_seeds },
     Parser { name: "config", feed: config, seeds: settings::config_seeds },

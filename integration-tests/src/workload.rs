@@ -12,14 +12,15 @@ mod writer;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 
 use doldam_client::{Client, ClientError, Durability, ErrorKind};
 use doldam_runtime::random::SeededRandom;
-use doldam_runtime::tasks::spawn_detached;
+use doldam_runtime::tasks::{spawn_detached, with_causes};
 use tokio::task::JoinHandle;
 
 use self::streams::{Streamer, Streams};
+use crate::cluster::Cluster;
 use crate::oracle::{Content, History, Ticket, Violation};
 
 /// How much is going on.
@@ -59,6 +60,7 @@ struct Shared {
     changes: AtomicU64,
     reads: AtomicU64,
     failures: AtomicU64,
+    first_failure: OnceLock<String>,
     /// How often disks began or ceased to fail under running servers: odd while they do.
     disk_outages: AtomicU64,
 }
@@ -114,6 +116,22 @@ impl Workload {
     /// How often a client was told that something is not possible right now.
     pub fn failures(&self) -> u64 {
         self.shared.failures.load(Ordering::Relaxed)
+    }
+
+    /// Waits until `count` more changes are acknowledged.
+    pub async fn wait_for_changes(&self, cluster: &Cluster, count: u64) {
+        let goal = self.changes() + count;
+        let is_reached = || async {
+            self.assert_no_violation();
+            (self.changes() >= goal).then_some(())
+        };
+        cluster.until(&format!("{count} more changes are acknowledged"), is_reached).await;
+    }
+
+    /// Panics if any operation has failed. Use it without readers, whose files can be deleted under them.
+    pub fn assert_no_failure(&self) {
+        let first = self.shared.first_failure.get();
+        assert_eq!(self.failures(), 0, "operations failed, the first with {first:?}");
     }
 
     /// Panics with all promises that were seen not to hold so far.
@@ -176,9 +194,14 @@ impl Shared {
                 self.violation(path, format!("a reader was told: {error}"));
             }
             // Too many nodes may be down, or the file was replaced or deleted under the reader.
-            Err(_) => count(&self.failures),
+            Err(error) => self.failed(&error),
         }
         None
+    }
+
+    fn failed(&self, error: &ClientError) {
+        self.first_failure.get_or_init(|| with_causes(error));
+        count(&self.failures);
     }
 
     fn done(&self, ticket: Ticket) {

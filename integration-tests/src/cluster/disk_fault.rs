@@ -59,6 +59,20 @@ pub fn stored_bytes(folder: &Path) -> u64 {
     data.filter_map(|path| fs::metadata(path).ok()).map(|file| file.len()).sum()
 }
 
+/// Flips a bit in every occurrence of `text` in the files below `folder`. Panics if there is none.
+pub fn damage_text(folder: &Path, text: &str) {
+    let mut flipped = 0;
+    for path in files_below(folder) {
+        let bytes = fs::read(&path).unwrap();
+        let places = bytes.windows(text.len()).enumerate();
+        for (offset, _) in places.filter(|(_, found)| *found == text.as_bytes()) {
+            flip_bit(&path, offset as u64);
+            flipped += 1;
+        }
+    }
+    assert!(flipped > 0, "no file below {} contains {text:?}", folder.display());
+}
+
 /// Flips the lowest bit of the byte at `offset` in place, as a failing disk does: behind the back of the server.
 pub fn flip_bit(path: &Path, offset: u64) {
     let file = OpenOptions::new().read(true).write(true).open(path).unwrap();

@@ -9,7 +9,7 @@ use super::layout::Layout;
 /// The racks of a fixture's datanodes, in order.
 const RACKS: [&str; 3] = ["/r1", "/r1", "/r2"];
 
-/// An archive of the data directories of a namenode and three datanodes.
+/// An archive of the data directories of a namenode, or a group of three, and of three datanodes.
 #[derive(Debug, Clone)]
 pub struct Fixture {
     /// Such as `fixtures/c489dad/clean.tar.gz`.
@@ -19,7 +19,7 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    /// The fixture of `release` in `state`, which is `clean` or `killed`.
+    /// The fixture of `release` in `state`, which is `clean`, `killed` or `group`.
     pub fn new(release: &str, state: &str) -> Self {
         let stem = directory().join(release).join(state);
         Self { archive: stem.with_extension("tar.gz"), expectations: stem.with_extension("json") }
@@ -30,7 +30,7 @@ impl Fixture {
         Some(self.expectations.with_extension("backup")).filter(|path| path.exists())
     }
 
-    /// The fixture of every release in `state`, sorted by name.
+    /// The fixture in `state` of every release that has one, sorted by name.
     pub fn all(state: &str) -> Vec<Self> {
         let entries = fs::read_dir(directory()).unwrap().map(|entry| entry.unwrap());
         let mut releases: Vec<String> = entries
@@ -38,13 +38,15 @@ impl Fixture {
             .map(|entry| entry.file_name().into_string().unwrap())
             .filter(|name| !name.starts_with(['.', '_']))
             .collect();
-        assert!(!releases.is_empty(), "{} contains no release", directory().display());
         releases.sort();
-        releases.iter().map(|release| Self::new(release, state)).collect()
+        let mut all: Vec<Self> = releases.iter().map(|release| Self::new(release, state)).collect();
+        all.retain(|fixture| fixture.archive.exists() || fixture.expectations.exists());
+        assert!(!all.is_empty(), "{} contains no {state} fixture", directory().display());
+        all
     }
 
     /// Extracts `namenode` and `datanode-0` to `datanode-2` into the existing directory `target`, and returns the
-    /// layout of a cluster that uses them.
+    /// layout of a cluster that uses them. A group also has `namenode-1` and `namenode-2`.
     pub fn unpack(&self, target: &Path) -> Layout {
         let mut tar = Command::new("tar");
         tar.args(["--no-same-owner", "-xzf"]).arg(&self.archive).arg("-C").arg(target);

@@ -27,6 +27,7 @@ pub const SHORT_LEASES: &str = "lease_soft = \"5s\"\nlease_hard = \"15s\"";
 pub struct Layout {
     pub(super) racks: Vec<String>,
     pub(super) settings: String,
+    pub(super) namenodes: Option<usize>,
     pub(super) namenode_dir: Option<PathBuf>,
     pub(super) datanode_dirs: Vec<Vec<PathBuf>>,
     pub(super) network: Option<Network>,
@@ -43,6 +44,7 @@ impl Layout {
         Self {
             racks: racks.iter().map(|rack| (*rack).to_owned()).collect(),
             settings: SETTINGS.to_owned(),
+            namenodes: None,
             namenode_dir: None,
             datanode_dirs: Vec::new(),
             network: None,
@@ -65,6 +67,12 @@ impl Layout {
     /// With the settings that servers have unless they are told otherwise.
     pub fn as_shipped(mut self) -> Self {
         "[datanode]\n[namenode]\n".clone_into(&mut self.settings);
+        self
+    }
+
+    /// Starts `count` namenodes as one group, each with an HTTP address.
+    pub fn namenodes(mut self, count: usize) -> Self {
+        self.namenodes = Some(count);
         self
     }
 

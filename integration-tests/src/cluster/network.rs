@@ -12,23 +12,32 @@ use super::sandbox::command;
 
 const PREFIX: &str = "10.77.0";
 const PORT: u16 = 8020;
+const HTTP_PORT: u16 = 8021;
 
 /// Somebody with an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Host {
     /// The test and its clients.
     Client,
-    /// The namenode.
+    /// The first namenode.
     Namenode,
+    /// The namenode with this index, from 1 on. See [`Host::namenode`].
+    AddedNamenode(usize),
     /// The datanode with this index.
     Datanode(usize),
 }
 
 impl Host {
+    /// The host of the namenode with `index`.
+    pub fn namenode(index: usize) -> Self {
+        if index == 0 { Self::Namenode } else { Self::AddedNamenode(index) }
+    }
+
     fn ip(self) -> String {
         let last = match self {
             Self::Client => 1,
             Self::Namenode => 2,
+            Self::AddedNamenode(index) => 2 + index,
             Self::Datanode(index) => 10 + index,
         };
         format!("{PREFIX}.{last}")
@@ -38,12 +47,13 @@ impl Host {
         match self {
             Self::Client => "client".to_owned(),
             Self::Namenode => "nn".to_owned(),
+            Self::AddedNamenode(index) => format!("nn{index}"),
             Self::Datanode(index) => format!("dn{index}"),
         }
     }
 }
 
-/// A namenode, datanodes and clients, each on a host.
+/// Namenodes, datanodes and clients, each on a host.
 #[derive(Debug)]
 pub struct Network {
     hosts: Vec<Host>,
@@ -52,6 +62,12 @@ pub struct Network {
 impl Network {
     /// Hosts for a namenode and so many datanodes.
     pub fn build(datanodes: usize) -> Self {
+        Self::with_namenodes(1, datanodes)
+    }
+
+    /// Hosts for at most 8 namenodes, and for datanodes.
+    pub fn with_namenodes(namenodes: usize, datanodes: usize) -> Self {
+        assert!(namenodes <= 8, "further addresses belong to datanodes");
         std::fs::create_dir_all("/run/netns").unwrap();
         command("mount", &["-t", "tmpfs", "tmpfs", "/run/netns"]);
         command("ip", &["link", "set", "lo", "up"]);
@@ -59,7 +75,7 @@ impl Network {
         let address = format!("{}/24", Host::Client.ip());
         command("ip", &["addr", "add", &address, "dev", "bridge0"]);
         command("ip", &["link", "set", "bridge0", "up"]);
-        let servers = (0..datanodes).map(Host::Datanode).chain([Host::Namenode]);
+        let servers = (0..datanodes).map(Host::Datanode).chain((0..namenodes).map(Host::namenode));
         let network = Self { hosts: servers.chain([Host::Client]).collect() };
         for host in &network.hosts {
             if *host != Host::Client {
@@ -91,6 +107,11 @@ impl Network {
         format!("{}:{PORT}", host.ip())
     }
 
+    /// Where the server on `host` serves HTTP.
+    pub fn http_address(&self, host: Host) -> String {
+        format!("{}:{HTTP_PORT}", host.ip())
+    }
+
     /// `program` on `host`, to be started; it is then the process itself, so that it can be killed.
     pub fn command(&self, host: Host, program: &Path) -> Command {
         let mut command = Command::new("ip");
@@ -112,6 +133,13 @@ impl Network {
     pub fn cut(&self, one: Host, other: Host) {
         self.cut_one_way(one, other);
         self.cut_one_way(other, one);
+    }
+
+    /// Cuts `host` off from all other hosts, including the clients.
+    pub fn isolate(&self, host: Host) {
+        for other in self.hosts.iter().filter(|other| **other != host) {
+            self.cut(host, *other);
+        }
     }
 
     /// Nothing gets from `from` to `to` any more.
@@ -145,7 +173,7 @@ impl Network {
         words.extend(arguments);
         match host {
             Host::Client => command(program, arguments),
-            Host::Namenode | Host::Datanode(_) => command("ip", &words),
+            Host::Namenode | Host::AddedNamenode(_) | Host::Datanode(_) => command("ip", &words),
         }
     }
 }

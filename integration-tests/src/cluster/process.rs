@@ -6,6 +6,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+use tokio::time::{sleep, timeout};
+
+use super::{DEADLINE, POLL_INTERVAL};
 
 /// Bytes of a log that are printed when a test fails.
 const LOG_BYTES_SHOWN: usize = 12_000;
@@ -16,6 +19,8 @@ pub struct Server {
     name: String,
     command: Command,
     log: PathBuf,
+    /// The length of the log when the process was last started.
+    log_start: usize,
     child: Option<Child>,
 }
 
@@ -23,7 +28,7 @@ impl Server {
     /// Starts `command`; what it prints goes to the end of `log`.
     pub fn start(name: &str, command: Command, log: &Path) -> Self {
         let (name, log) = (name.to_owned(), log.to_owned());
-        let mut server = Self { name, command, log, child: None };
+        let mut server = Self { name, command, log, log_start: 0, child: None };
         server.restart();
         server
     }
@@ -32,9 +37,35 @@ impl Server {
     pub fn restart(&mut self) {
         assert!(self.child.is_none(), "{} runs already", self.name);
         let log = OpenOptions::new().create(true).append(true).open(&self.log).unwrap();
+        self.log_start = log.metadata().unwrap().len() as usize;
         let command = self.command.stdin(Stdio::null());
         command.stdout(log.try_clone().unwrap()).stderr(log);
         self.child = Some(command.spawn().unwrap());
+    }
+
+    /// Starts it again with another command, which later restarts also use.
+    pub fn restart_as(&mut self, command: Command) {
+        self.command = command;
+        self.restart();
+    }
+
+    /// Sends SIGTERM, and does not wait.
+    pub fn terminate(&self) {
+        self.signal_to(self.id(), "TERM");
+    }
+
+    /// Waits until the process exits by itself, and returns its exit code.
+    pub async fn wait_for_exit(&mut self) -> i32 {
+        let exited = timeout(DEADLINE, async {
+            loop {
+                if let Some(code) = self.ended() {
+                    return code;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        });
+        let code = exited.await;
+        code.unwrap_or_else(|_| panic!("{} did not exit within {DEADLINE:?}", self.name))
     }
 
     /// `kill -9`, and waits until it is gone.
@@ -75,6 +106,11 @@ impl Server {
     /// All it wrote so far.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
+    }
+
+    /// What it wrote since it was last started.
+    pub fn log_since_start(&self) -> String {
+        String::from_utf8_lossy(&fs::read(&self.log).unwrap()[self.log_start..]).into_owned()
     }
 
     /// Prints the end of what it wrote.

@@ -7,6 +7,7 @@ use doldam_namenode::driver::identity;
 use doldam_proto::id::{ClusterId, NodeUuid};
 use doldam_runtime::disk::RealDisk;
 
+use super::member::{self, member_version};
 use super::memory_folder::in_empty_folder;
 
 /// Of the datanode's files: bytes before the checksum.
@@ -15,6 +16,9 @@ const VERSION_FILE: u8 = 0;
 const SCRUB_FILE: u8 = 1;
 const NAMENODE_VERSION_FILE: u8 = 2;
 const REPLICA_NAME: u8 = 3;
+/// A member's `VERSION` file, and the same without the checksum line, which is then added.
+const MEMBER_VERSION_FILE: u8 = 4;
+const MEMBER_VERSION_LINES: u8 = 5;
 /// Added to the kind: the checksum is made right, as random changes would never get behind it.
 const MEND: u8 = 0x80;
 
@@ -40,6 +44,8 @@ pub fn folder_file(bytes: &[u8]) {
             assert!(!accepted || file.len() == CHECKED_BYTES + 8);
         }
         NAMENODE_VERSION_FILE => namenode_version(&file),
+        MEMBER_VERSION_FILE => member_version(&file),
+        MEMBER_VERSION_LINES => member_version(&member::with_checksum(&file)),
         REPLICA_NAME => {
             let Ok(name) = std::str::from_utf8(&file) else { return };
             if let Some((block, generation, length)) = inspect::replica_file(name) {
@@ -86,5 +92,8 @@ pub(super) fn folder_file_seeds() -> Vec<Vec<u8>> {
         text(NAMENODE_VERSION_FILE, &namenode.replace("format 1", "format 3")),
         text(REPLICA_NAME, "00000000000000ff_3_65536.blk"),
         text(REPLICA_NAME, "00000000000000ff_3.blk"),
+        [vec![MEMBER_VERSION_FILE], member::with_checksum(member::VERSION.as_bytes())].concat(),
+        text(MEMBER_VERSION_LINES, member::VERSION),
+        text(MEMBER_VERSION_LINES, &member::VERSION.replace("state member", "state joining")),
     ]
 }

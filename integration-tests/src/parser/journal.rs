@@ -107,9 +107,18 @@ fn mend_marks(segment: &mut [u8]) {
     }
 }
 
-pub(super) fn journal_segment_seeds() -> Vec<Vec<u8>> {
+/// The first segment of a journal, with one record for each payload.
+pub(super) fn intact_segment(payloads: &[&[u8]]) -> Vec<u8> {
+    let mut segment = without_checksums(payloads);
+    segment.resize(segment.len().next_multiple_of(GRAIN_BYTES) + GRAIN_BYTES, 0);
+    mend_header(&mut segment);
+    mend_records(&mut segment);
+    segment
+}
+
+fn without_checksums(payloads: &[&[u8]]) -> Vec<u8> {
     let mut segment = vec![0; RECORDS_START];
-    for (index, payload) in [&b"first"[..], &[7; 700], b"third"].into_iter().enumerate() {
+    for (index, payload) in payloads.iter().copied().enumerate() {
         let at = segment.len();
         segment.resize(at + 8, 0);
         segment.extend((index as u64 + 1).to_le_bytes());
@@ -120,6 +129,11 @@ pub(super) fn journal_segment_seeds() -> Vec<Vec<u8>> {
         segment.resize((segment.len() + 1).next_multiple_of(RECORD_HEADER_BYTES) - 1, 0);
         segment.push(0x1E);
     }
+    segment
+}
+
+pub(super) fn journal_segment_seeds() -> Vec<Vec<u8>> {
+    let segment = without_checksums(&[b"first", &[7; 700], b"third"]);
     let torn = segment[..RECORDS_START + 500].to_vec();
     let mut marked = segment.clone();
     for (at, acknowledged) in MARKS.into_iter().zip([2_u64, 3]) {

@@ -6,8 +6,11 @@ use std::path::Path;
 use tempfile::TempDir;
 
 thread_local! {
-    static FOLDER: TempDir =
-        tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    static FOLDER: TempDir = new_folder();
+}
+
+pub(super) fn new_folder() -> TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
 /// Runs `body` in a folder of this thread; what an earlier input left is no part of it.

@@ -1,6 +1,6 @@
 //! Messages of the gRPC services, from wire to domain, and errors on their way back.
 
-use doldam_client::{ClusterReport, FsckFile};
+use doldam_client::{ClusterReport, FsckFile, Group};
 use doldam_proto::FsError;
 use doldam_proto::block::{AllocatedBlock, BlockCommit, LocatedBlock};
 use doldam_proto::convert::block_stream::{BlockOperation, BlockRequest, ReadBlock};
@@ -14,6 +14,8 @@ use doldam_proto::permissions::Permissions;
 use doldam_proto::wire;
 use prost::Message;
 use tonic::{Code, Status};
+
+use super::member::{membership, membership_entry};
 
 /// Details of a gRPC status: what is read as one of our errors can be sent and read again.
 pub fn error_status(bytes: &[u8]) {
@@ -55,8 +57,24 @@ pub fn wire_message(bytes: &[u8]) {
         12 => is_read::<wire::FsckFile, FsckFile>(bytes),
         13 => decodes::<wire::Command>(bytes),
         14 => decodes::<wire::LocateResponse>(bytes),
+        15 => decodes::<wire::PeerBatch>(bytes),
+        16 => decodes::<wire::RaftRecord>(bytes),
+        17 => decodes::<wire::Membership>(bytes),
+        18 => decodes::<wire::JoinRequest>(bytes),
+        19 => group_view(bytes),
         _ => {}
     }
+}
+
+/// A view becomes a group with all its members, and only known roles count as voters.
+fn group_view(bytes: &[u8]) {
+    decodes::<wire::GroupView>(bytes);
+    let Ok(view) = wire::GroupView::decode(bytes) else { return };
+    let roles = [wire::MemberRole::Leader, wire::MemberRole::Follower];
+    let voters = view.members.iter().filter(|member| roles.contains(&member.role())).count();
+    let (members, group) = (view.members.len(), Group::from(view));
+    assert_eq!((group.members.len(), group.voters()), (members, voters));
+    assert!(group.reachable_voters() <= voters);
 }
 
 fn survives<W, D>(bytes: &[u8])
@@ -83,8 +101,8 @@ fn decodes<M: Message + Default + PartialEq>(bytes: &[u8]) {
 }
 
 pub(super) fn wire_message_seeds() -> Vec<Vec<u8>> {
-    let messages = [shared_types(), requests(), answers()].concat();
-    let numbered = messages.into_iter().zip([0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14]);
+    let messages = [shared_types(), requests(), answers(), group_messages()].concat();
+    let numbered = messages.into_iter().zip(0..);
     numbered.map(|(message, kind)| [&[kind][..], &message].concat()).collect()
 }
 
@@ -247,5 +265,55 @@ fn answers() -> Vec<Vec<u8>> {
         file.encode_to_vec(),
         command.encode_to_vec(),
         found.encode_to_vec(),
+    ]
+}
+
+/// Kinds 15 to 19.
+fn group_messages() -> Vec<Vec<u8>> {
+    let status = wire::PeerStatus {
+        cluster_id: vec![3; 16].into(),
+        group_id: vec![7; 16].into(),
+        from: 1,
+        to: 2,
+        address: "nn1:8020".into(),
+        dead_datanodes: vec![3, 4],
+        ..wire::PeerStatus::default()
+    };
+    let append = wire::RaftMessage {
+        kind: wire::raft_message::Kind::Append.into(),
+        term: 1,
+        index: 4,
+        entries: vec![membership_entry(5)],
+        ..wire::RaftMessage::default()
+    };
+    let batch = wire::PeerBatch { status: Some(status), sequence: 9, messages: vec![append] };
+    let content = Some(wire::raft_record::Content::Entry(membership_entry(5)));
+    let join = wire::JoinRequest {
+        cluster_id: vec![3; 16].into(),
+        member_id: 2,
+        address: "nn2:8020".into(),
+        ..wire::JoinRequest::default()
+    };
+    let roles = [wire::MemberRole::Leader, wire::MemberRole::Follower, wire::MemberRole::Learner];
+    let member = |(role, id): (wire::MemberRole, u64)| wire::Member {
+        id,
+        address: format!("nn{id}:8020"),
+        role: role.into(),
+        reachable: true,
+        ..wire::Member::default()
+    };
+    let view = wire::GroupView {
+        group_id: vec![7; 16].into(),
+        term: 3,
+        members: roles.into_iter().zip(1..).map(member).collect(),
+        responder_id: 1,
+        ..wire::GroupView::default()
+    };
+    vec![
+        batch.encode_to_vec(),
+        wire::RaftRecord { vote: 1, commit: 4, content }.encode_to_vec(),
+        membership().encode_to_vec(),
+        join.encode_to_vec(),
+        view.encode_to_vec(),
     ]
 }

@@ -86,7 +86,7 @@ impl Order {
 /// that ends.
 pub async fn obey(namenode: &str) {
     let client = loop {
-        let builder = Client::builder().namenodes([namenode]).config(patient_config());
+        let builder = Client::builder().namenodes(namenode.split(',')).config(patient_config());
         if let Ok(client) = builder.connect().await {
             break client;
         }

@@ -25,7 +25,8 @@ pub(super) fn patient_config() -> ClientConfig {
 
 /// A client that sits out restarts.
 pub async fn patient_client(cluster: &Cluster) -> Client {
-    let builder = || Client::builder().namenodes([cluster.address()]).config(patient_config());
+    let builder =
+        || Client::builder().namenodes(cluster.address().split(',')).config(patient_config());
     cluster.until("the namenode answers", || async { builder().connect().await.ok() }).await
 }
 

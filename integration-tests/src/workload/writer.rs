@@ -6,7 +6,7 @@ use doldam_client::{Client, ClientError, CopyOptions, ErrorKind, FsError};
 use doldam_runtime::random::{Random, SeededRandom};
 use tokio::io::AsyncWriteExt;
 
-use super::{Load, Shared, count};
+use super::{Load, Shared};
 use crate::cluster::content::bytes;
 use crate::oracle::{Change, Content, Ticket};
 
@@ -90,14 +90,14 @@ impl Writer {
     ) {
         match answer {
             Ok(()) => shared.done(ticket),
-            Err(error) if is_open(&error) => self.settle(shared, ticket, &[path]).await,
+            Err(error) if is_open(&error) => self.settle(shared, ticket, &error, &[path]).await,
             Err(error) if error.kind() == ErrorKind::Damaged || is_confused(&error) => {
                 shared.violation(&path, format!("a writer was told: {error}"));
             }
             // Nothing is visible then: the library says so, and whoever reads it now tells.
-            Err(_) => {
+            Err(error) => {
                 shared.history().refused(ticket);
-                count(&shared.failures);
+                shared.failed(&error);
             }
         }
     }
@@ -175,15 +175,15 @@ impl Writer {
     ) {
         match answer {
             Ok(()) => shared.done(ticket),
-            Err(error) if is_open(&error) => self.settle(shared, ticket, paths).await,
+            Err(error) if is_open(&error) => self.settle(shared, ticket, &error, paths).await,
             Err(error) => shared.violation(&paths[0], format!("a change was refused: {error}")),
         }
     }
 
     /// Nobody said what became of a change: looks until it is known.
-    async fn settle(&self, shared: &Shared, ticket: Ticket, paths: &[String]) {
+    async fn settle(&self, shared: &Shared, ticket: Ticket, error: &ClientError, paths: &[String]) {
         shared.history().unknown(ticket);
-        count(&shared.failures);
+        shared.failed(error);
         for path in paths {
             while !self.look(shared, path).await && !shared.is_stopping() {}
         }

@@ -1,7 +1,7 @@
 //! Released data still opens, and released interfaces still exist. See `docs/compatibility.md`.
 
 mod command_line;
-mod data;
+pub(crate) mod data;
 mod frozen_list;
 mod library;
 mod references;

@@ -1,0 +1,6 @@
+//! The Raft log of a group's member.
+#![no_main]
+
+use doldam_integration_tests::parser;
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| parser::raft_log(bytes));

@@ -1,0 +1,72 @@
+//! Released data grows into a group, and the directories of a released group still open. See `docs/compatibility.md`.
+
+use std::fs;
+
+use doldam_integration_tests::cluster::fixture::Fixture;
+use doldam_integration_tests::cluster::network::Network;
+use doldam_integration_tests::cluster::{Cluster, sandbox};
+
+use super::{ALL, Files, hand_over, recover};
+use crate::compatibility::data::{Expectations, verify};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_release_grows_to_three_members_and_loses_its_original_namenode() {
+    let (fixture, directory) = (Fixture::new("c489dad", "killed"), tempfile::tempdir().unwrap());
+    let mut cluster = Cluster::start_as(fixture.unpack(directory.path())).await;
+    cluster.add_namenode();
+    cluster.add_namenode();
+    cluster.wait_for_group(&ALL).await;
+    cluster.namenode.kill();
+    fs::remove_dir_all(&cluster.namenodes[0].dir).unwrap();
+
+    cluster.wait_for_leader(&[1, 2]).await;
+    cluster.wait_until_live(3).await;
+    let expectations = Expectations::of(&fixture);
+    verify(&cluster, &expectations.before_writes).await;
+    verify(&cluster, &expectations.always).await;
+    let (client, mut files) = (cluster.client().await, Files::default());
+    files.add(&client, "new", 1).await;
+    files.verify(&client).await;
+}
+
+/// A member cannot change its address, so these fixtures were written with the addresses of [`Network`].
+#[test]
+fn groups_of_all_releases_open_and_each_member_has_every_file() {
+    sandbox::run(sandbox::NETWORK, || async {
+        let mut network = Network::with_namenodes(ALL.len(), 3);
+        for fixture in Fixture::all("group") {
+            let directory = tempfile::tempdir().unwrap();
+            println!("opening {}", fixture.archive.display());
+            let layout = fixture.unpack(directory.path()).network(network).namenodes(ALL.len());
+            let mut cluster = Cluster::start_as(layout).await;
+            let mut files = Files::default();
+            files.add(&cluster.client().await, "new", 1).await;
+            for member in ALL {
+                hand_over(&cluster, member).await;
+                verify(&cluster, &Expectations::of(&fixture).always).await;
+                files.verify(&cluster.client().await).await;
+                // It could have hidden a misread directory by copying the state of the others.
+                for counter in ["rebuilds_total", "snapshots_installed_total"] {
+                    super::wait_for_metric(&cluster, member, counter, |count| count == 0).await;
+                }
+            }
+            network = cluster.network.take().unwrap();
+        }
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_of_all_releases_can_be_recovered() {
+    for fixture in Fixture::all("group") {
+        // A converted lone namenode, and a member that began with a snapshot.
+        for name in ["namenode", "namenode-1"] {
+            println!("recovering {name} of {}", fixture.archive.display());
+            let directory = tempfile::tempdir().unwrap();
+            let (layout, dir) = (fixture.unpack(directory.path()), directory.path().join(name));
+            let (code, printed) = recover(&dir);
+            assert_eq!(code, Some(0), "{printed}");
+            let cluster = Cluster::start_as(layout.namenode_dir(dir)).await;
+            verify(&cluster, &Expectations::of(&fixture).always).await;
+        }
+    }
+}
