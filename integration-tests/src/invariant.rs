@@ -3,11 +3,15 @@
 //! | property | file |
 //! |---|---|
 //! | of every block of an acknowledged file there is a good copy on some disk | [`acknowledged_bytes_exist`] |
-//! | the namenode's tables agree with each other | [`namenode_state_is_sound`] |
+//! | each namenode's tables agree with each other | [`namenode_state_is_sound`] |
+//! | members agree on votes, leaders, committed entries and tables; checked at each event | [`members_agree`] |
+//! | a deposed leader registers no datanode; checked by a probe | [`deposed_leaders_are_fenced`] |
 //! | no server piles up work | [`work_is_bounded`] |
 //! | after all healed, disks hold what the namenode lists and nothing else | [`replicas_converge`] |
 
 pub mod acknowledged_bytes_exist;
+pub mod deposed_leaders_are_fenced;
+pub mod members_agree;
 pub mod namenode_state_is_sound;
 pub mod replicas_converge;
 pub mod work_is_bounded;
@@ -50,7 +54,7 @@ pub struct Copy {
 pub fn logged_copies(world: &World) -> BTreeSet<[u8; 32]> {
     let mut logged = BTreeSet::new();
     let mut known = world.logged.borrow_mut();
-    for server in world.servers.borrow().iter().skip(1) {
+    for server in world.servers.borrow().iter().filter(|server| server.is_datanode()) {
         let see = |seen: &Seen<'_>| {
             if !seen.name.starts_with("LOG.") {
                 return;
@@ -98,7 +102,9 @@ fn each_replica(world: &World, mut see: impl FnMut(usize, &Seen<'_>, u64, blake3
         folder.iter().nth(2).is_some_and(|place| place == "blocks" || place == "quarantine")
     };
     let mut cache = world.hashes.borrow_mut();
-    for (index, server) in world.servers.borrow().iter().enumerate().skip(1) {
+    for (index, server) in
+        world.servers.borrow().iter().enumerate().filter(|(_, it)| it.is_datanode())
+    {
         server.machine.each_file(has_replicas, |seen| {
             let Some(stem) = seen.name.strip_suffix(".data") else { return };
             // What was appended to it may be in the same file behind its end.

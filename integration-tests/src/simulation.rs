@@ -7,6 +7,7 @@
 //!
 //! * [`world`]: the machines and the processes on them; [`process`], [`disk`], [`net`], [`clock`]: what they stand on.
 //! * [`schedule`]: which trouble comes when. [`workload`], `streaming`, [`features`]: what clients do meanwhile.
+//! * [`group`]: faults and membership changes of a group of namenodes. [`shared_paths`]: clients that compete.
 //! * [`scenario`]: one run from the start to the verdict; [`convergence`]: what must be true after all healed.
 //! * [`oracle`], [`invariant`](crate::invariant): what must hold for clients, and inside.
 //! * [`trace`], [`log`]: what happened.
@@ -16,6 +17,7 @@ pub mod clock;
 pub mod convergence;
 pub mod disk;
 pub mod features;
+pub mod group;
 pub mod log;
 pub mod metadata_rot;
 pub mod net;
@@ -26,6 +28,8 @@ mod quota;
 mod rights;
 pub mod scenario;
 pub mod schedule;
+pub mod settings;
+pub mod shared_paths;
 pub mod stream_snapshots;
 mod streaming;
 pub mod trace;
@@ -36,12 +40,15 @@ pub mod world;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use doldam_namenode::member::probe;
 use doldam_runtime::planted::{Bug, plant};
 use doldam_runtime::tasks::inline;
 use tokio::runtime::Builder;
 
+use self::group::patterns::Pattern;
 use self::log::Panics;
 use self::trace::{Fault, Trace};
+use self::world::World;
 
 /// What to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,12 +59,16 @@ pub struct Options {
     pub whole_trace: bool,
     /// A bug to plant.
     pub bug: Option<Bug>,
+    /// The number of namenodes, one of [`settings::NAMENODE_COUNTS`]. By default the seed decides.
+    pub namenodes: Option<usize>,
+    /// Injects only this pattern of faults into a group of namenodes.
+    pub pattern: Option<Pattern>,
 }
 
 impl Options {
     /// Of `seed`, keeping the end of the trace only.
     pub fn new(seed: u64) -> Self {
-        Self { seed, whole_trace: false, bug: None }
+        Self { seed, whole_trace: false, bug: None, namenodes: None, pattern: None }
     }
 }
 
@@ -95,7 +106,13 @@ pub struct Run {
 /// What a run without a violation did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Summary {
-    /// Operations of clients.
+    /// Namenodes at the end.
+    pub namenodes: u64,
+    /// Terms in which a member of a group served.
+    pub leaders: u64,
+    /// Operations on shared paths whose history was checked for linearizability.
+    pub shared_operations: u64,
+    /// Operations of clients in their homes.
     pub operations: u64,
     /// Of them with an outcome that the client knows.
     pub known: u64,
@@ -116,24 +133,32 @@ pub struct Summary {
 pub fn run(options: Options) -> Run {
     let trace = Trace::new(options.whole_trace);
     let panics = Panics::watch();
-    pace::reset();
     let _logging = log::to_trace(&trace);
     plant(options.bug);
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let entered = inline::enter(Rc::new(pace::DiskPace));
-    let result = runtime.block_on(async {
+    let (result, shared_history) = runtime.block_on(async {
         trace.start();
-        let result = scenario::run(options.seed, &trace).await;
+        let world = World::new(&options, &trace);
+        pace::reset(world.settings.group.is_some());
+        probe::observe(Some(group::observer(&world)));
+        let result = scenario::run(&world).await;
+        probe::observe(None);
         let result = match panics.first() {
             Some(panic) => Err(Violation::new("nothing panics", panic)),
             None => result,
         };
         trace.line("end", format_args!("{result:?}"));
-        result
+        (result, world.shared_history.take())
     });
     let (hash, text, faults) = (trace.hash(), trace.text(), trace.faults());
     drop(runtime);
     drop(entered);
     plant(None);
+    // The checker uses threads and real time, so it runs after the simulation.
+    let result = result.and_then(|summary| {
+        shared_history.check()?;
+        Ok(Summary { shared_operations: shared_history.operations() as u64, ..summary })
+    });
     Run { seed: options.seed, result, hash, trace: text, faults }
 }

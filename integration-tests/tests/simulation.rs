@@ -2,23 +2,29 @@
 //!
 //! `DOLDAM_SIM_SEEDS=N` has N fresh seeds run as well. A seed that fails is printed; replay it with
 //! `cargo run -p doldam-integration-tests --bin doldam-sim -- --seed N`, mend what it found, and add it to
-//! [`REGRESSIONS`].
+//! [`REGRESSIONS`], or to the list in `simulation/groups.rs` if it has several namenodes.
 
 #![cfg(feature = "simulation")]
+
+#[path = "simulation/checkers.rs"]
+mod checkers;
+#[path = "simulation/groups.rs"]
+mod groups;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::process::Command;
 
+use doldam_integration_tests::simulation::oracle::linearizability::LINEARIZABLE;
 use doldam_integration_tests::simulation::trace::Fault;
 use doldam_integration_tests::simulation::{Options, Run, run};
 use doldam_integration_tests::test_size;
 use doldam_runtime::planted::Bug;
 use doldam_runtime::random::{Random, SystemRandom};
 
-/// Seeds that are always run.
+/// Seeds that are always run with a lone namenode.
 const FIXED: Range<u64> = 1..9;
-/// Seeds that failed once, with what they found.
+/// Seeds that failed once with a lone namenode, with what they found.
 const REGRESSIONS: &[(u64, &str)] = &[
     (5, "a namenode and its datanodes compared inventories as fast as the network carried it"),
     (25, "garbage that came while garbage was collected was never collected"),
@@ -55,6 +61,10 @@ const REGRESSIONS: &[(u64, &str)] = &[
 /// Seeds within which each planted bug is found.
 const BUG_SEEDS: Range<u64> = 100..220;
 
+fn lone(seed: u64) -> Options {
+    Options { namenodes: Some(1), ..Options::new(seed) }
+}
+
 fn assert_keeps_promises(run: &Run) {
     if let Err(broken) = &run.result {
         let (seed, promise, what) = (run.seed, broken.promise, &broken.what);
@@ -65,7 +75,7 @@ fn assert_keeps_promises(run: &Run) {
 #[test]
 fn the_fixed_seeds_keep_every_promise() {
     for seed in FIXED {
-        assert_keeps_promises(&run(Options::new(seed)));
+        assert_keeps_promises(&run(lone(seed)));
     }
 }
 
@@ -87,7 +97,7 @@ fn seeds_that_failed_once_keep_every_promise() {
     let mut met = BTreeSet::new();
     for (seed, found) in REGRESSIONS {
         println!("seed {seed} found: {found}");
-        let run = run(Options::new(*seed));
+        let run = run(lone(*seed));
         assert_keeps_promises(&run);
         met.extend(run.faults);
     }
@@ -100,23 +110,29 @@ fn one_seed_has_one_trace_byte_for_byte() {
     let mut hashes = BTreeSet::new();
     // From seed 360 on, the namenode stops, by an operator or by itself, while it is asked something.
     for seed in test_size(vec![3, 360], vec![3, 4, 360, 10324, 56823]) {
-        let whole = Options { whole_trace: true, ..Options::new(seed) };
-        let (first, second) = (run(whole), run(whole));
-        let differing = first.trace.lines().zip(second.trace.lines()).find(|(a, b)| a != b);
-        assert_eq!(differing, None, "seed {seed}");
-        assert_eq!(first.trace.len(), second.trace.len());
-        assert_eq!(first.hash, second.hash);
-        assert!(hashes.insert(first.hash), "another seed, another run");
+        assert!(hashes.insert(assert_replays(lone(seed)).hash), "another seed, another run");
     }
+}
+
+/// Runs twice, compares the whole traces, and returns one of the runs.
+fn assert_replays(options: Options) -> Run {
+    let whole = Options { whole_trace: true, ..options };
+    let (first, second) = (run(whole), run(whole));
+    let differing = first.trace.lines().zip(second.trace.lines()).find(|(a, b)| a != b);
+    assert_eq!(differing, None, "{options:?}");
+    assert_eq!(first.trace.len(), second.trace.len());
+    assert_eq!(first.hash, second.hash);
+    first
 }
 
 /// What one does with the number that a failed run prints.
 #[test]
 fn the_command_replays_a_seed_with_all_that_happened() {
     let command = env!("CARGO_BIN_EXE_doldam-sim");
-    let replayed = Command::new(command).args(["--seed", "1", "--trace"]).output().unwrap();
+    let words = ["--seed", "1", "--namenodes", "1", "--trace"];
+    let replayed = Command::new(command).args(words).output().unwrap();
     let printed = String::from_utf8(replayed.stdout).unwrap();
-    let run = run(Options { whole_trace: true, ..Options::new(1) });
+    let run = run(Options { whole_trace: true, ..lone(1) });
     assert!(printed.starts_with(&run.trace), "another trace");
     assert!(printed.contains(&format!("seed 1 {} ", run.hash)), "another run");
     assert_eq!(replayed.status.success(), run.result.is_ok());
@@ -124,7 +140,15 @@ fn the_command_replays_a_seed_with_all_that_happened() {
 
 #[test]
 fn the_command_passes_nothing_that_it_did_not_run_as_asked() {
-    for words in ["--seeds 5..5", "--seeds 9..5", "--seed 1 --bug Typo", "--typo --seed 1"] {
+    for words in [
+        "--seeds 5..5",
+        "--seeds 9..5",
+        "--seed 1 --bug Typo",
+        "--typo --seed 1",
+        "--seed 1 --namenodes 2",
+        "--seed 1 --pattern Typo",
+        "--seed 1 --pattern Freeze --namenodes 1",
+    ] {
         let ran = Command::new(env!("CARGO_BIN_EXE_doldam-sim")).args(words.split(' ')).output();
         assert_eq!(ran.unwrap().status.code(), Some(2), "{words}");
     }
@@ -132,7 +156,7 @@ fn the_command_passes_nothing_that_it_did_not_run_as_asked() {
 
 fn assert_found(bug: Bug, promises: &[&str]) {
     for seed in BUG_SEEDS {
-        let found = run(Options { bug: Some(bug), ..Options::new(seed) }).result.err();
+        let found = run(Options { bug: Some(bug), ..lone(seed) }).result.err();
         if let Some(broken) = found.filter(|broken| promises.contains(&broken.promise)) {
             println!("{bug:?} found by seed {seed}: {broken:?}");
             return;
@@ -172,6 +196,7 @@ fn a_namenode_that_answers_before_its_journal_is_synced_is_found() {
         "what is flushed is seen",
         "the trash has what was deleted",
         "attributes are what was set",
+        LINEARIZABLE,
         "acknowledged bytes exist",
     ];
     assert_found(Bug::AnswerBeforeJournal, &promises);

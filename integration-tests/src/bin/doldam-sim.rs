@@ -4,6 +4,8 @@ use std::ops::Range;
 use std::process::ExitCode;
 use std::time::Instant;
 
+use doldam_integration_tests::simulation::group::patterns::Pattern;
+use doldam_integration_tests::simulation::settings::NAMENODE_COUNTS;
 use doldam_integration_tests::simulation::{Options, Run, run};
 use doldam_runtime::planted::Bug;
 
@@ -13,19 +15,21 @@ doldam-sim: a whole cluster under one seed
   --seed N       replay one seed and print its whole trace if it fails
   --seeds A..B   run the seeds from A to B, B excluded, and print those that fail
   --trace        print the whole trace of --seed in any case
-  --bug NAME     plant a bug: AckBeforeSync, ForgottenGeneration, DeleteOnHint, DroppedAck, AnswerBeforeJournal
+  --namenodes N  start with 1, 3 or 5 namenodes; by default the seed decides
+  --pattern NAME inject only this pattern of faults into a group of namenodes
+  --bug NAME     plant a bug
 ";
 
 /// What the command line asks for.
 struct Asked {
     seeds: Range<u64>,
     trace: bool,
-    bug: Option<Bug>,
+    options: Options,
 }
 
 /// `None` for anything that is not understood: a run of no seeds, or without the bug that was meant, would pass.
 fn parse(mut words: impl Iterator<Item = String>) -> Option<Asked> {
-    let mut asked = Asked { seeds: 0..0, trace: false, bug: None };
+    let mut asked = Asked { seeds: 0..0, trace: false, options: Options::new(0) };
     while let Some(word) = words.next() {
         match word.as_str() {
             "--seed" => {
@@ -40,24 +44,34 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Asked> {
             "--trace" => asked.trace = true,
             "--bug" => {
                 let name = words.next()?;
-                asked.bug = Some(Bug::ALL.into_iter().find(|bug| format!("{bug:?}") == name)?);
+                asked.options.bug = Some(*Bug::ALL.iter().find(|it| format!("{it:?}") == name)?);
+            }
+            "--pattern" => {
+                let name = words.next()?;
+                let pattern = Pattern::ALL.into_iter().find(|it| format!("{it:?}") == name)?;
+                asked.options.pattern = Some(pattern);
+            }
+            "--namenodes" => {
+                let count = words.next()?.parse().ok().filter(|it| NAMENODE_COUNTS.contains(it))?;
+                asked.options.namenodes = Some(count);
             }
             _ => return None,
         }
     }
-    (!asked.seeds.is_empty()).then_some(asked)
+    let lacks_group = asked.options.pattern.is_some() && asked.options.namenodes == Some(1);
+    (!asked.seeds.is_empty() && !lacks_group).then_some(asked)
 }
 
 fn main() -> ExitCode {
-    let Some(Asked { seeds, trace, bug }) = parse(std::env::args().skip(1)) else {
-        eprint!("{USAGE}");
+    let Some(Asked { seeds, trace, options }) = parse(std::env::args().skip(1)) else {
+        eprintln!("{USAGE}\nPatterns: {:?}\nBugs: {:?}", Pattern::ALL, Bug::ALL);
         return ExitCode::from(2);
     };
     let is_one = seeds.end - seeds.start == 1;
     let mut failed = 0;
     for seed in seeds {
         let began = now();
-        let run = run(Options { seed, whole_trace: is_one, bug });
+        let run = run(Options { seed, whole_trace: is_one, ..options });
         if is_one && (trace || run.result.is_err()) {
             println!("{}", run.trace);
         }
@@ -78,7 +92,7 @@ fn now() -> Instant {
 fn report(run: &Run, secs: f64) {
     let (seed, hash) = (run.seed, &run.hash);
     match &run.result {
-        Ok(done) => println!("seed {seed} {hash} {secs:.2} s: {done:?}"),
+        Ok(done) => println!("seed {seed} {hash} {secs:.2} s: {done:?}, met {:?}", run.faults),
         Err(broken) => println!("seed {seed} {hash} {secs:.2} s: BROKEN {broken:?}"),
     }
 }

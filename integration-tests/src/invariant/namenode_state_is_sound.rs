@@ -1,16 +1,15 @@
-//! The namenode's tables agree with each other: what its own `engine/invariant.rs` recomputes.
+//! A namenode's tables agree with each other: what its own `engine/invariant.rs` recomputes.
 
 use crate::simulation::Violation;
+use crate::simulation::metadata_rot::DAMAGED;
 use crate::simulation::world::World;
 
-/// Checks it, if the namenode runs.
+/// Checks one namenode, if it runs. The members of a group take turns, because the check reads all tables.
 pub(super) fn check(world: &World) -> Result<(), Violation> {
-    let servers = world.servers.borrow();
-    let Some(namenode) = &servers[0].namenode else { return Ok(()) };
-    if !servers[0].incarnation.is_alive() {
-        return Ok(());
-    }
-    match namenode.violations().into_iter().next() {
+    let number = world.next_namenode_to_check();
+    let Some(namenode) = world.namenode(number) else { return Ok(()) };
+    let is_damaged = world.group.damaged.get() == Some(number);
+    match namenode.violations().into_iter().find(|what| !(is_damaged && what.contains(DAMAGED))) {
         Some(what) => Err(Violation::new("the namenode's state is sound", what)),
         None => Ok(()),
     }

@@ -71,7 +71,7 @@ fn find(
 
 /// Nothing waits in the folders of what comes and goes.
 fn nothing_is_left_over(world: &World) -> Result<(), String> {
-    for server in world.servers.borrow().iter().skip(1) {
+    for server in world.servers.borrow().iter().filter(|server| server.is_datanode()) {
         for (path, _) in server.machine.files_below(Path::new("/")) {
             let place = path.iter().nth(2).and_then(|place| place.to_str());
             if matches!(place, Some("writing" | "trash" | "quarantine")) {

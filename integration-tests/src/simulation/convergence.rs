@@ -17,7 +17,7 @@ use crate::simulation::oracle::history::Answer;
 use crate::simulation::oracle::tree::{Change, Node, SNAPSHOT_DIR, snapshot_of, snapshot_path};
 
 /// Longest way to full health.
-const HEALING_MAX: Duration = Duration::from_mins(4);
+pub(super) const HEALING_MAX: Duration = Duration::from_mins(4);
 /// Longest write of a small file to a healthy cluster.
 const PUT_MAX: Duration = Duration::from_secs(3);
 /// Files written at the end.
@@ -32,6 +32,7 @@ const TRASH_KEEP: Duration = Duration::from_secs(5);
 pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     let began = Instant::now();
     let deadline = began + HEALING_MAX;
+    world.until_group_converges(deadline).await.map_err(|why| unhealthy(&why))?;
     let mut actors = Vec::new();
     for number in 0..world.settings.clients {
         actors.push((Actor::new(world, number), connect(world, number, deadline).await?));
@@ -64,13 +65,15 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     invariant::check(world)
 }
 
-/// Starts the namenode anew, told to keep the trash for a short time only: then that is gone, and nothing else.
+/// Starts the namenodes anew, told to keep the trash for a short time only: then that is gone, and nothing else.
 async fn expire_trash(world: &World, actors: &[(Actor, Client)]) -> Result<(), Violation> {
     if world.trash.borrow().iter().all(|trash| trash.names().is_empty()) {
         return Ok(());
     }
     world.trash_keep.set(TRASH_KEEP);
-    world.stop(0);
+    for number in world.enabled_namenodes() {
+        world.stop(world.settings.server_of(number));
+    }
     let deadline = Instant::now() + HEALING_MAX;
     for (actor, client) in actors {
         actor.see_trash_expire(client, deadline).await?;
@@ -104,7 +107,7 @@ fn deletion(path: &str) -> Change {
     }
 }
 
-fn unhealthy(why: &str) -> Violation {
+pub(super) fn unhealthy(why: &str) -> Violation {
     Violation::new("the cluster heals", format!("not after {HEALING_MAX:?}: {why}"))
 }
 
@@ -123,6 +126,7 @@ async fn is_healthy(world: &World, client: &Client) -> Result<(), String> {
     if !world.all_up() {
         return Err("a server is down".to_owned());
     }
+    world.check_group_converged()?;
     let report = client.report().await.map_err(|error| chain(&error))?;
     let live = report.datanodes.iter().filter(|node| node.node.state == NodeState::Live).count();
     let sick = report.under_replicated + report.corrupt + report.missing;

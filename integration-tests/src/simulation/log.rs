@@ -8,7 +8,7 @@ use std::sync::{Arc, Once};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id};
 use tracing::subscriber::DefaultGuard;
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::{Event, Level, Metadata, Span, Subscriber};
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{Layer, Registry};
@@ -22,6 +22,15 @@ pub(super) const PROCESS_SPAN: &str = "process";
 pub(super) fn to_trace(trace: &Arc<Trace>) -> DefaultGuard {
     let layer = ToTrace { trace: Arc::clone(trace) };
     tracing::subscriber::set_default(Registry::default().with(layer))
+}
+
+/// The name of the process whose code is running, if it runs in one of that process's background tasks.
+pub(super) fn current_process() -> Option<String> {
+    let name = Span::current().with_subscriber(|(id, dispatch)| {
+        let mut scope = dispatch.downcast_ref::<Registry>()?.span(id)?.scope();
+        scope.find_map(|span| span.extensions().get::<ProcessName>().map(|name| name.0.clone()))
+    });
+    name.flatten()
 }
 
 struct ToTrace {

@@ -1,4 +1,4 @@
-//! Bit rot in the namenode's store and journal.
+//! Bit rot in a lone namenode's store and journal.
 //!
 //! A namenode with rotten files may stop or refuse to start, but every answer that it gives must still be right: the
 //! usual oracles judge that. The operator repairs the files after a while, and the cluster must then heal.
@@ -12,11 +12,15 @@ use doldam_runtime::disk::Disk;
 use doldam_runtime::random::{Random, SeededRandom};
 
 use super::Violation;
-use super::world::{NAMENODE_DIR, World};
+use super::settings::NAMENODE_DIR;
+use super::world::World;
 use crate::invariant;
 
 /// Bits that rot at once. Most of a small store is free pages, where rot has no effect.
 const BITS_MAX: u64 = 4;
+
+/// Part of the error of a read that finds rot.
+pub(crate) const DAMAGED: &str = "the metadata store is damaged: ";
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -36,7 +40,7 @@ impl MetadataRot {
         if self.is_rotten.get() {
             return self.repair(world);
         }
-        let files = files(world);
+        let files = files(world, 0);
         let Some(path) = files.get(chance.below(files.len().max(1) as u64) as usize) else {
             return;
         };
@@ -59,7 +63,7 @@ impl MetadataRot {
             return;
         }
         world.trace.line("world", format_args!("repairs the metadata"));
-        for path in files(world) {
+        for path in files(world, 0) {
             world.servers.borrow()[0].machine.undo_rot(&path);
         }
         if self.hit_checksums.take() {
@@ -92,20 +96,18 @@ impl MetadataRot {
 pub fn check_invariants(world: &World) -> Result<(), Violation> {
     let is_rotten = world.metadata_rot.is_rotten.get();
     match invariant::check(world) {
-        Err(broken) if is_rotten && broken.what.contains("the metadata store is damaged: ") => {
-            Ok(())
-        }
+        Err(broken) if is_rotten && broken.what.contains(DAMAGED) => Ok(()),
         checked => checked,
     }
 }
 
-fn store_file(name: &str) -> PathBuf {
+pub(super) fn store_file(name: &str) -> PathBuf {
     Path::new(NAMENODE_DIR).join("store").join(name)
 }
 
-/// The store's files and the journal's segments.
-fn files(world: &World) -> Vec<PathBuf> {
-    let files = world.servers.borrow()[0].machine.files_below(Path::new(NAMENODE_DIR));
+/// The store's files and the journal's segments on a server.
+pub(super) fn files(world: &World, server: usize) -> Vec<PathBuf> {
+    let files = world.servers.borrow()[server].machine.files_below(Path::new(NAMENODE_DIR));
     let is_metadata = |path: &PathBuf| {
         path.extension().is_some_and(|it| it == "redb" || it == "sums" || it == "journal")
     };

@@ -59,6 +59,7 @@ struct State {
     listeners: BTreeMap<String, Arc<Port>>,
     blocked: BTreeSet<(String, String)>,
     off: BTreeSet<String>,
+    frozen: BTreeSet<String>,
     slow: BTreeMap<String, Duration>,
     faults: LinkFaults,
     connections: Vec<Connection>,
@@ -119,6 +120,14 @@ impl Network {
         let blocked = std::mem::take(&mut state.blocked);
         state.slow.clear();
         state.faults = LinkFaults::default();
+        drop(state);
+        self.unblock(&blocked);
+    }
+
+    /// Delivers on these links again. Some of the connections that were held up are reset.
+    pub fn unblock(&self, blocked: &BTreeSet<(String, String)>) {
+        let mut state = self.state.lock();
+        state.blocked.retain(|link| !blocked.contains(link));
         for connection in &state.connections {
             for pipe in connection.pipes.iter().filter_map(Weak::upgrade) {
                 let link = (pipe.from.name().to_owned(), pipe.to.name().to_owned());
@@ -133,6 +142,22 @@ impl Network {
         }
         drop(state);
         self.changed.notify_waiters();
+    }
+
+    /// Holds everything that a machine sends and receives until [`thaw`](Self::thaw).
+    pub fn freeze(&self, machine: &str) {
+        self.state.lock().frozen.insert(machine.to_owned());
+    }
+
+    /// Delivers what was held for a frozen machine. No connection is reset.
+    pub fn thaw(&self, machine: &str) {
+        let mut state = self.state.lock();
+        if state.frozen.remove(machine) {
+            let pipes = state.connections.iter().flat_map(|connection| &connection.pipes);
+            pipes.filter_map(Weak::upgrade).for_each(|pipe| pipe.wake());
+            drop(state);
+            self.changed.notify_waiters();
+        }
     }
 
     /// Resets some of the open connections.
@@ -240,7 +265,8 @@ impl Network {
 
 impl State {
     fn is_blocked(&self, from: &str, to: &str) -> bool {
-        self.off.contains(to) || self.off.contains(from) || self.is_cut(from, to)
+        let is_silent = |machine| self.off.contains(machine) || self.frozen.contains(machine);
+        is_silent(to) || is_silent(from) || self.is_cut(from, to)
     }
 
     fn is_cut(&self, from: &str, to: &str) -> bool {

@@ -1,22 +1,61 @@
 //! Simulated time that disk work takes: owed by the disk, waited for by who asked for the work.
+//!
+//! The same pauses implement a freeze: each thread of a frozen process stops at its next pause.
 
-use std::cell::Cell;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use doldam_runtime::tasks::inline::Pace;
+use tokio::task;
+use tokio::time::Instant;
+
+use super::log::current_process;
 
 thread_local! {
-    static OWED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static STATE: RefCell<State> = RefCell::default();
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Whether only the task that did the work waits. Otherwise a slow disk also delays unrelated tasks.
+    is_per_task: bool,
+    owed: HashMap<Option<task::Id>, Duration>,
+    frozen_until: BTreeMap<String, Instant>,
+}
+
+impl State {
+    fn debtor(&self) -> Option<task::Id> {
+        task::try_id().filter(|_| self.is_per_task)
+    }
+
+    fn frozen_for(&self) -> Option<Duration> {
+        if self.frozen_until.is_empty() {
+            return None;
+        }
+        Some(self.frozen_until.get(&current_process()?)?.saturating_duration_since(Instant::now()))
+    }
 }
 
 /// Adds to what the present work takes.
 pub(super) fn owe(time: Duration) {
-    OWED.set(OWED.get() + time);
+    STATE.with_borrow_mut(|state| *state.owed.entry(state.debtor()).or_default() += time);
 }
 
-/// Owes nothing, at the beginning of a run.
-pub(super) fn reset() {
-    OWED.set(Duration::ZERO);
+/// Owes nothing, at the beginning of a run. A group needs `is_per_task`, or one slow disk would stall all members.
+pub(super) fn reset(is_per_task: bool) {
+    STATE.set(State { is_per_task, ..State::default() });
+}
+
+/// Suspends the threads of `process` for `time`.
+pub(super) fn freeze(process: &str, time: Duration) {
+    let until = Instant::now() + time;
+    STATE.with_borrow_mut(|state| state.frozen_until.insert(process.to_owned(), until));
+}
+
+/// Suspends no further threads of `process`.
+pub(super) fn thaw(process: &str) {
+    STATE.with_borrow_mut(|state| state.frozen_until.remove(process));
 }
 
 /// See the module.
@@ -25,9 +64,14 @@ pub(super) struct DiskPace;
 
 impl Pace for DiskPace {
     fn take_owed(&self) -> Duration {
-        // Half now and half at the next pause: what was done waits for its end, and what comes for its beginning.
-        let owed = OWED.get() / 2;
-        OWED.set(owed);
-        owed
+        STATE.with_borrow_mut(|state| {
+            // Half now and half at the next pause: what was done waits for its end, and what comes for its beginning.
+            let debtor = state.debtor();
+            let owed = state.owed.remove(&debtor).unwrap_or_default() / 2;
+            if !owed.is_zero() {
+                state.owed.insert(debtor, owed);
+            }
+            owed.max(state.frozen_for().unwrap_or_default())
+        })
     }
 }

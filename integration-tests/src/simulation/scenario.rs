@@ -1,53 +1,69 @@
 //! One run from the start to the verdict.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{LocalBoxFuture, select_all, try_join, try_join_all};
-use tokio::time::sleep;
+use futures::future::{LocalBoxFuture, select_all, try_join, try_join_all, try_join4};
+use tokio::time::{Instant, sleep};
 
-use super::trace::Trace;
+use super::group::{operator, patterns};
 use super::workload::Actor;
 use super::world::World;
-use super::{Summary, Violation, convergence, schedule};
+use super::{Summary, Violation, convergence, schedule, shared_paths};
+use crate::invariant::deposed_leaders_are_fenced;
 
 /// Longest start of the whole cluster.
-const START_MAX_SECS: u64 = 60;
+const START_MAX: Duration = Duration::from_mins(1);
 
-/// Runs `seed`.
+/// Runs the servers, the faults and the clients of `world`.
 ///
 /// # Errors
 /// The first promise that is broken.
-pub async fn run(seed: u64, trace: &Arc<Trace>) -> Result<Summary, Violation> {
-    let world = World::new(seed, trace);
-    let servers = (0..=world.settings.datanodes).map(|index| {
-        let supervised = Rc::clone(&world).supervise(index);
+pub async fn run(world: &Rc<World>) -> Result<Summary, Violation> {
+    let servers = (0..world.servers.borrow().len()).map(|index| {
+        let supervised = Rc::clone(world).supervise(index);
         supervised.map(|ended| ended.map(|never| match never {})).boxed_local()
     });
     let mut parts: Vec<LocalBoxFuture<'_, Result<Summary, Violation>>> = servers.collect();
-    parts.push(story(&world).boxed_local());
+    parts.push(world.group.first_violation().map(Err).boxed_local());
+    parts.push(story(world).boxed_local());
     let (result, _, _) = select_all(parts).await;
     result
 }
 
 async fn story(world: &Rc<World>) -> Result<Summary, Violation> {
-    for _ in 0..START_MAX_SECS {
-        if world.all_up() {
-            break;
-        }
-        sleep(Duration::from_secs(1)).await;
-    }
-    if !world.all_up() {
-        return Err(Violation::new("the cluster starts", "a server is down"));
-    }
+    start(world).await.map_err(|why| Violation::new("the cluster starts", why))?;
     let mut actors: Vec<Actor> =
         (0..world.settings.clients).map(|number| Actor::new(world, number)).collect();
     let working = try_join_all(actors.iter_mut().map(Actor::work));
-    try_join(schedule::run(world), working).await?;
+    let faults = async {
+        try_join(schedule::run(world), patterns::run(world).map(Ok)).await?;
+        schedule::heal(world);
+        Ok(())
+    };
+    let group = try_join(operator::run(world), deposed_leaders_are_fenced::probe(world));
+    try_join4(faults, working, shared_paths::run(world), group).await?;
     convergence::check(world).await?;
-    let mut summary = *world.summary.borrow();
-    summary.secs = world.now().as_secs();
-    Ok(summary)
+    Ok(Summary {
+        secs: world.now().as_secs(),
+        namenodes: world.enabled_namenodes().len() as u64,
+        leaders: world.group.observed.borrow().terms_served() as u64,
+        ..*world.summary.borrow()
+    })
+}
+
+async fn start(world: &World) -> Result<(), String> {
+    let deadline = Instant::now() + START_MAX;
+    while !world.all_up() {
+        if Instant::now() >= deadline {
+            return Err("a server is down".to_owned());
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    if let Some(group) = world.settings.group.filter(|group| !group.starts_alone) {
+        (1..group.members).for_each(|number| world.enable(world.settings.server_of(number)));
+        world.until_group_converges(deadline).await?;
+    }
+    Ok(())
 }

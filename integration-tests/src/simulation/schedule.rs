@@ -9,8 +9,9 @@ use tokio::time::sleep;
 
 use super::disk::Faults;
 use super::net::LinkFaults;
+use super::settings::pick;
 use super::world::World;
-use super::{Violation, metadata_rot};
+use super::{Violation, group, metadata_rot, shared_paths};
 use crate::invariant::{Copy, replica_copies};
 
 /// How far a wall clock jumps at the most.
@@ -64,17 +65,23 @@ const TROUBLES: [Trouble; 20] = [
     Trouble::Calm,
 ];
 
-/// Makes trouble for as long as the settings say, then heals everything.
+/// Makes trouble for as long as the settings say.
 ///
 /// # Errors
 /// At the first invariant that does not hold.
 pub async fn run(world: &Rc<World>) -> Result<(), Violation> {
     let chance = world.chance("schedule");
     // Some kinds only: what hides behind one shows without it.
-    let mix: Vec<Trouble> = TROUBLES.into_iter().filter(|_| chance.below(3) > 0).collect();
+    let mut mix: Vec<Trouble> = TROUBLES.into_iter().filter(|_| chance.below(3) > 0).collect();
+    match world.settings.group {
+        None => {}
+        Some(group) if group.pattern.is_some() => mix.clear(),
+        // Faults accumulate until a calm. A group has its own on top, and would rarely have a quorum.
+        Some(_) => mix.extend(vec![Trouble::Calm; mix.len() / 3]),
+    }
     world.trace.line("world", format_args!("mix: {mix:?}"));
     let rot = world.chance("metadata rot");
-    let has_rot = rot.below(3) == 0;
+    let has_rot = rot.below(3) == 0 && world.settings.group.is_none();
     let end = world.now() + world.settings.trouble;
     while world.now() < end {
         sleep(Duration::from_millis(100 + chance.below(4000))).await;
@@ -88,12 +95,16 @@ pub async fn run(world: &Rc<World>) -> Result<(), Violation> {
         }
         metadata_rot::check_invariants(world)?;
     }
+    Ok(())
+}
+
+/// Ends all faults.
+pub fn heal(world: &World) {
     world.trace.line("world", format_args!("heals"));
     calm(world);
     world.metadata_rot.repair(world);
     world.allow_all();
     world.is_troubled.set(false);
-    Ok(())
 }
 
 /// Everything but what is broken already behaves again.
@@ -106,12 +117,16 @@ fn calm(world: &World) {
 
 fn make(world: &World, trouble: Trouble, chance: &SeededRandom) {
     let datanodes = world.settings.datanodes;
-    let server = chance.below(datanodes as u64 + 1) as usize;
+    let servers = world.servers.borrow().len();
+    let enabled = (0..servers).filter(|index| world.servers.borrow()[*index].is_enabled);
+    let server = pick(chance, &enabled.collect::<Vec<usize>>());
     let datanode = 1 + chance.below(datanodes as u64) as usize;
     let down = Duration::from_millis(chance.below(15_000));
     match trouble {
         Trouble::KillDatanode => world.kill(datanode, false, down),
-        Trouble::KillNamenode => world.kill(0, false, down / 4),
+        Trouble::KillNamenode => {
+            world.kill(world.settings.server_of(world.any_namenode(chance)), false, down / 4);
+        }
         Trouble::KillClient => {
             let clients = world.clients.borrow();
             let client = &clients[chance.below(clients.len() as u64) as usize];
@@ -121,7 +136,7 @@ fn make(world: &World, trouble: Trouble, chance: &SeededRandom) {
         }
         Trouble::PowerOfOne => world.kill(server, true, down),
         Trouble::PowerOfAll => {
-            for index in 0..=datanodes {
+            for index in 0..servers {
                 world.kill(index, true, down / 4);
             }
         }
@@ -147,9 +162,12 @@ fn make(world: &World, trouble: Trouble, chance: &SeededRandom) {
 
 fn trouble_network(world: &World, trouble: Trouble, chance: &SeededRandom) {
     let servers = world.servers.borrow();
-    let mut machines: Vec<&str> = servers.iter().map(|server| server.name.as_str()).collect();
+    let enabled = servers.iter().filter(|server| server.is_enabled);
+    let mut machines: Vec<&str> = enabled.map(|server| server.name.as_str()).collect();
     let clients = world.clients.borrow();
     machines.extend(clients.iter().map(|client| client.name()));
+    machines.extend(shared_paths::MACHINES);
+    machines.extend(world.settings.group.map(|_| group::operator::MACHINE));
     let any = || machines[chance.below(machines.len() as u64) as usize];
     match trouble {
         Trouble::Partition => {

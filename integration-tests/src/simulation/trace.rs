@@ -39,10 +39,26 @@ pub enum Fault {
     MetadataRot,
     /// A wall clock jumps.
     ClockJump,
+    /// A member is paused.
+    Freeze,
+    /// A member loses power right after it sent a vote.
+    PowerLossAfterVote,
+    /// A deposed leader discards changes that it had applied.
+    Rollback,
+    /// A member that had a log falls so far behind that it installs a snapshot.
+    SnapshotCatchUp,
+    /// A member discards its metadata and rejoins.
+    Rebuild,
+    /// An administrator moves the leadership.
+    Handover,
+    /// An administrator removes a member.
+    Removal,
+    /// A deposed leader that still claims to lead is asked to register a datanode.
+    StaleRegister,
 }
 
 impl Fault {
-    /// Every kind.
+    /// Every kind that a cluster with a lone namenode can meet.
     pub const ALL: [Self; 13] = [
         Self::Reset,
         Self::Refusal,

@@ -9,11 +9,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use doldam_client::{Client, ClientConfig, ClientError};
-use doldam_datanode::DatanodeConfig;
 use doldam_namenode::{NamenodeConfig, NamenodeHandle};
 use doldam_runtime::Seams;
-use doldam_runtime::config::{ByteSize, HumanDuration};
-use doldam_runtime::random::{Random, SeededRandom};
+use doldam_runtime::config::HumanDuration;
+use doldam_runtime::random::SeededRandom;
 use doldam_runtime::tasks::BackgroundTasks;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -22,22 +21,20 @@ use tracing::{Instrument, info_span};
 use super::clock::SimClock;
 use super::disk::Machine;
 use super::features::{Feature, Note};
+use super::group::Group;
 use super::metadata_rot::MetadataRot;
 use super::net::Network;
+use super::oracle::linearizability::SharedHistory;
 use super::process::Incarnation;
+use super::settings::{Settings, client_config, datanode_config, namenode_config, namenode_name};
 use super::stream_snapshots::StreamSnapshot;
 use super::trace::{Fault, Trace};
 use super::trash::Trash;
-use super::{Summary, Violation};
+use super::{Options, Summary, Violation, pace};
 use crate::oracle::stream::StreamFile;
 use crate::simulation::oracle::content::Contents;
 use crate::simulation::oracle::history::History;
-use crate::simulation::oracle::tree::{BLOCK_BYTES, REPLICATION};
 
-/// Where the namenode listens.
-const NAMENODE: &str = "nn:8020";
-/// The namenode's directory.
-pub const NAMENODE_DIR: &str = "/nn";
 /// From the end of a process to its next start.
 const RESTART_PAUSE: Duration = Duration::from_millis(500);
 /// Time for a process to start or to stop; those that take longer are killed.
@@ -47,31 +44,29 @@ const LATE_SYNC_WINDOW: Duration = Duration::from_secs(40);
 /// How long the trash is kept at first: longer than any run takes, though wall clocks may jump further.
 const TRASH_KEEP: Duration = Duration::from_hours(1);
 
-/// Most clients.
-const CLIENTS_MAX: usize = 3;
+/// The operation timeout of clients without a home: shorter than some outages, so that some outcomes stay unknown.
+const SHORT_OPERATION: Duration = Duration::from_secs(6);
 /// Files that any client streams into.
 const STREAMS: usize = 3;
 
-/// What the seed decides about the cluster.
-#[derive(Debug, Clone, Copy)]
-pub struct Settings {
-    /// Datanodes.
-    pub datanodes: usize,
-    /// Data folders of each.
-    pub folders: usize,
-    /// Clients, each with a home that only it changes.
-    pub clients: usize,
-    /// How long there is trouble.
-    pub trouble: Duration,
-    /// Bytes after which datanodes write directly. The blocks are too small to reach the default.
-    pub direct_io_after: ByteSize,
+/// What runs on a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// The namenode with this number. Namenode 0 formats the cluster.
+    Namenode(usize),
+    /// The datanode with this number.
+    Datanode(usize),
 }
 
-/// A server, whether it runs or not. The first is the namenode.
+/// A server, whether it runs or not. See [`Settings::server_of`] for their order.
 #[derive(Debug)]
 pub struct Server {
     /// Of its machine.
     pub name: String,
+    /// What runs on it.
+    pub role: Role,
+    /// Whether it is to run. A spare namenode is not.
+    pub is_enabled: bool,
     /// Its disks.
     pub machine: Arc<Machine>,
     /// Its present or last run.
@@ -88,6 +83,31 @@ pub struct Server {
 }
 
 impl Server {
+    fn new(role: Role, seed: u64, trace: &Arc<Trace>) -> Self {
+        let name = match role {
+            Role::Namenode(number) => namenode_name(number),
+            Role::Datanode(number) => format!("dn{number}"),
+        };
+        Self {
+            role,
+            is_enabled: matches!(role, Role::Namenode(0) | Role::Datanode(_)),
+            machine: Machine::new(&name, derive(seed, &name, 0), Arc::clone(trace)),
+            incarnation: Incarnation::new(&name, 0),
+            tasks: BackgroundTasks::default(),
+            is_up: false,
+            namenode: None,
+            loses_power: false,
+            down_until: Instant::now(),
+            jumped_ms: Arc::default(),
+            name,
+        }
+    }
+
+    /// Whether a datanode runs on it.
+    pub fn is_datanode(&self) -> bool {
+        matches!(self.role, Role::Datanode(_))
+    }
+
     /// Its tasks at present.
     pub fn tasks_running(&self) -> usize {
         self.tasks.running().len()
@@ -148,6 +168,10 @@ pub struct World {
     pub flipped: RefCell<BTreeSet<String>>,
     /// The damage to the namenode's files.
     pub metadata_rot: MetadataRot,
+    /// What is known about the group of namenodes.
+    pub group: Group,
+    /// The operations on the paths that several clients share.
+    pub shared_history: RefCell<SharedHistory>,
     /// Whether there is trouble.
     pub is_troubled: Cell<bool>,
     began: Instant,
@@ -169,29 +193,13 @@ pub fn home(client: usize) -> String {
 }
 
 impl World {
-    /// The machines of `seed`; nothing runs yet.
-    pub fn new(seed: u64, trace: &Arc<Trace>) -> Rc<Self> {
-        let chance = SeededRandom::new(derive(seed, "settings", 0));
-        let settings = Settings {
-            datanodes: 3 + chance.below(3) as usize,
-            folders: 1 + chance.below(2) as usize,
-            clients: 2 + chance.below(CLIENTS_MAX as u64 - 1) as usize,
-            trouble: Duration::from_secs(20 + chance.below(30)),
-            direct_io_after: ByteSize([0, 64 << 10, 4 << 20][chance.below(3) as usize]),
-        };
-        let names = (0..settings.datanodes).map(|index| format!("dn{index}"));
-        let server = |name: String| Server {
-            machine: Machine::new(&name, derive(seed, &name, 0), Arc::clone(trace)),
-            incarnation: Incarnation::new(&name, 0),
-            tasks: BackgroundTasks::default(),
-            is_up: false,
-            namenode: None,
-            loses_power: false,
-            down_until: Instant::now(),
-            jumped_ms: Arc::default(),
-            name,
-        };
-        let servers = std::iter::once("nn".to_owned()).chain(names).map(server).collect();
+    /// The machines of a run; nothing runs yet.
+    pub fn new(options: &Options, trace: &Arc<Trace>) -> Rc<Self> {
+        let (seed, settings) = (options.seed, Settings::new(options));
+        let roles = std::iter::once(Role::Namenode(0))
+            .chain((0..settings.datanodes).map(Role::Datanode))
+            .chain((1..settings.namenode_machines()).map(Role::Namenode));
+        let servers = roles.map(|role| Server::new(role, seed, trace)).collect();
         let clients = (0..settings.clients).map(|index| Incarnation::new(&format!("c{index}"), 0));
         let features = Feature::mix(&SeededRandom::new(derive(seed, "features", 0)));
         trace.line("world", format_args!("seed {seed}: {settings:?}, {features:?}"));
@@ -222,6 +230,8 @@ impl World {
             logged: RefCell::default(),
             flipped: RefCell::default(),
             metadata_rot: MetadataRot::default(),
+            group: Group::default(),
+            shared_history: RefCell::default(),
             is_troubled: Cell::new(true),
             began: Instant::now(),
             allowed: Notify::new(),
@@ -282,9 +292,28 @@ impl World {
         self.allowed.notify_waiters();
     }
 
-    /// Whether every server runs.
+    /// Lets a spare server start.
+    pub fn enable(&self, index: usize) {
+        let server = &mut self.servers.borrow_mut()[index];
+        self.trace.line(&server.name, format_args!("is enabled"));
+        server.is_enabled = true;
+        server.down_until = Instant::now();
+        self.allowed.notify_waiters();
+    }
+
+    /// Kills a server, replaces its disk with an empty one, and makes it a spare.
+    pub fn wipe(&self, index: usize) {
+        let server = &mut self.servers.borrow_mut()[index];
+        self.trace.line(&server.name, format_args!("is wiped"));
+        server.incarnation.die();
+        server.is_enabled = false;
+        let seed = derive(self.seed, &server.name, server.incarnation.number());
+        server.machine = Machine::new(&server.name, seed, Arc::clone(&self.trace));
+    }
+
+    /// Whether every enabled server runs.
     pub fn all_up(&self) -> bool {
-        self.servers.borrow().iter().all(|server| server.is_up)
+        self.servers.borrow().iter().all(|server| server.is_up || !server.is_enabled)
     }
 
     /// Starts a server whenever it may run and does not.
@@ -311,6 +340,10 @@ impl World {
     async fn until_allowed(&self, index: usize) {
         loop {
             let allowed = self.allowed.notified();
+            if !self.servers.borrow()[index].is_enabled {
+                allowed.await;
+                continue;
+            }
             let until = self.servers.borrow()[index].down_until;
             if until <= Instant::now() {
                 return;
@@ -367,19 +400,26 @@ impl World {
         seams: Seams,
         tasks: &BackgroundTasks,
     ) -> Result<Option<NamenodeHandle>, String> {
-        if index == 0 {
-            self.metadata_rot.before_start(seams.disk.as_ref()).map_err(|cause| chain(&cause))?;
-            let config = NamenodeConfig {
-                superusers: self.superusers(),
-                trash_keep: HumanDuration(self.trash_keep.get()),
-                ..namenode_config()
-            };
-            let started = doldam_namenode::run(config, seams, tasks).await;
-            return started.map(Some).map_err(|cause| chain(&cause));
+        let role = self.servers.borrow()[index].role;
+        match role {
+            Role::Namenode(number) => {
+                let disk = seams.disk.as_ref();
+                self.metadata_rot.before_start(disk).map_err(|cause| chain(&cause))?;
+                let config = NamenodeConfig {
+                    superusers: self.superusers(),
+                    trash_keep: HumanDuration(self.trash_keep.get()),
+                    join: self.join_addresses(number),
+                    ..namenode_config(number, &self.settings)
+                };
+                let started = doldam_namenode::run(config, seams, tasks).await;
+                started.map(Some).map_err(|cause| chain(&cause))
+            }
+            Role::Datanode(number) => {
+                let config = datanode_config(number, &self.settings);
+                let started = doldam_datanode::run(config, seams, tasks).await;
+                started.map(|_| None).map_err(|cause| chain(&cause))
+            }
         }
-        let config = datanode_config(index - 1, &self.settings);
-        let started = doldam_datanode::run(config, seams, tasks).await;
-        started.map(|_| None).map_err(|cause| chain(&cause))
     }
 
     /// After the end of a process: what it held is gone.
@@ -389,12 +429,14 @@ impl World {
         server.is_up = false;
         server.namenode = None;
         server.tasks.kill();
+        pace::thaw(&server.name);
+        self.network.thaw(&server.name);
         self.network.drop_process(&server.incarnation, !server.loses_power);
         if std::mem::take(&mut server.loses_power) {
             self.trace.line(&server.name, format_args!("has lost power"));
             server.machine.lose_power();
             self.contents.borrow_mut().power_lost(self.began.elapsed(), LATE_SYNC_WINDOW);
-            if index > 0 {
+            if server.is_datanode() {
                 self.lose_memory();
             }
         }
@@ -436,8 +478,25 @@ impl World {
                 Machine::new(&name, derive(self.seed, &name, number), Arc::clone(&self.trace));
             self.seams(&clients[client], &machine, Arc::default())
         };
-        let builder = Client::builder().namenodes([NAMENODE]).seams(seams);
+        let builder = Client::builder().namenodes(self.settings.addresses_for(client)).seams(seams);
         builder.config(client_config(client)).connect().await
+    }
+
+    /// Connects a superuser's client that has no home and is never killed, from the machine `name`. Each `attempt` has
+    /// its own randomness, and thus its own client id.
+    ///
+    /// # Errors
+    /// If no namenode responds.
+    pub async fn connect_from(
+        &self,
+        name: &str,
+        attempt: u64,
+        addresses: Vec<String>,
+    ) -> Result<Client, ClientError> {
+        let machine = Machine::new(name, derive(self.seed, name, attempt), Arc::clone(&self.trace));
+        let seams = self.seams(&Incarnation::new(name, attempt), &machine, Arc::default());
+        let config = ClientConfig { operation_timeout: SHORT_OPERATION, ..client_config(0) };
+        Client::builder().namenodes(addresses).seams(seams).config(config).connect().await
     }
 }
 
@@ -450,69 +509,4 @@ pub fn chain(error: &dyn std::error::Error) -> String {
         cause = error.source();
     }
     text
-}
-
-fn secs(secs: u64) -> HumanDuration {
-    HumanDuration(Duration::from_secs(secs))
-}
-
-fn namenode_config() -> NamenodeConfig {
-    NamenodeConfig {
-        dir: NAMENODE_DIR.into(),
-        listen: NAMENODE.to_owned(),
-        dead_after: secs(8),
-        lease_soft: secs(10),
-        lease_hard: secs(20),
-        default_replication: REPLICATION,
-        default_block_bytes: ByteSize(BLOCK_BYTES),
-        checkpoint_interval: secs(10),
-        cache_bytes: ByteSize(1 << 20),
-        // So that faults also meet the step from one to the next, and the removal of old ones.
-        journal_segment_bytes: ByteSize(32 << 10),
-        repair_copy_timeout: secs(10),
-        repair_pause_window: secs(20),
-        access_time_precision: secs(2),
-        audit_log: Some("/audit.log".into()),
-        ..NamenodeConfig::default()
-    }
-}
-
-fn datanode_config(index: usize, settings: &Settings) -> DatanodeConfig {
-    DatanodeConfig {
-        dirs: (0..settings.folders).map(|folder| format!("/d{folder}").into()).collect(),
-        listen: format!("dn{index}:8030"),
-        namenodes: vec![NAMENODE.to_owned()],
-        rack: format!("/r{}", index % 2),
-        reserve_bytes: ByteSize(1 << 20),
-        // Small enough to be full now and then.
-        small_log_bytes: ByteSize(512 << 10),
-        direct_io_after: settings.direct_io_after,
-        scrub_interval: secs(20),
-        data_threads: 1,
-        connect_timeout: secs(2),
-        client_timeout: secs(15),
-        downstream_timeout: secs(4),
-        sync_timeout: secs(10),
-        idle_timeout: secs(30),
-        ..DatanodeConfig::default()
-    }
-}
-
-fn client_config(client: usize) -> ClientConfig {
-    ClientConfig {
-        operation_timeout: Duration::from_secs(20),
-        attempt_timeout: Duration::from_secs(5),
-        datanode_connect_timeout: Duration::from_secs(2),
-        read_timeout: Duration::from_secs(4),
-        write_timeout: Duration::from_secs(5),
-        sync_timeout: Duration::from_secs(12),
-        probe_after: Duration::from_secs(2),
-        stall_timeout: Duration::from_secs(3),
-        block_attempts_max: 4,
-        retained_bytes_max: 16 << 20,
-        holder: Some(format!("c{client}")),
-        // Each has a trash of its own.
-        user: Some(format!("c{client}")),
-        ..ClientConfig::default()
-    }
 }

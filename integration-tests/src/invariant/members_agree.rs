@@ -1,0 +1,149 @@
+//! The safety properties of a group, checked at each event that a member reports to its probe.
+
+use std::collections::BTreeMap;
+
+use doldam_namenode::member::probe::Event;
+
+use crate::simulation::Violation;
+
+/// The promise that members have equal tables after the same entry.
+pub const EQUAL_TABLES: &str = "members have equal tables";
+/// The promise that all members commit the same entry at an index.
+pub const ONE_ENTRY: &str = "one entry is committed at each index";
+/// The promise that a checkpoint contains no uncommitted entry.
+pub const COMMITTED_CHECKPOINTS: &str = "checkpoints contain only committed entries";
+/// The promise that at most one member serves in a term.
+pub const ONE_LEADER: &str = "one member serves in each term";
+/// The promise that a member neither changes nor forgets a vote that it sent.
+pub const ONE_VOTE: &str = "a member keeps its vote";
+
+/// What the events so far have established.
+#[derive(Debug, Default)]
+pub struct Observed {
+    members: BTreeMap<u64, Member>,
+    /// The member that served, by term.
+    leaders: BTreeMap<u64, u64>,
+    /// The terms of committed entries, by index. It has gaps.
+    committed: BTreeMap<u64, u64>,
+    /// The digest of all tables, by index and term.
+    tables: BTreeMap<(u64, u64), [u8; 32]>,
+}
+
+#[derive(Debug, Default)]
+struct Member {
+    /// The candidates of the votes that it sent, by term.
+    votes: BTreeMap<u64, u64>,
+    commit_index: u64,
+    /// The terms of the entries in its tables that it has not shown to be committed, by index.
+    speculative: BTreeMap<u64, u64>,
+}
+
+impl Observed {
+    /// Adds an event.
+    ///
+    /// # Errors
+    /// If it contradicts an earlier event.
+    pub fn add(&mut self, event: &Event) -> Result<(), Violation> {
+        let checked = match *event {
+            Event::Opened { member, term, vote } => self.opened(member, term, vote),
+            Event::Voted { member, term, candidate } => {
+                let first = *self.member(member).votes.entry(term).or_insert(candidate);
+                require(first == candidate, ONE_VOTE, || format!("it voted for {first}"))
+            }
+            Event::Serves { member, term } => {
+                let first = *self.leaders.entry(term).or_insert(member);
+                require(first == member, ONE_LEADER, || format!("{first} served"))
+            }
+            Event::Applied { member, index, term, tables } => {
+                self.applied(member, (index, term), tables)
+            }
+            Event::Committed { member, index, term } => {
+                self.member(member).commit_index = index;
+                self.commit(index, term)
+            }
+            Event::Checkpointed { index, term, .. } => self.checkpointed(index, term),
+            Event::RolledBack { member }
+            | Event::Installed { member, .. }
+            | Event::Rebuilt { member } => {
+                self.member(member).speculative.clear();
+                Ok(())
+            }
+        };
+        checked.map_err(|it| Violation::new(it.promise, format!("{event:?}, but {}", it.what)))
+    }
+
+    /// The highest term of any committed entry, or 0.
+    pub fn committed_term(&self) -> u64 {
+        self.committed.last_key_value().map_or(0, |(_, term)| *term)
+    }
+
+    /// The number of terms in which a member served.
+    pub fn terms_served(&self) -> usize {
+        self.leaders.len()
+    }
+
+    /// Whether `member` has committed anything since it opened its log.
+    pub fn has_committed(&self, member: u64) -> bool {
+        self.members.get(&member).is_some_and(|member| member.commit_index > 0)
+    }
+
+    fn member(&mut self, id: u64) -> &mut Member {
+        self.members.entry(id).or_default()
+    }
+
+    fn opened(&mut self, member: u64, term: u64, vote: u64) -> Result<(), Violation> {
+        let member = self.member(member);
+        member.speculative.clear();
+        member.commit_index = 0;
+        let Some((&voted_in, &candidate)) = member.votes.last_key_value() else { return Ok(()) };
+        let is_kept = term > voted_in || (term, vote) == (voted_in, candidate);
+        require(is_kept, ONE_VOTE, || format!("it voted for {candidate} in term {voted_in}"))
+    }
+
+    fn applied(
+        &mut self,
+        member: u64,
+        (index, term): (u64, u64),
+        tables: Option<[u8; 32]>,
+    ) -> Result<(), Violation> {
+        let member = self.member(member);
+        member.speculative.insert(index, term);
+        if index <= member.commit_index {
+            // A committed entry is applied only on top of committed entries.
+            let later = member.speculative.split_off(&(index + 1));
+            for (index, term) in std::mem::replace(&mut member.speculative, later) {
+                self.commit(index, term)?;
+            }
+        }
+        let Some(tables) = tables else { return Ok(()) };
+        let first = *self.tables.entry((index, term)).or_insert(tables);
+        require(first == tables, EQUAL_TABLES, || format!("the digest was {first:?}"))
+    }
+
+    /// Records a committed entry. Terms never decrease along the log, which also covers the gaps.
+    fn commit(&mut self, index: u64, term: u64) -> Result<(), Violation> {
+        let before = self.committed.range(..=index).next_back().filter(|(_, it)| **it > term);
+        let after = self.committed.range(index..).next().filter(|(_, it)| **it < term);
+        if let Some((other, other_term)) = before.or(after) {
+            let what = format!("entry {other} has term {other_term}, and {index} has term {term}");
+            return Err(Violation::new(ONE_ENTRY, what));
+        }
+        self.committed.insert(index, term);
+        Ok(())
+    }
+
+    fn checkpointed(&mut self, index: u64, term: u64) -> Result<(), Violation> {
+        // Before the group's first commit, a checkpoint has only what the lone namenode had.
+        let Some((&last, _)) = self.committed.last_key_value() else { return Ok(()) };
+        require(index <= last, COMMITTED_CHECKPOINTS, || format!("the commit index is {last}"))?;
+        self.commit(index, term).map_err(|it| Violation::new(COMMITTED_CHECKPOINTS, it.what))
+    }
+}
+
+fn require(
+    holds: bool,
+    promise: &'static str,
+    what: impl FnOnce() -> String,
+) -> Result<(), Violation> {
+    if holds { Ok(()) } else { Err(Violation::new(promise, what())) }
+}

@@ -1,0 +1,232 @@
+//! A group of namenodes: what the simulator knows about its members, and when it has converged.
+//!
+//! [`patterns`] injects the faults that matter for consensus, and [`operator`] changes the membership. Namenodes are
+//! identified by their number, which stays the same when a machine rejoins under a new member id.
+
+pub mod operator;
+pub mod patterns;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use doldam_namenode::NamenodeHandle;
+use doldam_namenode::member::probe::Event;
+use doldam_proto::wire::{GroupView, Member, MemberRole};
+use doldam_runtime::random::{Random, SeededRandom};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use super::Violation;
+use super::log::current_process;
+use super::settings::{NAMENODES_MAX, namenode_address, namenode_name, pick};
+use super::trace::Fault;
+use super::world::World;
+use crate::invariant::members_agree::Observed;
+
+/// How often the simulator looks whether the group has reached a state.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// What the simulator knows about the group. It stays empty for a lone namenode.
+#[derive(Debug, Default)]
+pub struct Group {
+    /// What the members' events have established.
+    pub observed: RefCell<Observed>,
+    /// The namenode whose metadata is damaged, until it has rebuilt itself.
+    pub damaged: Cell<Option<usize>>,
+    /// The namenode of each member id.
+    numbers: RefCell<BTreeMap<u64, usize>>,
+    /// The member id with which each namenode last opened its log.
+    ids: RefCell<BTreeMap<usize, u64>>,
+    /// The last term in which each namenode served.
+    served: RefCell<BTreeMap<usize, u64>>,
+    /// Whether namenode 0 has lost the directory that it formatted, and must join like the others.
+    founder_was_wiped: Cell<bool>,
+    last_voter: Cell<usize>,
+    voted: Notify,
+    checks: Cell<usize>,
+    violation: RefCell<Option<Violation>>,
+    violated: Notify,
+}
+
+/// The observer of all members' probes.
+pub(super) fn observer(world: &Rc<World>) -> Rc<dyn Fn(Event)> {
+    let world = Rc::clone(world);
+    Rc::new(move |event| {
+        let group = &world.group;
+        group.track(&world, &event);
+        if let Err(violation) = group.observed.borrow_mut().add(&event) {
+            group.violation.borrow_mut().get_or_insert(violation);
+            group.violated.notify_one();
+        }
+    })
+}
+
+impl Group {
+    /// Waits until the members' events contradict each other.
+    pub async fn first_violation(&self) -> Violation {
+        loop {
+            if let Some(violation) = self.violation.take() {
+                return violation;
+            }
+            self.violated.notified().await;
+        }
+    }
+
+    /// The last term in which namenode `number` served, or 0.
+    pub fn last_term_served(&self, number: usize) -> u64 {
+        self.served.borrow().get(&number).copied().unwrap_or(0)
+    }
+
+    /// The namenode that served in the highest term. It may have been deposed or killed since.
+    pub fn last_leader(&self) -> usize {
+        self.served.borrow().iter().max_by_key(|(_, term)| **term).map_or(0, |(number, _)| *number)
+    }
+
+    /// Waits until a namenode sends a vote or asks for votes, and returns its number.
+    async fn next_voter(&self) -> usize {
+        self.voted.notified().await;
+        self.last_voter.get()
+    }
+
+    fn track(&self, world: &World, event: &Event) {
+        let process = current_process().unwrap_or_default();
+        world.trace.line(&process, format_args!("{event:?}"));
+        let number_of = |member| self.numbers.borrow()[&member];
+        match *event {
+            Event::Opened { member, .. } => {
+                let number = (0..NAMENODES_MAX).find(|it| namenode_name(*it) == process).unwrap();
+                self.numbers.borrow_mut().insert(member, number);
+                let previous = self.ids.borrow_mut().insert(number, member);
+                if previous != Some(member) && self.damaged.get() == Some(number) {
+                    self.damaged.set(None);
+                }
+            }
+            Event::Serves { member, term } => {
+                self.served.borrow_mut().insert(number_of(member), term);
+            }
+            Event::Voted { member, .. } => {
+                self.last_voter.set(number_of(member));
+                self.voted.notify_waiters();
+            }
+            Event::Installed { member, .. } if self.observed.borrow().has_committed(member) => {
+                world.trace.met(Fault::SnapshotCatchUp);
+            }
+            Event::RolledBack { .. } => world.trace.met(Fault::Rollback),
+            Event::Rebuilt { .. } => world.trace.met(Fault::Rebuild),
+            _ => {}
+        }
+    }
+}
+
+impl World {
+    /// Namenode `number`, if it is up.
+    pub fn namenode(&self, number: usize) -> Option<NamenodeHandle> {
+        let server = &self.servers.borrow()[self.settings.server_of(number)];
+        server.namenode.clone().filter(|_| server.incarnation.is_alive())
+    }
+
+    /// The numbers of the namenodes that are to run.
+    pub fn enabled_namenodes(&self) -> Vec<usize> {
+        let servers = self.servers.borrow();
+        let is_enabled = |number: &usize| servers[self.settings.server_of(*number)].is_enabled;
+        (0..self.settings.namenode_machines()).filter(is_enabled).collect()
+    }
+
+    /// A random namenode, with a preference for the leader.
+    pub fn any_namenode(&self, chance: &SeededRandom) -> usize {
+        if self.settings.group.is_none() || chance.below(3) == 0 {
+            return self.group.last_leader();
+        }
+        pick(chance, &self.enabled_namenodes())
+    }
+
+    /// Each enabled namenode in turn.
+    pub fn next_namenode_to_check(&self) -> usize {
+        let enabled = self.enabled_namenodes();
+        enabled[self.group.checks.replace(self.group.checks.get() + 1) % enabled.len()]
+    }
+
+    /// Whether namenode `number` is up and considers itself the leader.
+    pub fn claims_to_lead(&self, number: usize) -> bool {
+        let view = self.namenode(number).map(|namenode| namenode.group());
+        view.as_ref().and_then(own_entry).is_some_and(|own| own.role() == MemberRole::Leader)
+    }
+
+    /// The `join` setting of namenode `number`. Every second one gets a single address.
+    pub(super) fn join_addresses(&self, number: usize) -> Vec<String> {
+        let Some(group) = self.settings.group else { return Vec::new() };
+        if number == 0 && !self.group.founder_was_wiped.get() {
+            return Vec::new();
+        }
+        if number % 2 == 1 && number != group.contact {
+            return vec![namenode_address(group.contact)];
+        }
+        let others = self.enabled_namenodes().into_iter().filter(|other| *other != number);
+        others.map(namenode_address).collect()
+    }
+
+    /// The leader's view, if its members are exactly the enabled namenodes, and all of them vote.
+    fn complete_view(&self) -> Result<GroupView, String> {
+        let leader = self.group.last_leader();
+        let namenode = self.namenode(leader).filter(|_| self.claims_to_lead(leader));
+        let view = namenode.ok_or("no namenode leads")?.group();
+        let ids = self.group.ids.borrow();
+        let enabled = self.enabled_namenodes().into_iter();
+        let expected: BTreeSet<_> = enabled.map(|number| ids.get(&number).copied()).collect();
+        let found: BTreeSet<_> = view.members.iter().map(|member| Some(member.id)).collect();
+        if found != expected || view.members.iter().any(|it| it.role() == MemberRole::Learner) {
+            return Err(format!("the voters are not {expected:?}: {view:?}"));
+        }
+        Ok(view)
+    }
+
+    /// Checks that the group has a leader, and that all enabled namenodes vote, follow it and have caught up.
+    ///
+    /// # Errors
+    /// Why that is not so yet.
+    pub fn check_group_converged(&self) -> Result<(), String> {
+        if self.settings.group.is_none() {
+            return Ok(());
+        }
+        let leaders = self.complete_view()?;
+        let applied = |view| own_entry(view).map(|own| own.applied_index);
+        let expected = (leaders.term, leaders.version, applied(&leaders));
+        for number in self.enabled_namenodes() {
+            let name = namenode_name(number);
+            let view = self.namenode(number).ok_or_else(|| format!("{name} is down"))?.group();
+            let found = (view.term, view.version, own_entry(&view).map(|own| own.applied_index));
+            if found != expected {
+                return Err(format!("{name} has {view:?}, but the leader has {leaders:?}"));
+            }
+        }
+        if leaders.members.iter().any(|member| !member.reachable || member.lag > 0) {
+            return Err(format!("a member is unreachable or lags: {leaders:?}"));
+        }
+        Ok(())
+    }
+
+    /// Waits until [`check_group_converged`](Self::check_group_converged) passes.
+    ///
+    /// # Errors
+    /// Why it does not at `deadline`.
+    pub async fn until_group_converges(&self, deadline: Instant) -> Result<(), String> {
+        loop {
+            match self.check_group_converged() {
+                Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                checked => return checked,
+            }
+        }
+    }
+}
+
+/// The responder's entry in its own view.
+fn own_entry(view: &GroupView) -> Option<&Member> {
+    view.members.iter().find(|member| member.id == view.responder_id)
+}
+
+/// A random duration from `min_ms` to `max_ms`.
+fn between(chance: &SeededRandom, min_ms: u64, max_ms: u64) -> Duration {
+    Duration::from_millis(min_ms + chance.below(max_ms - min_ms + 1))
+}

@@ -1,0 +1,210 @@
+//! What the seed decides about the cluster, and the resulting configuration of each process.
+
+use std::time::Duration;
+
+use doldam_client::ClientConfig;
+use doldam_datanode::DatanodeConfig;
+use doldam_namenode::NamenodeConfig;
+use doldam_runtime::config::{ByteSize, HumanDuration};
+use doldam_runtime::random::{Random, SeededRandom};
+
+use super::Options;
+use super::group::patterns::Pattern;
+use super::oracle::tree::{BLOCK_BYTES, REPLICATION};
+use super::world::derive;
+
+/// The data directory of every namenode.
+pub const NAMENODE_DIR: &str = "/nn";
+/// The numbers of namenodes with which a run can start.
+pub const NAMENODE_COUNTS: [usize; 3] = [1, 3, 5];
+/// Machines for namenodes in a run with a group. Those that the group does not need are spares.
+pub const NAMENODES_MAX: usize = 5;
+/// Most clients.
+const CLIENTS_MAX: usize = 3;
+/// How long a run with a single pattern injects faults.
+const PATTERN_TROUBLE: Duration = Duration::from_secs(20);
+
+/// What the seed decides about the cluster.
+#[derive(Debug, Clone, Copy)]
+pub struct Settings {
+    /// Datanodes.
+    pub datanodes: usize,
+    /// Data folders of each.
+    pub folders: usize,
+    /// Clients, each with a home that only it changes.
+    pub clients: usize,
+    /// How long there is trouble.
+    pub trouble: Duration,
+    /// Bytes after which datanodes write directly. The blocks are too small to reach the default.
+    pub direct_io_after: ByteSize,
+    /// `None` for a lone namenode.
+    pub group: Option<GroupSettings>,
+}
+
+/// What the seed decides about a group of namenodes.
+#[derive(Debug, Clone, Copy)]
+pub struct GroupSettings {
+    /// Members before any resizing.
+    pub members: usize,
+    /// Whether the faults and the workload begin while the first namenode is still alone.
+    pub starts_alone: bool,
+    /// The namenode whose address is the only one that some processes get. It is never removed permanently.
+    pub contact: usize,
+    /// The only kind of fault to inject.
+    pub pattern: Option<Pattern>,
+    election_timeout: Duration,
+    checkpoint_interval: Duration,
+    raft_log_bytes: ByteSize,
+}
+
+impl Settings {
+    /// Derives the settings from the seed, unless `options` force them.
+    pub fn new(options: &Options) -> Self {
+        let chance = SeededRandom::new(derive(options.seed, "settings", 0));
+        let mut settings = Self {
+            datanodes: 3 + chance.below(3) as usize,
+            folders: 1 + chance.below(2) as usize,
+            clients: 2 + chance.below(CLIENTS_MAX as u64 - 1) as usize,
+            trouble: Duration::from_secs(20 + chance.below(30)),
+            direct_io_after: ByteSize(pick(&chance, &[0, 64 << 10, 4 << 20])),
+            group: GroupSettings::new(options),
+        };
+        if settings.group.is_some_and(|group| group.pattern.is_some()) {
+            settings.trouble = PATTERN_TROUBLE;
+        }
+        settings
+    }
+
+    /// Machines for namenodes, including spares.
+    pub fn namenode_machines(&self) -> usize {
+        if self.group.is_some() { NAMENODES_MAX } else { 1 }
+    }
+
+    /// The position of namenode `number` among the servers: the first precedes the datanodes, the others follow them.
+    pub fn server_of(&self, number: usize) -> usize {
+        if number == 0 { 0 } else { self.datanodes + number }
+    }
+
+    /// The namenode addresses for the client or datanode `number`. Every second one must discover the other members.
+    pub fn addresses_for(&self, number: usize) -> Vec<String> {
+        match self.group {
+            None => vec![namenode_address(0)],
+            Some(group) if number % 2 == 1 => vec![namenode_address(group.contact)],
+            Some(group) => (0..group.members).map(namenode_address).collect(),
+        }
+    }
+}
+
+impl GroupSettings {
+    fn new(options: &Options) -> Option<Self> {
+        let chance = SeededRandom::new(derive(options.seed, "group", 0));
+        let pattern = options.pattern;
+        let counts: &[usize] = if pattern.is_some() { &[3, 3, 5] } else { &[1, 1, 3, 3, 3, 5] };
+        let drawn = pick(&chance, counts);
+        let members = options.namenodes.unwrap_or(drawn);
+        let starts_alone = chance.below(4) == 0 && pattern.is_none();
+        let contact = chance.below(3) as usize;
+        (members > 1).then(|| Self {
+            members,
+            starts_alone,
+            contact: if starts_alone { 0 } else { contact },
+            pattern,
+            election_timeout: Duration::from_millis(pick(&chance, &[600, 1200])),
+            checkpoint_interval: Duration::from_millis(pick(&chance, &[700, 2000, 10_000])),
+            // Mostly so small that a member that was offline for seconds needs a snapshot.
+            raft_log_bytes: ByteSize(pick(&chance, &[16 << 10, 48 << 10, 1 << 20])),
+        })
+    }
+}
+
+/// One of `choices`, which must not be empty.
+pub(super) fn pick<T: Copy>(chance: &SeededRandom, choices: &[T]) -> T {
+    choices[chance.below(choices.len() as u64) as usize]
+}
+
+/// The machine of namenode `number`.
+pub fn namenode_name(number: usize) -> String {
+    if number == 0 { "nn".to_owned() } else { format!("nn{number}") }
+}
+
+/// Where namenode `number` listens.
+pub fn namenode_address(number: usize) -> String {
+    format!("{}:8020", namenode_name(number))
+}
+
+fn secs(secs: u64) -> HumanDuration {
+    HumanDuration(Duration::from_secs(secs))
+}
+
+/// The configuration of namenode `number`.
+pub(super) fn namenode_config(number: usize, settings: &Settings) -> NamenodeConfig {
+    let lone = NamenodeConfig {
+        dir: NAMENODE_DIR.into(),
+        listen: namenode_address(number),
+        dead_after: secs(8),
+        lease_soft: secs(10),
+        lease_hard: secs(20),
+        default_replication: REPLICATION,
+        default_block_bytes: ByteSize(BLOCK_BYTES),
+        checkpoint_interval: secs(10),
+        cache_bytes: ByteSize(1 << 20),
+        // So that faults also meet the step from one to the next, and the removal of old ones.
+        journal_segment_bytes: ByteSize(32 << 10),
+        repair_copy_timeout: secs(10),
+        repair_pause_window: secs(20),
+        access_time_precision: secs(2),
+        audit_log: Some("/audit.log".into()),
+        ..NamenodeConfig::default()
+    };
+    let Some(group) = settings.group else { return lone };
+    NamenodeConfig {
+        election_timeout: HumanDuration(group.election_timeout),
+        checkpoint_interval: HumanDuration(group.checkpoint_interval),
+        raft_log_bytes: group.raft_log_bytes,
+        journal_segment_bytes: ByteSize(16 << 10),
+        scrub_interval: secs(15),
+        ..lone
+    }
+}
+
+/// The configuration of datanode `index`, counted from 0.
+pub(super) fn datanode_config(index: usize, settings: &Settings) -> DatanodeConfig {
+    DatanodeConfig {
+        dirs: (0..settings.folders).map(|folder| format!("/d{folder}").into()).collect(),
+        listen: format!("dn{index}:8030"),
+        namenodes: settings.addresses_for(index),
+        rack: format!("/r{}", index % 2),
+        reserve_bytes: ByteSize(1 << 20),
+        // Small enough to be full now and then.
+        small_log_bytes: ByteSize(512 << 10),
+        direct_io_after: settings.direct_io_after,
+        scrub_interval: secs(20),
+        data_threads: 1,
+        connect_timeout: secs(2),
+        client_timeout: secs(15),
+        downstream_timeout: secs(4),
+        sync_timeout: secs(10),
+        idle_timeout: secs(30),
+        ..DatanodeConfig::default()
+    }
+}
+
+/// The configuration of client `client`.
+pub(super) fn client_config(client: usize) -> ClientConfig {
+    ClientConfig {
+        operation_timeout: Duration::from_secs(20),
+        attempt_timeout: Duration::from_secs(5),
+        datanode_connect_timeout: Duration::from_secs(2),
+        read_timeout: Duration::from_secs(4),
+        write_timeout: Duration::from_secs(5),
+        sync_timeout: Duration::from_secs(12),
+        probe_after: Duration::from_secs(2),
+        stall_timeout: Duration::from_secs(3),
+        block_attempts_max: 4,
+        retained_bytes_max: 16 << 20,
+        holder: Some(format!("c{client}")),
+        // Each has a trash of its own.
+        user: Some(format!("c{client}")),
+        ..ClientConfig::default()
+    }
+}
