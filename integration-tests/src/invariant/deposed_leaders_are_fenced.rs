@@ -70,7 +70,7 @@ async fn probe_one(world: &World, number: usize) -> Result<(), Violation> {
 fn request() -> RegisterRequest {
     RegisterRequest {
         protocol_version: PROTOCOL_VERSION,
-        node_uuid: vec![0xfe; 16],
+        node_uuid: vec![0xfe; 16].into(),
         address: format!("{MACHINE}:8030"),
         rack: "/r0".to_owned(),
         incarnation: 1,

@@ -140,7 +140,8 @@ impl SharedClient<'_> {
             }
             Request::List => {
                 let entries: Vec<FileStatus> = client.list(DIRECTORY).try_collect().await?;
-                let exists = std::array::from_fn(|it| entries.iter().any(|e| e.path == path(it)));
+                let has = |name: usize| entries.iter().any(|entry| entry.path == name.to_string());
+                let exists: [bool; NAMES] = std::array::from_fn(has);
                 let known = exists.iter().filter(|exists| **exists).count();
                 return Ok((known == entries.len()).then_some(Response::Names(exists)));
             }
