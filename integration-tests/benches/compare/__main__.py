@@ -2,14 +2,15 @@
 
     python3 integration-tests/benches/compare --large-files [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare [--peers DIR] [--also-in-memory DIR] [--docs docs/benchmarks.md]
+    python3 integration-tests/benches/compare --high-availability --namespace DIR [--peers DIR] [--baseline FILE]
 
-The large-file mode takes about nine minutes, and the full comparison more than an hour. Both print their figures and
-goals as Markdown tables, and build any program that is not passed as an option.
+The large-file and high-availability modes take under ten minutes each, and the full comparison more than an hour. All
+print their figures as Markdown tables, and build any program that is not passed as an option.
 
 DIR contains the directories `hdfs` (scripts `up`, `cli`, `down`) and `seaweedfs` (`up`, `put`, `get`, `down`), which
 start and stop a cluster with three data servers. A peer that fails to start is reported and skipped.
 
-All servers listen on loopback. The systems take turns in each round, so that changes in the machine's speed affect them
+All servers run on this machine. The systems take turns in each round, so that changes in its speed affect them
 equally. For a smoke test, pass --runs 1 --bytes 64MiB --stream-bytes 128MiB.
 """
 
@@ -31,6 +32,8 @@ sys.dont_write_bytecode = True
 HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.append(os.path.dirname(HERE))
 
+import availability  # noqa: E402
+import availability_tables  # noqa: E402
 import document  # noqa: E402
 import elsewhere  # noqa: E402
 import large  # noqa: E402
@@ -79,6 +82,8 @@ class Place:
     """Figures to compare with that are not measured there."""
     table: Callable[[Figures], str] | None
     """Formats the figures for the document, if they are published."""
+    in_full: Callable[[Figures], str] | None = None
+    """Formats the figures for the terminal, except in the full comparison."""
 
 
 class Bench:
@@ -91,7 +96,7 @@ class Bench:
             self.figures.load(place.json)
             self.figures.about = []
         # A smoke test must end soon, also beside others, and its figures say nothing.
-        self.quiet = machine.Quiet((5 if options.large_files else 20) if self.is_full() else 1)
+        self.quiet = machine.Quiet((5 if place.in_full else 20) if self.is_full() else 1)
         self.began = time.monotonic()
         self.left_out = []
         """Peers, and why."""
@@ -134,7 +139,8 @@ def room_to_stream(folder, options):
 
 def check_room(place, options):
     """Fails if large files do not fit, and tells if fewer bytes do than memory is to be measured with."""
-    free, needed = machine.free_bytes(place.folder), COPIES_MAX * options.bytes
+    copies = COPIES_MAX // 2 if options.high_availability else COPIES_MAX
+    free, needed = machine.free_bytes(place.folder), copies * options.bytes
     if free < needed:
         raise machine.Failed(f"{place.folder} has room for {free >> 20:,} MiB, and {needed >> 20:,} are needed")
     fit = room_to_stream(place.folder, options)
@@ -252,6 +258,16 @@ def measure_large_files(bench: Bench, started: list) -> None:
     bench.figures.rounds = options.runs
 
 
+def measure_availability(bench: Bench, started: list) -> None:
+    """Runs the high-availability mode."""
+    try:
+        availability.measure(bench, lambda: started_peer(Hdfs, bench, started))
+    except (machine.Failed, KeyboardInterrupt):
+        if bench.figures.rows:
+            print(f"Incomplete results:{availability_tables.in_full(bench.figures)}", flush=True)
+        raise
+
+
 def built(options):
     """Builds what was not given."""
 
@@ -267,9 +283,10 @@ def built(options):
     doldam = os.path.abspath(options.doldam or cargo("build", "--release", "--bin", "doldam"))
     commit = None if options.doldam else built_commit()
     limits = http_load = None
-    if not options.large_files or ("limit" in options.systems and "put" in options.only):
+    is_full_comparison = not options.large_files and not options.high_availability
+    if is_full_comparison or ("limit" in options.systems and "put" in options.only):
         limits = os.path.abspath(options.limits or cargo("bench", "--no-run", *tests, "--bench", "limits"))
-    if not options.large_files:
+    if is_full_comparison:
         http_load = os.path.abspath(options.http_load or cargo("build", "--release", *tests, "--example", "http_load"))
     version = machine.run([doldam, "--version"]).output.strip()
     return Programs(doldam, limits, http_load, f"{version} (commit {commit})" if commit else version)
@@ -317,18 +334,28 @@ def available_systems(options: argparse.Namespace) -> dict[str, str | None]:
 
 def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
     """Refuses the options of the other mode, and fills in this mode's defaults."""
-    is_large = options.large_files
-    for name in ("also_in_memory", "resume", "http_load") if is_large else ("systems", "baseline", "baseline_name"):
-        if getattr(options, name):
-            parser.error(f"--{name.replace('_', '-')} {'conflicts with' if is_large else 'needs'} --large-files")
+    is_large, is_group = options.large_files, options.high_availability
+    if is_large or is_group:
+        mode = "--large-files" if is_large else "--high-availability"
+        for name in ("also_in_memory", "resume", "http_load", "namespace" if is_large else "systems"):
+            if getattr(options, name):
+                parser.error(f"--{name.replace('_', '-')} conflicts with {mode}")
+    else:
+        for name in ("systems", "baseline", "baseline_name", "namespace"):
+            if getattr(options, name):
+                mode = "--high-availability" if name == "namespace" else "--large-files"
+                parser.error(f"--{name.replace('_', '-')} needs {mode}")
     if options.peers and not os.path.isdir(options.peers):
         parser.error(f"--peers: {options.peers} is not a directory")
     for name in ("doldam", "limits", "baseline", "http_load"):
         path = getattr(options, name)
         if path and not (os.path.isfile(path) and os.access(path, os.X_OK)):
             parser.error(f"--{name.replace('_', '-')}: {path} is not an executable file")
-    parts, needs = large.PARTS if is_large else PARTS, available_systems(options)
+    parts, needs = large.PARTS if is_large else availability.PARTS if is_group else PARTS, available_systems(options)
     options.only = options.only or parts
+    if "catch-up" in options.only and is_group and not options.from_json:
+        if not options.namespace or not os.path.isfile(os.path.join(options.namespace, "VERSION")):
+            parser.error("the part catch-up needs --namespace with a namenode's directory; see docs/benchmarks.md")
     options.systems = options.systems or [system for system, need in needs.items() if not need]
     for option, chosen, known in (("--only", options.only, parts), ("--systems", options.systems, large.SYSTEMS)):
         for name in set(chosen) - set(known):
@@ -337,7 +364,7 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
         if needs[system]:
             parser.error(f"--systems {system} needs {needs[system]}")
     if options.runs is None:
-        options.runs = 3 if is_large else 5
+        options.runs = 3 if is_large or is_group else 5
     if options.baseline_name and not options.baseline:
         parser.error("--baseline-name needs --baseline")
     if options.baseline:
@@ -350,9 +377,11 @@ def arguments():
     parser = argparse.ArgumentParser(
         prog="compare", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--large-files", action="store_true", help="run the large-file mode")
+    modes = parser.add_mutually_exclusive_group()
+    modes.add_argument("--large-files", action="store_true", help="run the large-file mode")
+    modes.add_argument("--high-availability", action="store_true", help="run the high-availability mode, as root")
     parser.add_argument("--peers", metavar="DIR", help="find the scripts of HDFS and SeaweedFS in this directory")
-    parser.add_argument("--runs", type=int, metavar="COUNT", help="run this many rounds (default: 5; large files: 3)")
+    parser.add_argument("--runs", type=int, metavar="COUNT", help="run this many rounds (default: 5; other modes: 3)")
     parser.add_argument(
         "--bytes", type=byte_count, default="1GiB", metavar="SIZE", help="use a file of this size (default: 1GiB)"
     )
@@ -368,7 +397,8 @@ def arguments():
         action="extend",
         type=names,
         metavar="PARTS",
-        help=f"run only these parts, separated by commas: {', '.join(PARTS)}; large files: {', '.join(large.PARTS)}",
+        help=f"run only these parts, separated by commas: {', '.join(PARTS)}; large files: {', '.join(large.PARTS)}; "
+        f"high availability: {', '.join(availability.PARTS)}",
     )
     parser.add_argument(
         "--work", metavar="DIR", default=tempfile.gettempdir(), help="keep all data here (default: %(default)s)"
@@ -377,8 +407,8 @@ def arguments():
     parser.add_argument(
         "--json",
         metavar="FILE",
-        help="also save all figures here after each round (default with --docs NAME.md: NAME/compare.json or "
-        "NAME/large-files.json)",
+        help="also save all figures here after each round (default with --docs NAME.md: NAME/compare.json, "
+        "NAME/large-files.json or NAME/high-availability.json)",
     )
     parser.add_argument("--from-json", action="store_true", help="format the saved figures instead of measuring")
     parser.add_argument("--doldam", metavar="FILE", help="use this binary instead of building it")
@@ -391,6 +421,9 @@ def arguments():
         metavar="NAMES",
         help=f"measure only these systems, separated by commas: {', '.join(large.SYSTEMS)}",
     )
+    group = parser.add_argument_group("options of the high-availability mode")
+    group.add_argument("--namespace", metavar="DIR", help="let new members catch up on a copy of this namenode")
+    group = parser.add_argument_group("options of the large-file and high-availability modes")
     group.add_argument("--baseline", metavar="FILE", help="compare with this other Doldam binary")
     group.add_argument("--baseline-name", metavar="TEXT", help="describe the baseline so (default: its version)")
     group = parser.add_argument_group("options of the full comparison")
@@ -406,8 +439,8 @@ def arguments():
     if options.runs < 1:
         parser.error("--runs: at least 1")
     if options.docs and not options.json:
-        name = "large-files.json" if options.large_files else "compare.json"
-        options.json = os.path.join(os.path.splitext(options.docs)[0], name)
+        name = "large-files" if options.large_files else "high-availability" if options.high_availability else "compare"
+        options.json = os.path.join(os.path.splitext(options.docs)[0], f"{name}.json")
     if options.from_json and not options.json:
         parser.error("--from-json needs --json or --docs")
     if options.resume and not options.json:
@@ -420,7 +453,12 @@ def arguments():
 def places(options):
     """The disk, and memory if that is wanted."""
     if options.large_files:
-        yield Place("large-files", options.work, options.only, options.json, {}, published.large_files)
+        formats = published.large_files, published.large_files_in_full
+        yield Place("large-files", options.work, options.only, options.json, {}, *formats)
+        return
+    if options.high_availability:
+        formats = availability_tables.published, availability_tables.in_full
+        yield Place("high-availability", options.work, options.only, options.json, {}, *formats)
         return
     others = elsewhere.figures(SCALE)
     yield Place("compare", options.work, options.only, options.json, others, published.small_operations)
@@ -446,11 +484,12 @@ def tables(options, programs, place):
         signal.signal(number, signal.default_int_handler)
     bench, started = Bench(options, programs, place), []
     try:
-        (measure_large_files if options.large_files else measure)(bench, started)
+        modes = {"large-files": measure_large_files, "high-availability": measure_availability}
+        modes.get(place.name, measure)(bench, started)
         bench.figures.about = report.about(bench)
         if place.json:
             bench.figures.save(place.json)
-        return published.large_files_in_full(bench.figures) if options.large_files else report.markdown(bench)
+        return place.in_full(bench.figures) if place.in_full else report.markdown(bench)
     finally:
         end(bench, started)
 
@@ -461,6 +500,9 @@ def publish(options: argparse.Namespace, place: Place) -> Figures:
     is_large = any(row.partition(": ")[0] in large_rows.SYSTEMS for row, _ in figures.rows)
     if is_large != options.large_files:
         raise machine.Failed(f"{place.json} is from a run {'with' if is_large else 'without'} --large-files")
+    is_group = availability_tables.has_figures(figures)
+    if is_group != options.high_availability:
+        raise machine.Failed(f"{place.json} is from a run {'with' if is_group else 'without'} --high-availability")
     if options.docs:
         document.renew(options.docs, place.name, place.table(figures))
     return figures
@@ -472,7 +514,7 @@ def main():
     wanted = list(places(options))
     if options.from_json:
         figures = publish(options, wanted[0])
-        print((published.large_files_in_full if options.large_files else published.small_operations)(figures))
+        print((wanted[0].in_full or wanted[0].table)(figures))
         return
     for place in wanted:
         check_room(place, options)

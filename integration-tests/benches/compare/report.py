@@ -17,11 +17,12 @@ SECTIONS = [
 def about(bench) -> list[str]:
     """Sentences that describe the machine and the run."""
     options = bench.options
-    sentences = [
-        f"Measured with {bench.programs.version} on {machine.description(bench.work)}.",
-        f"Figures are medians of {options.runs} run{'s' * (options.runs > 1)}.",
-        f"The large file has {options.bytes >> 20:,} MiB.",
-    ]
+    sentences = [f"Measured with {bench.programs.version} on {machine.description(bench.work)}."]
+    runs = f"{options.runs} run{'s' * (options.runs > 1)}"
+    if options.high_availability:
+        sentences.append(f"The benchmark made {runs}.")
+    else:
+        sentences += [f"Figures are medians of {runs}.", f"The large file has {options.bytes >> 20:,} MiB."]
     if bench.streamed:
         less = " (limited by free space)" if bench.streamed + options.bytes <= options.stream_bytes else ""
         sentences.append(f"The file streamed for the memory figures has {bench.streamed >> 20:,} MiB{less}.")

@@ -37,13 +37,15 @@ GOALS = [
 ]
 
 
-def _table(header: Sequence[str], lines: Sequence[Sequence[str]], text_columns: int) -> str:
+def table(header: Sequence[str], lines: Sequence[Sequence[str]], text_columns: int) -> str:
+    """A Markdown table. The columns after the first `text_columns` are right-aligned."""
     rule = "|" + "---|" * text_columns + "---:|" * (len(header) - text_columns)
     first, *rest = ("| " + " | ".join(cells) + " |" for cells in (header, *lines))
     return "\n".join([first, rule, *rest])
 
 
-def _about(figures: Figures) -> str:
+def about(figures: Figures) -> str:
+    """The paragraph that describes the machine and the run."""
     return textwrap.fill(" ".join(figures.about), 120, break_on_hyphens=False)
 
 
@@ -59,13 +61,13 @@ def _comparison(systems: Sequence[str], medians: Sequence[tuple[Row, Sequence[fl
     medians = [(row, values) for row, values in medians if any(value is not None for value in values)]
     columns = [index for index in range(len(systems)) if any(values[index] is not None for _, values in medians)]
     lines = [[*row, *(_cell(values[0] if at else None, values[at]) for at in columns)] for row, values in medians]
-    return _table(["Workload", "Unit", *(systems[at] for at in columns)], lines, 2)
+    return table(["Workload", "Unit", *(systems[at] for at in columns)], lines, 2)
 
 
 def large_files(figures: Figures) -> str:
     """The published results of the large-file mode."""
     medians = [(row, [figures.median(*row.key(system)) for system in rows.SYSTEMS]) for row in rows.PUBLISHED]
-    return f"{_about(figures)}\n\n{_comparison(rows.SYSTEMS, medians)}"
+    return f"{about(figures)}\n\n{_comparison(rows.SYSTEMS, medians)}"
 
 
 def _goal_lines(figures: Figures) -> Iterator[list[str]]:
@@ -96,9 +98,9 @@ def large_files_in_full(figures: Figures) -> str:
         [
             large_files(figures),
             "### All runs",
-            _table(["Workload", "Unit", "System", "Median", "Runs"], runs, 3),
+            table(["Workload", "Unit", "System", "Median", "Runs"], runs, 3),
             "### Goals",
-            _table(["Workload", "Unit", "Compared with", "Result", "Goal", "Status"], goals, 3),
+            table(["Workload", "Unit", "Compared with", "Result", "Goal", "Status"], goals, 3),
         ]
     )
 
@@ -137,7 +139,7 @@ def small_operations(figures: Figures) -> str:
     ]
     rates = {label: figures.median(PROTOTYPE + name, "/s") for name, label in SMALL_LIMITS.items()}
     limits = [[label, shown(rate)] for label, rate in rates.items() if rate is not None]
-    parts = [_about(figures), _comparison(systems, medians)]
+    parts = [about(figures), _comparison(systems, medians)]
     if limits:
-        parts.append(_table(["Limit of the machine, without a file system", "/s"], limits, 1))
+        parts.append(table(["Limit of the machine, without a file system", "/s"], limits, 1))
     return "\n\n".join(parts)

@@ -1,0 +1,184 @@
+"""The high-availability mode: pauses in a failover, the cost of replicating metadata, and a new member's catch-up."""
+
+# The modules shared with the full comparison have no annotations.
+# mypy: allow-untyped-calls
+
+import json
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from typing import Any
+
+import availability_tables as rows
+import machine
+from doldam import META_OPS
+from group import Cluster, Server
+from hdfs import Hdfs
+from network import LOOPBACK, Network
+
+PARTS = ["failover", "meta", "catch-up"]
+MEMBERS = 3
+LOAD_SECONDS = 4
+LOAD_FILES = 10
+"""Files that the client creates before its load starts."""
+LOAD = ["--rate", 200, "--mix", "stat=75,write=25", "--size", "4KiB", "--min-replication", 3]
+CATCH_UP_SECONDS = 600
+NO_REPAIR = ["--suspect-after", "1h", "--dead-after", "2h"]
+"""The datanodes of a filled namespace do not exist."""
+
+
+def measure(bench: Any, start_hdfs: Callable[[], Hdfs | None]) -> None:
+    """Runs the selected parts. Each has the machine to itself."""
+    parts: dict[str, Callable[[Any, ExitStack], None]] = {
+        "failover": failovers,
+        "meta": partial(metadata, start_hdfs=start_hdfs),
+        "catch-up": catch_up,
+    }
+    for name, part in parts.items():
+        if name in bench.options.only:
+            began = time.monotonic()
+            with ExitStack() as cleanup:
+                part(bench, cleanup)
+            print(f"{name}: {time.monotonic() - began:.0f} s", file=sys.stderr, flush=True)
+    bench.figures.rounds = bench.options.runs
+
+
+def failovers(bench: Any, cleanup: ExitStack) -> None:
+    """Injects each fault into the leader under load, and then returns that member to the group."""
+    network = Network()
+    cleanup.callback(network.stop)
+    network.start(MEMBERS)
+    cluster = Cluster(bench.programs.doldam, bench.path("failover"), network.hub)
+    cleanup.callback(cluster.stop)
+    cluster.start(network.hosts)
+
+    def send(number: signal.Signals) -> Callable[[Server], None]:
+        return lambda leader: leader.process.send_signal(number)
+
+    def nothing(_leader: Server) -> None:
+        pass
+
+    faults: dict[str, tuple[Callable[[Server], object], Callable[[Server], object]]] = {
+        rows.NO_FAULT: (nothing, nothing),
+        rows.KILLED: (send(signal.SIGKILL), cluster.restart),
+        rows.FROZEN: (send(signal.SIGSTOP), send(signal.SIGCONT)),
+        rows.CUT_OFF: (lambda it: network.disconnect(it.host), lambda it: network.reconnect(it.host)),
+        rows.HANDOVER: (lambda _: cluster.records("admin", "handover"), nothing),
+        rows.TERMINATED: (send(signal.SIGTERM), cluster.restart),
+    }
+    for _ in range(bench.options.runs):
+        for event, (inject, undo) in faults.items():
+            bench.quiet.settle()
+            leader = cluster.leader()
+            operations = load(cluster, partial(inject, leader))
+            if (cluster.leader() is leader) != (event == rows.NO_FAULT):
+                bench.warnings.append(f'The leader {"changed" if inject is nothing else "stayed"} in "{event}".')
+            bench.figures.add(event, rows.PAUSE, max(it["max_ms"] for it in operations))
+            bench.figures.add(event, rows.CALLS, sum(it["calls"] for it in operations))
+            bench.figures.add(event, rows.FAILURES, sum(it["failures"] for it in operations))
+            undo(leader)
+            cluster.wait_until_healthy()
+
+
+def load(cluster: Cluster, inject: Callable[[], object]) -> Any:
+    """Runs `bench load`, calls `inject` while it is starting operations, and returns the results per operation."""
+    path = f"/load-{time.monotonic_ns()}"
+    command = cluster.command("bench", "load", "--path", path, "--seconds", LOAD_SECONDS, "--files", LOAD_FILES, *LOAD)
+    began = time.monotonic()
+    with subprocess.Popen(command, env=cluster.env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as it:
+        try:
+
+            def is_under_load() -> bool:
+                return it.poll() is not None or any(n["files"] > LOAD_FILES + 20 for n in cluster.poll("count", path))
+
+            machine.wait_until("the client writes files", is_under_load, pause=0.1)
+            # The load started after `began`, so it continues for at least a second after the fault.
+            is_in_time = time.monotonic() - began < LOAD_SECONDS - 1
+            inject()
+            output, errors = it.communicate(timeout=machine.COMMAND_SECONDS)
+        finally:
+            it.kill()
+    if not output:
+        raise machine.Failed(f"bench load reported nothing: {errors[-2000:]}")
+    if not is_in_time:
+        raise machine.Failed("the load was almost over when the fault was injected: use an idle machine")
+    operations = json.loads(output.splitlines()[0])["operations"]
+    if it.returncode:
+        print(errors, file=sys.stderr, flush=True)
+        if not any(operation["failures"] for operation in operations):
+            raise machine.Failed(f"bench load failed after its load, with exit code {it.returncode}")
+    return operations
+
+
+def metadata(bench: Any, cleanup: ExitStack, start_hdfs: Callable[[], Hdfs | None]) -> None:
+    """Measures each Doldam cluster twice per run, in opposite orders, and HDFS after the first two runs."""
+    kinds = [(rows.GROUP, bench.programs.doldam, MEMBERS), (rows.LONE, bench.programs.doldam, 1)]
+    if bench.options.baseline:
+        kinds.append((rows.BASELINE, bench.options.baseline, 1))
+    clusters: list[tuple[str, Cluster]] = []
+    for name, program, members in kinds:
+        cluster = Cluster(program, bench.path(f"meta{len(clusters)}"))
+        cleanup.callback(cluster.stop)
+        cluster.start([LOOPBACK] * members)
+        clusters.append((name, cluster))
+    hdfs = start_hdfs()
+    if hdfs:
+        cleanup.callback(hdfs.stop)
+    bench.figures.recording = False
+    for name, cluster in clusters:
+        measure_metadata(bench, name, cluster)
+    bench.figures.recording = True
+    for run in range(bench.options.runs):
+        for name, cluster in (*clusters, *reversed(clusters)):
+            measure_metadata(bench, name, cluster)
+        if hdfs and run < 2:
+            hdfs.meta()
+
+
+def measure_metadata(bench: Any, name: str, cluster: Cluster) -> None:
+    """Runs `bench meta` with the options of the full comparison."""
+    pids = [namenode.process.pid for namenode in cluster.namenodes]
+    options = ["--clients", 32, "--entries", 10, "--threads", 1, "--ops", bench.count(META_OPS)]
+    bench.quiet.settle()
+    before = machine.cpu_seconds(pids)
+    operations = cluster.records("bench", "meta", *options)[0]["operations"]
+    cpu_seconds = machine.cpu_seconds(pids) - before
+    for operation in operations:
+        bench.figures.add(f"{name} {operation['operation']}", "/s", operation["per_second"])
+    bench.figures.add(f"{name} {rows.CPU}", "µs", cpu_seconds * 1e6 / sum(it["calls"] for it in operations))
+
+
+def catch_up(bench: Any, cleanup: ExitStack) -> None:
+    """Grows a lone namenode with a copy of the filled namespace to three members, one at a time."""
+    cluster = Cluster(bench.programs.doldam, bench.path("catch-up"))
+    cleanup.callback(cluster.stop)
+    shutil.copytree(bench.options.namespace, cluster.namenode_dir(0))
+    first = cluster.add_namenode(LOOPBACK, *NO_REPAIR)
+    cluster.wait_until_serving()
+    totals = cluster.records("count", "/")
+    bench.figures.add(rows.NAMESPACE, "files", totals[0]["files"])
+    for row in rows.NEW_MEMBERS:
+        bench.quiet.settle()
+        began = time.monotonic()
+        member = cluster.add_namenode(LOOPBACK, *NO_REPAIR)
+        machine.wait_until("a new member has caught up", partial(has_caught_up, cluster, member), CATCH_UP_SECONDS, 0.2)
+        bench.figures.add(row, rows.SECONDS, time.monotonic() - began)
+        bench.figures.add(row, rows.MEMORY, machine.peak_mib([member.process.pid]))
+        bench.figures.add(row, rows.LEADER_MEMORY, machine.peak_mib([first.process.pid]))
+    cluster.wait_until_healthy()
+    for member in cluster.namenodes[1:]:
+        cluster.records("admin", "handover", member.address)
+        if cluster.leader() is not member or cluster.records("count", "/") != totals:
+            raise machine.Failed(f"the new member {member.address} does not serve the whole namespace")
+
+
+def has_caught_up(cluster: Cluster, member: Server) -> bool:
+    """Whether a member has applied everything that the leader has."""
+    members = cluster.poll("admin", "members")
+    applied = [it["applied_index"] for it in members if it["role"] == "leader" or it["address"] == member.address]
+    return len(applied) == 2 and applied[0] == applied[1] > 0

@@ -1,0 +1,73 @@
+"""The rows and tables of the high-availability mode."""
+
+# The modules shared with the full comparison have no annotations.
+# mypy: allow-untyped-calls
+
+from collections.abc import Iterator
+
+from figures import Figures, shown
+from tables import about, table
+
+NO_FAULT = "No fault"
+KILLED = "Leader killed (SIGKILL)"
+FROZEN = "Leader frozen (SIGSTOP)"
+CUT_OFF = "Leader cut off from the network"
+HANDOVER = "`admin handover`"
+TERMINATED = "Leader stopped (SIGTERM)"
+PAUSE_GOALS = {NO_FAULT: None, KILLED: 3000, FROZEN: 3000, CUT_OFF: 3000, HANDOVER: 200, TERMINATED: 200}
+PAUSE, CALLS, FAILURES = "pause ms", "calls", "failures"
+
+GROUP, LONE, BASELINE, HDFS = "Three members", "Lone namenode", "Baseline", "HDFS"
+OPERATIONS = ["mkdir", "create+close", "rename", "delete", "stat", "list"]
+CPU = "namenode CPU time per call"
+RATIOS = {"Three members ÷ HDFS": (GROUP, HDFS), "Lone ÷ baseline": (LONE, BASELINE)}
+
+NAMESPACE = "Namespace"
+NEW_MEMBERS = ["Second namenode", "Third namenode"]
+SECONDS, MEMORY, LEADER_MEMORY = "Time (s)", "Peak memory (MiB)", "Leader's peak memory (MiB)"
+
+
+def _failovers(figures: Figures) -> Iterator[list[str]]:
+    for event, goal in PAUSE_GOALS.items():
+        if pauses := figures.rows.get((event, PAUSE)):
+            failures, calls = (sum(figures.rows[event, unit]) for unit in (FAILURES, CALLS))
+            median = figures.median(event, PAUSE)
+            yield [event, shown(median), shown(max(pauses)), f"{goal:,}" if goal else "", f"{failures:,} of {calls:,}"]
+
+
+def _metadata(figures: Figures) -> Iterator[list[str]]:
+    labels = [(f"`{name}` (/s)", name, "/s") for name in OPERATIONS] + [("Namenode CPU time per call (µs)", CPU, "µs")]
+    for label, name, unit in labels:
+        medians = {system: figures.median(f"{system} {name}", unit) for system in (GROUP, LONE, BASELINE, HDFS)}
+        if medians[GROUP] is not None:
+            ratios = [medians[ours] / medians[other] if medians[other] else None for ours, other in RATIOS.values()]
+            yield [label, *("" if value is None else shown(value) for value in (*medians.values(), *ratios))]
+
+
+def _catch_up(figures: Figures) -> Iterator[list[str]]:
+    for row in NEW_MEMBERS:
+        if (row, SECONDS) in figures.rows:
+            values = (shown(figures.median(row, unit)) for unit in (SECONDS, MEMORY, LEADER_MEMORY))
+            yield [row, f"{figures.median(NAMESPACE, 'files'):,}", *values]
+
+
+def has_figures(figures: Figures) -> bool:
+    """Whether these figures are from this mode."""
+    return any([*_failovers(figures), *_metadata(figures), *_catch_up(figures)])
+
+
+def published(figures: Figures) -> str:
+    """The tables of the parts that were measured."""
+    pauses = ["Median pause (ms)", "Longest pause (ms)", "Goal (ms)"]
+    parts = [
+        (["Event", *pauses, "Failed operations"], list(_failovers(figures))),
+        (["Metadata, 32 clients", GROUP, LONE, BASELINE, HDFS, *RATIOS], list(_metadata(figures))),
+        (["Catch-up", "Files", SECONDS, MEMORY, LEADER_MEMORY], list(_catch_up(figures))),
+    ]
+    return "\n\n".join([about(figures), *(table(header, lines, 1) for header, lines in parts if lines)])
+
+
+def in_full(figures: Figures) -> str:
+    """The published tables, followed by every run."""
+    runs = [[row, unit, " / ".join(map(shown, values))] for (row, unit), values in figures.rows.items()]
+    return "\n\n".join([published(figures), "### All runs", table(["Figure", "Unit", "Runs"], runs, 3)])
