@@ -1,4 +1,5 @@
-# A namenode, four datanodes on two racks, and a client: a cluster for trying Doldam and its failures. See README.md.
+# Three namenodes, four datanodes on two racks, and a client: a cluster for trying Doldam and its failures.
+# See README.md.
 #
 #   docker compose up                                         builds the image from source
 #   DOLDAM_DOCKERFILE=Dockerfile.local docker compose up      uses the binary built on this machine
@@ -15,7 +16,8 @@ x-image: &image
 
 x-server: &server
   <<: *image
-  environment:
+  environment: &environment
+    DOLDAM_NAMENODE: &namenodes namenode:8020,namenode2:8020,namenode3:8020
     DOLDAM_RUN_AS: "65532:65532"
     # Volumes written by release 0.1.0 belong to root.
     DOLDAM_CHOWN_DIR: /data
@@ -25,6 +27,7 @@ x-server: &server
   cap_add: [CHOWN, DAC_OVERRIDE, SETGID, SETUID]
   restart: on-failure
   stop_grace_period: 20s
+  # Do not make one namenode wait for another to be healthy: none is until two are running.
   healthcheck:
     test: ["CMD", "/doldam", "admin", "health", "127.0.0.1:8021"]
     interval: 2s
@@ -37,24 +40,48 @@ x-datanode: &datanode
   depends_on: [namenode]
 
 services:
+  # It creates the cluster, or opens an existing volume. The other two join it at their first start.
   namenode:
     <<: *server
     hostname: namenode
-    command:
-      - namenode
-      - --dir=/data
-      - --listen=0.0.0.0:8020
-      - --http=0.0.0.0:8021
-      - --dead-after=${DOLDAM_DEAD_AFTER:-10s}
+    command: >
+      namenode --dir=/data --listen=0.0.0.0:8020 --http=0.0.0.0:8021 --dead-after=${DOLDAM_DEAD_AFTER:-10s}
+      --advertise=namenode:8020 --advertise-external=127.0.0.1:8020
+    environment:
+      <<: *environment
+      # Set this on the host only to replace this member. See "Containers" in docs/operations.md.
+      DOLDAM_NAMENODE_JOIN:
     volumes: ["namenode:/data"]
     ports: ["127.0.0.1:8020:8020", "127.0.0.1:8021:8021"]
     networks: { cluster: { ipv4_address: 172.30.77.10 } }
+
+  namenode2:
+    <<: *server
+    hostname: namenode2
+    depends_on: [namenode]
+    command: >
+      namenode --dir=/data --listen=0.0.0.0:8020 --http=0.0.0.0:8021 --dead-after=${DOLDAM_DEAD_AFTER:-10s}
+      --advertise=namenode2:8020 --advertise-external=127.0.0.1:8050 --join=namenode:8020,namenode3:8020
+    volumes: ["namenode2:/data"]
+    ports: ["127.0.0.1:8050:8020", "127.0.0.1:8051:8021"]
+    networks: { cluster: { ipv4_address: 172.30.77.22 } }
+
+  namenode3:
+    <<: *server
+    hostname: namenode3
+    depends_on: [namenode]
+    command: >
+      namenode --dir=/data --listen=0.0.0.0:8020 --http=0.0.0.0:8021 --dead-after=${DOLDAM_DEAD_AFTER:-10s}
+      --advertise=namenode3:8020 --advertise-external=127.0.0.1:8060 --join=namenode:8020,namenode2:8020
+    volumes: ["namenode3:/data"]
+    ports: ["127.0.0.1:8060:8020", "127.0.0.1:8061:8021"]
+    networks: { cluster: { ipv4_address: 172.30.77.23 } }
 
   datanode1:
     <<: *datanode
     hostname: datanode1
     command: >
-      --namenode=namenode:8020 datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r1
+      datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r1
       --advertise=datanode1:8030 --advertise-external=127.0.0.1:8041
     volumes: ["datanode1:/data"]
     ports: ["127.0.0.1:8041:8030"]
@@ -64,7 +91,7 @@ services:
     <<: *datanode
     hostname: datanode2
     command: >
-      --namenode=namenode:8020 datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r1
+      datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r1
       --advertise=datanode2:8030 --advertise-external=127.0.0.1:8042
     volumes: ["datanode2:/data"]
     ports: ["127.0.0.1:8042:8030"]
@@ -74,7 +101,7 @@ services:
     <<: *datanode
     hostname: datanode3
     command: >
-      --namenode=namenode:8020 datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r2
+      datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r2
       --advertise=datanode3:8030 --advertise-external=127.0.0.1:8043
     volumes: ["datanode3:/data"]
     ports: ["127.0.0.1:8043:8030"]
@@ -84,7 +111,7 @@ services:
     <<: *datanode
     hostname: datanode4
     command: >
-      --namenode=namenode:8020 datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r2
+      datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r2
       --advertise=datanode4:8030 --advertise-external=127.0.0.1:8044
     volumes: ["datanode4:/data"]
     ports: ["127.0.0.1:8044:8030"]
@@ -96,7 +123,7 @@ services:
     <<: *image
     profiles: [client]
     environment:
-      DOLDAM_NAMENODE: namenode:8020
+      DOLDAM_NAMENODE: *namenodes
       DOLDAM_RUN_AS: /files
       LOGNAME: ${USER:-doldam}
     working_dir: /files
@@ -109,4 +136,4 @@ networks:
       config:
         - subnet: 172.30.77.0/24
 
-volumes: { namenode: {}, datanode1: {}, datanode2: {}, datanode3: {}, datanode4: {} }
+volumes: { namenode: {}, namenode2: {}, namenode3: {}, datanode1: {}, datanode2: {}, datanode3: {}, datanode4: {} }

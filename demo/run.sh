@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Uploads a file to the Compose cluster, kills a datanode, waits for re-replication and downloads the file.
+# Kills the leading namenode of the Compose cluster during an upload. Then it kills a datanode, waits for re-replication
+# and downloads the file.
 #
 #   demo/run.sh                                         builds the image from source
 #   DOLDAM_DOCKERFILE=Dockerfile.local demo/run.sh      takes the binary built on this machine (see README.md)
@@ -40,8 +41,11 @@ trap cleanup EXIT
 # doldam as the client service runs it: in a container of its own, on the cluster's network.
 # What Compose says about making containers is left out.
 client() { "${compose[@]}" run --rm -T client "$@" 2> >(sed '/client_run/d; s/^/   /' >&2); }
-# The same inside the namenode's container, which is there already: quicker for questions.
-ask() { "${compose[@]}" exec -T namenode /doldam --namenode namenode:8020 "$@"; }
+# The same inside a container that runs throughout, which is quicker.
+ask() { "${compose[@]}" exec -T datanode1 /doldam "$@" </dev/null; }
+members() { ask --json admin members 2>/dev/null || true; }
+# The name of the leader's service.
+leader() { members | sed -n '/"role":"leader"/s/.*"address":"\([^:]*\):.*/\1/p'; }
 report() { ask --json admin report 2>/dev/null || true; }
 field() { sed -n "s/.*\"$1\":\([0-9]*\).*/\1/p" <<<"$2"; }
 states() { { grep -o "\"state\":\"$1\"" <<<"$2" || true; } | wc -l; }
@@ -66,24 +70,48 @@ watch_until() {
         sleep 0.5
     done
 }
+wait_for_three_voters() {
+    local start=$SECONDS
+    until [ "$(members | grep -E '"role":"(leader|follower)"' | grep -c '"reachable":true')" = 3 ]; do
+        [ $((SECONDS - start)) -lt "$WAIT_SECS" ] || fail "timed out after $WAIT_SECS s waiting for three namenodes"
+        sleep 0.5
+    done
+    ask admin members | sed 's/^/   | /'
+}
 all_live() { [ "$(states live "$1")" = 4 ]; }
 under_replicated() { [ "$(field under_replicated "$1")" != 0 ]; }
 healed() { [ "$(states dead "$1")" = 1 ] && [ "$(field under_replicated "$1")" = 0 ]; }
 
-say "Starting a namenode and four datanodes on two racks."
+say "Starting three namenodes and four datanodes on two racks."
 "${compose[@]}" down --volumes --remove-orphans >/dev/null 2>&1 || true
 "${compose[@]}" up --detach --build >"$log" 2>&1 || { cat "$log"; fail "the containers do not start"; }
 watch_until "four datanodes are live" all_live
+wait_for_three_voters
 
-say "Uploading $MEGABYTES MiB of random bytes with three replicas."
+say "Uploading $MEGABYTES MiB of random bytes with three replicas, and killing the leader halfway."
 head --bytes="${MEGABYTES}M" /dev/urandom >"$files/original"
 before=$(b3sum --no-names "$files/original")
 note "b3sum of the original          $before"
-client put --block-size 16MiB original /demo.bin
+victim=$(leader)
+[ -n "$victim" ] || fail "there is no leader"
+# The upload reads from a pipe, so it has begun and cannot have ended when the leader dies.
+{
+    head --bytes="$((MEGABYTES * 512))K" "$files/original"
+    "${compose[@]}" kill -s SIGKILL "$victim" >"$log" 2>&1 || { cat "$log" >&2; fail "$victim cannot be killed"; }
+    note "killed $victim (SIGKILL)" >&2
+    tail --bytes="$((MEGABYTES * 512))K" "$files/original"
+} | client put --block-size 16MiB - /demo.bin
+successor=$(leader)
+[ -n "$successor" ] && [ "$successor" != "$victim" ] || fail "no other namenode took over"
+note "$successor took over, and the upload continued"
 stored=$(client checksum /demo.bin | cut -d' ' -f1)
 note "doldam checksum of the copy    $stored"
 [ "$stored" = "$before" ] || fail "the checksums differ"
 ask fsck /demo.bin | sed 's/^/   | /'
+
+say "Starting $victim again. It catches up as a follower."
+"${compose[@]}" start "$victim" >"$log" 2>&1 || { cat "$log"; fail "$victim does not start"; }
+wait_for_three_voters
 
 say "Killing datanode2 (SIGKILL). The cluster re-replicates its blocks automatically."
 since=$SECONDS
