@@ -116,7 +116,7 @@ def load(cluster: Cluster, inject: Callable[[], object]) -> Any:
 
 
 def metadata(bench: Any, cleanup: ExitStack, start_hdfs: Callable[[], Hdfs | None]) -> None:
-    """Measures each Doldam cluster twice per run, in opposite orders, and HDFS after the first two runs."""
+    """Measures each Doldam cluster twice per run, in opposite orders, and HDFS halfway through."""
     kinds = [(rows.GROUP, bench.programs.doldam, MEMBERS), (rows.LONE, bench.programs.doldam, 1)]
     if bench.options.baseline:
         kinds.append((rows.BASELINE, bench.options.baseline, 1))
@@ -136,8 +136,8 @@ def metadata(bench: Any, cleanup: ExitStack, start_hdfs: Callable[[], Hdfs | Non
     for run in range(bench.options.runs):
         for name, cluster in (*clusters, *reversed(clusters)):
             measure_metadata(bench, name, cluster)
-        if hdfs and run < 2:
-            hdfs.meta()
+        if hdfs and run == (bench.options.runs - 1) // 2:
+            hdfs.meta(passes=2)
 
 
 def measure_metadata(bench: Any, name: str, cluster: Cluster) -> None:

@@ -159,13 +159,13 @@ class Hdfs(System):
                 for quantile, micros in re.findall(r"(p50|p99)_us=(\d+)", extra):
                     self.figures.add(row, f"{quantile} µs", float(micros))
 
-    def meta(self):
-        """Operations on names by 32 threads: the better of one connection for all and one for each."""
+    def meta(self, passes: int = 1) -> None:
+        """Operations on names by 32 threads: the best pass, with one connection for all or one for each."""
         best = {}
         calls = self.bench.count(META_CALLS)
         for own_connection in ("false", "true"):
             folder = f"/meta-{own_connection}-{time.monotonic_ns()}"
-            for name, rate, _ in self.client("meta", folder, calls, META_THREADS, own_connection, 1):
+            for name, rate, _ in self.client("meta", folder, calls, META_THREADS, own_connection, passes):
                 best[name] = max(rate, best.get(name, 0))
         for name, rate in best.items():
             self.figures.add(f"HDFS {OPERATIONS[name]}", "/s", rate)
