@@ -142,7 +142,7 @@ async fn expect_exit(cluster: &mut Cluster, member: usize, words: &[&str]) {
 /// Checks the exit code of a namenode, and the error at the end of its log.
 #[track_caller]
 fn assert_error(code: i32, log: &str, words: &[&str]) {
-    let error = log.rsplit_once("doldam namenode: ").filter(|_| [2, 3].contains(&code));
+    let error = log.rsplit_once("doldam: namenode: ").filter(|_| [2, 3].contains(&code));
     assert_contains(error.unwrap_or_else(|| panic!("exit code {code}:\n{log}")).1, words);
 }
 
@@ -154,9 +154,11 @@ fn recover(dir: &Path) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-/// The digest of every file below `dir`, except the lock file.
+/// The digest of every file below `dir`, except the lock file and unfinished files, which a start removes.
 fn digests(dir: &Path) -> BTreeMap<PathBuf, String> {
-    let files = files_below(dir).into_iter().filter(|path| !path.ends_with("LOCK"));
+    let is_kept =
+        |path: &PathBuf| !path.ends_with("LOCK") && path.extension().is_none_or(|end| end != "new");
+    let files = files_below(dir).into_iter().filter(is_kept);
     files.map(|path| (path.clone(), b3sum(&path))).collect()
 }
 

@@ -55,18 +55,24 @@ fn groups_of_all_releases_open_and_each_member_has_every_file() {
     });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn members_of_all_releases_can_be_recovered() {
-    for fixture in Fixture::all("group") {
-        // A converted lone namenode, and a member that began with a snapshot.
-        for name in ["namenode", "namenode-1"] {
-            println!("recovering {name} of {}", fixture.archive.display());
-            let directory = tempfile::tempdir().unwrap();
-            let (layout, dir) = (fixture.unpack(directory.path()), directory.path().join(name));
-            let (code, printed) = recover(&dir);
-            assert_eq!(code, Some(0), "{printed}");
-            let cluster = Cluster::start_as(layout.namenode_dir(dir)).await;
-            verify(&cluster, &Expectations::of(&fixture).always).await;
+/// A recovered namenode contacts the addresses of its former members, so this also needs its own network.
+#[test]
+fn members_of_all_releases_can_be_recovered() {
+    sandbox::run(sandbox::NETWORK, || async {
+        let mut network = Network::with_namenodes(ALL.len(), 3);
+        for fixture in Fixture::all("group") {
+            // A converted lone namenode, and a member that began with a snapshot.
+            for name in ["namenode", "namenode-1"] {
+                println!("recovering {name} of {}", fixture.archive.display());
+                let directory = tempfile::tempdir().unwrap();
+                let (layout, dir) = (fixture.unpack(directory.path()), directory.path().join(name));
+                let (code, printed) = recover(&dir);
+                assert_eq!(code, Some(0), "{printed}");
+                let mut cluster =
+                    Cluster::start_as(layout.namenode_dir(dir).network(network)).await;
+                verify(&cluster, &Expectations::of(&fixture).always).await;
+                network = cluster.network.take().unwrap();
+            }
         }
-    }
+    });
 }

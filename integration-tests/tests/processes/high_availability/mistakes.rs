@@ -51,7 +51,7 @@ async fn a_lone_namenode_is_not_converted_by_a_join_that_fails() {
     let checksum = crc32c::crc32c(lines.as_bytes());
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("VERSION"), format!("{lines}checksum {checksum:08x}\n")).unwrap();
-    let words = ["began to join cluster", &foreign, "Correct --join"];
+    let words = ["began to join cluster", &foreign, "correct --join"];
     expect_refusal(&cluster, &dir, &joining, &words).await;
 
     let (dir, itself) = (cluster.folder().join("empty"), ["--listen", &listen, "--join", &listen]);
@@ -90,7 +90,11 @@ async fn a_member_cannot_be_moved_wiped_or_recovered_by_mistake() {
     super::copy_directory(&disk, &dir);
     assert_eq!(recover(&dir).0, Some(0));
     cluster.wait_for_leader(&[0, 1]).await;
-    expect_refusal(&cluster, &dir, &["--listen", &address], &["still has a quorum"]).await;
+    // The first refusal must not use up the check.
+    for _ in 0..2 {
+        cluster.restart_alone(2);
+        expect_exit(&mut cluster, 2, &["still has a quorum"]).await;
+    }
     fs::remove_dir_all(&dir).unwrap();
 
     fs::rename(&disk, &dir).unwrap();

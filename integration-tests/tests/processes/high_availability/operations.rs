@@ -18,13 +18,11 @@ async fn handovers_and_a_rolling_restart_fail_no_operation() {
     assert_ne!(handover["from"], handover["to"]);
     writers.assert_progress(&cluster).await;
 
+    // The first member is stopped as a follower, and the second as the leader.
+    hand_over(&cluster, 1).await;
+    let leader = cluster.namenodes[1].address.as_str();
+    assert_eq!(records(&cluster, &["admin", "handover", leader])[0]["to"], leader);
     for member in ALL {
-        // The first is stopped as a follower and the second as the leader.
-        if member == 0 {
-            cluster.wait_for_group(&ALL).await;
-            let next = cluster.namenodes[1].address.as_str();
-            assert_eq!(records(&cluster, &["admin", "handover", next])[0]["to"], next);
-        }
         cluster.server(member).terminate();
         assert_eq!(cluster.server(member).wait_for_exit().await, 0);
         writers.assert_progress(&cluster).await;

@@ -4,9 +4,27 @@ use std::fs;
 
 use doldam_integration_tests::cluster::Cluster;
 
-use super::{ALL, Files, assert_contains, digests, expect, expect_exit, layout, members, recover};
+use super::{
+    ALL, Files, assert_contains, digests, expect, expect_exit, layout, members, others, recover,
+};
 
 const RETIRED: &[&str] = &["replaced by a recovery or a restore", "--join"];
+
+/// Starts the other old members while the recovered namenode is down, so that they elect a leader.
+async fn shut_out_old_quorum(cluster: &mut Cluster, survivor: usize) {
+    cluster.server(survivor).kill();
+    for member in others(survivor) {
+        cluster.server(member).restart();
+    }
+    for datanode in &cluster.datanodes {
+        let is_refused = || async { datanode.server.log().contains(RETIRED[0]).then_some(()) };
+        cluster.until("the datanode cannot register with the old group", is_refused).await;
+    }
+    cluster.server(survivor).restart();
+    for member in others(survivor) {
+        expect_exit(cluster, member, RETIRED).await;
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_survivor_is_recovered_and_grows_into_a_new_group() {
@@ -36,17 +54,13 @@ async fn a_survivor_is_recovered_and_grows_into_a_new_group() {
     cluster.wait_until_live(3).await;
     files.add(&client, "alone", 2).await;
     files.verify(&client).await;
+    shut_out_old_quorum(&mut cluster, survivor).await;
     let group = [survivor, cluster.add_namenode(), cluster.add_namenode()];
     cluster.wait_for_group(&group).await;
     let regrown = members(&cluster);
 
-    // Together, the old members are a quorum of the old group.
-    for member in [0, 1] {
-        cluster.server(member).restart();
-    }
-    for member in [0, 1] {
-        expect_exit(&mut cluster, member, RETIRED).await;
-    }
+    cluster.server(0).restart();
+    expect_exit(&mut cluster, 0, RETIRED).await;
     assert_eq!(members(&cluster), regrown);
     files.add(&client, "regrown", 2).await;
     cluster.server(survivor).kill();
