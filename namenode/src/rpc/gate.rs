@@ -8,8 +8,8 @@ use std::time::Duration;
 use doldam_proto::FsError;
 use doldam_proto::group::MEMBERS_MAX;
 use doldam_proto::wire::{GroupView, PeerStatus};
-use parking_lot::Mutex;
-use tokio::sync::watch;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -30,7 +30,7 @@ pub(crate) struct Serving {
 }
 
 #[derive(Default)]
-pub(super) struct State {
+struct State {
     serving: Option<Arc<Serving>>,
     member: Option<Arc<Member>>,
     /// The address of the leader, if that is another member.
@@ -41,8 +41,11 @@ pub(super) struct State {
 
 /// Shared by the listener, the HTTP pages and whatever currently runs the directory.
 pub(crate) struct Gate {
-    /// Also signals a new term or membership in `view`.
-    state: watch::Sender<State>,
+    state: RwLock<State>,
+    /// Counts the changes of `state`, and new terms or memberships in `view`.
+    changes: AtomicU64,
+    /// Not a `watch` channel: that wakes its receivers in a random order, which a simulation cannot replay.
+    changed: Notify,
     view: Mutex<GroupView>,
     membership_version: AtomicU64,
     metrics: GroupMetrics,
@@ -64,7 +67,9 @@ impl std::fmt::Debug for Gate {
 impl Gate {
     pub(crate) fn new(metrics: GroupMetrics, stopping: CancellationToken) -> Self {
         Self {
-            state: watch::Sender::default(),
+            state: RwLock::default(),
+            changes: AtomicU64::new(0),
+            changed: Notify::new(),
             view: Mutex::default(),
             membership_version: AtomicU64::new(0),
             metrics,
@@ -75,34 +80,44 @@ impl Gate {
         }
     }
 
+    fn update<T>(&self, change: impl FnOnce(&mut State) -> T) {
+        let replaced = change(&mut self.state.write());
+        self.changes.fetch_add(1, Ordering::SeqCst);
+        self.changed.notify_waiters();
+        drop(replaced);
+    }
+
     pub(crate) fn serving(&self) -> Option<Arc<Serving>> {
-        self.state.borrow().serving.clone().filter(|serving| !serving.context.driver.has_ended())
+        self.state.read().serving.clone().filter(|serving| !serving.context.driver.has_ended())
     }
 
     pub(crate) fn set_serving(&self, serving: Option<Arc<Serving>>) {
-        self.state.send_modify(|state| {
+        self.update(|state| {
             state.is_alone &= serving.is_none();
-            state.serving = serving;
+            std::mem::replace(&mut state.serving, serving)
         });
     }
 
     /// Holds all calls until this namenode serves.
     pub(crate) fn hold(&self) {
-        self.state.send_modify(|state| (state.serving, state.is_alone) = (None, true));
+        self.update(|state| {
+            state.is_alone = true;
+            state.serving.take()
+        });
     }
 
     pub(crate) fn member(&self) -> Option<Arc<Member>> {
-        self.state.borrow().member.clone()
+        self.state.read().member.clone()
     }
 
     pub(crate) fn enter(&self, member: Arc<Member>) {
-        self.state.send_modify(|state| state.member = Some(member));
+        self.update(|state| state.member.replace(member));
     }
 
     /// Nothing runs the directory any longer.
     pub(crate) fn leave(&self) {
         self.publish(GroupView::default(), None);
-        self.state.send_replace(State::default());
+        self.update(std::mem::take);
     }
 
     /// `leader` is the address of the leader, if that is another member.
@@ -114,11 +129,9 @@ impl Gate {
         };
         let new = key(&view);
         let is_new = key(&std::mem::replace(&mut *self.view.lock(), view)) != new;
-        self.state.send_if_modified(|state| {
-            let is_changed = is_new || state.leader != leader;
-            state.leader = leader;
-            is_changed
-        });
+        if is_new || self.state.read().leader != leader {
+            self.update(|state| state.leader = leader);
+        }
     }
 
     pub(crate) fn view(&self) -> GroupView {
@@ -132,29 +145,37 @@ impl Gate {
         self.membership_version.load(Ordering::Relaxed)
     }
 
-    /// Signals when the leader or the membership may have changed.
-    pub(super) fn subscribe(&self) -> watch::Receiver<State> {
-        self.state.subscribe()
+    /// Grows whenever the leader or the membership may have changed.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::SeqCst)
+    }
+
+    /// Waits until [`changes`](Self::changes) is no longer `seen`. Cancel-safe.
+    pub(super) async fn changed_since(&self, seen: u64) {
+        let changed = self.changed.notified();
+        if self.changes() == seen {
+            changed.await;
+        }
     }
 
     /// This namenode's services, or `NotLeader` with the leader. Waits a moment if no leader is known.
     pub(super) async fn leader(&self) -> Result<Arc<Serving>, FsError> {
-        let mut states = self.state.subscribe();
         let decided = async {
             loop {
-                let leader = states.borrow_and_update().leader.clone();
+                let seen = self.changes();
+                let leader = self.state.read().leader.clone();
                 match (self.serving(), leader) {
                     (Some(serving), _) => return Ok(serving),
                     (None, Some(leader)) => return Err(FsError::NotLeader { leader }),
-                    (None, None) => _ = states.changed().await,
+                    (None, None) => self.changed_since(seen).await,
                 }
             }
         };
-        let limit = if self.state.borrow().is_alone { Duration::from_hours(24) } else { HOLD };
+        let limit = if self.state.read().is_alone { Duration::from_hours(24) } else { HOLD };
         match self.stopping.run_until_cancelled(timeout(limit, decided)).await {
             Some(Ok(decided)) => decided,
             Some(Err(_elapsed)) => Err(FsError::NotLeader { leader: String::new() }),
-            None => Err(match self.state.borrow().leader.clone() {
+            None => Err(match self.state.read().leader.clone() {
                 Some(leader) => FsError::NotLeader { leader },
                 None => FsError::Unavailable { why: "the namenode is stopping".to_owned() },
             }),

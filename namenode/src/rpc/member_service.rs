@@ -75,19 +75,18 @@ impl MemberService for MemberApi {
         &self,
         _request: Request<MembersRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let mut changes = self.0.subscribe();
-        changes.mark_changed();
-        let views =
-            stream::unfold((Arc::clone(&self.0), changes), |(gate, mut changes)| async move {
-                let waited = gate
-                    .stopping
-                    .run_until_cancelled(timeout(WATCH_INTERVAL, changes.changed()))
-                    .await;
-                // The last view of a leader that stops names its successor.
-                let has_news = waited.is_some() || changes.has_changed().unwrap_or(false);
-                changes.mark_unchanged();
-                has_news.then(|| (Ok(gate.view()), (gate, changes)))
-            });
+        let views = stream::unfold((Arc::clone(&self.0), None), |(gate, seen)| async move {
+            let waited = match seen {
+                Some(seen) => {
+                    let changed = timeout(WATCH_INTERVAL, gate.changed_since(seen));
+                    gate.stopping.run_until_cancelled(changed).await.is_some()
+                }
+                None => true,
+            };
+            // The last view of a leader that stops names its successor.
+            let changes = Some(gate.changes());
+            (waited || changes != seen).then(|| (Ok(gate.view()), (gate, changes)))
+        });
         Ok(Response::new(views.boxed()))
     }
 
