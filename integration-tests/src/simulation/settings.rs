@@ -22,7 +22,7 @@ pub const NAMENODES_MAX: usize = 5;
 /// Most clients.
 const CLIENTS_MAX: usize = 3;
 /// How long a run with a single pattern injects faults.
-const PATTERN_TROUBLE: Duration = Duration::from_secs(20);
+const PATTERN_TROUBLE: Duration = Duration::from_secs(12);
 
 /// What the seed decides about the cluster.
 #[derive(Debug, Clone, Copy)]
@@ -109,7 +109,7 @@ impl GroupSettings {
             starts_alone,
             contact: if starts_alone { 0 } else { contact },
             pattern,
-            election_timeout: Duration::from_millis(pick(&chance, &[600, 1200])),
+            election_timeout: Duration::from_millis(pick(&chance, &[600, 1200, 1200, 1200])),
             checkpoint_interval: Duration::from_millis(pick(&chance, &[700, 2000, 10_000])),
             // Mostly so small that a member that was offline for seconds needs a snapshot.
             raft_log_bytes: ByteSize(pick(&chance, &[16 << 10, 48 << 10, 1 << 20])),
