@@ -125,6 +125,13 @@ impl Context {
         let is_deposed = match &result {
             Err(FsError::AnswerLost) => false,
             Err(FsError::NotLeader { .. }) => true,
+            // Waiting for the confirmation would hide this bug.
+            Ok(_)
+                if is_planted(Bug::AnswerBeforeCommit)
+                    && matches!(method, Method::Mkdir | Method::Rename | Method::SetXattr) =>
+            {
+                false
+            }
             _ => !is_planted(bug) && self.driver.confirm(ticket).await.is_err(),
         };
         if is_deposed { Err(Box::pin(self.gate.redirect()).await) } else { result }
