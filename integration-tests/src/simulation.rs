@@ -63,12 +63,22 @@ pub struct Options {
     pub namenodes: Option<usize>,
     /// Injects only this pattern of faults into a group of namenodes.
     pub pattern: Option<Pattern>,
+    /// Ends the run when the clients have finished, without the recovery and the final verification. That is several
+    /// times faster, and enough to find a bug that shows during the faults.
+    pub skips_recovery: bool,
 }
 
 impl Options {
     /// Of `seed`, keeping the end of the trace only.
     pub fn new(seed: u64) -> Self {
-        Self { seed, whole_trace: false, bug: None, namenodes: None, pattern: None }
+        Self {
+            seed,
+            whole_trace: false,
+            bug: None,
+            namenodes: None,
+            pattern: None,
+            skips_recovery: false,
+        }
     }
 }
 
@@ -142,7 +152,7 @@ pub fn run(options: Options) -> Run {
         let world = World::new(&options, &trace);
         pace::reset(world.settings.group.is_some());
         probe::observe(Some(group::observer(&world)));
-        let result = scenario::run(&world).await;
+        let result = scenario::run(&world, options.skips_recovery).await;
         probe::observe(None);
         let result = match panics.first() {
             Some(panic) => Err(Violation::new("nothing panics", panic)),

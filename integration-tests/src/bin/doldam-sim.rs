@@ -17,6 +17,7 @@ doldam-sim: a whole cluster under one seed
   --trace        print the whole trace of --seed in any case
   --namenodes N  start with 1, 3 or 5 namenodes; by default the seed decides
   --pattern NAME inject only this pattern of faults into a group of namenodes
+  --no-recovery  end each run with the faults, without the recovery and the final verification
   --bug NAME     plant a bug
 ";
 
@@ -42,6 +43,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Asked> {
                 asked.seeds = from.parse().ok()?..to.parse().ok()?;
             }
             "--trace" => asked.trace = true,
+            "--no-recovery" => asked.options.skips_recovery = true,
             "--bug" => {
                 let name = words.next()?;
                 asked.options.bug = Some(*Bug::ALL.iter().find(|it| format!("{it:?}") == name)?);

@@ -20,19 +20,19 @@ const START_MAX: Duration = Duration::from_mins(1);
 ///
 /// # Errors
 /// The first promise that is broken.
-pub async fn run(world: &Rc<World>) -> Result<Summary, Violation> {
+pub async fn run(world: &Rc<World>, skips_recovery: bool) -> Result<Summary, Violation> {
     let servers = (0..world.servers.borrow().len()).map(|index| {
         let supervised = Rc::clone(world).supervise(index);
         supervised.map(|ended| ended.map(|never| match never {})).boxed_local()
     });
     let mut parts: Vec<LocalBoxFuture<'_, Result<Summary, Violation>>> = servers.collect();
     parts.push(world.group.first_violation().map(Err).boxed_local());
-    parts.push(story(world).boxed_local());
+    parts.push(story(world, skips_recovery).boxed_local());
     let (result, _, _) = select_all(parts).await;
     result
 }
 
-async fn story(world: &Rc<World>) -> Result<Summary, Violation> {
+async fn story(world: &Rc<World>, skips_recovery: bool) -> Result<Summary, Violation> {
     start(world).await.map_err(|why| Violation::new("the cluster starts", why))?;
     let mut actors: Vec<Actor> =
         (0..world.settings.clients).map(|number| Actor::new(world, number)).collect();
@@ -44,7 +44,9 @@ async fn story(world: &Rc<World>) -> Result<Summary, Violation> {
     };
     let group = try_join(operator::run(world), deposed_leaders_are_fenced::probe(world));
     try_join4(faults, working, shared_paths::run(world), group).await?;
-    convergence::check(world).await?;
+    if !skips_recovery {
+        convergence::check(world).await?;
+    }
     Ok(Summary {
         secs: world.now().as_secs(),
         namenodes: world.enabled_namenodes().len() as u64,

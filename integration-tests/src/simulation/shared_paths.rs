@@ -1,6 +1,7 @@
 //! Clients that compete for a few paths, and record their history for the
 //! [`linearizability`](super::oracle::linearizability) check.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use doldam_client::{Client, ClientError, FileStatus, FsError, XattrMode};
@@ -14,7 +15,8 @@ use super::convergence::{HEALING_MAX, unhealthy};
 use super::oracle::linearizability::{NAMES, Request, Response};
 use super::world::{World, chain};
 
-/// The clients' machines. The first client mostly reads, so that a blocked change rarely keeps it from a stale read.
+/// The clients' machines. A deposed leader blocks a client at its first call that needs a quorum, so the first client
+/// mostly reads, and the second mostly makes changes that succeed.
 pub const MACHINES: [&str; 3] = ["s0", "s1", "s2"];
 const DIRECTORY: &str = "/linearizable";
 const ATTRIBUTE: &str = "user.value";
@@ -30,7 +32,7 @@ const PADDING_MAX: u64 = 3000;
 pub async fn run(world: &World) -> Result<(), Violation> {
     let clients = (0..MACHINES.len()).map(|number| {
         let chance = world.chance(&format!("shared client {number}"));
-        SharedClient { world, number, chance }.work()
+        SharedClient { world, number, chance, existing: Cell::new(None) }.work()
     });
     let finished = timeout(world.settings.trouble + HEALING_MAX, try_join_all(clients)).await;
     finished.map_err(|_| unhealthy("the shared paths cannot be read"))?.map(drop)
@@ -40,6 +42,8 @@ struct SharedClient<'a> {
     world: &'a World,
     number: usize,
     chance: SeededRandom,
+    /// A name that existed when this client last used it.
+    existing: Cell<Option<usize>>,
 }
 
 impl SharedClient<'_> {
@@ -79,9 +83,12 @@ impl SharedClient<'_> {
     fn choose(&self, value: u64) -> Request {
         let name = self.chance.below(NAMES as u64) as usize;
         let other = (name + 1 + self.chance.below(NAMES as u64 - 1) as usize) % NAMES;
-        let changes_percent = if self.number == 0 { 5 } else { 70 };
+        let changes_percent = [5, 95, 50][self.number];
         let may_change = self.world.shared_history.borrow().open_changes() < OPEN_CHANGES_MAX;
         let is_change = self.chance.below(100) < changes_percent && may_change;
+        if is_change && self.number == 1 && self.chance.below(4) > 0 {
+            return self.existing.get().map_or(Request::Mkdir(name), |it| Request::Set(it, value));
+        }
         match (is_change, self.chance.below(10)) {
             (true, 0..3) => Request::Mkdir(name),
             (true, 3) => Request::Delete(name),
@@ -114,6 +121,9 @@ impl SharedClient<'_> {
         };
         world.trace.line(machine, format_args!("operation {number} returns {response:?}"));
         world.shared_history.borrow_mut().returned(number, response);
+        if let Request::Mkdir(name) | Request::Set(name, _) = request {
+            self.existing.set((response != Response::NotFound).then_some(name));
+        }
         Ok(true)
     }
 

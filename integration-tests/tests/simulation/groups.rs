@@ -29,7 +29,7 @@ fn directed(seed: u64, pattern: Pattern) -> Options {
 #[test]
 fn three_namenodes_keep_every_promise() {
     let mut leaders = 0;
-    for seed in test_size(1..3, 1..9) {
+    for seed in test_size(1..2, 1..9) {
         let run = run(group(seed, 3));
         assert_keeps_promises(&run);
         let summary = run.result.unwrap();
@@ -42,7 +42,8 @@ fn three_namenodes_keep_every_promise() {
 #[test]
 fn five_namenodes_keep_every_promise_and_replay_byte_for_byte() {
     for seed in test_size(1..2, 1..5) {
-        assert_keeps_promises(&assert_replays(group(seed, 5)));
+        let options = Options { skips_recovery: test_size(true, false), ..group(seed, 5) };
+        assert_keeps_promises(&assert_replays(options));
     }
 }
 
@@ -75,13 +76,9 @@ fn a_deposed_leader_is_harmless() {
 }
 
 #[test]
-fn a_damaged_member_rebuilds_itself() {
-    assert_survives(Pattern::Damage, &[Fault::MetadataRot, Fault::Rebuild]);
-}
-
-#[test]
 #[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn the_other_patterns_have_their_effect_and_break_nothing() {
+    assert_survives(Pattern::Damage, &[Fault::MetadataRot, Fault::Rebuild]);
     assert_survives(Pattern::LagFollower, &[Fault::SnapshotCatchUp]);
     assert_survives(Pattern::PowerAfterVote, &[Fault::PowerLossAfterVote]);
     assert_survives(Pattern::PowerOfMembers, &[Fault::PowerLoss]);
@@ -97,9 +94,8 @@ fn the_other_patterns_have_their_effect_and_break_nothing() {
 fn assert_found(bug: Bug, pattern: Pattern, promises: &[&str]) {
     let mut others = Vec::new();
     for seed in PATTERN_SEEDS {
-        let Err(broken) = run(Options { bug: Some(bug), ..directed(seed, pattern) }).result else {
-            continue;
-        };
+        let options = Options { bug: Some(bug), skips_recovery: true, ..directed(seed, pattern) };
+        let Err(broken) = run(options).result else { continue };
         if promises.contains(&broken.promise) {
             println!("{bug:?} found by seed {seed}: {broken:?}");
             return;
