@@ -47,7 +47,7 @@ async fn probe_one(world: &World, number: usize) -> Result<(), Violation> {
     let mut refresh_at = Duration::ZERO;
     while world.is_troubled.get() {
         sleep(INTERVAL).await;
-        let committed = world.group.observed.borrow().committed_term();
+        let committed = world.group.observed.borrow().committed().term;
         let is_deposed = world.group.last_term_served(number) < committed;
         if !(is_deposed || world.now() >= refresh_at) || !world.claims_to_lead(number) {
             continue;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use doldam_namenode::member::probe::Event;
+use doldam_proto::wire::LogPosition;
 
 use crate::simulation::Violation;
 
@@ -72,9 +73,10 @@ impl Observed {
         checked.map_err(|it| Violation::new(it.promise, format!("{event:?}, but {}", it.what)))
     }
 
-    /// The highest term of any committed entry, or 0.
-    pub fn committed_term(&self) -> u64 {
-        self.committed.last_key_value().map_or(0, |(_, term)| *term)
+    /// The last entry that any member has committed, or zeros.
+    pub fn committed(&self) -> LogPosition {
+        let last = self.committed.last_key_value();
+        last.map(|(&index, &term)| LogPosition { index, term }).unwrap_or_default()
     }
 
     /// The number of terms in which a member served.

@@ -114,6 +114,7 @@ pub(super) fn unhealthy(why: &str) -> Violation {
 async fn until_healthy(world: &World, client: &Client, deadline: Instant) -> Result<(), Violation> {
     loop {
         invariant::check(world)?;
+        world.until_group_converges(deadline).await.map_err(|why| unhealthy(&why))?;
         match is_healthy(world, client).await {
             Ok(()) => return Ok(()),
             Err(why) if Instant::now() >= deadline => return Err(unhealthy(&why)),
@@ -126,7 +127,6 @@ async fn is_healthy(world: &World, client: &Client) -> Result<(), String> {
     if !world.all_up() {
         return Err("a server is down".to_owned());
     }
-    world.check_group_converged()?;
     let report = client.report().await.map_err(|error| chain(&error))?;
     let live = report.datanodes.iter().filter(|node| node.node.state == NodeState::Live).count();
     let sick = report.under_replicated + report.corrupt + report.missing;

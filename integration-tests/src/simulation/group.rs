@@ -182,38 +182,35 @@ impl World {
         Ok(view)
     }
 
-    /// Checks that the group has a leader, and that all enabled namenodes vote, follow it and have caught up.
-    ///
-    /// # Errors
-    /// Why that is not so yet.
-    pub fn check_group_converged(&self) -> Result<(), String> {
-        if self.settings.group.is_none() {
-            return Ok(());
-        }
+    /// Checks that all enabled namenodes vote, follow one leader that reaches them, and have applied entry `index`.
+    fn check_group_converged(&self, index: u64) -> Result<(), String> {
         let leaders = self.complete_view()?;
-        let applied = |view| own_entry(view).map(|own| own.applied_index);
-        let expected = (leaders.term, leaders.version, applied(&leaders));
+        if leaders.members.iter().any(|member| !member.reachable) {
+            return Err(format!("a member is unreachable: {leaders:?}"));
+        }
         for number in self.enabled_namenodes() {
             let name = namenode_name(number);
             let view = self.namenode(number).ok_or_else(|| format!("{name} is down"))?.group();
-            let found = (view.term, view.version, own_entry(&view).map(|own| own.applied_index));
-            if found != expected {
-                return Err(format!("{name} has {view:?}, but the leader has {leaders:?}"));
+            let is_caught_up = own_entry(&view).is_some_and(|own| own.applied_index >= index);
+            if !is_caught_up || (view.term, view.version) != (leaders.term, leaders.version) {
+                return Err(format!("{name} lacks entry {index} or has an old view: {view:?}"));
             }
-        }
-        if leaders.members.iter().any(|member| !member.reachable || member.lag > 0) {
-            return Err(format!("a member is unreachable or lags: {leaders:?}"));
         }
         Ok(())
     }
 
-    /// Waits until [`check_group_converged`](Self::check_group_converged) passes.
+    /// Waits until the group has a leader, and all enabled namenodes vote and have applied everything that is committed
+    /// now. Background work may commit more meanwhile.
     ///
     /// # Errors
-    /// Why it does not at `deadline`.
+    /// Why that is not so at `deadline`.
     pub async fn until_group_converges(&self, deadline: Instant) -> Result<(), String> {
+        if self.settings.group.is_none() {
+            return Ok(());
+        }
+        let index = self.group.observed.borrow().committed().index;
         loop {
-            match self.check_group_converged() {
+            match self.check_group_converged(index) {
                 Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                 checked => return checked,
             }
