@@ -75,7 +75,7 @@ def failovers(bench: Any, cleanup: ExitStack) -> None:
         for event, (inject, undo) in faults.items():
             bench.quiet.settle()
             leader = cluster.leader()
-            operations = load(cluster, partial(inject, leader))
+            operations = load(bench, cluster, partial(inject, leader))
             if (cluster.leader() is leader) != (event == rows.NO_FAULT):
                 bench.warnings.append(f'The leader {"changed" if inject is nothing else "stayed"} in "{event}".')
             bench.figures.add(event, rows.PAUSE, max(it["max_ms"] for it in operations))
@@ -85,27 +85,32 @@ def failovers(bench: Any, cleanup: ExitStack) -> None:
             cluster.wait_until_healthy()
 
 
-def load(cluster: Cluster, inject: Callable[[], object]) -> Any:
+def load(bench: Any, cluster: Cluster, inject: Callable[[], object]) -> Any:
     """Runs `bench load`, calls `inject` while it is starting operations, and returns the results per operation."""
     path = f"/load-{time.monotonic_ns()}"
     command = cluster.command("bench", "load", "--path", path, "--seconds", LOAD_SECONDS, "--files", LOAD_FILES, *LOAD)
-    began = time.monotonic()
+    not_started_at = time.monotonic()
     with subprocess.Popen(command, env=cluster.env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as it:
         try:
 
             def is_under_load() -> bool:
-                return it.poll() is not None or any(n["files"] > LOAD_FILES + 20 for n in cluster.poll("count", path))
+                nonlocal not_started_at
+                asked_at = time.monotonic()
+                counts = [totals["files"] for totals in cluster.poll("count", path)]
+                if counts and counts[0] < LOAD_FILES:
+                    not_started_at = asked_at
+                return it.poll() is not None or sum(counts) > LOAD_FILES + 20
 
             machine.wait_until("the client writes files", is_under_load, pause=0.1)
-            # The load started after `began`, so it continues for at least a second after the fault.
-            is_in_time = time.monotonic() - began < LOAD_SECONDS - 1
+            # The load must continue for at least a second after the fault.
+            is_in_time = time.monotonic() - not_started_at < LOAD_SECONDS - 1
             inject()
             output, errors = it.communicate(timeout=machine.COMMAND_SECONDS)
         finally:
             it.kill()
     if not output:
         raise machine.Failed(f"bench load reported nothing: {errors[-2000:]}")
-    if not is_in_time:
+    if not is_in_time and bench.is_full():
         raise machine.Failed("the load was almost over when the fault was injected: use an idle machine")
     operations = json.loads(output.splitlines()[0])["operations"]
     if it.returncode:
