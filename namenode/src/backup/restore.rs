@@ -10,10 +10,10 @@ use std::sync::Arc;
 use doldam_runtime::disk::{Disk, create_dir_durably};
 use tracing::warn;
 
+use super::format::BackupRecord;
 use super::{BackupError, BackupInfo, BackupReader};
 use crate::driver::{JOURNAL_DIR, LOCK_FILE, STORE_DIR, StartError, identity};
 use crate::engine::records::meta;
-use crate::engine::tables::{Change, Changes};
 use crate::journal::{self, JournalOptions};
 use crate::member::{RECOVERED_FILE, mark_recovered};
 use crate::store::StoreBuilder;
@@ -28,7 +28,7 @@ pub fn verify_file(
     progress: &dyn Fn(u64),
 ) -> Result<BackupInfo, BackupError> {
     let mut reader = BackupReader::open(disk, path)?;
-    read_all(&mut reader, progress, |_changes| Ok(()))?;
+    read_all(&mut reader, progress, |_records| Ok(()))?;
     Ok(reader.info())
 }
 
@@ -99,7 +99,7 @@ fn build_store(
 ) -> Result<bool, BackupError> {
     let builder = StoreBuilder::create(disk, dir, reader.info().index);
     let mut builder = builder.map_err(StartError::from)?;
-    read_all(reader, progress, |changes| Ok(builder.add(changes).map_err(StartError::from)?))?;
+    read_all(reader, progress, |records| Ok(builder.add(records).map_err(StartError::from)?))?;
     let membership = builder.finish().and_then(|store| meta::membership(&store));
     Ok(membership.map_err(StartError::from)?.is_some())
 }
@@ -123,17 +123,13 @@ fn undo(disk: &dyn Disk, dir: &Path) {
 fn read_all(
     reader: &mut BackupReader,
     progress: &dyn Fn(u64),
-    mut each: impl FnMut(Changes) -> Result<(), BackupError>,
+    mut each: impl FnMut(Vec<BackupRecord>) -> Result<(), BackupError>,
 ) -> Result<(), BackupError> {
     let mut reported = 0;
     loop {
         let chunk = reader.next_chunk()?;
         progress(reader.offset() - std::mem::replace(&mut reported, reader.offset()));
         let Some(records) = chunk else { return Ok(()) };
-        let mut changes = Changes::new();
-        for (table, key, value) in records {
-            changes.insert(table, key, Change::Put(value));
-        }
-        each(changes)?;
+        each(records)?;
     }
 }

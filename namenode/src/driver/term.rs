@@ -1,5 +1,6 @@
 //! The driver of one term in which this member leads, as the member's thread works it.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -24,6 +25,10 @@ use crate::store::Store;
 /// The size of the commands at which a batch ends.
 const BATCH_BYTES: usize = 1 << 20;
 
+/// While this many batches are uncommitted, proposals wait until they fill one. Each batch costs every member messages
+/// and a sync, so fewer and larger ones carry more changes.
+const BATCHES_IN_FLIGHT: usize = 2;
+
 /// What all terms of a running member share.
 #[derive(Clone)]
 pub(crate) struct TermParts {
@@ -43,6 +48,8 @@ pub(crate) struct TermParts {
 pub(crate) struct Term {
     driver: Driver,
     refusals: Watermarks,
+    /// The last entry of each uncommitted batch.
+    in_flight: VecDeque<JournalIndex>,
 }
 
 impl Term {
@@ -74,7 +81,8 @@ impl Term {
             tasks: parts.tasks,
             metrics: parts.metrics,
         };
-        Self { driver: Driver { shared: Arc::new(shared) }, refusals: Watermarks::default() }
+        let driver = Driver { shared: Arc::new(shared) };
+        Self { driver, refusals: Watermarks::default(), in_flight: VecDeque::new() }
     }
 
     pub(crate) const fn driver(&self) -> &Driver {
@@ -84,6 +92,12 @@ impl Term {
     fn quorum(&self) -> &Quorum {
         let Some(quorum) = &self.driver.shared.quorum else { unreachable!("a term has a quorum") };
         quorum
+    }
+
+    /// Whether enough proposals wait for the next batch.
+    pub(crate) fn has_batch(&self) -> bool {
+        let needed = if self.in_flight.len() < BATCHES_IN_FLIGHT { 1 } else { BATCH_COMMANDS_MAX };
+        self.driver.waiting() >= needed
     }
 
     /// Applies a batch of waiting proposals. `record` gets the commands that must be appended to the log, in order.
@@ -97,12 +111,14 @@ impl Term {
     }
 
     /// Call it before any entry up to `index` is sent.
-    pub(crate) fn proposing(&self, index: JournalIndex) {
+    pub(crate) fn proposing(&mut self, index: JournalIndex) {
+        self.in_flight.push_back(index);
         self.quorum().proposed.store(index.0, Ordering::SeqCst);
     }
 
     /// Releases the responses that wait for the entries up to `index`.
-    pub(crate) fn committed(&self, index: JournalIndex) {
+    pub(crate) fn committed(&mut self, index: JournalIndex) {
+        while self.in_flight.pop_front_if(|last| *last <= index).is_some() {}
         let shared = &self.driver.shared;
         if index > shared.progress.durable() {
             shared.progress.advance(index, |changes| shared.add_block_changes(changes));

@@ -22,6 +22,7 @@ use crate::NamenodeError;
 use crate::driver::identity::{FILE_NAME, require_empty};
 use crate::driver::{LOCK_FILE, STORE_DIR, StartError, lock_dir};
 use crate::engine::membership::successor;
+use crate::engine::tables::RECOVERY;
 use crate::server::Server;
 
 /// The pause after a failed snapshot transfer or rebuild.
@@ -172,7 +173,11 @@ async fn rebuild(
     identity: &mut MemberIdentity,
     damage: &str,
 ) -> Result<(), NamenodeError> {
-    error!(damage, "this member's metadata is damaged; it will be rebuilt from the other members");
+    let damage = damage.replace(RECOVERY, "");
+    error!(
+        damage = damage.trim_end(),
+        "this member's metadata is damaged; it will be rebuilt from the other members"
+    );
     let next =
         MemberIdentity { id: successor(identity.id), state: State::Joining, ..identity.clone() };
     unless_stopped(server, Box::pin(Search::new(server).join(&next, identity.id))).await?;

@@ -207,13 +207,13 @@ impl Runner {
             let term = || self.consensus.log().index().term(committed).unwrap_or(0);
             probe::emit(|| Event::Committed { member: self.id, index: committed, term: term() });
         }
-        if let Some((term, number)) = &self.term {
+        if let Some((term, number)) = &mut self.term {
             assert!(
                 self.consensus.is_leader() && self.consensus.term() == *number,
                 "the term has ended"
             );
             term.committed(doldam_proto::id::JournalIndex(committed));
-            if let Some((_, round)) = output.round.filter(|(of_term, _)| of_term == number) {
+            if let Some((_, round)) = output.round.filter(|(of_term, _)| *of_term == *number) {
                 term.confirmed(round);
             }
         }

@@ -23,7 +23,6 @@ use crate::backup::{BackupError, BackupReader};
 use crate::driver::StartError;
 use crate::engine::membership::member;
 use crate::engine::records::meta;
-use crate::engine::tables::{Change, Changes};
 use crate::store::StoreBuilder;
 
 const DOWNLOAD_FILE: &str = "download";
@@ -165,11 +164,7 @@ impl Build {
     fn step(mut self: Box<Self>) -> Result<Box<Self>, FetchError> {
         let chunk = self.reader.next_chunk()?;
         self.is_complete = chunk.is_none();
-        let mut changes = Changes::new();
-        for (table, key, value) in chunk.into_iter().flatten() {
-            changes.insert(table, key, Change::Put(value));
-        }
-        self.builder.add(changes).map_err(StartError::from)?;
+        self.builder.add(chunk.unwrap_or_default()).map_err(StartError::from)?;
         Ok(self)
     }
 }

@@ -4,24 +4,26 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::Disk;
 
 use super::database::Database;
-use super::overlay::Overlay;
 use super::{Store, StoreOptions, file};
-use crate::engine::tables::{Changes, StoreError};
+use crate::engine::tables::{StoreError, Table};
 
 /// The memory of pending records at which they are written.
 const BATCH_BYTES: usize = 32 << 20;
 /// Records arrive in key order, so only the newest pages are needed again.
 const CACHE_BYTES: usize = 32 << 20;
 
+type Record = (Table, Bytes, Bytes);
+
 /// A store that is being filled. It is incomplete until [`finish`](Self::finish), and nothing in its files says so.
 pub(crate) struct StoreBuilder {
     database: Database,
     index: JournalIndex,
-    pending: Changes,
+    pending: Vec<Record>,
     pending_bytes: usize,
 }
 
@@ -36,12 +38,14 @@ impl StoreBuilder {
         let database = Database::open(disk, dir, options)?;
         // No formatted state has index 0.
         let index = index.max(JournalIndex(1));
-        Ok(Self { database, index, pending: Changes::new(), pending_bytes: 0 })
+        Ok(Self { database, index, pending: Vec::new(), pending_bytes: 0 })
     }
 
-    pub(crate) fn add(&mut self, records: Changes) -> Result<(), StoreError> {
-        self.pending_bytes += Overlay::bytes_of(&records);
-        self.pending.merge(records);
+    pub(crate) fn add(&mut self, records: Vec<Record>) -> Result<(), StoreError> {
+        let sizes =
+            records.iter().map(|(_, key, value)| size_of::<Record>() + key.len() + value.len());
+        self.pending_bytes += sizes.sum::<usize>();
+        self.pending.extend(records);
         if self.pending_bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
     }
 
@@ -51,10 +55,10 @@ impl StoreBuilder {
     }
 
     fn flush(&mut self) -> Result<(), StoreError> {
-        let mut overlay = Overlay::default();
-        overlay.commit(std::mem::take(&mut self.pending), self.index);
+        self.database.import(&self.pending, self.index)?;
+        self.pending.clear();
         self.pending_bytes = 0;
-        self.database.flush(&overlay, self.index)
+        Ok(())
     }
 }
 

@@ -234,6 +234,26 @@ impl Database {
         self.monitor.run("writing a checkpoint", || self.write(overlay, previous))
     }
 
+    /// Durably adds `records`, which are in order of tables, as part of the state at `index`.
+    pub(super) fn import(
+        &self,
+        records: &[(Table, Bytes, Bytes)],
+        index: JournalIndex,
+    ) -> Result<(), StoreError> {
+        self.monitor.run("importing records", || -> Result<(), redb::Error> {
+            let mut transaction = self.engine().begin_write()?;
+            transaction.set_quick_repair(true);
+            for of_table in records.chunk_by(|first, second| first.0 == second.0) {
+                let mut open = transaction.open_table(definition(of_table[0].0))?;
+                for (_, key, value) in of_table {
+                    open.insert(key.as_ref(), value.as_ref())?;
+                }
+            }
+            set_numbers(&transaction, index, index)?;
+            Ok(transaction.commit()?)
+        })
+    }
+
     fn write(&self, overlay: &Overlay, previous: JournalIndex) -> Result<(), redb::Error> {
         let mut transaction = self.engine().begin_write()?;
         transaction.set_quick_repair(true);

@@ -72,12 +72,6 @@ impl Overlay {
         self.applied
     }
 
-    /// The memory that `changes` would take in an empty overlay.
-    pub(super) fn bytes_of(changes: &Changes) -> usize {
-        let sizes = changes.iter().map(|(_, key, change)| key.len() + value_bytes(change));
-        sizes.map(|bytes| bytes + ENTRY_OVERHEAD_BYTES).sum()
-    }
-
     /// Memory the changes take, roughly.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes

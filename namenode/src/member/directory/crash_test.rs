@@ -153,7 +153,9 @@ async fn an_installation_keeps_the_vote_and_either_the_log_or_the_snapshot() {
     let index = JournalIndex(SNAPSHOT.index);
     let mut builder =
         StoreBuilder::create(&real(), &template.path().join(SNAPSHOT_DIR), index).unwrap();
-    builder.add(records.into_changes()).unwrap();
+    let records = records.into_changes().into_entries();
+    let records = records.map(|(table, key, change)| (table, key, change.value().unwrap().clone()));
+    builder.add(records.collect()).unwrap();
     drop((builder.finish().unwrap(), store));
     let resume = |disk: Arc<dyn Disk>, dir: &Path| {
         install(&disk, &options(dir), &identity::read(&RealDisk, dir)?.unwrap()).map(drop)

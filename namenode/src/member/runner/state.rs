@@ -81,7 +81,7 @@ impl Runner {
         let is_open =
             self.consensus.has_room() && !self.requests.is_handing_over() && !self.is_store_full();
         let Some((term, number)) = &mut self.term else { return Ok(false) };
-        if is_open && term.driver().waiting() > 0 {
+        if is_open && term.has_batch() {
             let mut commands = Vec::new();
             term.decide(|command, changes| commands.push(command_data(&command, changes)))?;
             if !commands.is_empty() {
@@ -99,12 +99,12 @@ impl Runner {
         if let Some(round) = term.next_round() {
             self.consensus.start_round(round);
         }
-        Ok(is_open && term.driver().waiting() > 0)
+        Ok(is_open && term.has_batch())
     }
 
     /// Applies and appends a membership. Raft starts to use it when it is committed.
     pub(super) fn propose_membership(&mut self, next: &Membership) {
-        let Some((term, number)) = &self.term else {
+        let Some((term, number)) = &mut self.term else {
             unreachable!("only a leader changes the membership")
         };
         let mut store = self.parts.store.write();
