@@ -36,7 +36,8 @@ def _failovers(figures: Figures) -> Iterator[list[str]]:
 
 
 def _metadata(figures: Figures) -> Iterator[list[str]]:
-    labels = [(f"`{name}` (/s)", name, "/s") for name in OPERATIONS] + [("Namenode CPU time per call (µs)", CPU, "µs")]
+    labels = [(f"`{name}` (/s)", name, "/s") for name in OPERATIONS]
+    labels.append(("Namenode CPU time per call (µs)", CPU, "µs"))
     for label, name, unit in labels:
         medians = {system: figures.median(f"{system} {name}", unit) for system in (GROUP, LONE, BASELINE, HDFS)}
         if medians[GROUP] is not None:

@@ -28,7 +28,7 @@ pub(super) const HEARTBEAT_TICKS: u32 = 4;
 /// The size at which an append message ends, and how many may be unacknowledged for one follower.
 const APPEND_BYTES: u64 = 256 << 10;
 const APPENDS_IN_FLIGHT: usize = 64;
-/// While this much is not durable or not committed, no entries are accepted. It keeps the journal's queue from blocking.
+/// While this much is not durable or not committed, no entries are accepted, so the journal's queue never blocks.
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
 /// What a received message shows about this member.

@@ -59,7 +59,7 @@ pub(crate) async fn run(server: &Server) -> Result<(), NamenodeError> {
                 if let Err(cause) = rebuild(server, &mut identity, &with_causes(&damage)).await {
                     error!(
                         cause = with_causes(&cause),
-                        "cannot rebuild this member from the others"
+                        "cannot rebuild this member; start the others, and restore a backup only if they are lost"
                     );
                     return Err(damage.into());
                 }
@@ -268,7 +268,7 @@ fn warn_of_foreign_join(server: &Server, identity: &MemberIdentity, tasks: &Back
         for address in addresses {
             let view = view_of(&seams, &namenode_address(&address)).await.unwrap_or_default();
             if !view.cluster_id.is_empty() && view.cluster_id != cluster.0[..] {
-                warn!(address, %cluster, "ignoring --join, which names another cluster: this namenode is already a member");
+                warn!(address, %cluster, "ignoring --join, which names another cluster: this namenode is a member");
             }
         }
     };
