@@ -85,7 +85,7 @@ fn a_process_dies_before_the_change_that_is_said_and_the_next_finds_what_it_did_
 
 #[tokio::test(start_paused = true)]
 async fn a_sync_on_a_slow_disk_takes_simulated_time() {
-    pace::reset();
+    pace::reset(false);
     let _entered = inline::enter(Rc::new(pace::DiskPace));
     let (machine, _, file) = machine_with_file();
     machine.set_faults(Faults { slow: Duration::from_secs(8), ..Faults::default() });
