@@ -69,7 +69,7 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
     let within = session.settings.timeout.unwrap_or(STEP_TIMEOUT);
     let seams = session.seams.clone();
     let namenodes = session.settings.namenodes.clone();
-    let probes = namenodes.iter().map(|address| members::probe_namenode(address, within, &seams));
+    let probes = namenodes.iter().map(|address| Probe::namenode(address, within, &seams));
     let mut examined = Examination {
         version: env!("CARGO_PKG_VERSION"),
         protocol_version: PROTOCOL_VERSION,

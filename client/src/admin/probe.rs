@@ -10,6 +10,7 @@ use doldam_proto::id::{BlockId, ClusterId, Generation, NodeId};
 use doldam_proto::limits::PROTOCOL_VERSION;
 use doldam_proto::node::NodeAddress;
 use doldam_proto::wire;
+use doldam_proto::wire::member_service_client::MemberServiceClient;
 use doldam_runtime::Seams;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::connection::{BlockConnection, Deadlines, StreamError};
@@ -17,6 +18,7 @@ use doldam_runtime::external_address::{BothFailed, verify_identity};
 use doldam_runtime::grpc;
 use serde::Serialize;
 use tokio::time::timeout;
+use tonic::Code;
 
 use crate::block_stream::with_causes;
 use crate::client::Client;
@@ -153,7 +155,33 @@ impl Probe {
     /// Greets a namenode twice: the first time may include a connection, the second is measured.
     async fn greet(&mut self, within: Duration, seams: &Seams) -> Result<(), String> {
         let channel = grpc::channel(Arc::clone(&seams.net), &self.address, within);
-        let mut service = service(channel.map_err(|bad| bad.to_string())?);
+        let channel = channel.map_err(|bad| bad.to_string())?;
+        // Only a leader accepts the greeting, so any other member of a group is probed through its view.
+        let mut members = MemberServiceClient::new(channel.clone());
+        for round in 0..2 {
+            let started = seams.clock.now();
+            let view = match within_deadline(within, members.members(wire::MembersRequest {})).await
+            {
+                Ok(view) => view.into_inner(),
+                Err(status) if status.code() == Code::DeadlineExceeded => {
+                    return Err(cause_of(&status));
+                }
+                Err(_too_old_or_lost) => break,
+            };
+            if view.group_id.is_empty() || view.epoch != 0 {
+                break;
+            }
+            if round == 1 {
+                self.answer_us = Some(micros_since(started, seams));
+                self.version = view
+                    .members
+                    .into_iter()
+                    .find(|it| it.id == view.responder_id)
+                    .map(|it| it.version);
+                return Ok(());
+            }
+        }
+        let mut service = service(channel);
         for _ in 0..2 {
             let (started, asked_ms) = (seams.clock.now(), seams.clock.wall_ms());
             let request = wire::HelloRequest { protocol_version: PROTOCOL_VERSION };

@@ -18,11 +18,7 @@ const DETECTION: Duration = Duration::from_millis(200);
 async fn across_a_freeze<T>(group: &FakeGroup, operation: impl Future<Output = T>) -> T {
     group.script().frozen.insert(1);
     let started = Instant::now();
-    let election = async {
-        tokio::time::sleep_until(started + ELECTION).await;
-        group.script().elect(3);
-    };
-    let (result, ()) = tokio::join!(operation, election);
+    let (result, ()) = tokio::join!(operation, group.elect_after(3, ELECTION));
     assert!(started.elapsed() <= ELECTION + DETECTION, "{:?}", started.elapsed());
     result
 }

@@ -108,6 +108,7 @@ fn every_command_shown_is_one_that_the_binary_knows() {
     for name in [
         "README.md",
         "docs/architecture.md",
+        "docs/high-availability.md",
         "docs/operations.md",
         "docs/reliability.md",
         "docs/testing.md",

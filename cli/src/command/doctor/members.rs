@@ -1,14 +1,11 @@
 //! The members of a group of namenodes, as this machine reaches them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_client::{Client, Group, Member, Probe, ProbeStep};
-use doldam_proto::wire::{self, member_service_client::MemberServiceClient};
-use doldam_runtime::{Seams, grpc};
+use doldam_runtime::Seams;
 use doldam_web::{Alarm, Severity};
 use futures::future::{join, join_all};
-use tokio::time::timeout;
 
 use crate::session::Session;
 
@@ -20,39 +17,6 @@ pub(crate) async fn view(session: &Session, known: &Group, within: Duration) -> 
     let namenodes: Vec<String> = session.settings.namenodes.iter().cloned().chain(known).collect();
     let view = Client::builder().namenodes(namenodes).config(config).members().await;
     view.ok().filter(|group| group.group_id.is_some())
-}
-
-/// Probes a namenode. Only a leader accepts the handshake, so any other member counts as reached if it sends its view.
-pub(super) async fn probe_namenode(address: &str, within: Duration, seams: &Seams) -> Probe {
-    let probe = Probe::namenode(address, within, seams).await;
-    if probe.failure.as_ref().is_none_or(|failure| failure.step != ProbeStep::Handshake) {
-        return probe;
-    }
-    match timeout(within, follower_status(address, within, seams)).await {
-        Ok(Some((version, took))) => {
-            let answer_us = u64::try_from(took.as_micros()).ok();
-            Probe { failure: None, version, answer_us, ..probe }
-        }
-        Ok(None) | Err(_) => probe,
-    }
-}
-
-/// The version and the response time of the member at `address`, unless it is a serving leader or a lone namenode.
-async fn follower_status(
-    address: &str,
-    within: Duration,
-    seams: &Seams,
-) -> Option<(Option<String>, Duration)> {
-    let channel = grpc::channel(Arc::clone(&seams.net), address, within).ok()?;
-    let mut service = MemberServiceClient::new(channel);
-    // The first call includes the connection.
-    service.members(wire::MembersRequest {}).await.ok()?;
-    let started = seams.clock.now();
-    let view = service.members(wire::MembersRequest {}).await.ok()?.into_inner();
-    let took = seams.clock.now().saturating_sub(started);
-    let own = view.members.iter().find(|member| member.id == view.responder_id)?;
-    let version = Some(own.version.clone()).filter(|version| !version.is_empty());
-    (!view.group_id.is_empty() && view.epoch == 0).then_some((version, took))
 }
 
 /// Probes the members that `probed` does not cover. Also returns findings for those that only this machine misses.
@@ -85,9 +49,9 @@ fn covers(probed: &[Probe], address: &String) -> bool {
 
 /// Like a client, falls back to the member's external address.
 async fn probe_member(member: &Member, within: Duration, seams: &Seams) -> Probe {
-    let advertised = probe_namenode(&member.address, within, seams);
+    let advertised = Probe::namenode(&member.address, within, seams);
     let Some(external) = &member.external_address else { return advertised.await };
-    let (advertised, external) = join(advertised, probe_namenode(external, within, seams)).await;
+    let (advertised, external) = join(advertised, Probe::namenode(external, within, seams)).await;
     if advertised.is_reached() { advertised } else { external }
 }
 

@@ -75,11 +75,13 @@ pub(crate) async fn run(session: &mut Session, args: RecoverArgs) -> CommandResu
     session.messages.warn(
         "acknowledged changes that this member had not received are missing; check the most recent files",
     );
-    session.messages.warn(&format!(
-        "do not start the other former members until you have emptied their directories, and then only with --join \
-         (other members: {})",
-        recovered.former_members.join(", ")
-    ));
+    if !recovered.former_members.is_empty() {
+        session.messages.warn(&format!(
+            "do not start the other former members until you have emptied their directories, and then only with \
+             --join (other members: {})",
+            recovered.former_members.join(", ")
+        ));
+    }
     session.output.outlive_reader();
     session.output.record(&RecoveredRecord {
         dir: dir.display().to_string(),

@@ -110,6 +110,12 @@ impl FakeGroup {
         Self::start_at(["n1:1", "n2:1", "n3:1"]).await
     }
 
+    /// Holds an election that takes `duration` of virtual time.
+    pub(crate) async fn elect_after(&self, winner: u64, duration: Duration) {
+        tokio::time::sleep(duration).await;
+        self.script().elect(winner);
+    }
+
     pub(crate) async fn start_at(addresses: [&str; 3]) -> Self {
         let script =
             Script { members: vec![1, 2, 3], leader: 1, term: 1, version: 1, ..Script::default() };
