@@ -86,7 +86,7 @@ fn init_logging(global: &GlobalArgs, command: &Command) -> Result<Tracing, Comma
     match global.verbose {
         // When all members stop together, the leader's handover is expected to fail.
         0 if command.is_cluster() => {
-            options.filter += ",doldam_namenode::member::runner::admin=error"
+            options.filter += ",doldam_namenode::member::runner::admin=error";
         }
         0 => {}
         1 => options.filter = LogOptions::server().filter,

@@ -124,7 +124,7 @@ impl Cluster {
             cluster.add_datanode(rack);
         }
         if namenodes > 1 {
-            cluster.wait_for_group(&Vec::from_iter(0..namenodes)).await;
+            cluster.wait_for_group(&(0..namenodes).collect::<Vec<_>>()).await;
         }
         cluster.wait_until_live(layout.racks.len()).await;
         cluster

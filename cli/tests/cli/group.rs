@@ -22,7 +22,7 @@ fn members(cluster: &Cluster) -> Finished {
 fn a_local_cluster_grows_to_three_namenodes_and_restarts_with_them() {
     let lone = Cluster::with_datanodes(1);
     lone.store("/a", "a");
-    assert_eq!(with_role(&members(&lone), "leader"), [lone.address.clone()]);
+    assert_eq!(with_role(&members(&lone), "leader"), std::slice::from_ref(&lone.address));
 
     let grown = Cluster::in_home(lone.stop(), &["--namenodes", "3"]);
     let listed = members(&grown);

@@ -88,7 +88,7 @@ fn a_check_that_times_out_does_not_pass() {
 /// The promise that the last event breaks. All earlier ones must be accepted.
 fn broken_by(events: &[Event]) -> Option<&'static str> {
     let mut observed = Observed::default();
-    let (last, earlier) = events.split_last().unwrap();
+    let [earlier @ .., last] = events else { panic!("no events") };
     for event in earlier {
         assert_eq!(observed.add(event), Ok(()));
     }

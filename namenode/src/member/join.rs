@@ -166,7 +166,7 @@ impl<'a> Search<'a> {
                     return Err(GroupError::Refused(refusal));
                 }
                 Some(_) | None => {
-                    self.why = format!("the namenode at {leader}: {}", cause_of(&status))
+                    self.why = format!("the namenode at {leader}: {}", cause_of(&status));
                 }
             }
             self.retry().await?;

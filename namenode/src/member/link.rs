@@ -74,7 +74,7 @@ impl Linker {
             outgoing.lock().stream = None;
             match ended {
                 Ok(Verdict::Unspecified | Verdict::Stranger) => {
-                    debug!(address, "the peer is not ready")
+                    debug!(address, "the peer is not ready");
                 }
                 Ok(verdict) => _ = self.member.send(Input::Rejected(verdict)).await,
                 Err(cause) => debug!(address, %cause, "lost the stream to a peer"),

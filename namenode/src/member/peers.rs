@@ -31,7 +31,7 @@ pub(super) struct Peer {
 
 pub(super) struct Peers {
     linker: Linker,
-    peers: BTreeMap<u64, Peer>,
+    known: BTreeMap<u64, Peer>,
     /// This member's newest status.
     status: PeerStatus,
     sequence: u64,
@@ -39,11 +39,11 @@ pub(super) struct Peers {
 
 impl Peers {
     pub(super) const fn new(linker: Linker, status: PeerStatus) -> Self {
-        Self { linker, peers: BTreeMap::new(), status, sequence: 0 }
+        Self { linker, known: BTreeMap::new(), status, sequence: 0 }
     }
 
     pub(super) fn get(&self, id: u64) -> Option<&Peer> {
-        self.peers.get(&id)
+        self.known.get(&id)
     }
 
     pub(super) fn is_heard(&self, id: u64, now: Uptime, within: Duration) -> bool {
@@ -58,7 +58,7 @@ impl Peers {
     /// Keeps links to the members, and to peers that know a newer membership.
     pub(super) fn follow(&mut self, membership: &Membership, now: Uptime) {
         self.status.membership_version = membership.version;
-        self.peers.retain(|id, peer| {
+        self.known.retain(|id, peer| {
             member(membership, *id).is_some() || peer.status.membership_version > membership.version
         });
         for member in &membership.members {
@@ -67,7 +67,7 @@ impl Peers {
     }
 
     fn add(&mut self, id: u64, address: &str, now: Uptime) {
-        if id == self.status.from || self.peers.contains_key(&id) {
+        if id == self.status.from || self.known.contains_key(&id) {
             return;
         }
         let link =
@@ -82,7 +82,7 @@ impl Peers {
             last_batch: (0, 0),
             link,
         };
-        self.peers.insert(id, peer);
+        self.known.insert(id, peer);
     }
 
     /// Notes a batch, and returns its messages unless a later batch has overtaken it on another connection.
@@ -95,11 +95,11 @@ impl Peers {
     ) -> Vec<RaftMessage> {
         if let Some(status) = &batch.status
             && status.membership_version > self.status.membership_version
-            && self.peers.len() < 2 * MEMBERS_MAX
+            && self.known.len() < 2 * MEMBERS_MAX
         {
             self.add(from, &status.address, now);
         }
-        let Some(peer) = self.peers.get_mut(&from) else { return Vec::new() };
+        let Some(peer) = self.known.get_mut(&from) else { return Vec::new() };
         (peer.heard_at, peer.was_heard) = (now, true);
         if let Some(status) = batch.status {
             peer.status = status;
@@ -122,7 +122,7 @@ impl Peers {
     pub(super) fn announce(&mut self, update: impl FnOnce(&mut PeerStatus)) {
         update(&mut self.status);
         self.sequence += 1;
-        for (id, peer) in &self.peers {
+        for (id, peer) in &self.known {
             peer.link.send(
                 self.sequence,
                 Some(PeerStatus { to: *id, ..self.status.clone() }),
@@ -141,7 +141,7 @@ impl Peers {
             });
             let batch = batch.map(|(_, message)| message).collect();
             self.sequence += 1;
-            if let Some(peer) = self.peers.get(&to) {
+            if let Some(peer) = self.known.get(&to) {
                 peer.link.send(self.sequence, None, batch);
             }
         }

@@ -171,7 +171,7 @@ impl Runner {
             Input::Change(change, reply) => self.request_change(change, reply),
             Input::Handover(to, reply) => self.request_handover(to, Some(reply)),
             Input::Downloaded(position, discard) if self.consensus.has(position) => {
-                _ = discard.send(())
+                _ = discard.send(());
             }
             Input::Downloaded(..) => return Some(Ending::Install),
         }

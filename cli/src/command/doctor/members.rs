@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use doldam_client::{Client, Group, Member, Probe, ProbeStep};
+use doldam_client::{Client, Group, Member, Probe};
 use doldam_runtime::Seams;
 use doldam_web::{Alarm, Severity};
 use futures::future::{join, join_all};

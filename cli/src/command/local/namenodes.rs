@@ -20,7 +20,7 @@ use crate::session::Session;
 /// have a port that the system may give to an outgoing connection.
 const PORT_STEP: usize = 100;
 /// How long the members may take to elect a leader and to become voters.
-const FORMED_WITHIN: Duration = Duration::from_secs(60);
+const FORMED_WITHIN: Duration = Duration::from_mins(1);
 /// The interval between checks of whether they have.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

@@ -96,7 +96,7 @@ impl Chaos {
                 self.partition(leader, |net, leader, others| net.cut(leader, others[0])).await;
             }
             Fault::ReplaceMember => {
-                self.replace(self.random.below(ALL.len() as u64) as usize).await
+                self.replace(self.random.below(ALL.len() as u64) as usize).await;
             }
         }
     }

@@ -110,7 +110,7 @@ async fn transfers_continue_when_the_leader_is_killed_frozen_or_terminated() {
     write_file(&source, 1, FILE_BYTES as usize);
     client.put_file(&source, "/source", put_options(BLOCK_BYTES, Arc::new(drop))).await.unwrap();
     for signal in [Signal::Kill, Signal::Stop, Signal::Term] {
-        transfer_across(&mut cluster, &client, signal).await;
+        Box::pin(transfer_across(&mut cluster, &client, signal)).await;
     }
     cluster.wait_for_group(&ALL).await;
     cluster.wait_until_healed("/").await;

@@ -126,7 +126,7 @@ async fn a_removal_that_leaves_no_quorum_is_refused() {
     expect(&cluster, &["admin", "remove-member", down], 0, &["2 voters remain"]);
     expect(&cluster, &["admin", "remove-member", live], 0, &["1 voter remains"]);
     expect(&cluster, &["admin", "remove-member", leader], 2, &["only voter"]);
-    assert_eq!(Vec::from_iter(members(&cluster).keys()), [leader]);
+    assert_eq!(members(&cluster).keys().collect::<Vec<_>>(), [leader]);
     cluster.doldam_ok(&["mkdir", "/still-serving"]);
 }
 

@@ -21,13 +21,13 @@ const DISK_STALL: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Requests {
-    changes: VecDeque<Change>,
+    changes: VecDeque<PendingRequest>,
     handover: Option<Handover>,
     /// The last durable entry, and since when later ones have been waiting.
     stalled: Option<(u64, Uptime)>,
 }
 
-struct Change {
+struct PendingRequest {
     change: MembershipChange,
     reply: Reply<Membership>,
     since: Uptime,
@@ -52,7 +52,7 @@ impl Requests {
     }
 
     pub(super) fn end_term(&mut self) {
-        for Change { reply, is_proposed, .. } in self.changes.drain(..) {
+        for PendingRequest { reply, is_proposed, .. } in self.changes.drain(..) {
             _ = reply.send(Err(if is_proposed { FsError::AnswerLost } else { not_leader() }));
         }
     }
@@ -66,7 +66,7 @@ impl Runner {
             let why = "too many membership changes are waiting".to_owned();
             _ = reply.send(Err(FsError::Unavailable { why }));
         } else {
-            self.requests.changes.push_back(Change {
+            self.requests.changes.push_back(PendingRequest {
                 change,
                 reply,
                 since: self.now,
@@ -214,7 +214,7 @@ impl Runner {
     }
 
     /// Takes the next step of a change, and returns it unless it is finished.
-    fn continue_change(&mut self, mut request: Change) -> Option<Change> {
+    fn continue_change(&mut self, mut request: PendingRequest) -> Option<PendingRequest> {
         let current = self.consensus.membership();
         let (next, leaving) = match &request.change {
             _ if request.is_proposed => (Ok(None), 0),

@@ -54,7 +54,7 @@ impl Runner {
                 }
             }
             None if before.1.is_some() && before.0 == term => {
-                warn!(term, "lost contact with the leader or the quorum")
+                warn!(term, "lost contact with the leader or the quorum");
             }
             Some(_) | None => {}
         }
