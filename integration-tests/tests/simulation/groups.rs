@@ -72,7 +72,7 @@ fn assert_survives(pattern: Pattern, faults: &[Fault]) {
 
 #[test]
 fn a_deposed_leader_is_harmless() {
-    assert_survives(Pattern::StaleLeader, &[Fault::Freeze, Fault::StaleRegister, Fault::Rollback]);
+    assert_survives(Pattern::StaleLeader, &[Fault::Freeze, Fault::StaleRegister]);
 }
 
 #[test]

@@ -132,7 +132,7 @@ impl Injector<'_> {
                 self.freeze(world.any_namenode(chance), self.between(200, 6000)).await;
             }
             Pattern::IsolateLeader => {
-                let links = self.around_leader(leader);
+                let links = self.around_leader(leader, true);
                 self.partition(links, sleep(self.between(1000, 5000))).await;
             }
             Pattern::StaleLeader => {
@@ -140,7 +140,9 @@ impl Injector<'_> {
                     self.freeze(leader, self.between(3000, 5000)).await;
                     sleep(self.between(0, 2000)).await;
                 };
-                self.partition(self.around_leader(leader), stale).await;
+                // After an uncommitted change, all responses wait for a commit, even without a quorum check.
+                let has_writers = chance.below(4) == 0;
+                self.partition(self.around_leader(leader, has_writers), stale).await;
             }
             Pattern::PartitionMembers => {
                 let mut links = links(&names(&members), &names(&members));
@@ -218,8 +220,9 @@ impl Injector<'_> {
         world.servers.borrow()[server].machine.set_faults(Faults::default());
     }
 
-    /// The links between the leader's side and the majority. Clients are on both sides, and some reach both.
-    fn around_leader(&self, leader: usize) -> Links {
+    /// The links between the leader's side and the majority. The leader keeps a reading client. If it `has_writers`,
+    /// the other clients and the datanodes are on either side or reach both.
+    fn around_leader(&self, leader: usize, has_writers: bool) -> Links {
         let mut majority = self.world.enabled_namenodes();
         majority.retain(|number| *number != leader);
         let mut minority = vec![leader];
@@ -228,15 +231,17 @@ impl Injector<'_> {
         }
         let (mut minority, mut majority) = (names(&minority), names(&majority));
         let [reader, writer, outsider] = shared_paths::MACHINES.map(str::to_owned);
-        minority.extend([reader, writer]);
+        minority.push(reader);
         majority.push(outsider);
+        let writers_side = if has_writers { &mut minority } else { &mut majority };
+        writers_side.push(writer);
         let settings = &self.world.settings;
         let clients = (0..settings.clients).map(|number| format!("c{number}"));
         for machine in clients.chain((0..settings.datanodes).map(|number| format!("dn{number}"))) {
-            match self.chance.below(5) {
-                0 => minority.push(machine),
-                1 => majority.push(machine),
-                _ => {}
+            match (has_writers, self.chance.below(5)) {
+                (true, 0) => minority.push(machine),
+                (false, _) | (true, 1) => majority.push(machine),
+                (true, _) => {}
             }
         }
         &links(&minority, &majority) | &links(&majority, &minority)
