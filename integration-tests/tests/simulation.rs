@@ -22,6 +22,8 @@ use doldam_integration_tests::test_size;
 use doldam_runtime::planted::Bug;
 use doldam_runtime::random::{Random, SystemRandom};
 
+/// Seeds that are always run with a lone namenode.
+const FIXED: Range<u64> = 1..9;
 /// Seeds that failed once with a lone namenode, with what they found.
 const REGRESSIONS: &[(u64, &str)] = &[
     (5, "a namenode and its datanodes compared inventories as fast as the network carried it"),
@@ -72,7 +74,7 @@ fn assert_keeps_promises(run: &Run) {
 
 #[test]
 fn the_fixed_seeds_keep_every_promise() {
-    for seed in test_size(1..5, 1..9) {
+    for seed in FIXED {
         assert_keeps_promises(&run(lone(seed)));
     }
 }
