@@ -88,7 +88,7 @@ impl NamenodeHandle {
     #[cfg(feature = "simulation")]
     pub fn violations(&self) -> Vec<String> {
         let found = if let Some(member) = self.gate.member() {
-            Some(engine::invariant::check(&*member.store.read()))
+            Some(engine::invariant::check(&*member.parts.store.read()))
         } else {
             let check = |tables: &dyn engine::tables::Tables| Ok(engine::invariant::check(tables));
             self.gate.serving().and_then(|serving| serving.context.driver.peek(check).0.ok())

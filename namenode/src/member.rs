@@ -26,13 +26,14 @@ mod replay;
 mod runner;
 mod snapshot;
 
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use doldam_proto::FsError;
 use doldam_proto::wire::peer_ack::Verdict;
 use doldam_proto::wire::{
     HandoverResponse, JoinRequest, LogPosition, Membership, PeerBatch, PeerStatus,
 };
+use doldam_runtime::tasks::with_causes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -42,8 +43,11 @@ pub use self::error::GroupError;
 pub(crate) use self::identity::{MemberIdentity, complete, read as read_identity};
 pub use self::recovery::{MemberPosition, Recovered, recover};
 pub(crate) use self::recovery::{RECOVERED_FILE, confirm_recovery, inspect, mark_recovered};
-use crate::driver::Wakeup;
+use crate::backup::BackupStream;
+use crate::driver::TermParts;
 use crate::engine::membership::{member, successor};
+use crate::engine::records::meta;
+use crate::engine::tables::StoreError;
 
 /// Inputs that wait for the runner. More of them wait in their streams.
 const INPUTS_MAX: usize = 64;
@@ -79,16 +83,14 @@ pub(crate) struct Member {
     /// The last one that it applied.
     membership: Mutex<Membership>,
     inputs: mpsc::Sender<Input>,
-    wakeup: Arc<Wakeup>,
-    #[cfg(feature = "simulation")]
-    pub(crate) store: Arc<parking_lot::RwLock<crate::store::Store>>,
+    pub(crate) parts: TermParts,
 }
 
 impl Member {
     /// Returns false if the runner has ended.
     async fn send(&self, input: Input) -> bool {
         let is_sent = self.inputs.send(input).await.is_ok();
-        self.wakeup.wake();
+        self.parts.wakeup.wake();
         is_sent
     }
 
@@ -111,6 +113,25 @@ impl Member {
     /// Moves the leadership to the member `to`, or to the most up-to-date follower.
     pub(crate) async fn hand_over(&self, to: Option<u64>) -> Result<HandoverResponse, FsError> {
         self.request(|reply| Input::Handover(to, reply)).await
+    }
+
+    /// The last checkpoint as a snapshot for member `id`, unless that has joined since.
+    ///
+    /// This needs no quorum, which the group may lack until that very member has caught up.
+    pub(crate) fn checkpoint_for(&self, id: u64) -> Result<Option<BackupStream>, FsError> {
+        let (tasks, is_damaged) = (self.parts.tasks.clone(), self.parts.store_damaged.clone());
+        let failed = move |cause: StoreError| {
+            is_damaged.fetch_or(cause.is_damage(), Ordering::AcqRel);
+            tasks.fail("namenode", &with_causes(&cause));
+            FsError::Internal { what: "the metadata store failed; see the log".to_owned() }
+        };
+        let state = self.parts.store.read().pin_checkpoint().map_err(&failed)?;
+        let membership = meta::membership(&state).map_err(&failed)?.unwrap_or_default();
+        if membership.group_id != self.identity.group.0[..] || member(&membership, id).is_none() {
+            return Ok(None);
+        }
+        let now_ms = self.parts.seams.clock.wall_ms();
+        BackupStream::of(state, self.identity.cluster, now_ms, Box::new(failed)).map(Some)
     }
 
     pub(crate) fn has_member(&self, id: u64) -> bool {

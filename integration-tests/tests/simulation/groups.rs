@@ -16,7 +16,11 @@ use super::{assert_keeps_promises, assert_replays};
 /// Seeds within which a pattern must have its effect, or expose a planted bug.
 const PATTERN_SEEDS: Range<u64> = 1..13;
 /// Seeds that failed once, with their number of namenodes and what they found.
-const REGRESSIONS: &[(u64, usize, &str)] = &[];
+const REGRESSIONS: &[(u64, usize, &str)] = &[(
+    26025,
+    3,
+    "a leader that needed a lagging follower for its quorum could not send it a snapshot",
+)];
 
 fn group(seed: u64, namenodes: usize) -> Options {
     Options { namenodes: Some(namenodes), ..Options::new(seed) }

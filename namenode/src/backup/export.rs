@@ -4,6 +4,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use doldam_proto::FsError;
+use doldam_proto::id::ClusterId;
 use doldam_runtime::tasks::run_blocking;
 
 use super::format::{BackupInfo, CHUNK_BYTES, Encoder, put_record};
@@ -89,9 +90,11 @@ impl Exporter {
     }
 }
 
+type OnFailure = Box<dyn Fn(StoreError) -> FsError + Send + Sync>;
+
 /// A backup in progress. It reads the store on a blocking thread, and holds no lock between parts.
 pub(crate) struct BackupStream {
-    driver: Driver,
+    failed: OnFailure,
     /// `None` after an error.
     work: Option<(PinnedState, Exporter)>,
     info: BackupInfo,
@@ -102,13 +105,20 @@ impl BackupStream {
     /// Pins the namenode's current state.
     pub(crate) async fn start(driver: &Driver, now_ms: u64) -> Result<Self, FsError> {
         let state = driver.pin().await?;
-        let records = state.estimated_records().map_err(|cause| driver.store_failed(cause))?;
-        let info = BackupInfo {
-            cluster: driver.cluster_id(),
-            index: state.applied_index(),
-            created_ms: now_ms,
-        };
-        Ok(Self { driver: driver.clone(), work: Some((state, Exporter::new(info))), info, records })
+        let (cluster, driver) = (driver.cluster_id(), driver.clone());
+        Self::of(state, cluster, now_ms, Box::new(move |cause| driver.store_failed(cause)))
+    }
+
+    /// Exports a durable state. `failed` reports a store that cannot be read.
+    pub(crate) fn of(
+        state: PinnedState,
+        cluster: ClusterId,
+        now_ms: u64,
+        failed: OnFailure,
+    ) -> Result<Self, FsError> {
+        let records = state.estimated_records().map_err(&failed)?;
+        let info = BackupInfo { cluster, index: state.applied_index(), created_ms: now_ms };
+        Ok(Self { failed, work: Some((state, Exporter::new(info))), info, records })
     }
 
     pub(crate) fn info(&self) -> BackupInfo {
@@ -121,7 +131,7 @@ impl BackupStream {
         let (state, mut exporter) = self.work.take().ok_or_else(stopped)?;
         let step = run_blocking(move || (exporter.next_part(&state), state, exporter));
         let (part, state, exporter) = step.await.map_err(|_panicked| stopped())?;
-        let part = part.map_err(|cause| self.driver.store_failed(cause))?;
+        let part = part.map_err(&self.failed)?;
         let estimate = exporter.estimated_bytes(self.records);
         self.work = Some((state, exporter));
         Ok(part.map(|part| (part, estimate)))

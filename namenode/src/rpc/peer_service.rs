@@ -27,7 +27,7 @@ use crate::engine::namespace::view;
 use crate::member::address::{configured, is_connectable, is_loopback};
 use crate::member::{GroupError, Member, MembershipChange};
 
-/// Each snapshot copies an overlay.
+/// The snapshot for a new member copies an overlay.
 const SNAPSHOTS_MAX: usize = 2;
 const FIRST_BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// A batch with this many entries is acknowledged, so that a slow link does not look dead.
@@ -149,24 +149,28 @@ impl PeerApi {
         &self,
         request: SnapshotRequest,
     ) -> Result<BoxStream<'static, Result<SnapshotPart, Status>>, FsError> {
-        let context = Arc::clone(&self.gate.leader().await?.context);
-        let is_member = |member: Arc<Member>| {
+        let is_known = |member: &Arc<Member>| {
             request.group_id == member.identity.group.0[..] && member.has_member(request.member_id)
         };
-        if !self.gate.member().is_some_and(is_member) {
-            return Err(invalid("member_id", "only a member can download a snapshot"));
-        }
+        let member = self.gate.member().filter(is_known);
+        let member =
+            member.ok_or_else(|| invalid("member_id", "it is not known as a member here"))?;
         let busy = |_| FsError::Unavailable { why: "other snapshots are being sent".to_owned() };
         let permit = Arc::clone(&self.snapshots).try_acquire_owned().map_err(busy)?;
-        let snapshot = BackupStream::start(&context.driver, context.seams.clock.wall_ms()).await?;
+        let snapshot = if let Some(checkpoint) = member.checkpoint_for(request.member_id)? {
+            checkpoint
+        } else {
+            let context = Arc::clone(&self.gate.leader().await?.context);
+            BackupStream::start(&context.driver, context.seams.clock.wall_ms()).await?
+        };
         info!(index = %snapshot.info().index, "sending a snapshot");
-        let state = (snapshot, context.driver.clone(), permit);
-        let parts = stream::try_unfold(state, |(mut snapshot, driver, permit)| async move {
-            if driver.has_ended() {
-                return Err(Status::unavailable("the leader changed"));
+        let state = (snapshot, member.stopping.clone(), permit);
+        let parts = stream::try_unfold(state, |(mut snapshot, stopping, permit)| async move {
+            if stopping.is_cancelled() {
+                return Err(Status::unavailable("the member has stopped"));
             }
             let part = snapshot.next_part().await?;
-            Ok(part.map(|(data, _)| (SnapshotPart { data }, (snapshot, driver, permit))))
+            Ok(part.map(|(data, _)| (SnapshotPart { data }, (snapshot, stopping, permit))))
         });
         Ok(parts.boxed())
     }

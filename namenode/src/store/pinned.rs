@@ -7,6 +7,7 @@ use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
 
 use super::Store;
+use super::overlay::Overlay;
 use crate::engine::tables::{StoreError, Table, Tables, Visit};
 
 /// The state as of [`Store::pin`]. While it lives, the database cannot reuse the pages that it reads.
@@ -30,6 +31,13 @@ impl Store {
         );
         let (database, frozen) = (Arc::clone(&self.database), self.frozen.clone());
         Ok(PinnedState(Self { database, snapshot, frozen, active: self.active.clone() }))
+    }
+
+    /// Pins the last checkpoint, which copies nothing.
+    pub(crate) fn pin_checkpoint(&self) -> Result<PinnedState, StoreError> {
+        let (database, snapshot) = (Arc::clone(&self.database), self.database.snapshot()?);
+        let active = Overlay::after(snapshot.checkpointed);
+        Ok(PinnedState(Self { database, snapshot, frozen: None, active }))
     }
 }
 

@@ -110,9 +110,7 @@ impl Runner {
             stopping: parts.tasks.stopping(),
             membership: Mutex::default(),
             inputs: sender,
-            wakeup: Arc::clone(&parts.wakeup),
-            #[cfg(feature = "simulation")]
-            store: Arc::clone(&parts.store),
+            parts: parts.clone(),
         });
         let linker = Linker {
             member: Arc::clone(&member),
