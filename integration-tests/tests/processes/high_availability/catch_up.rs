@@ -48,7 +48,7 @@ async fn a_member_catches_up_by_log_or_by_snapshot_under_load() {
     wait_for_metric(&cluster, member, "snapshots_installed_total", |count| count == 0).await;
     files.verify_on(&cluster, member).await;
 
-    for round in 0..test_size(1, 3) {
+    for round in 0..test_size(2, 4) {
         cluster.server(member).kill();
         files.add(&client, &format!("by-snapshot-{round}"), 5).await;
         let newest_segments = others(member).map(|other| {
@@ -63,7 +63,15 @@ async fn a_member_catches_up_by_log_or_by_snapshot_under_load() {
             client.set_xattr("/by-log-0", &name, value, XattrMode::Any).await.unwrap();
         }
         let attributes = client.xattrs("/by-log-0").await.unwrap();
-        cluster.server(member).restart();
+        if round % 2 == 1 {
+            // Nothing can be committed until the member has its snapshot.
+            cluster.server(2).kill();
+            cluster.server(member).restart();
+            files.add(&client, &format!("by-two-{round}"), 1).await;
+            cluster.server(2).restart();
+        } else {
+            cluster.server(member).restart();
+        }
         cluster.wait_for_group(&ALL).await;
         wait_for_metric(&cluster, member, "snapshots_installed_total", |count| count > 0).await;
         files.verify_on(&cluster, member).await;
