@@ -116,7 +116,7 @@ pub(super) fn raft_log_seeds() -> Vec<Vec<u8>> {
     let data = Bytes::from_static(&[0; 4]);
     let command = LogEntry { kind: Kind::Command.into(), data, ..empty(3, 1) };
     let start = [
-        record(0, Some(Content::Reset(LogPosition::default()))),
+        record(0, Some(Content::Reset(LogPosition { index: 0, term: 1 }))),
         entry(0, empty(1, 1)),
         entry(1, membership_entry(2)),
     ];
