@@ -65,7 +65,7 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     invariant::check(world)
 }
 
-/// Starts the namenodes anew, told to keep the trash for a short time only: then that is gone, and nothing else.
+/// Restarts the namenodes with a short trash retention. Only the trash may disappear then.
 async fn expire_trash(world: &World, actors: &[(Actor, Client)]) -> Result<(), Violation> {
     if world.trash.borrow().iter().all(|trash| trash.names().is_empty()) {
         return Ok(());
