@@ -17,10 +17,16 @@ const COLUMNS_MAX: usize = 120;
 const PACKAGES: &[(&str, &str, &[&str])] = &[
     ("proto", "doldam-proto", &[]),
     ("proto/runtime", "doldam-runtime", &["doldam-proto"]),
-    ("namenode", "doldam-namenode", &["doldam-proto", "doldam-runtime"]),
-    ("datanode", "doldam-datanode", &["doldam-proto", "doldam-runtime"]),
+    ("proto/hadoop", "doldam-hadoop", &["doldam-proto"]),
+    ("namenode", "doldam-namenode", &["doldam-proto", "doldam-runtime", "doldam-hadoop"]),
+    ("datanode", "doldam-datanode", &["doldam-proto", "doldam-runtime", "doldam-hadoop"]),
     ("client", "doldam-client", &["doldam-proto", "doldam-runtime"]),
     ("gateway/web", "doldam-web", &["doldam-proto", "doldam-runtime", "doldam-client"]),
+    (
+        "gateway/webhdfs",
+        "doldam-webhdfs",
+        &["doldam-proto", "doldam-runtime", "doldam-hadoop", "doldam-client"],
+    ),
     (
         "cli",
         "doldam",
@@ -31,6 +37,8 @@ const PACKAGES: &[(&str, &str, &[&str])] = &[
             "doldam-datanode",
             "doldam-client",
             "doldam-web",
+            "doldam-hadoop",
+            "doldam-webhdfs",
         ],
     ),
     (
@@ -43,6 +51,8 @@ const PACKAGES: &[(&str, &str, &[&str])] = &[
             "doldam-datanode",
             "doldam-client",
             "doldam-web",
+            "doldam-hadoop",
+            "doldam-webhdfs",
         ],
     ),
     (

@@ -1,0 +1,1 @@
+//! The WebHDFS REST API.

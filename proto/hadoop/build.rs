@@ -1,0 +1,9 @@
+//! Generates the message code from `wire/` without a system `protoc`.
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    println!("cargo:rerun-if-changed=wire");
+    let files = ["rpc", "namenode", "transfer"].map(|name| format!("hadoop/{name}.proto"));
+    let descriptors = protox::compile(files, ["wire"])?;
+    tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
+    Ok(())
+}

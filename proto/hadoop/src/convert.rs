@@ -1,0 +1,89 @@
+//! Files, datanodes and block tokens in Hadoop's messages.
+
+use bytes::Bytes;
+use doldam_proto::account::NOBODY;
+use doldam_proto::file::{FileKind, FileStatus};
+use doldam_proto::id::NodeId;
+use doldam_proto::wire::BlockToken;
+use prost::Message;
+
+use crate::ProtocolError;
+use crate::wire::{self, file_status::Kind};
+
+/// The id of the storage policy `HOT`, the only one.
+pub const HOT_POLICY_ID: u32 = 7;
+
+const TOKEN_KIND: &str = "DOLDAM_BLOCK_TOKEN";
+const UUID_PREFIX: &str = "datanode-";
+
+/// The status of a file or directory, under `name`.
+pub fn file_status(status: &FileStatus, name: &str) -> wire::FileStatus {
+    // Files that predate permissions have no owner, but tools expect a name.
+    let account = |name: &str| if name.is_empty() { NOBODY } else { name }.to_owned();
+    let is_file = status.kind == FileKind::File;
+    let is_empty = status.below.is_some_and(|below| below.files + below.directories == 0);
+    wire::FileStatus {
+        kind: if is_file { Kind::File } else { Kind::Directory }.into(),
+        name: Bytes::copy_from_slice(name.as_bytes()),
+        length: status.length,
+        permission: wire::Permission { bits: status.permissions.bits() },
+        owner: account(&status.owner),
+        group: account(&status.group),
+        modified_ms: status.modified_ms,
+        accessed_ms: match status.accessed_ms {
+            0 if is_file => status.created_ms,
+            noted => noted,
+        },
+        replication: Some(status.replication),
+        block_size: Some(status.block_bytes),
+        locations: None,
+        file_id: Some(status.inode.0),
+        children: (is_file || is_empty).then_some(0),
+        storage_policy: Some(0),
+        flags: Some(0),
+    }
+}
+
+/// The datanode `id` at `address`, which is `HOST:PORT`. Clients resolve a host name in place of the IP address.
+pub fn datanode(id: NodeId, address: &str, rack: &str) -> wire::Datanode {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    let port = port.parse().unwrap_or_default();
+    let id = wire::DatanodeId {
+        ip: host.to_owned(),
+        host: host.to_owned(),
+        uuid: format!("{UUID_PREFIX}{}", id.0),
+        transfer_port: port,
+        http_port: 0,
+        ipc_port: port,
+    };
+    wire::Datanode { id, rack: Some(rack.to_owned()), ..wire::Datanode::default() }
+}
+
+/// The id of a datanode that a client names.
+///
+/// # Errors
+/// If it did not come from [`datanode`].
+pub fn node_id(node: &wire::Datanode) -> Result<NodeId, ProtocolError> {
+    let id = node.id.uuid.strip_prefix(UUID_PREFIX).and_then(|id| id.parse().ok());
+    id.map(NodeId).ok_or(ProtocolError::Invalid("a datanode does not belong to this cluster"))
+}
+
+/// The token that a client passes on to a datanode.
+pub fn token(identifier: &BlockToken) -> wire::Token {
+    let identifier = identifier.encode_to_vec().into();
+    wire::Token { identifier, kind: TOKEN_KIND.to_owned(), ..wire::Token::default() }
+}
+
+/// The token of an operation.
+///
+/// # Errors
+/// If it is missing, malformed or for another block.
+pub fn token_of(header: &wire::BlockHeader) -> Result<BlockToken, ProtocolError> {
+    let token = header.token.as_ref().filter(|token| token.kind == TOKEN_KIND);
+    let token = token.ok_or(ProtocolError::Invalid("the block token is missing or foreign"))?;
+    let token = BlockToken::decode(token.identifier.clone())?;
+    if token.block_id != header.block.id {
+        return Err(ProtocolError::Invalid("the block token is for another block"));
+    }
+    Ok(token)
+}

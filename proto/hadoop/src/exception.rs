@@ -1,0 +1,118 @@
+//! Java exceptions. Hadoop clients act on the class name, and some programs match HDFS's wording.
+
+use doldam_proto::FsError;
+use doldam_proto::permissions::Access;
+
+/// The names of the exception classes.
+#[allow(missing_docs, reason = "each constant is the name of the class")]
+pub mod class {
+    pub const IO: &str = "java.io.IOException";
+    pub const FILE_NOT_FOUND: &str = "java.io.FileNotFoundException";
+    pub const UNSUPPORTED: &str = "java.lang.UnsupportedOperationException";
+    pub const ILLEGAL_ARGUMENT: &str = "org.apache.hadoop.HadoopIllegalArgumentException";
+    pub const ALREADY_EXISTS: &str = "org.apache.hadoop.fs.FileAlreadyExistsException";
+    pub const INVALID_PATH: &str = "org.apache.hadoop.fs.InvalidPathException";
+    pub const PARENT_NOT_DIRECTORY: &str = "org.apache.hadoop.fs.ParentNotDirectoryException";
+    pub const NOT_DIRECTORY: &str = "org.apache.hadoop.fs.PathIsNotDirectoryException";
+    pub const NOT_EMPTY: &str = "org.apache.hadoop.fs.PathIsNotEmptyDirectoryException";
+    pub const ACL: &str = "org.apache.hadoop.hdfs.protocol.AclException";
+    pub const BEING_CREATED: &str = "org.apache.hadoop.hdfs.protocol.AlreadyBeingCreatedException";
+    pub const NAME_QUOTA: &str = "org.apache.hadoop.hdfs.protocol.NSQuotaExceededException";
+    pub const SPACE_QUOTA: &str = "org.apache.hadoop.hdfs.protocol.DSQuotaExceededException";
+    pub const RECOVERING: &str = "org.apache.hadoop.hdfs.protocol.RecoveryInProgressException";
+    pub const SNAPSHOT: &str = "org.apache.hadoop.hdfs.protocol.SnapshotException";
+    pub const SNAPSHOT_ACCESS: &str =
+        "org.apache.hadoop.hdfs.protocol.SnapshotAccessControlException";
+    pub const LEASE_EXPIRED: &str = "org.apache.hadoop.hdfs.server.namenode.LeaseExpiredException";
+    pub const NO_SUCH_METHOD: &str = "org.apache.hadoop.ipc.RpcNoSuchMethodException";
+    pub const NO_SUCH_PROTOCOL: &str = "org.apache.hadoop.ipc.RpcNoSuchProtocolException";
+    pub const RETRIABLE: &str = "org.apache.hadoop.ipc.RetriableException";
+    pub const RPC_SERVER: &str = "org.apache.hadoop.ipc.RpcServerException";
+    pub const STANDBY: &str = "org.apache.hadoop.ipc.StandbyException";
+    pub const VERSION_MISMATCH: &str = "org.apache.hadoop.ipc.RPC$VersionMismatch";
+    pub const ACCESS_CONTROL: &str = "org.apache.hadoop.security.AccessControlException";
+}
+
+/// A failed call, as a Hadoop client sees it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{class}: {message}")]
+pub struct Exception {
+    /// The full name of the Java class.
+    pub class: String,
+    /// The exception's message.
+    pub message: String,
+}
+
+impl Exception {
+    /// An exception of one of the [`class`]es.
+    pub fn new(class: &str, message: impl Into<String>) -> Self {
+        Self { class: class.to_owned(), message: message.into() }
+    }
+
+    /// The class name without its package.
+    pub fn simple_name(&self) -> &str {
+        self.class.rsplit('.').next().unwrap_or_default()
+    }
+}
+
+/// The usual class for an error. A few calls use another one, as they do in HDFS.
+pub fn class_of(error: &FsError) -> &'static str {
+    match error {
+        FsError::NotFound { .. } | FsError::IsADirectory { .. } => class::FILE_NOT_FOUND,
+        FsError::AlreadyExists { .. } => class::ALREADY_EXISTS,
+        FsError::NotADirectory { .. } => class::PARENT_NOT_DIRECTORY,
+        FsError::DirectoryNotEmpty { .. } => class::NOT_EMPTY,
+        FsError::InvalidPath { .. } => class::INVALID_PATH,
+        FsError::InvalidArgument { .. } => class::ILLEGAL_ARGUMENT,
+        FsError::AccessDenied { .. } | FsError::SuperuserOnly { .. } => class::ACCESS_CONTROL,
+        FsError::LeaseHeld { .. } => class::BEING_CREATED,
+        FsError::LeaseLost { .. } => class::LEASE_EXPIRED,
+        FsError::NamesQuotaExceeded { .. } => class::NAME_QUOTA,
+        FsError::SpaceQuotaExceeded { .. } => class::SPACE_QUOTA,
+        FsError::NotLeader { .. } => class::STANDBY,
+        FsError::Unavailable { .. } => class::RETRIABLE,
+        FsError::NotAllowed { path, .. } if is_in_snapshot(path) => class::SNAPSHOT_ACCESS,
+        _ => class::IO,
+    }
+}
+
+fn is_in_snapshot(path: &str) -> bool {
+    path.split('/').any(|name| name == doldam_proto::path::SNAPSHOT_DIR)
+}
+
+/// The message for an error. Python clients recognise common errors by HDFS's first words.
+pub fn message_of(error: &FsError) -> String {
+    match error {
+        FsError::NotFound { path } => format!("File does not exist: {path}"),
+        FsError::IsADirectory { path } => format!("Path is not a file: {path}"),
+        FsError::AlreadyExists { path } => format!("{path} already exists"),
+        FsError::NotADirectory { path } => format!("{path} (is not a directory)"),
+        FsError::DirectoryNotEmpty { path } => format!("{path} is non empty"),
+        FsError::AccessDenied {
+            user,
+            wanted: wanted @ (Access::Read | Access::Write | Access::Enter),
+            path,
+            owner,
+            group,
+            permissions,
+        } => {
+            let access = match wanted {
+                Access::Read => "READ",
+                Access::Write => "WRITE",
+                _ => "EXECUTE",
+            };
+            let inode = format!("\"{path}\":{owner}:{group}:{permissions}");
+            format!("Permission denied: user={user}, access={access}, inode={inode}")
+        }
+        FsError::AccessDenied { .. } | FsError::SuperuserOnly { .. } => {
+            format!("Permission denied: {error}")
+        }
+        _ => error.to_string(),
+    }
+}
+
+impl From<&FsError> for Exception {
+    fn from(error: &FsError) -> Self {
+        Self::new(class_of(error), message_of(error))
+    }
+}

@@ -1,0 +1,67 @@
+//! Hadoop's protocols as bytes: messages, framing, checksums and exception classes. There is no I/O in this package.
+//!
+//! * [`rpc`]: Hadoop RPC, which clients use with a namenode.
+//! * [`transfer`]: the data transfer protocol, which they use with datanodes.
+//! * [`checksum`]: the CRCs of packets, and HDFS's block checksums.
+//! * [`exception`]: the Java exception for each error.
+//! * [`convert`]: files, datanodes and block tokens in Hadoop's messages.
+
+pub mod checksum;
+pub mod convert;
+pub mod exception;
+pub mod rpc;
+pub mod transfer;
+
+/// The messages generated from `wire/`.
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    unused_qualifications,
+    clippy::pedantic,
+    reason = "generated code"
+)]
+pub mod wire {
+    include!(concat!(env!("OUT_DIR"), "/hadoop.rs"));
+}
+
+/// A peer sent something that violates the protocol.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProtocolError {
+    /// The first bytes name another protocol version.
+    #[error("protocol version {found} is not supported; expected {expected}")]
+    Version {
+        /// The supported version.
+        expected: u16,
+        /// The peer's version.
+        found: u16,
+    },
+    /// A length exceeds its limit.
+    #[error("{what} of {found} bytes exceeds the limit of {max}")]
+    TooLarge {
+        /// The kind of message.
+        what: &'static str,
+        /// The announced length.
+        found: u64,
+        /// The limit.
+        max: u64,
+    },
+    /// A message breaks the rule in the text.
+    #[error("{0}")]
+    Invalid(&'static str),
+    /// A message cannot be decoded.
+    #[error("malformed message: {0}")]
+    Malformed(#[from] prost::DecodeError),
+}
+
+fn check_size(what: &'static str, found: u64, max: usize) -> Result<usize, ProtocolError> {
+    if found > max as u64 {
+        return Err(ProtocolError::TooLarge { what, found, max: max as u64 });
+    }
+    Ok(found as usize)
+}
+
+/// Appends `message` after its length as a varint.
+pub fn put_delimited(message: &impl prost::Message, out: &mut bytes::BytesMut) {
+    let encoded = message.encode_length_delimited(out);
+    assert!(encoded.is_ok(), "a BytesMut grows as needed");
+}

@@ -1,0 +1,256 @@
+//! The framing of Hadoop RPC.
+//!
+//! A connection starts with a seven-byte preamble. Then each *frame* is a big-endian `u32` length and several messages,
+//! each after its length as a varint. The first message of a frame is a header with a call id. Calls are multiplexed,
+//! and responses may arrive in any order.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use prost::Message;
+
+use crate::exception::{Exception, class};
+use crate::wire::response_header::{Detail, Outcome};
+use crate::wire::{self, sasl};
+use crate::{ProtocolError, check_size, put_delimited};
+
+/// The first bytes of a connection.
+pub const MAGIC: [u8; 4] = *b"hrpc";
+/// The version that follows [`MAGIC`].
+pub const VERSION: u8 = 9;
+/// The protocol of HDFS clients.
+pub const CLIENT_PROTOCOL: &str = "org.apache.hadoop.hdfs.protocol.ClientProtocol";
+/// The largest frame. It holds a `concat` of the most sources with the longest paths.
+pub const FRAME_BYTES_MAX: usize = 5 << 20;
+/// The call id of the connection context.
+pub const CONTEXT_CALL_ID: i32 = -3;
+/// The call id of a keepalive frame.
+pub const PING_CALL_ID: i32 = -4;
+/// The call id of SASL messages.
+pub const SASL_CALL_ID: i32 = -33;
+
+const PREAMBLE_BYTES: usize = 7;
+const CLIENT_ID_BYTES_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 256;
+const KIND_PROTOBUF: i32 = 2;
+
+/// What a response must repeat of its call.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CallId {
+    /// The client's random id; it may be empty.
+    pub client: Bytes,
+    /// The number of the call, which a retry repeats.
+    pub number: i32,
+    /// How often the call was retried.
+    pub retries: Option<i32>,
+}
+
+/// A call of a method.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Call {
+    /// Its identity.
+    pub id: CallId,
+    /// The Java interface, such as [`CLIENT_PROTOCOL`].
+    pub protocol: String,
+    /// The method, such as `getFileInfo`.
+    pub method: String,
+    /// The encoded request.
+    pub body: Bytes,
+}
+
+/// What the server must act on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Event {
+    /// The client starts a SASL negotiation; respond with [`put_sasl_offer`].
+    Negotiate,
+    /// The client names its user, if any. This precedes all calls.
+    Connected(Option<String>),
+    /// A call.
+    Call(Call),
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Preamble,
+    Negotiate,
+    Initiate,
+    Context,
+    Calls,
+}
+
+/// Decodes what a client sends on one connection.
+#[derive(Debug, Default)]
+pub struct Decoder {
+    phase: Phase,
+}
+
+impl Decoder {
+    /// Takes the next event from `input`. Returns `None` if more bytes are needed.
+    ///
+    /// # Errors
+    /// If the client violates the protocol. Respond with [`put_fatal`] and close the connection.
+    pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Event>, ProtocolError> {
+        if self.phase == Phase::Preamble && !self.take_preamble(input)? {
+            return Ok(None);
+        }
+        while let Some(length) = input.first_chunk().copied().map(u32::from_be_bytes) {
+            let length = check_size("a frame", length.into(), FRAME_BYTES_MAX)?;
+            if input.len() < 4 + length {
+                break;
+            }
+            // A copy, so that a call in progress does not keep the whole input buffer alive.
+            let frame = Bytes::copy_from_slice(&input[4..4 + length]);
+            input.advance(4 + length);
+            if let Some(event) = self.decode_frame(frame)? {
+                return Ok(Some(event));
+            }
+        }
+        Ok(None)
+    }
+
+    fn take_preamble(&mut self, input: &mut BytesMut) -> Result<bool, ProtocolError> {
+        if !MAGIC.starts_with(&input[..input.len().min(MAGIC.len())]) {
+            return Err(ProtocolError::Invalid("the client does not use Hadoop RPC"));
+        }
+        let Some(&[.., version, _service_class, auth]) = input.first_chunk::<PREAMBLE_BYTES>()
+        else {
+            return Ok(false);
+        };
+        if version != VERSION {
+            return Err(ProtocolError::Version { expected: VERSION.into(), found: version.into() });
+        }
+        self.phase = match i32::from(auth.cast_signed()) {
+            0 => Phase::Context,
+            SASL_CALL_ID => Phase::Negotiate,
+            _ => return Err(ProtocolError::Invalid("unknown authentication protocol")),
+        };
+        input.advance(PREAMBLE_BYTES);
+        Ok(true)
+    }
+
+    fn decode_frame(&mut self, mut frame: Bytes) -> Result<Option<Event>, ProtocolError> {
+        let header = wire::CallHeader::decode_length_delimited(&mut frame)?;
+        match (self.phase, header.call_id) {
+            (_, PING_CALL_ID) => Ok(None),
+            (Phase::Negotiate | Phase::Initiate, SASL_CALL_ID) => {
+                self.decode_sasl(&wire::Sasl::decode_length_delimited(frame)?)
+            }
+            (Phase::Context, CONTEXT_CALL_ID) => {
+                let context = wire::ConnectionContext::decode_length_delimited(frame)?;
+                self.phase = Phase::Calls;
+                let user = context.user.and_then(|user| user.effective.or(user.real));
+                Ok(Some(Event::Connected(user)))
+            }
+            (Phase::Calls, 0..) => decode_call(header, frame).map(|call| Some(Event::Call(call))),
+            _ => Err(ProtocolError::Invalid("a frame is out of order")),
+        }
+    }
+
+    /// A client that chooses `SIMPLE` does not wait for a response.
+    fn decode_sasl(&mut self, message: &wire::Sasl) -> Result<Option<Event>, ProtocolError> {
+        let is_simple = message.methods.first().is_some_and(|method| method.name == "SIMPLE");
+        match (self.phase, message.state()) {
+            (Phase::Negotiate, sasl::State::Negotiate) => {
+                self.phase = Phase::Initiate;
+                Ok(Some(Event::Negotiate))
+            }
+            (_, sasl::State::Initiate) if is_simple => {
+                self.phase = Phase::Context;
+                Ok(None)
+            }
+            _ => Err(ProtocolError::Invalid("only SIMPLE authentication is supported")),
+        }
+    }
+}
+
+fn decode_call(header: wire::CallHeader, mut frame: Bytes) -> Result<Call, ProtocolError> {
+    if header.kind != Some(KIND_PROTOBUF) || header.operation() != 0 {
+        return Err(ProtocolError::Invalid("only whole calls in protocol buffers are supported"));
+    }
+    check_size("a client id", header.client_id.len() as u64, CLIENT_ID_BYTES_MAX)?;
+    let wire::MethodHeader { method, protocol, .. } =
+        wire::MethodHeader::decode_length_delimited(&mut frame)?;
+    check_size("a name", method.len().max(protocol.len()) as u64, NAME_BYTES_MAX)?;
+    if prost::decode_length_delimiter(&mut frame)? != frame.len() {
+        return Err(ProtocolError::Invalid("the length of a request differs from its frame's"));
+    }
+    let id =
+        CallId { client: header.client_id, number: header.call_id, retries: header.retry_count };
+    Ok(Call { id, protocol, method, body: frame })
+}
+
+fn header_for(id: &CallId, outcome: Outcome) -> wire::ResponseHeader {
+    wire::ResponseHeader {
+        call_id: id.number.cast_unsigned(),
+        outcome: outcome.into(),
+        server_version: Some(VERSION.into()),
+        client_id: Some(id.client.clone()),
+        retry_count: id.retries,
+        ..wire::ResponseHeader::default()
+    }
+}
+
+fn put_frame(header: &wire::ResponseHeader, body: Option<&[u8]>, out: &mut BytesMut) {
+    let start = out.len();
+    out.put_u32(0);
+    put_delimited(header, out);
+    if let Some(body) = body {
+        prost::encoding::encode_varint(body.len() as u64, out);
+        out.extend_from_slice(body);
+    }
+    let length = (out.len() - start - 4) as u32;
+    out[start..start + 4].copy_from_slice(&length.to_be_bytes());
+}
+
+/// Appends the response to a call that succeeded.
+pub fn put_success(id: &CallId, body: &[u8], out: &mut BytesMut) {
+    put_frame(&header_for(id, Outcome::Success), Some(body), out);
+}
+
+/// Appends the response to a call that failed.
+pub fn put_exception(id: &CallId, exception: Exception, out: &mut BytesMut) {
+    let detail = match exception.class.as_str() {
+        class::NO_SUCH_METHOD => Detail::NoSuchMethod,
+        class::NO_SUCH_PROTOCOL => Detail::NoSuchProtocol,
+        _ => Detail::Application,
+    };
+    put_failure(header_for(id, Outcome::Error), detail, exception, out);
+}
+
+/// Appends the last response of a connection. It fails all of the client's calls.
+pub fn put_fatal(exception: Exception, out: &mut BytesMut) {
+    let detail = match exception.class.as_str() {
+        class::VERSION_MISMATCH => Detail::VersionMismatch,
+        class::ACCESS_CONTROL => Detail::Unauthorized,
+        _ => Detail::InvalidHeader,
+    };
+    let id = CallId { number: -1, ..CallId::default() };
+    put_failure(header_for(&id, Outcome::Fatal), detail, exception, out);
+}
+
+fn put_failure(header: wire::ResponseHeader, detail: Detail, cause: Exception, out: &mut BytesMut) {
+    let header = wire::ResponseHeader {
+        exception_class: Some(cause.class),
+        exception_message: Some(cause.message),
+        detail: Some(detail.into()),
+        ..header
+    };
+    put_frame(&header, None, out);
+}
+
+/// Appends the response to [`Event::Negotiate`], which offers only `SIMPLE`.
+pub fn put_sasl_offer(out: &mut BytesMut) {
+    let simple = sasl::Method { name: "SIMPLE".to_owned(), mechanism: String::new() };
+    let offer = wire::Sasl { state: sasl::State::Negotiate.into(), methods: vec![simple] };
+    let id = CallId { number: SASL_CALL_ID, ..CallId::default() };
+    put_success(&id, &offer.encode_to_vec(), out);
+}
+
+impl From<ProtocolError> for Exception {
+    fn from(error: ProtocolError) -> Self {
+        let is_version = matches!(error, ProtocolError::Version { .. });
+        Self::new(
+            if is_version { class::VERSION_MISMATCH } else { class::RPC_SERVER },
+            error.to_string(),
+        )
+    }
+}
