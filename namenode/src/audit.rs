@@ -103,6 +103,36 @@ impl Named for Vec<ConcatFile> {
     }
 }
 
+/// Where a call comes from, with the fields of a [`Line`].
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Origin {
+    pub(crate) user: String,
+    pub(crate) client: String,
+    pub(crate) forwarded_for: Option<SocketAddr>,
+    pub(crate) trace: String,
+}
+
+impl Origin {
+    /// The origin of a gRPC call. An invalid user name is left empty.
+    pub(crate) fn of_call(metadata: &MetadataMap, extensions: &Extensions) -> Self {
+        let user = metadata.get(USER_KEY).map_or(Ok(NOBODY), |value| value.to_str());
+        let user = user.ok().filter(|user| check_account(user).is_ok()).unwrap_or_default();
+        let forwarded = metadata.get(FORWARDED_FOR_KEY);
+        Self {
+            user: user.to_owned(),
+            client: extensions.get::<Peer>().map(|peer| peer.0.to_string()).unwrap_or_default(),
+            forwarded_for: forwarded.and_then(|value| value.to_str().ok()?.parse().ok()),
+            trace: extract_trace(metadata).to_string(),
+        }
+    }
+}
+
+impl Named for Option<String> {
+    fn name_to(&self, paths: &mut Vec<String>) {
+        paths.extend(self.clone());
+    }
+}
+
 /// The way to the log.
 pub(crate) struct AuditLog {
     lines: mpsc::Sender<Line>,
@@ -150,26 +180,34 @@ impl AuditLog {
         for named in named {
             named.name_to(&mut paths);
         }
+        self.begin_for(method, Origin::of_call(metadata, extensions), paths)
+    }
+
+    /// Notes a call that came from `origin`, about `paths`.
+    pub(crate) fn begin_for(
+        &self,
+        method: Method,
+        origin: Origin,
+        mut paths: Vec<String>,
+    ) -> Begun {
         let more_paths = paths.len().saturating_sub(PATHS_NAMED_MAX);
         paths.truncate(PATHS_NAMED_MAX);
         for path in &mut paths {
             // None is checked yet, and a wrong one may be as long as a message.
             path.truncate(path.floor_char_boundary(PATH_BYTES_MAX));
         }
-        let user = metadata.get(USER_KEY).map_or(Ok(NOBODY), |value| value.to_str());
-        let user = user.ok().filter(|user| check_account(user).is_ok()).unwrap_or_default();
-        let forwarded = metadata.get(FORWARDED_FOR_KEY);
+        let Origin { user, client, forwarded_for, trace } = origin;
         let line = Line {
             time_ms: self.clock.wall_ms(),
-            user: user.to_owned(),
-            client: extensions.get::<Peer>().map(|peer| peer.0.to_string()).unwrap_or_default(),
-            forwarded_for: forwarded.and_then(|value| value.to_str().ok()?.parse().ok()),
+            user,
+            client,
+            forwarded_for,
             call: method.name(),
             paths,
             more_paths,
             result: String::new(),
             took_us: 0,
-            trace: extract_trace(metadata).to_string(),
+            trace,
         };
         Begun { line, started: self.clock.now() }
     }

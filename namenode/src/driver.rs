@@ -143,7 +143,8 @@ impl Driver {
         self.submit(request, caller, change).await
     }
 
-    async fn submit(
+    /// As [`propose`](Self::propose), where the request id and the caller are each optional.
+    pub(crate) async fn submit(
         &self,
         request: Option<RequestId>,
         caller: Option<Caller>,

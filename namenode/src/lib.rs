@@ -45,6 +45,7 @@ use self::driver::{DriverOptions, ScrubMetrics};
 pub use self::member::GroupError;
 use self::member::metrics::GroupMetrics;
 use self::metrics::Metrics;
+pub use self::rpc::DataMover;
 use self::rpc::{CallerContext, Gate};
 use self::server::Server;
 
@@ -82,6 +83,11 @@ impl NamenodeHandle {
     /// What it currently knows about its group. A lone namenode lists itself as the leader.
     pub fn group(&self) -> GroupView {
         self.gate.view()
+    }
+
+    /// Enables `concat` and `truncate` for Hadoop clients. Only the first call has an effect.
+    pub fn set_data_mover(&self, mover: Arc<dyn DataMover>) {
+        self.gate.data_mover.get_or_init(|| mover);
     }
 
     /// What does not hold in its state that must. Reads all of it: for a simulator.

@@ -1,11 +1,13 @@
 //! What the namenode counts, for Prometheus.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::time::Duration;
 
 use doldam_proto::error::ErrorKind;
 use doldam_runtime::disk::Space;
 use doldam_runtime::recent::RecentTime;
+use parking_lot::Mutex;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -14,6 +16,10 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::journal::WrittenBatch;
+
+/// The most names of unsupported Hadoop methods that get their own label. Clients choose these names.
+const UNSUPPORTED_NAMES_MAX: usize = 64;
+const OTHER: &str = "other";
 
 macro_rules! methods {
     ($($name:ident),* $(,)?) => {
@@ -41,7 +47,7 @@ methods! {
     RenewLease, Locate, Stat, StatBatch, List, Rename, Delete, Trash, ListTrash, SetReplication, SetTimes,
     SetAttributes, SetXattr, RemoveXattr, GetXattrs, SetPolicy, CreateSnapshot, DeleteSnapshot,
     ReportBadReplica, Register, Heartbeat, Report, Fsck, Repair, Explain, SetNodeMode, Balance,
-    DiscardUnknown, Backup, ForgetNode, ResumeRepair, Handover, RemoveMember,
+    DiscardUnknown, Backup, ForgetNode, ResumeRepair, Handover, RemoveMember, RenameSnapshot, RecoverLease,
 }
 
 /// How a call ended.
@@ -107,6 +113,8 @@ struct Calls {
 #[derive(Debug)]
 pub struct Metrics {
     calls: Vec<Calls>,
+    unsupported_hadoop_calls: Family<[(&'static str, String); 1], Counter>,
+    unsupported_hadoop_names: Mutex<BTreeSet<String>>,
     journal_seconds: Histogram,
     recent_journal: RecentTime,
     journal_records: Counter,
@@ -174,6 +182,8 @@ impl Metrics {
         };
         let metrics = Self {
             calls: Method::ALL.iter().map(at_hand).collect(),
+            unsupported_hadoop_calls: Family::default(),
+            unsupported_hadoop_names: Mutex::default(),
             journal_seconds: latencies(),
             recent_journal: RecentTime::default(),
             journal_records: Counter::default(),
@@ -183,6 +193,13 @@ impl Metrics {
             disk_available: Gauge::default(),
             gauges: Gauges::default(),
         };
+        let unsupported = metrics.unsupported_hadoop_calls.clone();
+        unsupported.get_or_create_owned(&[("method", OTHER.to_owned())]);
+        registry.register(
+            "hadoop_unsupported_calls",
+            "Calls of Hadoop methods that Doldam lacks",
+            unsupported,
+        );
         metrics.register_store(registry);
         metrics.gauges.register(registry);
         metrics
@@ -212,6 +229,16 @@ impl Metrics {
         let calls = &self.calls[method as usize];
         calls.by_outcome[outcome as usize].inc();
         calls.seconds.observe(took.as_secs_f64());
+    }
+
+    /// A Hadoop client called a method that does not exist here.
+    pub(crate) fn unsupported_hadoop_call(&self, method: &str) {
+        let mut names = self.unsupported_hadoop_names.lock();
+        if names.len() < UNSUPPORTED_NAMES_MAX {
+            names.insert(method.to_owned());
+        }
+        let label = if names.contains(method) { method } else { OTHER };
+        self.unsupported_hadoop_calls.get_or_create(&[("method", label.to_owned())]).inc();
     }
 
     /// Calls that ended so far, but for the heartbeats of datanodes.

@@ -13,6 +13,7 @@ mod datanode_service;
 mod explain;
 mod fsck;
 mod gate;
+mod hadoop;
 mod heartbeat;
 mod locate;
 mod member_service;
@@ -53,6 +54,8 @@ use crate::engine::repair::policy::rack_repair;
 use crate::metrics::{CallOutcome, Method, Metrics};
 use crate::server::Server;
 pub(crate) use gate::{Gate, Serving};
+pub use hadoop::DataMover;
+pub(crate) use hadoop::HadoopRpc;
 pub(crate) use services::Services;
 
 /// What the services work with.
@@ -71,6 +74,7 @@ pub(crate) struct Context {
     /// one order.
     pub(crate) deciding: tokio::sync::Mutex<()>,
     claims: admission::PendingClaims,
+    hadoop: hadoop::HadoopState,
     /// The id that the first new block of this run gets.
     pub(crate) first_block: BlockId,
 }
@@ -106,6 +110,7 @@ impl Context {
             stopping,
             deciding,
             claims: admission::PendingClaims::default(),
+            hadoop: hadoop::HadoopState::default(),
             first_block,
         }
     }

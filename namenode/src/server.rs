@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use doldam_proto::id::ClusterId;
 use doldam_proto::wire::{self, GroupView, MemberRole, Membership};
-use doldam_runtime::Seams;
 use doldam_runtime::net::Listener;
 use doldam_runtime::tasks::{BackgroundTasks, run_blocking, with_causes};
+use doldam_runtime::{Seams, grpc};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::error;
@@ -21,7 +21,7 @@ use crate::engine::records::meta;
 use crate::member::metrics::GroupMetrics;
 use crate::member::{self, GroupError, address};
 use crate::metrics::Metrics;
-use crate::rpc::{CallerContext, Context, Gate, Services, Serving};
+use crate::rpc::{CallerContext, Context, Gate, HadoopRpc, Services, Serving};
 use crate::{NamenodeError, control};
 
 /// Time that requests in progress have to end when the server stops.
@@ -57,8 +57,9 @@ impl Server {
     /// Runs until the server stops. A failure before it is ready goes to the caller, and a later one stops the server.
     pub(crate) async fn run(self, listener: Box<dyn Listener>) -> Result<(), String> {
         let (services, connections) = (Services::new(&self.gate, &self.tasks), self.rpc.clone());
+        let hadoop = Arc::new(HadoopRpc(Arc::clone(&self.gate)));
         self.rpc.spawn_critical("rpc", async move {
-            doldam_runtime::grpc::serve(services, listener, STOP_GRACE, &connections).await;
+            grpc::serve_shared(services, hadoop, listener, STOP_GRACE, &connections).await;
             Ok::<_, Infallible>(())
         });
         let ended = Box::pin(self.run_directory()).await;

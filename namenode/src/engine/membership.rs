@@ -12,7 +12,9 @@ use doldam_proto::wire::{JoinRequest, MemberRecord, Membership};
 ///
 /// Members must apply every entry identically. A release that adds a command, or changes what one writes, raises this
 /// number and does so only once the stored [`Membership::feature_level`] has reached it.
-pub(crate) const FEATURE_LEVEL: u32 = 1;
+pub(crate) const FEATURE_LEVEL: u32 = HADOOP_FEATURE_LEVEL;
+/// The level from which members apply the changes of Hadoop clients.
+pub(crate) const HADOOP_FEATURE_LEVEL: u32 = 2;
 
 /// The first membership of a group whose founder's state was last written by `former`.
 pub(crate) fn found(
@@ -169,7 +171,13 @@ mod tests {
 
     fn request(member_id: u64, address: &str, replaces: u64) -> JoinRequest {
         let address = address.to_owned();
-        JoinRequest { member_id, address, replaces, feature_level: 1, ..JoinRequest::default() }
+        JoinRequest {
+            member_id,
+            address,
+            replaces,
+            feature_level: FEATURE_LEVEL,
+            ..JoinRequest::default()
+        }
     }
 
     fn voter_ids(membership: &Membership) -> Vec<u64> {
@@ -192,7 +200,7 @@ mod tests {
             (group(3, 0), request(9, "nn7:1", 7), "no longer a member"),
             (group(1, 0), request(9, "nn1:1", 1), "only voter"),
             (group(9, 0), request(10, "nn10:1", 0), "at most 9"),
-            (group(3, 0), old, "feature level 1"),
+            (group(3, 0), old, "upgrade this namenode"),
         ] {
             let error = join(&current, &request).unwrap_err().to_string();
             assert!(error.contains(text), "{error}");
@@ -209,7 +217,8 @@ mod tests {
     #[test]
     fn one_voter_becomes_two_only_on_the_way_to_three() {
         let promoted = |current: &Membership, ready: &[u64]| {
-            improve(current, |id| ready.contains(&id), |_| 1).map(|next| voter_ids(&next))
+            improve(current, |id| ready.contains(&id), |_| FEATURE_LEVEL)
+                .map(|next| voter_ids(&next))
         };
         assert_eq!(promoted(&group(1, 1), &[1, 2]), None);
         assert_eq!(promoted(&group(1, 2), &[1, 2]), None);
@@ -220,8 +229,8 @@ mod tests {
 
     #[test]
     fn the_feature_level_rises_when_every_member_supports_it() {
-        let level =
-            |last: u32| improve(&group(3, 0), |_| true, |id| if id == 3 { last } else { 2 });
+        let old = Membership { feature_level: 1, ..group(3, 0) };
+        let level = |last: u32| improve(&old, |_| true, |id| if id == 3 { last } else { 2 });
         assert_eq!((level(0), level(1)), (None, None));
         assert_eq!(level(3).unwrap().feature_level, 2);
     }

@@ -37,6 +37,7 @@ pub(crate) mod attributes;
 mod block_map;
 mod format;
 mod garbage;
+mod hadoop;
 mod resolve;
 mod retry_cache;
 pub(crate) mod snapshot;

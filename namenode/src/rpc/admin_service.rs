@@ -129,7 +129,7 @@ impl AdminService for AdminApi {
 }
 
 impl Context {
-    async fn report(&self) -> Result<wire::ReportResponse, FsError> {
+    pub(super) async fn report(&self) -> Result<wire::ReportResponse, FsError> {
         // First: what it does not count any more, because a node is back, the node itself is asked for.
         let repair = self.cluster_state.repair();
         let read = self.driver.read(|tables| {

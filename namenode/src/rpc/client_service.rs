@@ -99,18 +99,26 @@ impl Context {
         Ok(wire::StatBatchResponse { entries })
     }
 
+    pub(super) async fn list_page(
+        &self,
+        caller: &Caller,
+        request: wire::ListRequest,
+    ) -> Result<view::ListPage, FsError> {
+        let path = view::parse_path(&request.path)?;
+        let (after, max) = (request.start_after, request.max_entries);
+        let page = self.driver.read(|tables| {
+            view::check_read(tables, caller, &path, Some(Access::Read))?;
+            view::list(tables, &path, &after, max)
+        });
+        page.await
+    }
+
     async fn list(
         &self,
         caller: Caller,
         request: wire::ListRequest,
     ) -> Result<wire::ListResponse, FsError> {
-        let path = view::parse_path(&request.path)?;
-        let (after, max) = (request.start_after, request.max_entries);
-        let page = self.driver.read(|tables| {
-            view::check_read(tables, &caller, &path, Some(Access::Read))?;
-            view::list(tables, &path, &after, max)
-        });
-        let page = page.await?;
+        let page = self.list_page(&caller, request).await?;
         Ok(wire::ListResponse {
             entries: page.entries.into_iter().map(Into::into).collect(),
             more: page.more,
@@ -170,7 +178,7 @@ impl Context {
         Ok(wire::SetTimesResponse {})
     }
 
-    async fn report_bad_replica(
+    pub(super) async fn report_bad_replica(
         &self,
         _caller: Caller,
         request: wire::ReportBadReplicaRequest,

@@ -4,6 +4,7 @@
 //! waits for orders to go out, so there is no task beside the call: when the call ends, in whatever way, the node is
 //! suspect at once.
 
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use doldam_proto::wire;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::datanode_service_server::DatanodeService;
 use doldam_proto::wire::{DatanodeMessage, NamenodeMessage, RegisterNodeCommand, outcome};
+use doldam_runtime::grpc::Peer;
 use futures::{Stream, stream};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
@@ -36,7 +38,14 @@ impl DatanodeService for DatanodeApi {
         &self,
         request: Request<wire::RegisterRequest>,
     ) -> Result<Response<wire::RegisterResponse>, Status> {
-        self.0.answer(Method::Register, self.0.register(request.into_inner())).await
+        let peer =
+            request.extensions().get().and_then(|Peer(peer)| peer.parse::<SocketAddr>().ok());
+        let response =
+            self.0.answer(Method::Register, self.0.register(request.into_inner())).await?;
+        if let Some(peer) = peer {
+            self.0.hadoop.hosts.write().note(NodeId(response.get_ref().node_id), peer.ip());
+        }
+        Ok(response)
     }
 
     type HeartbeatStream = Pin<Box<dyn Stream<Item = Result<NamenodeMessage, Status>> + Send>>;

@@ -1,8 +1,8 @@
 //! Decides who handles a call: this namenode's services while it leads, and otherwise the leader.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use doldam_proto::FsError;
@@ -13,8 +13,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::Context;
 use super::services::LeaderServices;
+use super::{Context, DataMover};
 use crate::member::metrics::GroupMetrics;
 use crate::member::{Member, MemberIdentity};
 
@@ -55,6 +55,7 @@ pub(crate) struct Gate {
     lost_datanodes: Mutex<Vec<u32>>,
     /// The address under which a lone namenode is to found a group.
     pub(crate) conversion: watch::Sender<Option<String>>,
+    pub(crate) data_mover: OnceLock<Arc<dyn DataMover>>,
     pub(super) stopping: CancellationToken,
 }
 
@@ -76,6 +77,7 @@ impl Gate {
             callers: Mutex::default(),
             lost_datanodes: Mutex::default(),
             conversion: watch::Sender::new(None),
+            data_mover: OnceLock::new(),
             stopping,
         }
     }

@@ -15,6 +15,7 @@ use doldam_proto::wire::client_service_server::{ClientServiceServer, SERVICE_NAM
 use doldam_proto::wire::datanode_service_server::{
     DatanodeServiceServer, SERVICE_NAME as DATANODE,
 };
+use doldam_proto::wire::hadoop_service_server::{HadoopServiceServer, SERVICE_NAME as HADOOP};
 use doldam_proto::wire::member_service_server::{MemberServiceServer, SERVICE_NAME as MEMBER};
 use doldam_proto::wire::peer_service_server::{PeerServiceServer, SERVICE_NAME as PEER};
 use doldam_runtime::grpc::Incoming;
@@ -30,6 +31,7 @@ use super::backup_service::BackupApi;
 use super::client_service::ClientApi;
 use super::datanode_service::DatanodeApi;
 use super::gate::{Gate, Serving};
+use super::hadoop::HadoopApi;
 use super::member_service::MemberApi;
 use super::peer_service::PeerApi;
 
@@ -49,6 +51,7 @@ pub(super) struct LeaderServices {
     datanode: DatanodeServiceServer<DatanodeApi>,
     admin: AdminServiceServer<AdminApi>,
     backup: BackupServiceServer<BackupApi>,
+    hadoop: HadoopServiceServer<HadoopApi>,
 }
 
 impl Serving {
@@ -57,6 +60,7 @@ impl Serving {
             client: limited!(ClientServiceServer::new(ClientApi(Arc::clone(&context)))),
             datanode: limited!(DatanodeServiceServer::new(DatanodeApi(Arc::clone(&context)))),
             admin: limited!(AdminServiceServer::new(AdminApi(Arc::clone(&context)))),
+            hadoop: limited!(HadoopServiceServer::new(HadoopApi(Arc::clone(&context)))),
             backup: BackupServiceServer::new(BackupApi::new(Arc::clone(&context), tasks.clone())),
         };
         Self { context, services }
@@ -88,6 +92,7 @@ impl LeaderServices {
         match service_of(&request) {
             CLIENT => self.client.clone().call(request),
             DATANODE => self.datanode.clone().call(request),
+            HADOOP => self.hadoop.clone().call(request),
             BACKUP => self.backup.clone().call(request),
             _ => {
                 let answer = self.admin.clone().call(request);
@@ -133,7 +138,7 @@ impl Service<Request<Incoming>> for Services {
 
     fn call(&mut self, request: Request<Incoming>) -> Answer {
         match service_of(&request) {
-            CLIENT | DATANODE | BACKUP | ADMIN => {}
+            CLIENT | DATANODE | BACKUP | ADMIN | HADOOP => {}
             MEMBER => return self.0.member.clone().call(request),
             PEER => return self.0.peer.clone().call(request),
             _ => return refuse(Status::unimplemented("")),

@@ -1,11 +1,11 @@
 //! The life of a write: create, allocate, commit, flush, complete, abandon; placement and leases around the commands.
 
-mod append;
+pub(super) mod append;
 mod concat;
 mod lease_takeover;
 mod min_replication;
 mod pipeline_recovery;
-mod placement;
+pub(super) mod placement;
 
 use doldam_proto::FsError;
 use doldam_proto::block::BlockBytes;
@@ -71,7 +71,7 @@ impl Context {
     }
 
     /// The command as asked for, with the defaults of its directory or the cluster where nothing is.
-    fn create_command(
+    pub(super) fn create_command(
         &self,
         path: &FsPath,
         request: &wire::CreateRequest,
@@ -272,7 +272,7 @@ impl Context {
         Ok(wire::RenewLeaseResponse {})
     }
 
-    fn committed(&self, inode: InodeId, commits: &[wire::BlockCommit]) {
+    pub(super) fn committed(&self, inode: InodeId, commits: &[wire::BlockCommit]) {
         self.look_at_commits(commits);
         let blocks = commits.iter().map(|commit| BlockId(commit.block_id));
         self.cluster_state.release_blocks(inode, blocks);

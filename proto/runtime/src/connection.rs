@@ -188,12 +188,14 @@ impl BlockConnection {
         Self { reader: ConnectionReader::new(read, peer, cluster, deadlines), writer }
     }
 
-    /// Waits for the greeting of the peer we connected to, and checks it. It greets as soon as it has taken the
-    /// connection, whatever its disks do.
+    /// Sends our greeting if it is still queued, then waits for the peer's and checks it. A datanode greets as soon as
+    /// it has our first byte, whatever its disks do.
     ///
     /// # Errors
     /// If it is silent for too long, speaks something else or belongs to another cluster.
     pub async fn recv_greeting(&mut self) -> Result<(), StreamError> {
+        // A peer that refuses the connection may have closed it already. Its greeting then tells more.
+        _ = self.writer.flush().await;
         self.reader.recv_handshake().await
     }
 

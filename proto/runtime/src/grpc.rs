@@ -22,7 +22,9 @@ use http::Uri;
 pub use self::body::Answer;
 pub use self::channel::Channel;
 #[cfg(feature = "server")]
-pub use self::server::{CONNECTIONS_MAX, Peer, STREAMS_PER_CONNECTION_MAX, Service, serve};
+pub use self::server::{
+    CONNECTIONS_MAX, OtherProtocol, Peer, STREAMS_PER_CONNECTION_MAX, Service, serve, serve_shared,
+};
 use crate::net::Net;
 #[cfg(feature = "server")]
 pub use hyper::body::Incoming;

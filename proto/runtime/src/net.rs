@@ -90,10 +90,16 @@ pub trait Listener: Send + Sync + 'static {
     fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Incoming>>>;
 }
 
-/// A connection that was accepted and is not yet bound to a runtime.
+/// A connection that was accepted and can still move to another runtime.
 pub trait Incoming: Send {
     /// Who connected, `HOST:PORT`.
     fn peer(&self) -> String;
+
+    /// Waits for the peer's first byte without consuming it, so that protocols can share a port. Returns `None` if the
+    /// connection has ended or this network cannot tell. Cancel-safe.
+    fn first_byte(&mut self) -> BoxFuture<'_, Option<u8>> {
+        Box::pin(async { None })
+    }
 
     /// Sends the first bytes, few enough that there is room for them: so the peer hears of us also while the runtime
     /// that is to serve it is held up.
@@ -213,15 +219,14 @@ impl Listener for RealListener {
         Box::pin(async move {
             let (stream, peer) = self.listener.accept().await?;
             set_up(&stream)?;
-            // Off this runtime's reactor, so that any other may take it; stays non-blocking.
-            let stream = stream.into_std()?;
             Ok(Box::new(RealIncoming { stream, peer: peer.to_string() }) as Box<dyn Incoming>)
         })
     }
 }
 
 struct RealIncoming {
-    stream: std::net::TcpStream,
+    /// Registered with the runtime that accepted it.
+    stream: TcpStream,
     peer: String,
 }
 
@@ -230,12 +235,20 @@ impl Incoming for RealIncoming {
         self.peer.clone()
     }
 
+    fn first_byte(&mut self) -> BoxFuture<'_, Option<u8>> {
+        Box::pin(async move {
+            let mut byte = [0];
+            (self.stream.peek(&mut byte).await.ok()? == 1).then_some(byte[0])
+        })
+    }
+
     fn greet(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.write_all(bytes)
+        // Not through the runtime, which may not have noticed yet that the socket is writable.
+        (&*SockRef::from(&self.stream)).write_all(bytes)
     }
 
     fn register(self: Box<Self>) -> io::Result<BoxStream> {
-        Ok(Box::new(TcpStream::from_std(self.stream)?))
+        Ok(Box::new(TcpStream::from_std(self.stream.into_std()?)?))
     }
 }
 

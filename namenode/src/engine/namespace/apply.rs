@@ -15,7 +15,7 @@ use super::tree::{delete, mkdir, rename, trash};
 use super::write::{
     append, block, complete, concat, create, flush, lease, lease_recovery, pipeline_recovery,
 };
-use super::{Applied, NamespaceError, format, garbage, retry_cache};
+use super::{Applied, NamespaceError, format, garbage, hadoop, retry_cache};
 use crate::engine::tables::{Changes, StoreError, Tables};
 
 /// Decides `command` in the state `tables`.
@@ -76,18 +76,22 @@ fn outcome_and_changes(
     let mut txn = Transaction::new(tables, command, client)?;
     let kind = dispatch(&mut txn, change)?;
     // Whoever gives up may always.
-    let gives_up = matches!(change, Change::Abandon(_) | Change::Delete(_) | Change::Trash(_));
-    usage::settle(&mut txn, request.is_some() && !gives_up)?;
+    let gives_up =
+        matches!(hadoop::common(change), Change::Abandon(_) | Change::Delete(_) | Change::Trash(_));
+    let of_hadoop = if let Change::Hadoop(command) = change { Some(command) } else { None };
+    usage::settle(&mut txn, (request.is_some() || of_hadoop.is_some()) && !gives_up)?;
     copy_on_write::keep(&mut txn)?;
     let outcome = Outcome { kind: Some(kind), ..Outcome::default() };
-    if let Some(request) = request {
-        retry_cache::remember(&mut txn, request, &outcome)?;
+    if let Some(request) = request
+        && of_hadoop.is_none_or(|command| hadoop::must_remember(&txn, command))
+    {
+        retry_cache::remember(&mut txn, request, &outcome, of_hadoop.is_some())?;
     }
     let Finished { changes, dropped, touched_blocks, late_commits } = txn.finish();
     Ok((Outcome { dropped, touched_blocks, late_commits, ..outcome }, changes))
 }
 
-fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kind, NamespaceError> {
+pub(super) fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kind, NamespaceError> {
     match change {
         Change::Mkdir(command) => mkdir::mkdir(txn, command),
         Change::Create(command) => create::create(txn, command),
@@ -125,6 +129,7 @@ fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kind, Namespac
         Change::DeleteSnapshot(command) => snapshot::delete(txn, command),
         Change::SkipBlocks(command) => restore_guard::skip(txn, *command),
         Change::DiscardUnknown(_) => restore_guard::discard(txn),
+        Change::Hadoop(command) => hadoop::apply(txn, command),
         Change::Format(_) => {
             Err(FsError::Internal { what: "format commands are handled earlier".to_owned() }.into())
         }

@@ -31,6 +31,9 @@ pub(super) const PRUNE_MAX: usize = 256;
 /// Most requests looked at by one command of forgetting.
 pub(super) const FORGET_MAX: u32 = 10_000;
 
+/// How long outcomes for Hadoop clients are kept. The state ages in steps of ten minutes, so this is at least 15.
+const SHORT_RETENTION_MS: u64 = 25 * 60 * 1000;
+
 /// What becomes of requests from below their client's floor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Late {
@@ -80,6 +83,15 @@ pub(super) fn look_up(
     Ok(Known::New(Request { client, sequence, answered_below, floor }))
 }
 
+/// Whether an outcome is stored for the request `id`.
+///
+/// # Errors
+/// If the store fails.
+pub fn was_applied(tables: &dyn Tables, id: &RequestId) -> Result<bool, StoreError> {
+    let Ok(client) = check(id) else { return Ok(false) };
+    Ok(retry_cache::get(tables, client, id.sequence)?.is_some())
+}
+
 /// The refusal of a request from below the floor `answered_below`.
 pub(super) fn too_late(sequence: u64, answered_below: u64) -> FsError {
     let why = format!(
@@ -113,10 +125,12 @@ pub(super) fn remember(
     txn: &mut Transaction<'_>,
     request: Request,
     outcome: &Outcome,
+    short_lived: bool,
 ) -> Result<(), StoreError> {
     let record = RequestRecord {
         outcome: outcome.encode_to_vec().into(),
         age_ms: txn.counters.age_ms,
+        short_lived,
         ..RequestRecord::default()
     };
     retry_cache::put(&mut txn.set, request.client, request.sequence, &record);
@@ -179,7 +193,8 @@ pub(super) fn forget(
         }
         seen += 1;
         last = Some((client, sequence));
-        if age_ms.saturating_sub(record.age_ms) > command.retention_ms {
+        let limit_ms = if record.short_lived { SHORT_RETENTION_MS } else { u64::MAX };
+        if age_ms.saturating_sub(record.age_ms) > command.retention_ms.min(limit_ms) {
             old.push((client, sequence));
         }
         CONTINUE

@@ -13,15 +13,18 @@ use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    Command, CreateSnapshotCommand, DeleteSnapshotCommand, Done, GarbageRecord, SnapshotRecord,
-    TotalsRecord,
+    Command, CreateSnapshotCommand, DeleteSnapshotCommand, Done, GarbageRecord,
+    RenameSnapshotCommand, SnapshotRecord, TotalsRecord, hadoop_command,
 };
 
-use super::NamespaceError;
 use super::resolve::{already_exists, lookup, not_found, parse};
 use super::transaction::Transaction;
+use super::{NamespaceError, hadoop};
 use crate::engine::records::{BREAK, CONTINUE, children, garbage, inodes, snapshots, totals};
 use crate::engine::tables::StoreError;
+
+/// The end of the reason for which a directory with snapshots cannot be deleted.
+pub(crate) const HAS_SNAPSHOTS: &str = "has snapshots; delete them first";
 
 /// Makes a snapshot of a directory under a name that is free.
 pub(super) fn create(
@@ -73,8 +76,27 @@ pub(super) fn delete(
     Ok(Kind::Done(Done {}))
 }
 
+/// Gives a snapshot another name that is free.
+pub(super) fn rename(
+    txn: &mut Transaction<'_>,
+    command: &RenameSnapshotCommand,
+) -> Result<Kind, NamespaceError> {
+    let (path, directory) = directory(txn, &command.path)?;
+    let (from, to) = (named(&path, &command.from)?, named(&path, &command.to)?);
+    let record =
+        snapshots::get(&txn.set, directory, &command.from)?.ok_or_else(|| not_found(&from))?;
+    if from != to {
+        if snapshots::get(&txn.set, directory, &command.to)?.is_some() {
+            return Err(already_exists(&to).into());
+        }
+        snapshots::delete(&mut txn.set, directory, &command.from);
+        snapshots::put(&mut txn.set, directory, &command.to, &record);
+    }
+    Ok(Kind::Done(Done {}))
+}
+
 /// Where a snapshot is read.
-fn named(directory: &FsPath, name: &str) -> Result<FsPath, FsError> {
+pub(super) fn named(directory: &FsPath, name: &str) -> Result<FsPath, FsError> {
     let refuse = |why| FsError::InvalidArgument { field: "name".to_owned(), why };
     let named = directory.join(SNAPSHOT_DIR).and_then(|at| at.join(name));
     let named = named.map_err(|error| refuse(error.to_string()))?;
@@ -113,11 +135,20 @@ pub(super) fn explained(refusal: FsError, command: &Command) -> FsError {
     let is_inside = |path: &String| FsPath::parse(path).is_ok_and(|path| path.has_snapshot());
     if let FsError::NotFound { path } = &refusal
         && is_inside(path)
-        && !matches!(command.change, Some(Change::DeleteSnapshot(_)))
+        && !command.change.as_ref().is_some_and(names_a_snapshot)
     {
         return read_only(path.clone());
     }
     refusal
+}
+
+fn names_a_snapshot(change: &Change) -> bool {
+    if let Change::Hadoop(command) = change
+        && let Some(hadoop_command::Change::RenameSnapshot(_)) = command.change
+    {
+        return true;
+    }
+    matches!(hadoop::common(change), Change::DeleteSnapshot(_))
 }
 
 /// Whether a directory, or one below it, has snapshots.
@@ -135,7 +166,7 @@ pub(super) fn refuse_with_snapshots(
     if !has_snapshots(txn, id)? {
         return Ok(());
     }
-    let why = format!("{} has snapshots; delete them first", owner(txn, id, path)?);
+    let why = format!("{} {HAS_SNAPSHOTS}", owner(txn, id, path)?);
     Err(FsError::NotAllowed { path: path.as_str().to_owned(), why }.into())
 }
 

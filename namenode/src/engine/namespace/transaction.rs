@@ -84,6 +84,16 @@ impl<'a> Transaction<'a> {
         })
     }
 
+    /// Makes `holder` the client whose leases the command uses.
+    pub(super) fn act_for(&mut self, holder: Option<ClientId>) {
+        self.client = holder;
+    }
+
+    /// Who requested the command; `None` if no rights are checked.
+    pub(super) fn caller(&self) -> Option<&'a Caller> {
+        self.caller
+    }
+
     /// A new inode id.
     pub(super) fn next_inode(&mut self) -> InodeId {
         let id = InodeId(self.counters.next_inode);

@@ -23,8 +23,9 @@ pub use totals::{Totals, cluster_id, garbage_waits, totals, totals_are_kept};
 pub use trash::{Deleted, TrashPage, trash_page};
 pub use walk::{WalkCursor, WalkSlice, walk};
 pub use writes::{
-    Floor, Recovering, Tail, WriteView, WritingBlock, in_recovery, lease_holders, open_blocks_on,
-    recovering, tail, unfinished_write, writer_of_path, writes_anything, writing_block,
+    BlockState, Floor, Recovering, Tail, WriteView, WritingBlock, block_state, in_recovery,
+    lease_holders, open_block, open_blocks_on, recovering, tail, unfinished_write, writer_of_path,
+    writes_anything, writing_block,
 };
 
 use doldam_proto::FsError;
@@ -42,6 +43,8 @@ use super::attributes::access::permissions_of;
 pub use super::attributes::xattr::xattrs;
 pub use super::block_map::restore_guard::ReservedIdRanges;
 use super::resolve::{self, AncestorPath, lookup_if_exists};
+pub use super::retry_cache::was_applied;
+pub(crate) use super::snapshot::HAS_SNAPSHOTS;
 use super::snapshot::snapshot_view::SnapshotView;
 pub use crate::engine::records::fingerprints::ReplicaSum;
 use crate::engine::records::{

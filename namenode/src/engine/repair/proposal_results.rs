@@ -56,6 +56,7 @@ impl RepairPlanner {
             | Change::SetNodeMode(_)
             | Change::SkipBlocks(_)
             | Change::DiscardUnknown(_)
+            | Change::Hadoop(_)
             | Change::SetAttributes(_)
             | Change::SetXattr(_)
             | Change::RemoveXattr(_)

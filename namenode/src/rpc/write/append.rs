@@ -14,7 +14,7 @@ use crate::rpc::locate::{best_first, located};
 use crate::rpc::{Context, check_text, request_of, wrong_outcome};
 
 /// Attempts to open a file whose end changes meanwhile.
-const ATTEMPTS_MAX: usize = 5;
+pub(in crate::rpc) const ATTEMPTS_MAX: usize = 5;
 
 impl Context {
     pub(in crate::rpc) async fn append(
@@ -54,7 +54,7 @@ impl Context {
     }
 
     /// The command with the nodes for the block that is written on: who has it, and others.
-    async fn append_command(
+    pub(in crate::rpc) async fn append_command(
         &self,
         request: &wire::AppendRequest,
         path: &FsPath,
@@ -125,7 +125,7 @@ impl Context {
 }
 
 /// Whether the file ends with another block than the nodes were chosen for, or that is elsewhere by now.
-fn is_outdated(refusal: &FsError) -> bool {
+pub(in crate::rpc) fn is_outdated(refusal: &FsError) -> bool {
     match refusal {
         FsError::BlockMismatch { .. } => true,
         FsError::InvalidArgument { field, .. } => field == "tail_holders",

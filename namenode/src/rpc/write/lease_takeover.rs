@@ -29,9 +29,20 @@ impl Context {
         path: &FsPath,
         change: impl Fn(bool) -> Change,
     ) -> Result<Outcome, FsError> {
+        let propose = |take_over| self.driver.propose(Some(asked.clone()), change(take_over));
+        self.take_lease(Some(client), path, propose).await
+    }
+
+    /// The same with any proposal. A write of the client `own` is taken over immediately.
+    pub(in crate::rpc) async fn take_lease<F: Future<Output = Result<Outcome, FsError>>>(
+        &self,
+        own: Option<ClientId>,
+        path: &FsPath,
+        propose: impl Fn(bool) -> F,
+    ) -> Result<Outcome, FsError> {
         let mut take_over = false;
         for _ in 0..=IN_THE_WAY_MAX {
-            let tried = self.driver.propose(Some(asked.clone()), change(take_over)).await;
+            let tried = propose(take_over).await;
             let Err(FsError::LeaseHeld { path: held, holder, .. }) = tried else { return tried };
             let refuse = |ends_in_secs| {
                 let (path, holder) = (held.clone(), holder.clone());
@@ -42,7 +53,7 @@ impl Context {
             if writer.is_in_recovery() {
                 return refuse(RECOVERY_SECS);
             }
-            let left = if writer.client == client {
+            let left = if Some(writer.client) == own {
                 Duration::ZERO
             } else {
                 self.cluster_state.leases().soft_left(writer.client, self.cluster_state.now())
@@ -60,10 +71,10 @@ impl Context {
     }
 
     /// Takes a visible file from its writer; whether it has to be waited for.
-    async fn begin_recovery(&self, writer: &WriteView) -> Result<bool, FsError> {
+    pub(in crate::rpc) async fn begin_recovery(&self, writer: &WriteView) -> Result<bool, FsError> {
         info!(
             inode = %writer.inode, path = writer.path, client = %writer.client,
-            "fencing an unresponsive writer and recovering its file"
+            "fencing a writer and recovering its file"
         );
         let command = BeginRecoveryCommand { inode_id: writer.inode.0 };
         let outcome = self.driver.propose(None, Change::BeginRecovery(command)).await?;

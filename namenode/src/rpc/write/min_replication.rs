@@ -34,7 +34,7 @@ impl Context {
     }
 
     /// Refuses blocks that reached too few datanodes, before they become part of the file.
-    pub(super) async fn check_commits<'a>(
+    pub(in crate::rpc) async fn check_commits<'a>(
         &self,
         inode: u64,
         commits: impl IntoIterator<Item = &'a BlockCommit>,

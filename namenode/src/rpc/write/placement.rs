@@ -16,14 +16,14 @@ use crate::rpc::{Context, check_text};
 const EXCLUDED_MAX: usize = 1000;
 
 /// What placement has to know of a block.
-pub(super) struct BlockToPlace<'a> {
+pub(in crate::rpc) struct BlockToPlace<'a> {
     /// How many nodes are wanted.
-    pub(super) replicas: usize,
-    pub(super) block_bytes: u64,
-    pub(super) client_host: &'a str,
-    pub(super) excluded: &'a [u32],
+    pub(in crate::rpc) replicas: usize,
+    pub(in crate::rpc) block_bytes: u64,
+    pub(in crate::rpc) client_host: &'a str,
+    pub(in crate::rpc) excluded: &'a [u32],
     /// Nodes that have some of the block, and are not chosen again.
-    pub(super) holders: &'a [NodeId],
+    pub(in crate::rpc) holders: &'a [NodeId],
 }
 
 impl<'a> BlockToPlace<'a> {
@@ -42,7 +42,7 @@ impl Context {
     /// Waits for the datanodes that this block needs and that are about to return after a namenode restart.
     ///
     /// `wish.replicas` includes the holders. Returns immediately once the namenode has been up for a few seconds.
-    pub(super) async fn await_returning(&self, wish: &BlockToPlace<'_>) {
+    pub(in crate::rpc) async fn await_returning(&self, wish: &BlockToPlace<'_>) {
         let state = &self.cluster_state;
         if state.cluster().returning(state.now()).next().is_none() {
             return;
@@ -66,7 +66,11 @@ impl Context {
     }
 
     /// Chooses nodes.
-    pub(super) fn place(&self, path: &str, wish: &BlockToPlace<'_>) -> Result<Vec<u32>, FsError> {
+    pub(in crate::rpc) fn place(
+        &self,
+        path: &str,
+        wish: &BlockToPlace<'_>,
+    ) -> Result<Vec<u32>, FsError> {
         let excluded: Vec<NodeId> = wish.excluded.iter().copied().map(NodeId).collect();
         let request = wish.request(&excluded);
         let mut rng = self.rng();
@@ -115,7 +119,11 @@ impl Context {
     }
 
     /// The holders, and behind them as many others as are missing and can be found.
-    pub(super) fn place_behind(&self, replication: u32, wish: &BlockToPlace<'_>) -> Vec<u32> {
+    pub(in crate::rpc) fn place_behind(
+        &self,
+        replication: u32,
+        wish: &BlockToPlace<'_>,
+    ) -> Vec<u32> {
         let mut targets: Vec<u32> = wish.holders.iter().map(|node| node.0).collect();
         let missing = (replication as usize).saturating_sub(targets.len());
         if missing > 0
@@ -167,7 +175,10 @@ impl Context {
 }
 
 /// Checks what a client says for placement.
-pub(super) fn check_placement_fields(client_host: &str, excluded: &[u32]) -> Result<(), FsError> {
+pub(in crate::rpc) fn check_placement_fields(
+    client_host: &str,
+    excluded: &[u32],
+) -> Result<(), FsError> {
     check_text("client_host", client_host)?;
     if excluded.len() > EXCLUDED_MAX {
         let why = format!("{} nodes exceed the limit of {EXCLUDED_MAX}", excluded.len());

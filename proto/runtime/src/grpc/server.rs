@@ -24,7 +24,7 @@ use super::{
 };
 use crate::admission::{Admitted, ConnectionLimit, RequestGuard};
 use crate::descriptors::Budget;
-use crate::net::{BoxStream, Listener};
+use crate::net::{self, BoxFuture, BoxStream, Listener};
 use crate::tasks::{BackgroundTasks, inline, spawn_detached};
 use crate::telemetry;
 
@@ -76,8 +76,57 @@ pub async fn serve(
     grace: Duration,
     tasks: &BackgroundTasks,
 ) {
-    let connections_max = Budget::of_server().grpc_connections().min(CONNECTIONS_MAX);
-    serve_bounded(service, listener, connections_max, grace, tasks).await;
+    serve_bounded(service, listener, connections_max(), grace, tasks).await;
+}
+
+/// A protocol that shares a port with gRPC.
+pub trait OtherProtocol: Send + Sync + 'static {
+    /// Whether a connection that starts with `byte` uses this protocol.
+    fn starts_with(&self, byte: u8) -> bool;
+
+    /// Serves a connection until it ends or is evicted, or the server stops.
+    fn serve(
+        &self,
+        stream: BoxStream,
+        peer: Arc<str>,
+        admitted: Admitted,
+    ) -> BoxFuture<'static, ()>;
+}
+
+/// As [`serve`], but passes the connections that use `other` to it. One limit covers both protocols.
+pub async fn serve_shared(
+    service: impl Service,
+    other: Arc<dyn OtherProtocol>,
+    listener: Box<dyn Listener>,
+    grace: Duration,
+    tasks: &BackgroundTasks,
+) {
+    let (stopping, limit) = (tasks.stopping(), ConnectionLimit::new(connections_max()));
+    while let Some(mut accepted) = stopping.run_until_cancelled(accept(&*listener, &limit)).await {
+        let (service, other, stopping) = (service.clone(), Arc::clone(&other), stopping.clone());
+        tasks.spawn("connection", async move {
+            let first = tokio::select! {
+                biased;
+                first = accepted.incoming.first_byte() => first,
+                () = unwanted(&accepted.admitted) => return,
+                () = stopping.cancelled() => return,
+            };
+            if !first.is_some_and(|byte| other.starts_with(byte)) {
+                return serve_connection(service, accepted, grace, stopping).await;
+            }
+            if let Some(stream) = register(accepted.incoming) {
+                other.serve(stream, accepted.peer.0, accepted.admitted).await;
+            }
+        });
+    }
+}
+
+fn connections_max() -> usize {
+    Budget::of_server().grpc_connections().min(CONNECTIONS_MAX)
+}
+
+fn register(incoming: Box<dyn net::Incoming>) -> Option<BoxStream> {
+    incoming.register().inspect_err(|cause| warn!(%cause, "cannot serve a connection")).ok()
 }
 
 /// [`serve`] with another bound.
@@ -99,10 +148,11 @@ async fn serve_bounded(
 /// again.
 async fn serve_connection(
     service: impl Service,
-    Accepted { stream, peer, admitted }: Accepted,
+    Accepted { incoming, peer, admitted }: Accepted,
     grace: Duration,
     stopping: CancellationToken,
 ) {
+    let Some(stream) = register(incoming) else { return };
     let mut builder = auto::Builder::new(InlineExecutor).http2_only();
     builder
         .http2()
@@ -238,21 +288,17 @@ fn request_span<B>(request: &http::Request<B>) -> Span {
 
 /// A connection that counts towards the bound until it is dropped.
 struct Accepted {
-    stream: BoxStream,
+    incoming: Box<dyn net::Incoming>,
     peer: Peer,
     admitted: Admitted,
 }
 
 async fn accept(listener: &dyn Listener, limit: &ConnectionLimit) -> Accepted {
     loop {
-        let accepted = listener.accept().await;
-        let registered = accepted.and_then(|incoming| {
-            let peer = incoming.peer();
-            Ok((incoming.register()?, peer))
-        });
-        match registered {
-            Ok((stream, peer)) => {
-                return Accepted { stream, peer: Peer(peer.into()), admitted: limit.admit().await };
+        match listener.accept().await {
+            Ok(incoming) => {
+                let peer = Peer(incoming.peer().into());
+                return Accepted { incoming, peer, admitted: limit.admit().await };
             }
             Err(cause) => {
                 warn!(%cause, "cannot accept a connection");

@@ -118,6 +118,8 @@ pub(crate) fn check_change(
         | Change::CommitBlocks(_)
         | Change::RecoverBlock(_)
         | Change::Abandon(_)
+        // Checked when its paths are resolved.
+        | Change::Hadoop(_)
         // The namenode's own.
         | Change::ExpireLease(_)
         | Change::BeginRecovery(_)

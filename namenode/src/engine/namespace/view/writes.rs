@@ -114,6 +114,45 @@ pub fn writing_block(
     }))
 }
 
+/// The last block of the write `inode`, if it is being written.
+///
+/// # Errors
+/// If the store fails.
+pub fn open_block(tables: &dyn Tables, inode: InodeId) -> Result<Option<WritingBlock>, StoreError> {
+    let Some(file) = inodes::get(tables, inode)?.and_then(|record| record.file) else {
+        return Ok(None);
+    };
+    let index = file.length.checked_div(file.block_bytes).unwrap_or(0) as u32;
+    let Some(record) = blocks::get(tables, inode, index)? else { return Ok(None) };
+    writing_block(tables, inode, BlockId(record.block_id))
+}
+
+/// Where a block belongs, whether or not it is visible.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BlockState {
+    /// Its file.
+    pub inode: InodeId,
+    /// Position in the file.
+    pub index: u32,
+    /// The generation that is being written, or else the committed one.
+    pub generation: Generation,
+    /// Whether no generation is being written.
+    pub is_committed: bool,
+}
+
+/// The state of the block `id`; `None` if it is unknown.
+///
+/// # Errors
+/// If the store fails.
+pub fn block_state(tables: &dyn Tables, id: BlockId) -> Result<Option<BlockState>, StoreError> {
+    Ok(find(tables, id)?.map(|(inode, index, record)| {
+        let writing = in_progress(&record);
+        let generation =
+            Generation(writing.map_or(record.generation, |writing| writing.generation));
+        BlockState { inode, index, generation, is_committed: writing.is_none() }
+    }))
+}
+
 /// A file to be appended to, as whoever chooses the nodes needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tail {

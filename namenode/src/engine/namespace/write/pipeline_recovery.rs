@@ -22,12 +22,33 @@ pub(crate) fn recover_block(
     txn: &mut Transaction<'_>,
     command: &RecoverBlockCommand,
 ) -> Result<Kind, NamespaceError> {
+    set_pipeline(txn, command, |block| renew(block, command.targets.clone()))
+}
+
+/// As [`recover_block`], under the command's generation, which a Hadoop client got before it named its datanodes.
+pub(crate) fn resume_block(
+    txn: &mut Transaction<'_>,
+    command: &RecoverBlockCommand,
+) -> Result<Kind, NamespaceError> {
+    set_pipeline(txn, command, |block| {
+        let targets = block.open.as_mut().map_or(&mut block.replicas, |open| &mut open.targets);
+        targets.clone_from(&command.targets);
+        command.generation
+    })
+}
+
+/// `retarget` stores the new targets and returns their generation.
+fn set_pipeline(
+    txn: &mut Transaction<'_>,
+    command: &RecoverBlockCommand,
+    retarget: impl FnOnce(&mut BlockRecord) -> u64,
+) -> Result<Kind, NamespaceError> {
     let write = require_write(txn, command.inode_id)?;
     let id = BlockId(command.block_id);
     let (index, before) = own_block(txn, &write, id, Generation(command.generation))?;
     check(txn, &write, &before, command)?;
     let mut after = before.clone();
-    let generation = renew(&mut after, command.targets.clone());
+    let generation = retarget(&mut after);
     if let Some(flushed) = &mut after.flushed {
         let more = command.holders.iter().filter(|node| !flushed.nodes.contains(node));
         let more: Vec<u32> = more.copied().collect();

@@ -1,0 +1,185 @@
+//! The changes of Hadoop clients. Where HDFS's semantics differ from Doldam's, one command covers the whole call, so
+//! that no other change can come between its steps.
+
+mod blocks;
+#[cfg(test)]
+mod tests;
+
+use doldam_proto::FsError;
+use doldam_proto::id::{ClientId, ROOT_INODE};
+use doldam_proto::path::FsPath;
+use doldam_proto::permissions::Permissions;
+use doldam_proto::wire::command::Change;
+use doldam_proto::wire::hadoop_command::Change as HadoopChange;
+use doldam_proto::wire::outcome::Kind;
+use doldam_proto::wire::{
+    BothTimesCommand, CreateCommand, DeleteSnapshotCommand, Done, FlushCommand, HadoopCommand,
+    MkdirCommand, MkdirOutcome, RenameCommand, SetTimesCommand, SnapshotOutcome,
+};
+
+use super::apply::dispatch;
+use super::attributes::access::{check_change, permissions_of};
+use super::attributes::check_permissions;
+use super::resolve::{already_exists, lookup, lookup_if_exists, parse, place};
+use super::snapshot::{self, refuse_reserved};
+use super::transaction::Transaction;
+use super::tree::{delete, mkdir};
+use super::write::create::lease_held;
+use super::write::{create, flush};
+use super::{NamespaceError, write};
+use crate::engine::records::{children, inodes};
+
+/// The owner's write and search permissions, which implicitly created directories always get.
+const OWNER_MAY_ADD: u32 = 0o300;
+
+/// Checks the caller's rights and applies the change.
+pub(super) fn apply(
+    txn: &mut Transaction<'_>,
+    command: &HadoopCommand,
+) -> Result<Kind, NamespaceError> {
+    let malformed = || FsError::Internal { what: "a Hadoop command without a change".to_owned() };
+    let holder = ClientId::from_slice(&command.lease_holder);
+    txn.act_for(holder.filter(|holder| *holder != write::lease_recovery::NAMENODE));
+    match command.change.as_ref().ok_or_else(malformed)? {
+        HadoopChange::Common(common) => checked(txn, common.change.as_ref().ok_or_else(malformed)?),
+        HadoopChange::Create(command) => create(txn, command),
+        HadoopChange::Mkdirs(command) => mkdirs(txn, command),
+        HadoopChange::MoveInto(command) => move_into(txn, command),
+        HadoopChange::SetTimes(command) => set_times(txn, command),
+        HadoopChange::CreateSnapshot(command) => {
+            checked(txn, &Change::CreateSnapshot(command.clone()))?;
+            let path = snapshot::named(&parse(&command.path)?, &command.name)?.to_string();
+            Ok(Kind::Snapshot(SnapshotOutcome { path }))
+        }
+        HadoopChange::RenameSnapshot(command) => {
+            let (path, name) = (command.path.clone(), command.from.clone());
+            check(txn, &Change::DeleteSnapshot(DeleteSnapshotCommand { path, name }))?;
+            snapshot::rename(txn, command)
+        }
+        HadoopChange::Append(command) => {
+            let kind = checked(txn, &Change::Append(command.clone()))?;
+            blocks::reserve_tail(txn, &kind)?;
+            Ok(kind)
+        }
+        HadoopChange::AddBlock(command) => blocks::add(txn, command),
+        HadoopChange::AbandonBlock(command) => blocks::abandon(txn, *command),
+        HadoopChange::RenewGeneration(command) => blocks::renew_generation(txn, *command),
+        HadoopChange::ResumeBlock(command) => blocks::resume(txn, command),
+        HadoopChange::Complete(command) => blocks::complete(txn, *command),
+        HadoopChange::Remember(done) => Ok(Kind::Done(*done)),
+    }
+}
+
+/// The change inside `change` that any client could have requested, or else `change` itself.
+pub(super) fn common(change: &Change) -> &Change {
+    if let Change::Hadoop(command) = change
+        && let Some(HadoopChange::Common(common)) = &command.change
+    {
+        return common.change.as_ref().unwrap_or(change);
+    }
+    change
+}
+
+/// Whether the outcome must be stored. A call that changed nothing can run again, which saves a journal write.
+pub(super) fn must_remember(txn: &Transaction<'_>, command: &HadoopCommand) -> bool {
+    !txn.set.changes().is_empty() || matches!(command.change, Some(HadoopChange::Remember(_)))
+}
+
+fn check(txn: &Transaction<'_>, change: &Change) -> Result<(), NamespaceError> {
+    txn.caller().map_or(Ok(()), |caller| check_change(&txn.set, caller, change))
+}
+
+fn checked(txn: &mut Transaction<'_>, change: &Change) -> Result<Kind, NamespaceError> {
+    check(txn, change)?;
+    dispatch(txn, change)
+}
+
+/// Links an empty, open file. With `overwrite` it replaces the old file immediately, whose writer loses its lease.
+fn create(txn: &mut Transaction<'_>, command: &CreateCommand) -> Result<Kind, NamespaceError> {
+    let path = parse(&command.path)?;
+    refuse_reserved(&path)?;
+    check(txn, &Change::Create(command.clone()))?;
+    if let Some(existing) = lookup_if_exists(&txn.set, &path)? {
+        let record = inodes::require(&txn.set, existing)?;
+        let (Some(file), Some(place)) = (&record.file, place(&txn.set, &path)?) else {
+            return Err(already_exists(&path).into());
+        };
+        match &file.pending {
+            _ if command.overwrite => delete::unlink(txn, &place, existing, record)?,
+            Some(write) => return Err(lease_held(&path, write).into()),
+            None => return Err(already_exists(&path).into()),
+        }
+    } else if command.parents {
+        let inherited = inherited_permissions(txn, &path)?;
+        make_parents(txn, &path, inherited)?;
+    }
+    let command = CreateCommand { overwrite: false, parents: false, ..command.clone() };
+    let Kind::Create(created) = create::create(txn, &command)? else {
+        unreachable!("create returns its own outcome")
+    };
+    flush::flush(txn, &FlushCommand { inode_id: created.inode_id, ..FlushCommand::default() })
+}
+
+/// The permissions of the nearest existing ancestor. A sticky one is shared, and does not pass on its write access.
+fn inherited_permissions(txn: &Transaction<'_>, path: &FsPath) -> Result<u32, NamespaceError> {
+    let mut nearest = ROOT_INODE;
+    for name in path.components() {
+        match children::get(&txn.set, nearest, name)? {
+            Some(child) => nearest = child,
+            None => break,
+        }
+    }
+    let permissions = permissions_of(&inodes::require(&txn.set, nearest)?);
+    let mask = if permissions.is_sticky() { Permissions::DIRECTORY.bits() } else { 0o777 };
+    Ok(permissions.bits() & mask)
+}
+
+fn make_parents(txn: &mut Transaction<'_>, path: &FsPath, bits: u32) -> Result<(), NamespaceError> {
+    let permissions =
+        Permissions::new(bits & 0o777 | OWNER_MAY_ADD).unwrap_or(Permissions::DIRECTORY);
+    let mut names = path.components();
+    names.next_back();
+    mkdir::make_missing(txn, path, names, permissions).map(drop)
+}
+
+/// An existing directory is never an error.
+fn mkdirs(txn: &mut Transaction<'_>, command: &MkdirCommand) -> Result<Kind, NamespaceError> {
+    let path = parse(&command.path)?;
+    refuse_reserved(&path)?;
+    check(txn, &Change::Mkdir(command.clone()))?;
+    if let Some(existing) = lookup_if_exists(&txn.set, &path)? {
+        if inodes::require(&txn.set, existing)?.file.is_some() {
+            return Err(already_exists(&path).into());
+        }
+        return Ok(Kind::Mkdir(MkdirOutcome { created: false }));
+    }
+    if command.parents {
+        let permissions = check_permissions(command.permissions)?.unwrap_or(Permissions::DIRECTORY);
+        make_parents(txn, &path, permissions.bits())?;
+    }
+    mkdir::mkdir(txn, &MkdirCommand { parents: false, ..command.clone() })
+}
+
+/// Renames without replacing, and moves the source into the target if that is a directory.
+fn move_into(txn: &mut Transaction<'_>, command: &RenameCommand) -> Result<Kind, NamespaceError> {
+    let (from, mut to) = (parse(&command.from)?, command.to.clone());
+    if let (Some(name), Some(target)) = (from.name(), lookup_if_exists(&txn.set, &parse(&to)?)?)
+        && inodes::require(&txn.set, target)?.file.is_none()
+    {
+        to = format!("{to}/{name}");
+    }
+    checked(txn, &Change::Rename(RenameCommand { from: command.from.clone(), to, replace: false }))
+}
+
+fn set_times(
+    txn: &mut Transaction<'_>,
+    command: &BothTimesCommand,
+) -> Result<Kind, NamespaceError> {
+    check(txn, &Change::SetTimes(SetTimesCommand { path: command.path.clone(), modified_ms: 0 }))?;
+    let inode = lookup(&txn.set, &parse(&command.path)?)?;
+    let mut record = inodes::require(&txn.set, inode)?;
+    record.modified_ms = command.modified_ms.unwrap_or(record.modified_ms);
+    record.accessed_ms = command.accessed_ms.unwrap_or(record.accessed_ms);
+    inodes::put(&mut txn.set, inode, &record);
+    Ok(Kind::Done(Done {}))
+}

@@ -1,0 +1,210 @@
+//! Hadoop's `ClientProtocol`, on top of the same commands, permissions and audit log as Doldam's own calls.
+//!
+//! Calls arrive over Hadoop RPC ([`connection`]), or from a gateway over gRPC ([`service`]). Both go through
+//! [`dispatch`]. See `docs/decisions/0031-hadoop-protocols.md`.
+
+mod change;
+mod cluster;
+mod connection;
+mod dispatch;
+mod locations;
+mod pipeline;
+mod read;
+mod service;
+mod snapshot;
+mod snapshot_diff;
+mod write;
+mod xattr;
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use doldam_hadoop::exception::class;
+use doldam_proto::FsError;
+use doldam_proto::id::ClientId;
+use doldam_proto::path::FsPath;
+use doldam_proto::wire::command::Change;
+use doldam_proto::wire::hadoop_command::Change as HadoopChange;
+use doldam_proto::wire::{Caller, Command, HadoopCommand, Outcome, RequestId};
+use doldam_runtime::net::BoxFuture;
+use parking_lot::RwLock;
+use prost::Message;
+use tokio::sync::Notify;
+
+pub(crate) use self::connection::HadoopRpc;
+use self::locations::DatanodeHosts;
+pub(super) use self::service::HadoopApi;
+use super::Context;
+use crate::engine::membership::HADOOP_FEATURE_LEVEL;
+use crate::engine::namespace::view;
+use crate::engine::records::meta;
+
+/// The directory under which HDFS offers special views of the namespace.
+const RESERVED: &str = ".reserved";
+
+/// Performs the calls of Hadoop clients that move data, which a namenode cannot do by itself.
+pub trait DataMover: Send + Sync + 'static {
+    /// Appends `sources` to `target` and deletes them, as `user`.
+    fn concat<'a>(
+        &'a self,
+        user: &'a str,
+        target: &'a str,
+        sources: &'a [String],
+    ) -> BoxFuture<'a, Result<(), FsError>>;
+
+    /// Truncates the file at `path` to `length` bytes, as `user`.
+    fn truncate<'a>(
+        &'a self,
+        user: &'a str,
+        path: &'a str,
+        length: u64,
+    ) -> BoxFuture<'a, Result<(), FsError>>;
+}
+
+/// What a leader keeps in memory for Hadoop clients.
+#[derive(Default)]
+pub(super) struct HadoopState {
+    pub(super) hosts: RwLock<DatanodeHosts>,
+    /// Notified when a datanode has flushed or committed a block.
+    reported: Notify,
+    /// Whether every member can apply a [`HadoopCommand`].
+    is_enabled: AtomicBool,
+}
+
+/// One call of a Hadoop client.
+struct Invocation<'a> {
+    context: &'a Context,
+    caller: Caller,
+    /// Identifies retries of the call.
+    request: Option<RequestId>,
+    peer: Option<IpAddr>,
+}
+
+type Reply<T> = Result<T, Refusal>;
+
+/// Why a call had no effect, and how HDFS reports that. Metrics and the audit log use the cause.
+struct Refusal {
+    cause: Box<FsError>,
+    report: Report,
+}
+
+enum Report {
+    /// The usual exception for the cause.
+    Usual,
+    Class(&'static str),
+    /// A regular response, such as `false`.
+    Response(Bytes),
+}
+
+impl From<FsError> for Refusal {
+    fn from(cause: FsError) -> Self {
+        Self { cause: Box::new(cause), report: Report::Usual }
+    }
+}
+
+impl Refusal {
+    fn of_class(class: &'static str, cause: FsError) -> Self {
+        Self { cause: Box::new(cause), report: Report::Class(class) }
+    }
+
+    fn responding(response: &impl Message, cause: FsError) -> Self {
+        Self { cause: Box::new(cause), report: Report::Response(response.encode_to_vec().into()) }
+    }
+
+    /// Refuses a feature that Doldam lacks.
+    fn unsupported(path: &str, feature: &str) -> Self {
+        let why = format!("Doldam does not support {feature}");
+        Self::of_class(class::UNSUPPORTED, FsError::NotAllowed { path: path.to_owned(), why })
+    }
+}
+
+fn invalid(field: &str, why: impl Into<String>) -> FsError {
+    FsError::InvalidArgument { field: field.to_owned(), why: why.into() }
+}
+
+/// Whether nothing is at a path, possibly because a file is in the way.
+fn is_missing(error: &FsError) -> bool {
+    matches!(error, FsError::NotFound { .. } | FsError::NotADirectory { .. })
+}
+
+/// Reports a file in the way as a missing path, as HDFS does for calls on existing files.
+fn or_not_found(error: FsError) -> Refusal {
+    if is_missing(&error) { Refusal::of_class(class::FILE_NOT_FOUND, error) } else { error.into() }
+}
+
+fn parse_path(text: &str) -> Reply<FsPath> {
+    let path = view::parse_path(text)?;
+    if path.components().next() == Some(RESERVED) {
+        return Err(Refusal::unsupported(text, "paths under /.reserved"));
+    }
+    Ok(path)
+}
+
+/// Derives a client id from a name that a Hadoop client chose.
+fn client_id(kind: &str, name: &[u8]) -> ClientId {
+    let mut id = ClientId([0; 16]);
+    blake3::Hasher::new().update(kind.as_bytes()).update(name).finalize_xof().fill(&mut id.0);
+    id
+}
+
+fn lease_holder(client_name: &str) -> ClientId {
+    client_id("lease:", client_name.as_bytes())
+}
+
+fn common(change: Change) -> HadoopChange {
+    HadoopChange::Common(Box::new(Command { change: Some(change), ..Command::default() }))
+}
+
+impl Context {
+    async fn propose_hadoop(
+        &self,
+        (request, caller): (Option<RequestId>, Option<Caller>),
+        holder: Option<ClientId>,
+        change: HadoopChange,
+    ) -> Result<Outcome, FsError> {
+        self.check_feature_level()?;
+        let lease_holder = holder.map(ClientId::to_bytes).unwrap_or_default();
+        let command = HadoopCommand { lease_holder, change: Some(change) };
+        self.driver.submit(request, caller, Change::Hadoop(Box::new(command))).await
+    }
+
+    fn check_feature_level(&self) -> Result<(), FsError> {
+        if self.gate.membership_version() == 0 || self.hadoop.is_enabled.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let membership = self.driver.peek(|tables| Ok(meta::membership(tables)?)).0?;
+        if membership.is_some_and(|it| it.feature_level < HADOOP_FEATURE_LEVEL) {
+            let why = "Hadoop clients can write only after all namenodes are upgraded".to_owned();
+            return Err(FsError::Unavailable { why });
+        }
+        self.hadoop.is_enabled.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+impl Invocation<'_> {
+    /// Applies a change at most once, however often the call is retried.
+    async fn propose_once(
+        &self,
+        holder: Option<ClientId>,
+        change: HadoopChange,
+    ) -> Result<Outcome, FsError> {
+        let asked = (self.request.clone(), Some(self.caller.clone()));
+        self.context.propose_hadoop(asked, holder, change).await
+    }
+
+    /// Applies a change that any client could request.
+    async fn propose_common(&self, change: Change) -> Result<Outcome, FsError> {
+        self.propose_once(None, common(change)).await
+    }
+
+    /// Applies an idempotent change to a write of `client_name`. The lease stands in for the caller's rights.
+    async fn propose_for(
+        &self,
+        client_name: &str,
+        change: HadoopChange,
+    ) -> Result<Outcome, FsError> {
+        self.context.propose_hadoop((None, None), Some(lease_holder(client_name)), change).await
+    }
+}

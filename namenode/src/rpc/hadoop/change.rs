@@ -1,0 +1,242 @@
+//! Calls that change the namespace, with HDFS's results and exception classes.
+
+use doldam_hadoop::exception::{class, class_of};
+use doldam_hadoop::wire;
+use doldam_proto::FsError;
+use doldam_proto::permissions::Access;
+use doldam_proto::wire::command::Change;
+use doldam_proto::wire::hadoop_command::Change as HadoopChange;
+use doldam_proto::wire::{
+    BothTimesCommand, DeleteCommand, Done, MkdirCommand, RenameCommand, SetAttributesCommand,
+    SetPolicyCommand, SetReplicationCommand,
+};
+use doldam_runtime::net::BoxFuture;
+
+use super::{DataMover, Invocation, Refusal, Reply, invalid, is_missing, or_not_found, parse_path};
+use crate::engine::namespace::view;
+
+const TRUE: wire::BoolResponse = wire::BoolResponse { result: true };
+const FALSE: wire::BoolResponse = wire::BoolResponse { result: false };
+/// The quota that `setQuota` leaves unchanged.
+const QUOTA_UNCHANGED: u64 = i64::MAX as u64;
+/// Java's -1: an unchanged time, or a quota that is cleared.
+const MINUS_ONE: u64 = u64::MAX;
+
+/// Whether a delete or a rename was refused because the directory has snapshots.
+fn has_snapshots(error: &FsError) -> bool {
+    matches!(error, FsError::NotAllowed { why, .. } if why.ends_with(view::HAS_SNAPSHOTS))
+}
+
+/// Whether it was refused because it concerns the root, or moves a directory into itself.
+fn is_impossible(error: &FsError) -> bool {
+    matches!(error, FsError::NotAllowed { .. })
+        && class_of(error) == class::IO
+        && !has_snapshots(error)
+}
+
+impl Invocation<'_> {
+    pub(super) async fn mkdirs(&self, request: wire::MkdirsRequest) -> Reply<wire::BoolResponse> {
+        let wire::MkdirsRequest { path, permission, parents } = request;
+        parse_path(&path)?;
+        let command = MkdirCommand { path, parents, permissions: Some(permission.bits) };
+        self.propose_once(None, HadoopChange::Mkdirs(command)).await?;
+        Ok(TRUE)
+    }
+
+    pub(super) async fn rename(&self, request: wire::RenameRequest) -> Reply<wire::BoolResponse> {
+        parse_path(&request.from).and(parse_path(&request.to))?;
+        let command = RenameCommand { from: request.from, to: request.to, replace: false };
+        match self.propose_once(None, HadoopChange::MoveInto(command)).await {
+            Ok(_) => Ok(TRUE),
+            Err(error @ FsError::AlreadyExists { .. }) => Err(Refusal::responding(&FALSE, error)),
+            Err(error) if is_missing(&error) || is_impossible(&error) => {
+                Err(Refusal::responding(&FALSE, error))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub(super) async fn rename_or_fail(&self, request: wire::RenameRequest) -> Reply<wire::Empty> {
+        let (from, to) = (parse_path(&request.from)?, parse_path(&request.to)?);
+        if from == to {
+            return Err(FsError::AlreadyExists {
+                path: self.existing(&request.from, &[]).await?.path,
+            }
+            .into());
+        }
+        let command =
+            RenameCommand { replace: request.overwrite(), from: request.from, to: request.to };
+        let Err(error) = self.propose_common(Change::Rename(command)).await else {
+            return Ok(wire::Empty {});
+        };
+        // The refusal has changed nothing, so these reads only choose the class.
+        let is_directory = async |path| self.status(path, &[]).await.map(|status| status.is_dir());
+        let class = match &error {
+            FsError::IsADirectory { .. } | FsError::DirectoryNotEmpty { .. } => class::IO,
+            FsError::NotADirectory { path } if path == to.as_str() => class::IO,
+            FsError::NotADirectory { .. } if is_directory(&from).await.is_err() => {
+                class::FILE_NOT_FOUND
+            }
+            FsError::AlreadyExists { .. }
+                if is_directory(&from).await != is_directory(&to).await =>
+            {
+                class::IO
+            }
+            _ if has_snapshots(&error) => class::SNAPSHOT,
+            _ => class_of(&error),
+        };
+        Err(Refusal::of_class(class, error))
+    }
+
+    /// Bypasses Doldam's trash: Hadoop clients implement their own.
+    pub(super) async fn delete(&self, request: wire::DeleteRequest) -> Reply<wire::BoolResponse> {
+        let wire::DeleteRequest { path, recursive } = request;
+        parse_path(&path)?;
+        match self.propose_common(Change::Delete(DeleteCommand { path, recursive })).await {
+            Ok(_) => Ok(TRUE),
+            Err(error) if has_snapshots(&error) => Err(Refusal::of_class(class::SNAPSHOT, error)),
+            Err(error) if is_missing(&error) || is_impossible(&error) => {
+                Err(Refusal::responding(&FALSE, error))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn set_attributes(&self, command: SetAttributesCommand) -> Reply<wire::Empty> {
+        parse_path(&command.path)?;
+        self.propose_common(Change::SetAttributes(command)).await.map_err(or_not_found)?;
+        Ok(wire::Empty {})
+    }
+
+    pub(super) async fn set_permission(
+        &self,
+        request: wire::SetPermissionRequest,
+    ) -> Reply<wire::Empty> {
+        let (path, permissions) = (request.path, Some(request.permission.bits));
+        self.set_attributes(SetAttributesCommand { path, permissions, ..Default::default() }).await
+    }
+
+    pub(super) async fn set_owner(&self, request: wire::SetOwnerRequest) -> Reply<wire::Empty> {
+        let (owner, group) = (request.owner.unwrap_or_default(), request.group.unwrap_or_default());
+        self.set_attributes(SetAttributesCommand {
+            path: request.path,
+            owner,
+            group,
+            ..Default::default()
+        })
+        .await
+    }
+
+    pub(super) async fn set_times(&self, request: wire::SetTimesRequest) -> Reply<wire::Empty> {
+        parse_path(&request.path)?;
+        let time = |field, value: u64| match value {
+            MINUS_ONE => Ok(None),
+            _ if value.cast_signed() < 0 => Err(invalid(field, "must not be before 1970")),
+            _ => Ok(Some(value)),
+        };
+        let command = BothTimesCommand {
+            path: request.path,
+            modified_ms: time("modification time", request.modified_ms)?,
+            accessed_ms: time("access time", request.accessed_ms)?,
+        };
+        self.propose_once(None, HadoopChange::SetTimes(command)).await.map_err(or_not_found)?;
+        Ok(wire::Empty {})
+    }
+
+    pub(super) async fn set_replication(
+        &self,
+        request: wire::SetReplicationRequest,
+    ) -> Reply<wire::BoolResponse> {
+        let wire::SetReplicationRequest { path, replication } = request;
+        parse_path(&path)?;
+        let set = async {
+            self.context.check_replication(replication)?;
+            self.propose_common(Change::SetReplication(SetReplicationCommand { path, replication }))
+                .await
+        };
+        match set.await {
+            Ok(_) => Ok(TRUE),
+            Err(error @ FsError::InvalidArgument { .. }) => {
+                Err(Refusal::of_class(class::IO, error))
+            }
+            Err(error) if is_missing(&error) || matches!(error, FsError::IsADirectory { .. }) => {
+                Err(Refusal::responding(&FALSE, error))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub(super) async fn set_quota(&self, request: wire::SetQuotaRequest) -> Reply<wire::Empty> {
+        let path = parse_path(&request.path)?;
+        if request.storage_type.is_some() {
+            return Err(Refusal::unsupported(&request.path, "quotas by storage type"));
+        }
+        // `own` is what the directory itself counts in HDFS. In a command, 0 clears the quota.
+        let quota = |field, value: u64, own: u64| match value {
+            QUOTA_UNCHANGED => Ok(None),
+            MINUS_ONE => Ok(Some(0)),
+            _ if value.cast_signed() <= own.cast_signed() => {
+                Err(invalid(field, format!("must be at least {}", own + 1)))
+            }
+            _ => Ok(Some(value - own)),
+        };
+        let command = SetPolicyCommand {
+            path: request.path,
+            names_quota: quota("name quota", request.name_quota, 1)?,
+            space_quota: quota("space quota", request.space_quota, 0)?,
+            ..SetPolicyCommand::default()
+        };
+        match self.propose_common(Change::SetPolicy(command)).await {
+            Ok(_) => Ok(wire::Empty {}),
+            Err(FsError::NotADirectory { path: file }) if file == path.as_str() => {
+                Err(Refusal::of_class(class::NOT_DIRECTORY, FsError::NotADirectory { path: file }))
+            }
+            Err(error) => Err(or_not_found(error)),
+        }
+    }
+
+    pub(super) async fn concat(&self, request: wire::ConcatRequest) -> Reply<wire::Empty> {
+        let wire::ConcatRequest { target, sources } = &request;
+        sources.iter().chain([target]).try_for_each(|path| parse_path(path).map(drop))?;
+        if sources.is_empty() {
+            return Err(invalid("sources", "at least one file is required").into());
+        }
+        self.move_data(|mover| mover.concat(&self.caller.user, target, sources)).await?;
+        Ok(wire::Empty {})
+    }
+
+    /// Returns true: unlike in HDFS, the file never needs a block recovery afterwards.
+    pub(super) async fn truncate(
+        &self,
+        request: wire::TruncateRequest,
+    ) -> Reply<wire::BoolResponse> {
+        let status = self.existing_file(&request.path, &[Access::Write]).await?;
+        if status.length != request.length || status.being_written {
+            self.move_data(|mover| {
+                mover.truncate(&self.caller.user, &request.path, request.length)
+            })
+            .await?;
+        }
+        Ok(TRUE)
+    }
+
+    /// Runs `work`, unless this call is a retry of one that succeeded.
+    async fn move_data<'a>(
+        &'a self,
+        work: impl FnOnce(&'a dyn DataMover) -> BoxFuture<'a, Result<(), FsError>>,
+    ) -> Reply<()> {
+        let Some(mover) = self.context.gate.data_mover.get() else {
+            return Err(FsError::Unavailable { why: "it cannot move data yet".to_owned() }.into());
+        };
+        self.context.check_feature_level()?;
+        if let Some(request) = &self.request
+            && self.context.driver.read(|tables| Ok(view::was_applied(tables, request)?)).await?
+        {
+            return Ok(());
+        }
+        work(&**mover).await.map_err(or_not_found)?;
+        // The change is durable. If this fails, only a retry cannot recognise it.
+        _ = self.propose_once(None, HadoopChange::Remember(Done {})).await;
+        Ok(())
+    }
+}

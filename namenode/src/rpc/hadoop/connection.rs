@@ -1,0 +1,265 @@
+//! Serves one Hadoop RPC connection. Its calls run concurrently in one task, and their responses share writes.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use doldam_hadoop::exception::{Exception, class};
+use doldam_hadoop::rpc::{self, CLIENT_PROTOCOL, Call, CallId, Decoder, Event};
+use doldam_hadoop::wire::ServiceStateResponse;
+use doldam_hadoop::wire::service_state_response::State;
+use doldam_proto::FsError;
+use doldam_proto::account::{NOBODY, check_account};
+use doldam_proto::wire::RequestId;
+use doldam_runtime::admission::{Admitted, RequestGuard};
+use doldam_runtime::grpc::OtherProtocol;
+use doldam_runtime::net::{BoxFuture, BoxReadHalf, BoxStream, BoxWriteHalf};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, sleep_until, timeout};
+use tracing::debug;
+
+use super::client_id;
+use crate::audit::Origin;
+use crate::rpc::Gate;
+
+/// The most calls in progress on one connection. Further ones wait in the socket.
+const CALLS_MAX: usize = 128;
+/// No further call starts while requests in progress, or unsent responses, have this many bytes.
+const BACKLOG_BYTES_MAX: usize = 1 << 20;
+const READ_BYTES: usize = 8 << 10;
+/// How long a client may stall before its connection context, inside a frame, or with unread responses.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a connection stays open after a fatal error, so that the client can read it.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// Hadoop RPC on a namenode's port.
+pub(crate) struct HadoopRpc(pub(crate) Arc<Gate>);
+
+impl OtherProtocol for HadoopRpc {
+    fn starts_with(&self, byte: u8) -> bool {
+        byte == rpc::MAGIC[0]
+    }
+
+    fn serve(
+        &self,
+        stream: BoxStream,
+        peer: Arc<str>,
+        admitted: Admitted,
+    ) -> BoxFuture<'static, ()> {
+        let gate = Arc::clone(&self.0);
+        Box::pin(async move {
+            let (reader, writer) = stream.into_halves();
+            let mut connection = Connection {
+                gate,
+                peer,
+                origin: None,
+                decoder: Decoder::default(),
+                input: BytesMut::new(),
+                output: BytesMut::new(),
+                calls: FuturesUnordered::new(),
+                request_bytes: 0,
+                reader,
+                writer,
+                admitted,
+            };
+            if let Err(cause) = connection.run().await {
+                debug!(peer = &*connection.peer, %cause, "a Hadoop RPC connection ended");
+            }
+            connection.close().await;
+        })
+    }
+}
+
+/// A call that has ended. Without a result, its effect is unknown.
+struct Finished {
+    id: CallId,
+    request_bytes: usize,
+    result: Option<Result<Bytes, Exception>>,
+    _active: RequestGuard,
+}
+
+struct Connection {
+    gate: Arc<Gate>,
+    peer: Arc<str>,
+    origin: Option<Arc<Origin>>,
+    decoder: Decoder,
+    input: BytesMut,
+    output: BytesMut,
+    calls: FuturesUnordered<BoxFuture<'static, Finished>>,
+    request_bytes: usize,
+    reader: BoxReadHalf,
+    writer: BoxWriteHalf,
+    admitted: Admitted,
+}
+
+impl Connection {
+    async fn run(&mut self) -> io::Result<()> {
+        let mut progress = Instant::now();
+        loop {
+            self.start_calls()?;
+            let may_read = self.has_room();
+            let is_stalling = !self.output.is_empty()
+                || self.origin.is_none()
+                || (may_read && !self.input.is_empty());
+            if self.input.is_empty() && self.input.capacity() > 8 * READ_BYTES {
+                self.input = BytesMut::new();
+            }
+            self.input.reserve(READ_BYTES / 2);
+            tokio::select! {
+                biased;
+                Some(finished) = self.calls.next() => self.respond(finished)?,
+                written = self.writer.write_buf(&mut self.output), if !self.output.is_empty() => {
+                    if written? == 0 {
+                        return Err(io::ErrorKind::WriteZero.into());
+                    }
+                    if self.output.is_empty() && self.output.capacity() > 8 * READ_BYTES {
+                        self.output = BytesMut::new();
+                    }
+                }
+                () = self.gate.stopping.cancelled() => return Ok(()),
+                read = self.reader.read_buf(&mut self.input), if may_read => {
+                    if read? == 0 {
+                        return Ok(());
+                    }
+                }
+                () = self.admitted.evicted() => return Ok(()),
+                () = async { sleep_until(progress + STALL_TIMEOUT).await }, if is_stalling => {
+                    let why = format!("the client made no progress for {STALL_TIMEOUT:?}");
+                    return Err(self.fail(Exception::new(class::RPC_SERVER, why)));
+                }
+            }
+            progress = Instant::now();
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        self.calls.len() < CALLS_MAX
+            && self.request_bytes.max(self.output.len()) < BACKLOG_BYTES_MAX
+    }
+
+    fn start_calls(&mut self) -> io::Result<()> {
+        while self.has_room() {
+            match self.decoder.next(&mut self.input).map_err(|error| self.fail(error.into()))? {
+                None => break,
+                Some(Event::Negotiate) => rpc::put_sasl_offer(&mut self.output),
+                Some(Event::Connected(user)) => self.connect(user.as_deref().unwrap_or(NOBODY))?,
+                Some(Event::Call(call)) => self.start(call)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn connect(&mut self, principal: &str) -> io::Result<()> {
+        // As with Hadoop's default rules, `ann/host@REALM` is `ann`.
+        let user = principal.split(['/', '@']).next().unwrap_or_default();
+        check_account(user)
+            .map_err(|bad| self.fail(Exception::new(class::ACCESS_CONTROL, bad.to_string())))?;
+        let (user, client) = (user.to_owned(), self.peer.to_string());
+        self.origin = Some(Arc::new(Origin { user, client, ..Origin::default() }));
+        Ok(())
+    }
+
+    fn start(&mut self, call: Call) -> io::Result<()> {
+        let Some(origin) = self.origin.clone() else {
+            unreachable!("the context precedes all calls")
+        };
+        let (gate, active) = (Arc::clone(&self.gate), self.admitted.activity().begin_request());
+        let request_bytes = call.body.len();
+        self.request_bytes += request_bytes;
+        let mut running: BoxFuture<'static, Finished> = Box::pin(async move {
+            let result = invoke(&gate, &origin, &call).await;
+            Finished { id: call.id, request_bytes, result, _active: active }
+        });
+        // Most reads end here. Their responses then count towards the backlog before the next call starts.
+        if let Some(finished) = running.as_mut().now_or_never() {
+            return self.respond(finished);
+        }
+        self.calls.push(running);
+        Ok(())
+    }
+
+    fn respond(&mut self, finished: Finished) -> io::Result<()> {
+        self.request_bytes -= finished.request_bytes;
+        match finished.result {
+            Some(Ok(body)) => rpc::put_success(&finished.id, &body, &mut self.output),
+            Some(Err(exception)) => rpc::put_exception(&finished.id, exception, &mut self.output),
+            // Only a closed connection tells a client that its call may have been applied.
+            None => return Err(io::Error::other(FsError::AnswerLost)),
+        }
+        Ok(())
+    }
+
+    fn fail(&mut self, exception: Exception) -> io::Error {
+        rpc::put_fatal(exception.clone(), &mut self.output);
+        io::Error::other(exception)
+    }
+
+    /// Lets the calls in progress end, so that each is audited, and sends what the client still takes.
+    async fn close(mut self) {
+        let stopping = self.gate.stopping.clone();
+        let finishing = async {
+            while let Some(finished) = self.calls.next().await {
+                _ = self.respond(finished); // The connection closes either way.
+            }
+        };
+        let grace = async {
+            stopping.cancelled().await;
+            tokio::time::sleep(LINGER).await;
+        };
+        tokio::select! {
+            biased;
+            () = finishing => {}
+            () = grace => {}
+        }
+        if self.output.is_empty() {
+            return;
+        }
+        let lingering = async {
+            self.writer.write_all(&self.output).await?;
+            self.writer.shutdown().await?;
+            tokio::io::copy(&mut self.reader, &mut tokio::io::sink()).await
+        };
+        _ = timeout(LINGER, lingering).await; // The client may be gone.
+    }
+}
+
+async fn invoke(gate: &Gate, origin: &Origin, call: &Call) -> Option<Result<Bytes, Exception>> {
+    if call.protocol != CLIENT_PROTOCOL {
+        let message = format!("Unknown protocol: {}", call.protocol.escape_debug());
+        return Some(Err(Exception::new(class::NO_SUCH_PROTOCOL, message)));
+    }
+    if call.method == "getHAServiceState" {
+        let state = if gate.serving().is_some() { State::Active } else { State::Standby };
+        return Some(Ok(ServiceStateResponse { state: state.into() }.encode_to_vec().into()));
+    }
+    let invoked = async {
+        let serving = match gate.serving() {
+            Some(serving) => serving,
+            None => Box::pin(gate.leader()).await?,
+        };
+        serving.context.invoke(origin, request_id(call), &call.method, call.body.clone()).await
+    };
+    match invoked.await {
+        Ok(result) => Some(result),
+        Err(FsError::AnswerLost) => None,
+        Err(error) => Some(Err(Exception::from(&error))),
+    }
+}
+
+/// A retry repeats the client id, the call id and the request. The checksum of the request is part of the sequence
+/// number, so that a client that reuses a call id does not get another call's outcome.
+fn request_id(call: &Call) -> Option<RequestId> {
+    if call.id.client.is_empty() {
+        return None;
+    }
+    let content = crc32c::crc32c_append(crc32c::crc32c(call.method.as_bytes()), &call.body);
+    Some(RequestId {
+        client_id: client_id("rpc:", &call.id.client).to_bytes(),
+        sequence: (u64::from(call.id.number.cast_unsigned()) + 1) << 32 | u64::from(content),
+        answered_below: 0,
+    })
+}

@@ -1,0 +1,184 @@
+//! The table of Hadoop's methods. Each is counted and audited as the Doldam call that corresponds to it.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use doldam_hadoop::exception::{Exception, class, message_of};
+use doldam_hadoop::wire;
+use doldam_proto::FsError;
+use doldam_proto::wire::RequestId;
+use doldam_runtime::net::BoxFuture;
+use prost::Message;
+
+use super::{Invocation, Refusal, Reply, Report, invalid};
+use crate::audit::{Named, Origin};
+use crate::metrics::{CallOutcome, Method};
+use crate::rpc::Context;
+
+/// A call that is ready to run.
+struct Prepared<'a> {
+    method: Method,
+    /// Its paths, if it is audited.
+    paths: Option<Vec<String>>,
+    run: BoxFuture<'a, Reply<Bytes>>,
+}
+
+macro_rules! methods {
+    ($($($name:literal)|+ => $handler:ident($request:ident) as $method:ident [$($about:ident)*];)*) => {
+        /// Returns `None` for an unknown method.
+        fn prepare<'a>(
+            call: &'a Invocation<'a>,
+            name: &str,
+            body: Bytes,
+        ) -> Result<Option<Prepared<'a>>, prost::DecodeError> {
+            match name {
+                $($($name)|+ => {
+                    let request = wire::$request::decode(body)?;
+                    let paths = audited_paths(call.context, &[$(&request.$about),*]);
+                    let run = Box::pin(async move {
+                        Ok(call.$handler(request).await?.encode_to_vec().into())
+                    });
+                    Ok(Some(Prepared { method: Method::$method, paths, run }))
+                })*
+                _ => Ok(None),
+            }
+        }
+    };
+}
+
+// In brackets: the fields that the audit log names. Calls without any are not audited.
+methods! {
+    "getFileInfo" | "getFileLinkInfo" => file_info(PathRequest) as Stat [path];
+    "getLocatedFileInfo" => located_file_info(PathRequest) as Locate [path];
+    "getBlockLocations" => block_locations(LocationsRequest) as Locate [path];
+    "getListing" => listing(ListingRequest) as List [path];
+    "getContentSummary" => content_summary(PathRequest) as Stat [path];
+    "getQuotaUsage" => quota_usage(PathRequest) as Stat [path];
+    "getPreferredBlockSize" => block_size(PathRequest) as Stat [path];
+    "getAclStatus" => acl_status(PathRequest) as Stat [path];
+    "checkAccess" => check_access(CheckAccessRequest) as Stat [path];
+    "isFileClosed" => is_file_closed(PathRequest) as Stat [path];
+    "getStoragePolicy" => storage_policy(PathRequest) as Stat [path];
+    "setStoragePolicy" => set_storage_policy(SetStoragePolicyRequest) as Stat [path];
+    "unsetStoragePolicy" | "getErasureCodingPolicy" => exists(PathRequest) as Stat [path];
+    "reportBadBlocks" => report_bad_blocks(BadBlocksRequest) as ReportBadReplica [];
+
+    "mkdirs" => mkdirs(MkdirsRequest) as Mkdir [path];
+    "rename" => rename(RenameRequest) as Rename [from to];
+    "rename2" => rename_or_fail(RenameRequest) as Rename [from to];
+    "delete" => delete(DeleteRequest) as Delete [path];
+    "setPermission" => set_permission(SetPermissionRequest) as SetAttributes [path];
+    "setOwner" => set_owner(SetOwnerRequest) as SetAttributes [path];
+    "setTimes" => set_times(SetTimesRequest) as SetTimes [path];
+    "setReplication" => set_replication(SetReplicationRequest) as SetReplication [path];
+    "setQuota" => set_quota(SetQuotaRequest) as SetPolicy [path];
+    "concat" => concat(ConcatRequest) as Concat [target sources];
+    "truncate" => truncate(TruncateRequest) as Append [path];
+    "setAcl" | "modifyAclEntries" | "removeAclEntries" | "removeDefaultAcl" | "removeAcl" =>
+        change_acl(PathRequest) as SetAttributes [path];
+
+    "setXAttr" => set_xattr(XattrRequest) as SetXattr [path];
+    "removeXAttr" => remove_xattr(XattrRequest) as RemoveXattr [path];
+    "getXAttrs" => xattrs(XattrsRequest) as GetXattrs [path];
+    "listXAttrs" => xattr_names(PathRequest) as GetXattrs [path];
+
+    "allowSnapshot" => allow_snapshot(PathRequest) as Stat [path];
+    "disallowSnapshot" => disallow_snapshot(PathRequest) as Stat [path];
+    "createSnapshot" => create_snapshot(SnapshotRequest) as CreateSnapshot [path name];
+    "deleteSnapshot" => delete_snapshot(SnapshotRequest) as DeleteSnapshot [path name];
+    "renameSnapshot" => rename_snapshot(SnapshotPairRequest) as RenameSnapshot [path from to];
+    "getSnapshotListing" => snapshots(PathRequest) as List [path];
+    "getSnapshotDiffReport" => snapshot_diff(SnapshotPairRequest) as List [path from to];
+
+    "create" => create(CreateRequest) as Create [path];
+    "append" => append(AppendRequest) as Append [path];
+    "addBlock" => add_block(AddBlockRequest) as AllocateBlock [];
+    "abandonBlock" => abandon_block(AbandonBlockRequest) as AllocateBlock [];
+    "fsync" => fsync(FsyncRequest) as Flush [path];
+    "complete" => complete(CompleteRequest) as Complete [path];
+    "renewLease" => renew_lease(RenewLeaseRequest) as RenewLease [];
+    "recoverLease" => recover_lease(PathRequest) as RecoverLease [path];
+    "getAdditionalDatanode" => additional_datanode(AdditionalDatanodeRequest) as RecoverBlock [];
+    "updateBlockForPipeline" => update_block(UpdateBlockRequest) as RecoverBlock [];
+    "updatePipeline" => update_pipeline(UpdatePipelineRequest) as RecoverBlock [];
+
+    "getServerDefaults" => server_defaults(Empty) as Hello [];
+    "getFsStats" => fs_stats(Empty) as Report [];
+    "getDatanodeReport" => datanode_report(DatanodeReportRequest) as Report [];
+    "setSafeMode" => safe_mode(SafeModeRequest) as Hello [];
+    "getHAServiceState" => service_state(Empty) as Hello [];
+    "getStoragePolicies" => storage_policies(Empty) as Hello [];
+    "getEnclosingRoot" => enclosing_root(Empty) as Hello [];
+    "msync" | "getEZForPath" | "getDelegationToken" | "getDataEncryptionKey" | "getErasureCodingPolicies" =>
+        nothing(Empty) as Hello [];
+}
+
+fn audited_paths(context: &Context, about: &[&dyn Named]) -> Option<Vec<String>> {
+    context.audit.as_ref().filter(|_| !about.is_empty())?;
+    let mut paths = Vec::new();
+    for named in about {
+        named.name_to(&mut paths);
+    }
+    Some(paths)
+}
+
+impl Context {
+    /// Runs one call, counts it and audits it.
+    ///
+    /// # Errors
+    /// If the caller should retry, here or at another namenode. Other failures are exceptions.
+    pub(super) async fn invoke(
+        &self,
+        origin: &Origin,
+        request: Option<RequestId>,
+        name: &str,
+        body: Bytes,
+    ) -> Result<Result<Bytes, Exception>, FsError> {
+        let (started, ticket) = (self.seams.clock.now(), self.driver.ticket());
+        let peer = origin.client.parse::<SocketAddr>().ok().map(|peer| peer.ip().to_canonical());
+        let call =
+            Invocation { context: self, caller: self.callers.named(&origin.user), request, peer };
+        let Prepared { method, paths, run } = match prepare(&call, name, body) {
+            Ok(Some(prepared)) => prepared,
+            Ok(None) => return Ok(Err(self.unknown_method(name))),
+            Err(cause) => return Ok(Err(Exception::from(&invalid("request", cause.to_string())))),
+        };
+        let audit = self.audit.as_ref().zip(paths);
+        let audit =
+            audit.map(|(audit, paths)| (audit, audit.begin_for(method, origin.clone(), paths)));
+        let reply = match run.await {
+            Err(refusal) if must_retry(&refusal.cause) => Err(*refusal.cause),
+            reply => Ok(reply),
+        };
+        let reply = self.confirmed(method, ticket, reply).await.unwrap_or_else(|it| Err(it.into()));
+        let cause = reply.as_ref().err().map(|refusal| &*refusal.cause);
+        let outcome = cause.map_or(CallOutcome::Done, |cause| CallOutcome::of(cause.kind()));
+        self.metrics.call(method, outcome, self.seams.clock.now().saturating_sub(started));
+        if let Some((audit, begun)) = audit {
+            audit.end(begun, cause.map(|cause| cause.clone().into()).as_ref());
+        }
+        match reply {
+            Err(Refusal { cause, .. }) if must_retry(&cause) => Err(*cause),
+            Ok(body) | Err(Refusal { report: Report::Response(body), .. }) => Ok(Ok(body)),
+            Err(Refusal { cause, report: Report::Usual }) => Ok(Err(Exception::from(&*cause))),
+            Err(Refusal { cause, report: Report::Class(class) }) => {
+                Ok(Err(Exception::new(class, message_of(&cause))))
+            }
+        }
+    }
+
+    /// Clients fall back on older methods when they get this exception.
+    fn unknown_method(&self, name: &str) -> Exception {
+        let name = if name.len() <= 64 && name.bytes().all(|it| it.is_ascii_alphanumeric()) {
+            name
+        } else {
+            "other"
+        };
+        self.metrics.unsupported_hadoop_call(name);
+        Exception::new(class::NO_SUCH_METHOD, format!("Doldam does not support the method {name}"))
+    }
+}
+
+fn must_retry(error: &FsError) -> bool {
+    matches!(error, FsError::NotLeader { .. } | FsError::Unavailable { .. } | FsError::AnswerLost)
+}

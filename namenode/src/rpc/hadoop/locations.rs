@@ -1,0 +1,160 @@
+//! Block locations for one Hadoop client: the nearest replica first, at an address that this client can reach.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use doldam_hadoop::{convert, wire};
+use doldam_proto::id::NodeId;
+use doldam_proto::node::{NodeAddress, host_of};
+use doldam_proto::wire::BlockToken;
+
+use super::{Invocation, Reply, invalid};
+use crate::engine::cluster::Cluster;
+use crate::engine::namespace::view::Block;
+use crate::rpc::locate::best_first;
+
+/// The IP addresses from which datanodes registered. A Hadoop client does not name its host, so it is recognised by
+/// its address.
+#[derive(Debug, Default)]
+pub(in crate::rpc) struct DatanodeHosts {
+    by_ip: BTreeMap<IpAddr, NodeId>,
+}
+
+impl DatanodeHosts {
+    pub(in crate::rpc) fn note(&mut self, node: NodeId, ip: IpAddr) {
+        self.by_ip.retain(|_, known| *known != node);
+        self.by_ip.insert(ip.to_canonical(), node);
+    }
+
+    /// Whether `ip` is in the /24 or /64 network of a datanode. A network's first address is its gateway, through
+    /// which Docker and routers forward connections from outside.
+    fn is_inside(&self, ip: IpAddr) -> bool {
+        let (first, gateway, last): (IpAddr, IpAddr, IpAddr) = match ip {
+            IpAddr::V4(ip) => {
+                let at = |host| Ipv4Addr::from_bits(ip.to_bits() & !0xff | host).into();
+                (at(0), at(1), at(0xff))
+            }
+            IpAddr::V6(ip) => {
+                let hosts = u128::from(u64::MAX);
+                let at = |host| Ipv6Addr::from_bits(ip.to_bits() & !hosts | host).into();
+                (at(0), at(1), at(hosts))
+            }
+        };
+        self.by_ip.contains_key(&ip)
+            || (ip != gateway && self.by_ip.range(first..=last).next().is_some())
+    }
+}
+
+/// Where a client is.
+pub(super) struct Position {
+    /// The names of its host, with commas.
+    pub(super) hosts: String,
+    /// Whether it gets the datanodes' external addresses.
+    is_outside: bool,
+    pool_id: String,
+}
+
+impl Position {
+    pub(super) fn datanode(&self, cluster: &Cluster, node: &NodeAddress) -> wire::Datanode {
+        let external =
+            Some(cluster.external_address(node.id)).filter(|it| self.is_outside && !it.is_empty());
+        convert::datanode(node.id, external.unwrap_or(&node.address), &node.rack)
+    }
+
+    /// A block with its token, on `nodes`.
+    pub(super) fn located(
+        &self,
+        cluster: &Cluster,
+        token: &BlockToken,
+        nodes: &[NodeAddress],
+    ) -> wire::LocatedBlock {
+        let block = wire::Block {
+            pool_id: self.pool_id.clone(),
+            id: token.block_id,
+            generation: token.generation,
+            length: Some(token.length),
+        };
+        wire::LocatedBlock {
+            block,
+            offset: token.file_offset,
+            locations: nodes.iter().map(|node| self.datanode(cluster, node)).collect(),
+            corrupt: false,
+            token: convert::token(token),
+            cached: vec![false; nodes.len()],
+            storage_types: vec![wire::StorageType::Disk.into(); nodes.len()],
+            storage_ids: nodes.iter().map(|node| format!("DS-{}", node.id.0)).collect(),
+        }
+    }
+}
+
+impl Invocation<'_> {
+    pub(super) fn position(&self) -> Position {
+        let pool_id = format!("BP-{}", self.context.driver.cluster_id());
+        let Some(ip) = self.peer else {
+            return Position { hosts: String::new(), is_outside: false, pool_id };
+        };
+        let (neighbour, is_outside) = {
+            let known = self.context.hadoop.hosts.read();
+            (known.by_ip.get(&ip).copied(), !known.is_inside(ip))
+        };
+        let neighbour =
+            neighbour.and_then(|node| self.context.cluster_state.cluster().address(node));
+        let hosts = match neighbour.as_ref().and_then(|node| host_of(&node.address)) {
+            Some(host) => format!("{ip},{host}"),
+            None => ip.to_string(),
+        };
+        Position { hosts, is_outside, pool_id }
+    }
+
+    /// Blocks for reading.
+    pub(super) fn readable(
+        &self,
+        position: &Position,
+        blocks: &[Block],
+    ) -> Vec<wire::LocatedBlock> {
+        let (mut rng, cluster) = (self.context.rng(), self.context.cluster_state.cluster());
+        let reader = (position.hosts.as_str(), cluster.rack_of_host(&position.hosts));
+        let located = |block: &Block| {
+            let token = BlockToken {
+                block_id: block.id.0,
+                generation: block.generation.0,
+                file_offset: block.offset,
+                block_bytes: block.block_bytes,
+                length: block.length,
+                chaining_value: block.chaining_value.to_bytes(),
+                ..BlockToken::default()
+            };
+            let nodes = best_first(&cluster, block, reader, &mut rng);
+            let corrupt = block.good.is_empty();
+            wire::LocatedBlock { corrupt, ..position.located(&cluster, &token, &nodes) }
+        };
+        blocks.iter().map(located).collect()
+    }
+}
+
+/// The ids of datanodes that a client names.
+pub(super) fn node_ids(nodes: &[wire::Datanode]) -> Reply<Vec<u32>> {
+    let ids = nodes.iter().map(|node| convert::node_id(node).map(|id| id.0));
+    ids.collect::<Result<_, _>>().map_err(|cause| invalid("datanodes", cause.to_string()).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_in_a_datanodes_network_are_inside_unless_they_come_through_its_gateway() {
+        let mut hosts = DatanodeHosts::default();
+        for (node, ip) in
+            [(1, "10.9.9.9"), (1, "172.18.0.5"), (2, "::ffff:127.0.0.1"), (3, "fd00::7")]
+        {
+            hosts.note(NodeId(node), ip.parse().unwrap());
+        }
+        for ip in ["172.18.0.5", "172.18.0.200", "127.0.0.1", "fd00::ab:2"] {
+            assert!(hosts.is_inside(ip.parse().unwrap()), "{ip}");
+        }
+        for ip in ["172.18.0.1", "172.18.1.5", "10.9.9.9", "fd00::1", "fd01::7"] {
+            assert!(!hosts.is_inside(ip.parse().unwrap()), "{ip}");
+        }
+    }
+}

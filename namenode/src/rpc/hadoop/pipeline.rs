@@ -1,0 +1,176 @@
+//! The pipelines of Hadoop writers. The client drives recovery: it drops the failed datanode, may ask for a
+//! replacement, and gets a new generation stamp. The first datanode then registers the pipeline ([`super::service`]).
+
+use doldam_hadoop::wire;
+use doldam_proto::FsError;
+use doldam_proto::id::{BlockId, NodeId};
+use doldam_proto::limits::REPLICATION_MAX;
+use doldam_proto::node::NodeAddress;
+use doldam_proto::wire::hadoop_command::Change as HadoopChange;
+use doldam_proto::wire::{AddBlockCommand, BlockToken, Durability, outcome};
+
+use super::locations::{Position, node_ids};
+use super::write::block_command;
+use super::{Invocation, Reply, invalid, lease_holder};
+use crate::engine::namespace::view::{self, WriteView};
+use crate::rpc::write::placement::{BlockToPlace, check_placement_fields};
+use crate::rpc::wrong_outcome;
+
+impl Invocation<'_> {
+    /// The write that `block` belongs to, and the block's index, if the client holds the lease.
+    async fn write_of(
+        &self,
+        client_name: &str,
+        block: u64,
+    ) -> Reply<(WriteView, view::BlockState)> {
+        let state =
+            self.context.driver.read(|tables| Ok(view::block_state(tables, BlockId(block))?));
+        let why = "does not exist; its file was deleted or recovered".to_owned();
+        let state = state.await?.ok_or(FsError::BlockMismatch { block, generation: 0, why })?;
+        Ok((self.own_write(state.inode, lease_holder(client_name)).await?, state))
+    }
+
+    /// A block with a token for writing it to `targets`.
+    pub(super) async fn writable(
+        &self,
+        position: &Position,
+        client_name: &str,
+        (block_id, generation, targets): (u64, u64, &[u32]),
+    ) -> Reply<wire::LocatedBlock> {
+        let (write, state) = self.write_of(client_name, block_id).await?;
+        let nodes: Vec<NodeId> = targets.iter().copied().map(NodeId).collect();
+        if !state.is_committed {
+            self.context.cluster_state.reserve(
+                write.inode,
+                BlockId(block_id),
+                &nodes,
+                write.block_bytes,
+            );
+        }
+        let cluster = self.context.cluster_state.cluster();
+        let nodes: Vec<NodeAddress> =
+            nodes.into_iter().filter_map(|node| cluster.address(node)).collect();
+        let token = BlockToken {
+            block_id,
+            generation,
+            file_offset: u64::from(state.index) * write.block_bytes,
+            block_bytes: write.block_bytes,
+            inode_id: write.inode.0,
+            lease_holder: write.client.to_bytes(),
+            durability: Durability::from(write.durability).into(),
+            pipeline: nodes.iter().cloned().map(Into::into).collect(),
+            ..BlockToken::default()
+        };
+        Ok(position.located(&cluster, &token, &nodes))
+    }
+
+    pub(super) async fn add_block(
+        &self,
+        request: wire::AddBlockRequest,
+    ) -> Reply<wire::BlockResponse> {
+        let inode = self.inode_of(request.file_id(), &request.path).await?;
+        let (excluded, position) = (node_ids(&request.excluded)?, self.position());
+        check_placement_fields("", &excluded)?;
+        let write = self.own_write(inode, lease_holder(&request.client)).await?;
+        let wish = BlockToPlace {
+            replicas: write.replication as usize,
+            block_bytes: write.block_bytes,
+            client_host: if request.flags.is_empty() { &position.hosts } else { "" },
+            excluded: &excluded,
+            holders: &[],
+        };
+        self.context.await_returning(&wish).await;
+        let placed = self.context.place(&write.path, &wish);
+        let previous = Some(block_command(inode, request.previous.as_ref()));
+        let command =
+            AddBlockCommand { previous, targets: placed.clone().unwrap_or_default(), excluded };
+        let allocated = match (
+            self.propose_for(&request.client, HadoopChange::AddBlock(command)).await,
+            placed,
+        ) {
+            // Placement knows why each datanode was passed over.
+            (Err(FsError::NoDatanodes { .. }), Err(reasons)) => return Err(reasons.into()),
+            (outcome, _) => outcome?.kind,
+        };
+        let Some(outcome::Kind::Allocate(block)) = allocated else {
+            return Err(wrong_outcome().into());
+        };
+        let block = (block.block_id, block.generation, block.targets.as_slice());
+        Ok(wire::BlockResponse { block: self.writable(&position, &request.client, block).await? })
+    }
+
+    pub(super) async fn abandon_block(
+        &self,
+        request: wire::AbandonBlockRequest,
+    ) -> Reply<wire::Empty> {
+        let inode = self.inode_of(request.file_id(), &request.path).await?;
+        let change = HadoopChange::AbandonBlock(block_command(inode, Some(&request.block)));
+        self.propose_for(&request.client, change).await?;
+        self.context.cluster_state.release_blocks(inode, [BlockId(request.block.id)]);
+        Ok(wire::Empty {})
+    }
+
+    /// The survivors, and then the replacements that can be found. The first datanode copies the block to those.
+    pub(super) async fn additional_datanode(
+        &self,
+        request: wire::AdditionalDatanodeRequest,
+    ) -> Reply<wire::BlockResponse> {
+        let (survivors, excluded) = (node_ids(&request.survivors)?, node_ids(&request.excluded)?);
+        check_placement_fields("", &excluded)?;
+        let wanted = request.count.saturating_add(survivors.len() as u32);
+        if wanted > REPLICATION_MAX {
+            return Err(
+                invalid("datanodes", format!("a pipeline has at most {REPLICATION_MAX}")).into()
+            );
+        }
+        let (write, state) = self.write_of(&request.client, request.block.id).await?;
+        let (holders, position): (Vec<NodeId>, _) =
+            (survivors.into_iter().map(NodeId).collect(), self.position());
+        let wish = BlockToPlace {
+            replicas: wanted as usize,
+            block_bytes: write.block_bytes,
+            client_host: "",
+            excluded: &excluded,
+            holders: &holders,
+        };
+        self.context.await_returning(&wish).await;
+        let targets = self.context.place_behind(wanted, &wish);
+        let block = (request.block.id, state.generation.0, targets.as_slice());
+        let mut block = self.writable(&position, &request.client, block).await?;
+        block.block = request.block;
+        Ok(wire::BlockResponse { block })
+    }
+
+    pub(super) async fn update_block(
+        &self,
+        request: wire::UpdateBlockRequest,
+    ) -> Reply<wire::BlockResponse> {
+        let (write, _) = self.write_of(&request.client, request.block.id).await?;
+        let change =
+            HadoopChange::RenewGeneration(block_command(write.inode, Some(&request.block)));
+        // A delayed duplicate must not fence the pipeline that its retry has set up.
+        let Some(outcome::Kind::Allocate(block)) =
+            self.propose_once(Some(write.client), change).await?.kind
+        else {
+            return Err(wrong_outcome().into());
+        };
+        let block = (block.block_id, block.generation, block.targets.as_slice());
+        let mut block = self.writable(&self.position(), &request.client, block).await?;
+        block.block.length = request.block.length;
+        Ok(wire::BlockResponse { block })
+    }
+
+    /// Only checks: the first datanode has registered the pipeline already.
+    pub(super) async fn update_pipeline(
+        &self,
+        request: wire::UpdatePipelineRequest,
+    ) -> Reply<wire::Empty> {
+        let wire::Block { id: block, generation, .. } = request.new_block;
+        let (_, state) = self.write_of(&request.client, block).await?;
+        if state.generation.0 != generation {
+            let why = format!("now has generation {}", state.generation);
+            return Err(FsError::BlockMismatch { block, generation, why }.into());
+        }
+        Ok(wire::Empty {})
+    }
+}

@@ -1,0 +1,339 @@
+//! Calls that read the namespace: status, listings, block locations and summaries.
+
+use doldam_hadoop::exception::class;
+use doldam_hadoop::{convert, wire};
+use doldam_proto::FsError;
+use doldam_proto::file::FileStatus;
+use doldam_proto::id::InodeId;
+use doldam_proto::limits::{LIST_ENTRIES_MAX, LOCATE_BLOCKS_MAX};
+use doldam_proto::path::FsPath;
+use doldam_proto::permissions::Access;
+use doldam_proto::wire::ReportBadReplicaRequest;
+
+use super::locations::{Position, node_ids};
+use super::{Invocation, Refusal, Reply, invalid, is_missing, or_not_found, parse_path};
+use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::view::{self, Block};
+use crate::engine::tables::Tables;
+
+/// The most blocks in one response. Some clients request all blocks of a file when they open it.
+const BLOCKS_MAX: usize = 1 << 16;
+/// The most replicas in one report of bad blocks.
+const BAD_REPLICAS_MAX: usize = 1000;
+/// Java's -1, for a quota that is not set.
+const NO_QUOTA: u64 = u64::MAX;
+
+/// A file with the blocks of a range.
+struct FileBlocks {
+    status: FileStatus,
+    blocks: Vec<Block>,
+    last: Option<Block>,
+}
+
+fn file_blocks(
+    tables: &dyn Tables,
+    path: &FsPath,
+    offset: u64,
+    length: u64,
+) -> Result<FileBlocks, NamespaceError> {
+    let page = |offset, count| view::locate(tables, path, offset, count, InodeId(0));
+    let view::Located { status, mut blocks, .. } = page(offset, 1)?;
+    let end = offset.saturating_add(length).min(status.length);
+    let missing = |next: u64| end.saturating_sub(next).div_ceil(status.block_bytes);
+    if missing(offset) > BLOCKS_MAX as u64 {
+        let why = format!("the range covers more than {BLOCKS_MAX} blocks; request a shorter one");
+        return Err(invalid(path.as_str(), why).into());
+    }
+    while let Some(next) =
+        blocks.last().map(|last| last.offset + last.length).filter(|at| *at < end)
+    {
+        blocks.extend(page(next, missing(next) as u32)?.blocks);
+    }
+    let last = match blocks.last() {
+        Some(last) if last.offset + last.length == status.length => Some(last.clone()),
+        _ if status.length > 0 => page(status.length - 1, 1)?.blocks.pop(),
+        _ => None,
+    };
+    Ok(FileBlocks { status, blocks, last })
+}
+
+/// One page of a listing. Entries have their blocks if the client asked for locations.
+struct Page {
+    entries: Vec<(FileStatus, Option<FileBlocks>)>,
+    more: bool,
+}
+
+impl Invocation<'_> {
+    /// The status of what is at `path`, if the caller has the `wanted` rights to it.
+    pub(super) async fn status(
+        &self,
+        path: &FsPath,
+        wanted: &[Access],
+    ) -> Result<FileStatus, FsError> {
+        let read = |tables: &dyn Tables| {
+            view::check_read(tables, &self.caller, path, None)?;
+            for access in wanted {
+                view::check_read(tables, &self.caller, path, Some(*access))?;
+            }
+            view::stat(tables, path)
+        };
+        self.context.driver.read(read).await
+    }
+
+    pub(super) async fn existing(&self, path: &str, wanted: &[Access]) -> Reply<FileStatus> {
+        self.status(&parse_path(path)?, wanted).await.map_err(or_not_found)
+    }
+
+    pub(super) async fn existing_file(&self, path: &str, wanted: &[Access]) -> Reply<FileStatus> {
+        let status = self.existing(path, wanted).await?;
+        if status.is_dir() {
+            return Err(FsError::IsADirectory { path: status.path }.into());
+        }
+        Ok(status)
+    }
+
+    pub(super) async fn exists(&self, request: wire::PathRequest) -> Reply<wire::Empty> {
+        self.existing(&request.path, &[]).await.map(|_| wire::Empty {})
+    }
+
+    /// Also resolves `/.reserved/.inodes/ID`, with which Java opens a path handle.
+    async fn path_to_read(&self, text: &str) -> Reply<FsPath> {
+        let Some(id) = text.strip_prefix("/.reserved/.inodes/").and_then(|id| id.parse().ok())
+        else {
+            return parse_path(text);
+        };
+        let path =
+            self.context.driver.read(|tables| Ok(view::path_of(tables, InodeId(id))?)).await?;
+        parse_path(&path.ok_or_else(|| FsError::NotFound { path: text.to_owned() })?)
+    }
+
+    pub(super) async fn file_info(
+        &self,
+        request: wire::PathRequest,
+    ) -> Reply<wire::StatusResponse> {
+        let path = self.path_to_read(&request.path).await?;
+        let status = self.status(&path, &[]).await.map_err(or_empty)?;
+        Ok(wire::StatusResponse { status: Some(convert::file_status(&status, "")) })
+    }
+
+    pub(super) async fn located_file_info(
+        &self,
+        request: wire::PathRequest,
+    ) -> Reply<wire::StatusResponse> {
+        let path = self.path_to_read(&request.path).await?;
+        let read = self.context.driver.read(|tables| {
+            view::check_read(tables, &self.caller, &path, Some(Access::Read))?;
+            with_blocks(tables, &path, view::stat(tables, &path)?)
+        });
+        let (status, blocks) = read.await.map_err(or_empty)?;
+        let locations = blocks.map(|blocks| self.locations(&self.position(), &blocks));
+        let status = wire::FileStatus { locations, ..convert::file_status(&status, "") };
+        Ok(wire::StatusResponse { status: Some(status) })
+    }
+
+    pub(super) async fn block_locations(
+        &self,
+        request: wire::LocationsRequest,
+    ) -> Reply<wire::LocationsResponse> {
+        let path = self.path_to_read(&request.path).await?;
+        if request.offset.cast_signed() < 0 {
+            return Err(invalid("offset", "must not be negative").into());
+        }
+        let read = self.context.driver.read(|tables| {
+            view::check_read(tables, &self.caller, &path, Some(Access::Read))?;
+            file_blocks(tables, &path, request.offset, request.length)
+        });
+        let file = read.await.map_err(or_not_found)?;
+        self.context.cluster_state.reads.note(&file.status, self.context.seams.clock.wall_ms());
+        Ok(wire::LocationsResponse { locations: Some(self.locations(&self.position(), &file)) })
+    }
+
+    /// An open file ends at its flushed length. Its last block counts as complete, so Java does not ask a datanode.
+    fn locations(&self, position: &Position, file: &FileBlocks) -> wire::LocatedBlocks {
+        wire::LocatedBlocks {
+            file_length: file.status.length,
+            blocks: self.readable(position, &file.blocks),
+            under_construction: file.status.being_written,
+            last_block: self.readable(position, file.last.as_slice()).pop(),
+            last_block_complete: true,
+        }
+    }
+
+    pub(super) async fn listing(
+        &self,
+        request: wire::ListingRequest,
+    ) -> Reply<wire::ListingResponse> {
+        let path = parse_path(&request.path)?;
+        let after = str::from_utf8(&request.start_after)
+            .map_err(|_| invalid("startAfter", "is not valid UTF-8"))?;
+        let read = |tables: &dyn Tables| self.page(tables, &path, after, request.with_locations);
+        let Page { entries, more } = self.context.driver.read(read).await.map_err(or_empty)?;
+        let position = request.with_locations.then(|| self.position());
+        let entry = |(status, blocks): &(FileStatus, Option<FileBlocks>)| wire::FileStatus {
+            locations: position
+                .as_ref()
+                .zip(blocks.as_ref())
+                .map(|(at, it)| self.locations(at, it)),
+            ..convert::file_status(status, &status.path)
+        };
+        let entries = entries.iter().map(entry).collect();
+        Ok(wire::ListingResponse {
+            page: Some(wire::listing_response::Page { entries, remaining: more.into() }),
+        })
+    }
+
+    fn page(
+        &self,
+        tables: &dyn Tables,
+        path: &FsPath,
+        after: &str,
+        with_locations: bool,
+    ) -> Result<Page, NamespaceError> {
+        view::check_read(tables, &self.caller, path, None)?;
+        let status = view::stat(tables, path)?;
+        if !status.is_dir() {
+            let status = FileStatus { path: String::new(), ..status };
+            let entry =
+                if with_locations { with_blocks(tables, path, status)? } else { (status, None) };
+            return Ok(Page { entries: vec![entry], more: false });
+        }
+        for access in [Access::Read, Access::Enter] {
+            view::check_read(tables, &self.caller, path, Some(access))?;
+        }
+        let listed = view::list(tables, path, after, LIST_ENTRIES_MAX)?;
+        let (mut page, mut blocks) = (Page { entries: Vec::new(), more: listed.more }, 0);
+        for status in listed.entries {
+            if blocks >= LOCATE_BLOCKS_MAX as usize {
+                page.more = true;
+                break;
+            }
+            let child = with_locations.then(|| path.join(&status.path).ok()).flatten();
+            let entry = match child {
+                Some(child) => with_blocks(tables, &child, status)?,
+                None => (status, None),
+            };
+            blocks += entry.1.as_ref().map_or(0, |file| file.blocks.len());
+            page.entries.push(entry);
+        }
+        Ok(page)
+    }
+
+    pub(super) async fn content_summary(
+        &self,
+        request: wire::PathRequest,
+    ) -> Reply<wire::ContentSummaryResponse> {
+        let path = parse_path(&request.path)?;
+        let mut status = self.status(&path, &[]).await.map_err(or_not_found)?;
+        if status.is_dir() {
+            status =
+                self.status(&path, &[Access::Read, Access::Enter]).await.map_err(or_not_found)?;
+        }
+        let below = status.below.unwrap_or_default();
+        let summary = wire::content_summary_response::Summary {
+            length: status.length + below.bytes,
+            files: u64::from(!status.is_dir()) + below.files,
+            // HDFS counts the directory itself, also towards its name quota.
+            directories: u64::from(status.is_dir()) + below.directories,
+            name_quota: status.policy.names_quota.map_or(NO_QUOTA, |quota| quota.saturating_add(1)),
+            space: status.length * u64::from(status.replication) + below.space,
+            space_quota: status.policy.space_quota.unwrap_or(NO_QUOTA),
+            erasure_coding: Some(if status.is_dir() { "" } else { "Replicated" }.to_owned()),
+        };
+        Ok(wire::ContentSummaryResponse { summary })
+    }
+
+    pub(super) async fn quota_usage(
+        &self,
+        request: wire::PathRequest,
+    ) -> Reply<wire::QuotaUsageResponse> {
+        let summary = self.content_summary(request).await?.summary;
+        let usage = wire::quota_usage_response::Usage {
+            names: summary.files + summary.directories,
+            name_quota: summary.name_quota,
+            space: summary.space,
+            space_quota: summary.space_quota,
+        };
+        Ok(wire::QuotaUsageResponse { usage })
+    }
+
+    pub(super) async fn block_size(
+        &self,
+        request: wire::PathRequest,
+    ) -> Reply<wire::NumberResponse> {
+        Ok(wire::NumberResponse {
+            number: self.existing_file(&request.path, &[]).await?.block_bytes,
+        })
+    }
+
+    pub(super) async fn is_file_closed(
+        &self,
+        request: wire::PathRequest,
+    ) -> Reply<wire::BoolResponse> {
+        Ok(wire::BoolResponse {
+            result: !self.existing_file(&request.path, &[]).await?.being_written,
+        })
+    }
+
+    pub(super) async fn check_access(
+        &self,
+        request: wire::CheckAccessRequest,
+    ) -> Reply<wire::Empty> {
+        let rights = [(4, Access::Read), (2, Access::Write), (1, Access::Enter)].into_iter();
+        let wanted: Vec<Access> =
+            rights.filter(|(bit, _)| request.rights & bit != 0).map(|(_, access)| access).collect();
+        self.existing(&request.path, &wanted).await.map(|_| wire::Empty {})
+    }
+
+    /// An ACL without extra entries.
+    pub(super) async fn acl_status(
+        &self,
+        request: wire::PathRequest,
+    ) -> Reply<wire::AclStatusResponse> {
+        let status = self.existing(&request.path, &[]).await?;
+        let wire::FileStatus { owner, group, permission, .. } = convert::file_status(&status, "");
+        let sticky = status.permissions.is_sticky();
+        let acl =
+            wire::acl_status_response::Acl { owner, group, sticky, permission: Some(permission) };
+        Ok(wire::AclStatusResponse { acl })
+    }
+
+    pub(super) async fn change_acl(&self, request: wire::PathRequest) -> Reply<wire::Empty> {
+        self.existing(&request.path, &[]).await?;
+        let why = "Doldam does not support ACLs; use owners, groups and permissions".to_owned();
+        Err(Refusal::of_class(class::ACL, FsError::NotAllowed { path: request.path, why }))
+    }
+
+    pub(super) async fn report_bad_blocks(
+        &self,
+        request: wire::BadBlocksRequest,
+    ) -> Reply<wire::Empty> {
+        if request.blocks.iter().map(|block| block.locations.len()).sum::<usize>()
+            > BAD_REPLICAS_MAX
+        {
+            return Err(invalid("blocks", format!("more than {BAD_REPLICAS_MAX} replicas")).into());
+        }
+        for located in &request.blocks {
+            for node_id in node_ids(&located.locations)? {
+                let (block_id, generation) = (located.block.id, located.block.generation);
+                let what = "a Hadoop client found a checksum mismatch".to_owned();
+                let report = ReportBadReplicaRequest { block_id, generation, node_id, what };
+                self.context.report_bad_replica(self.caller.clone(), report).await?;
+            }
+        }
+        Ok(wire::Empty {})
+    }
+}
+
+fn with_blocks(
+    tables: &dyn Tables,
+    path: &FsPath,
+    status: FileStatus,
+) -> Result<(FileStatus, Option<FileBlocks>), NamespaceError> {
+    let blocks = (!status.is_dir()).then(|| file_blocks(tables, path, 0, u64::MAX)).transpose()?;
+    Ok((status, blocks))
+}
+
+/// A missing path gets an empty response.
+fn or_empty(error: FsError) -> Refusal {
+    if is_missing(&error) { Refusal::responding(&wire::Empty {}, error) } else { error.into() }
+}

@@ -1,0 +1,137 @@
+//! The gRPC calls that gateways and datanodes make on behalf of Hadoop clients.
+
+use std::sync::Arc;
+
+use doldam_proto::FsError;
+use doldam_proto::id::{BlockId, ClientId, InodeId};
+use doldam_proto::wire::command::Change;
+use doldam_proto::wire::hadoop_command::Change as HadoopChange;
+use doldam_proto::wire::hadoop_service_server::HadoopService;
+use doldam_proto::wire::{self, BlockToken, RequestId, outcome};
+use tonic::{Request, Response, Status};
+
+use super::{client_id, common, invalid};
+use crate::audit::Origin;
+use crate::engine::namespace::view;
+use crate::metrics::Method;
+use crate::rpc::{Context, wrong_outcome};
+
+/// The service.
+pub(in crate::rpc) struct HadoopApi(pub(in crate::rpc) Arc<Context>);
+
+#[tonic::async_trait]
+impl HadoopService for HadoopApi {
+    async fn call(
+        &self,
+        request: Request<wire::HadoopCallRequest>,
+    ) -> Result<Response<wire::HadoopCallResponse>, Status> {
+        let (metadata, extensions, call) = request.into_parts();
+        self.0.callers.of_call(&metadata)?;
+        let origin = Origin::of_call(&metadata, &extensions);
+        let response = match self.0.invoke(&origin, call.request, &call.method, call.body).await? {
+            Ok(body) => wire::HadoopCallResponse { body, ..Default::default() },
+            Err(exception) => wire::HadoopCallResponse {
+                exception_class: exception.class,
+                exception_message: exception.message,
+                ..Default::default()
+            },
+        };
+        Ok(Response::new(response))
+    }
+
+    async fn resume_block(
+        &self,
+        request: Request<wire::ResumeBlockRequest>,
+    ) -> Result<Response<wire::ResumeBlockResponse>, Status> {
+        self.0.answer(Method::RecoverBlock, self.0.resume_block(request.into_inner())).await
+    }
+
+    async fn report_block(
+        &self,
+        request: Request<wire::ReportBlockRequest>,
+    ) -> Result<Response<wire::ReportBlockResponse>, Status> {
+        let request = request.into_inner();
+        let method = if request.finalized { Method::CommitBlocks } else { Method::Flush };
+        self.0.answer(method, self.0.report_block(request)).await
+    }
+}
+
+fn writer_of(token: Option<BlockToken>) -> Result<(BlockToken, ClientId), FsError> {
+    let holder = token.as_ref().and_then(|token| ClientId::from_slice(&token.lease_holder));
+    token.zip(holder).ok_or_else(|| invalid("token", "is not a token for writing"))
+}
+
+impl Context {
+    async fn resume_block(
+        &self,
+        request: wire::ResumeBlockRequest,
+    ) -> Result<wire::ResumeBlockResponse, FsError> {
+        let (token, holder) = writer_of(request.token)?;
+        let (inode, block) = (InodeId(token.inode_id), BlockId(token.block_id));
+        let read = |tables: &dyn crate::engine::tables::Tables| {
+            Ok((view::block_state(tables, block)?, view::seen_block(tables, block)?))
+        };
+        if let (Some(state), Some(seen)) = self.driver.read(read).await?
+            && state.is_committed
+            && (state.inode, state.generation.0) == (inode, token.generation)
+        {
+            let (length, visible) = (seen.length, seen.length);
+            return Ok(wire::ResumeBlockResponse {
+                length,
+                visible,
+                committed: true,
+                ..Default::default()
+            });
+        }
+        let command = wire::RecoverBlockCommand {
+            inode_id: inode.0,
+            block_id: block.0,
+            generation: token.generation,
+            length: request.acknowledged,
+            holders: Vec::new(),
+            targets: request.node_ids,
+        };
+        // A retry must get the first outcome: afterwards a replacement is a target, but does not have the data yet.
+        let client = client_id("resume:", &prost::Message::encode_to_vec(&command));
+        let once = RequestId { client_id: client.to_bytes(), sequence: 1, answered_below: 0 };
+        let outcome = self.propose_hadoop(
+            (Some(once), None),
+            Some(holder),
+            HadoopChange::ResumeBlock(command),
+        );
+        let Some(outcome::Kind::RecoverBlock(resumed)) = outcome.await?.kind else {
+            return Err(wrong_outcome());
+        };
+        let (_, seen) = self.driver.read(read).await?;
+        let known = seen.as_ref().filter(|seen| seen.length == resumed.length);
+        Ok(wire::ResumeBlockResponse {
+            length: resumed.length,
+            chaining_value: known.map(|seen| seen.chaining_value.to_bytes()).unwrap_or_default(),
+            holders: resumed.holders,
+            pipeline: self.addresses(&resumed.targets),
+            committed: false,
+            visible: seen.map_or(0, |seen| seen.length),
+        })
+    }
+
+    async fn report_block(
+        &self,
+        request: wire::ReportBlockRequest,
+    ) -> Result<wire::ReportBlockResponse, FsError> {
+        let (token, holder) = writer_of(request.token)?;
+        let block = request.block.filter(|block| block.block_id == token.block_id);
+        let block = block.ok_or_else(|| invalid("block", "differs from the token's"))?;
+        self.check_commits(token.inode_id, [&block]).await?;
+        let length = token.file_offset.saturating_add(block.length);
+        let (commits, open) =
+            if request.finalized { (vec![block], None) } else { (Vec::new(), Some(block)) };
+        let (inode_id, synced) = (token.inode_id, request.synced);
+        let command =
+            wire::FlushCommand { inode_id, length, commits: commits.clone(), open, synced };
+        self.propose_hadoop((None, None), Some(holder), common(Change::Flush(command))).await?;
+        self.cluster_state.leases().renew_known(holder, self.cluster_state.now());
+        self.committed(InodeId(inode_id), &commits);
+        self.hadoop.reported.notify_waiters();
+        Ok(wire::ReportBlockResponse {})
+    }
+}

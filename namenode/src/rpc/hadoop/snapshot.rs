@@ -1,0 +1,130 @@
+//! Creating, renaming, deleting and listing snapshots. Every directory allows snapshots.
+
+use chrono::DateTime;
+use doldam_hadoop::exception::class;
+use doldam_hadoop::wire::snapshot_listing_response::{Listing, Snapshot};
+use doldam_hadoop::{convert, wire};
+use doldam_proto::FsError;
+use doldam_proto::file::FileStatus;
+use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
+use doldam_proto::permissions::Access;
+use doldam_proto::wire::command::Change;
+use doldam_proto::wire::hadoop_command::Change as HadoopChange;
+use doldam_proto::wire::{
+    CreateSnapshotCommand, DeleteSnapshotCommand, RenameSnapshotCommand, outcome,
+};
+
+use super::{Invocation, Refusal, Reply, or_not_found, parse_path};
+use crate::engine::namespace::view;
+
+/// HDFS's default name of a snapshot, here in UTC.
+const DEFAULT_NAME: &str = "s%Y%m%d-%H%M%S%.3f";
+
+/// The exception for a call on the snapshots of `directory`.
+pub(super) fn refusal(directory: &FsPath, error: FsError) -> Refusal {
+    let class = match &error {
+        FsError::NotADirectory { path } if path == directory.as_str() => class::NOT_DIRECTORY,
+        FsError::NotFound { path } if path != directory.as_str() => class::SNAPSHOT,
+        FsError::AlreadyExists { .. } => class::SNAPSHOT,
+        FsError::NotAllowed { .. } if !directory.has_snapshot() => class::SNAPSHOT,
+        _ => return or_not_found(error),
+    };
+    Refusal::of_class(class, error)
+}
+
+/// The path at which a snapshot is read. An empty name is the list of snapshots.
+pub(super) fn snapshot_path(directory: &FsPath, name: &str) -> Result<FsPath, FsError> {
+    view::parse_path(&format!("{directory}/{SNAPSHOT_DIR}/{name}"))
+}
+
+impl Invocation<'_> {
+    pub(super) async fn directory(&self, path: &str) -> Reply<FsPath> {
+        let status = self.existing(path, &[]).await?;
+        if !status.is_dir() {
+            return Err(Refusal::of_class(
+                class::NOT_DIRECTORY,
+                FsError::NotADirectory { path: status.path },
+            ));
+        }
+        parse_path(path)
+    }
+
+    async fn snapshots_of(&self, directory: &FsPath) -> Reply<Vec<FileStatus>> {
+        let path = snapshot_path(directory, "")?;
+        let read = self.context.driver.read(|tables| {
+            view::check_read(tables, &self.caller, directory, Some(Access::Read))?;
+            view::list(tables, &path, "", doldam_proto::limits::SNAPSHOTS_MAX)
+        });
+        Ok(read.await?.entries)
+    }
+
+    pub(super) async fn allow_snapshot(&self, request: wire::PathRequest) -> Reply<wire::Empty> {
+        self.directory(&request.path).await.map(|_| wire::Empty {})
+    }
+
+    pub(super) async fn disallow_snapshot(&self, request: wire::PathRequest) -> Reply<wire::Empty> {
+        if self.snapshots_of(&self.directory(&request.path).await?).await?.is_empty() {
+            return Ok(wire::Empty {});
+        }
+        let why = format!("it {}", view::HAS_SNAPSHOTS);
+        Err(Refusal::of_class(class::SNAPSHOT, FsError::NotAllowed { path: request.path, why }))
+    }
+
+    pub(super) async fn create_snapshot(
+        &self,
+        request: wire::SnapshotRequest,
+    ) -> Reply<wire::PathResponse> {
+        let directory = parse_path(&request.path)?;
+        let name = request.name.filter(|name| !name.is_empty()).unwrap_or_else(|| {
+            let now =
+                DateTime::from_timestamp_millis(self.context.seams.clock.wall_ms().cast_signed());
+            now.unwrap_or_default().format(DEFAULT_NAME).to_string()
+        });
+        let command = CreateSnapshotCommand { path: request.path, name };
+        let created = self.propose_once(None, HadoopChange::CreateSnapshot(command)).await;
+        // A retry gets the stored name, not a new default.
+        match created.map_err(|error| refusal(&directory, error))?.kind {
+            Some(outcome::Kind::Snapshot(created)) => Ok(wire::PathResponse { path: created.path }),
+            _ => Err(crate::rpc::wrong_outcome().into()),
+        }
+    }
+
+    pub(super) async fn delete_snapshot(
+        &self,
+        request: wire::SnapshotRequest,
+    ) -> Reply<wire::Empty> {
+        let directory = parse_path(&request.path)?;
+        let command =
+            DeleteSnapshotCommand { path: request.path, name: request.name.unwrap_or_default() };
+        let deleted = self.propose_common(Change::DeleteSnapshot(command)).await;
+        deleted.map(|_| wire::Empty {}).map_err(|error| refusal(&directory, error))
+    }
+
+    pub(super) async fn rename_snapshot(
+        &self,
+        request: wire::SnapshotPairRequest,
+    ) -> Reply<wire::Empty> {
+        let wire::SnapshotPairRequest { path, from, to } = request;
+        let directory = parse_path(&path)?;
+        let change = HadoopChange::RenameSnapshot(RenameSnapshotCommand { path, from, to });
+        let renamed = self.propose_once(None, change).await;
+        renamed.map(|_| wire::Empty {}).map_err(|error| refusal(&directory, error))
+    }
+
+    /// The ids are the snapshots' positions in order of creation.
+    pub(super) async fn snapshots(
+        &self,
+        request: wire::PathRequest,
+    ) -> Reply<wire::SnapshotListingResponse> {
+        let directory = self.directory(&request.path).await?;
+        let mut found = self.snapshots_of(&directory).await?;
+        found.sort_by_key(|status| status.created_ms);
+        let root = bytes::Bytes::copy_from_slice(directory.as_str().as_bytes());
+        let snapshot = |(status, id): (&FileStatus, u32)| {
+            let status = convert::file_status(status, &status.path);
+            Snapshot { status, id, root: root.clone(), deleted: false }
+        };
+        let snapshots = found.iter().zip(0..).map(snapshot).collect();
+        Ok(wire::SnapshotListingResponse { listing: Some(Listing { snapshots }) })
+    }
+}

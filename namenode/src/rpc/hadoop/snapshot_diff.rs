@@ -1,0 +1,188 @@
+//! Compares two states of a directory, page by page. An inode that left one path and appeared at another was renamed.
+//!
+//! As in HDFS, a created or deleted directory is reported without its contents, and changes inside a renamed directory
+//! are reported under its old path.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use doldam_hadoop::wire;
+use doldam_hadoop::wire::snapshot_diff_response::{Entry, Report};
+use doldam_proto::FsError;
+use doldam_proto::file::FileStatus;
+use doldam_proto::id::InodeId;
+use doldam_proto::path::FsPath;
+use doldam_proto::wire::ListRequest;
+
+use super::snapshot::{refusal, snapshot_path};
+use super::{Invocation, Reply};
+use crate::engine::namespace::view;
+
+/// The most differences in one report.
+const ENTRIES_MAX: usize = 100_000;
+
+/// Reads a directory in name order. Paths of entries are relative to the root of the state.
+struct Listing<'a> {
+    call: &'a Invocation<'a>,
+    path: FsPath,
+    prefix: String,
+    page: VecDeque<FileStatus>,
+    /// The last name that was read, while more may follow.
+    after: Option<String>,
+}
+
+impl<'a> Listing<'a> {
+    fn new(call: &'a Invocation<'a>, root: &FsPath, relative: &str) -> Result<Self, FsError> {
+        let path = view::parse_path(&format!("{root}/{relative}"))?;
+        let prefix = if relative.is_empty() { String::new() } else { format!("{relative}/") };
+        Ok(Self { call, path, prefix, page: VecDeque::new(), after: Some(String::new()) })
+    }
+
+    /// The name of the next entry.
+    async fn peek(&mut self) -> Result<Option<&str>, FsError> {
+        if let Some(start_after) = self.after.take_if(|_| self.page.is_empty()) {
+            // A long comparison must not hold up the other calls of its connection.
+            tokio::task::yield_now().await;
+            let request = ListRequest { path: self.path.to_string(), start_after, max_entries: 0 };
+            let page = self.call.context.list_page(&self.call.caller, request).await?;
+            self.after = page.entries.last().filter(|_| page.more).map(|last| last.path.clone());
+            self.page = page.entries.into();
+        }
+        Ok(self.page.front().map(|status| status.path.as_str()))
+    }
+
+    fn pop(&mut self) -> Option<FileStatus> {
+        let status = self.page.pop_front()?;
+        Some(FileStatus { path: format!("{}{}", self.prefix, status.path), ..status })
+    }
+}
+
+struct Diff<'a> {
+    call: &'a Invocation<'a>,
+    from: FsPath,
+    to: FsPath,
+    entries: Vec<Entry>,
+    deleted: BTreeMap<InodeId, FileStatus>,
+    created: BTreeMap<InodeId, FileStatus>,
+}
+
+fn differs(old: &FileStatus, new: &FileStatus) -> bool {
+    let key = |it: &FileStatus| {
+        (it.length, it.digest, it.replication, it.permissions, it.modified_ms, it.policy)
+    };
+    key(old) != key(new) || old.owner != new.owner || old.group != new.group
+}
+
+fn entry(label: &str, path: &str, target: Option<&str>) -> Entry {
+    let bytes = |text: &str| bytes::Bytes::copy_from_slice(text.as_bytes());
+    Entry { path: bytes(path), label: label.to_owned(), target: target.map(bytes) }
+}
+
+impl Diff<'_> {
+    /// Compares two states of one inode, and everything below it.
+    async fn compare(&mut self, old: &FileStatus, new: &FileStatus) -> Result<(), FsError> {
+        let (mut is_modified, position) = (differs(old, new), self.entries.len());
+        if old.is_dir() {
+            let mut before = Listing::new(self.call, &self.from, &old.path)?;
+            let mut after = Listing::new(self.call, &self.to, &new.path)?;
+            loop {
+                let pair = match (before.peek().await?, after.peek().await?) {
+                    (None, None) => break,
+                    (Some(left), Some(right)) if left == right => (before.pop(), after.pop()),
+                    (Some(left), right) if right.is_none_or(|right| left < right) => {
+                        (before.pop(), None)
+                    }
+                    _ => (None, after.pop()),
+                };
+                match pair {
+                    (Some(old), Some(new)) if old.inode == new.inode => {
+                        Box::pin(self.compare(&old, &new)).await?
+                    }
+                    (old, new) => {
+                        is_modified = true;
+                        self.deleted.extend(old.map(|old| (old.inode, old)));
+                        self.created.extend(new.map(|new| (new.inode, new)));
+                    }
+                }
+                self.check_size()?;
+            }
+        }
+        if is_modified {
+            self.entries.insert(position, entry("M", &old.path, None));
+        }
+        Ok(())
+    }
+
+    fn check_size(&self) -> Result<(), FsError> {
+        if self.entries.len() + self.deleted.len() + self.created.len() <= ENTRIES_MAX {
+            return Ok(());
+        }
+        let why = format!("has more than {ENTRIES_MAX} differences; use `doldam snapshot diff`");
+        Err(FsError::NotAllowed { path: "the directory".to_owned(), why })
+    }
+
+    /// Collects the deleted inodes that are now somewhere below a created directory.
+    async fn search(&self, directory: &str, found: &mut Vec<FileStatus>) -> Result<(), FsError> {
+        let mut listing = Listing::new(self.call, &self.to, directory)?;
+        while listing.peek().await?.is_some() {
+            match listing.pop() {
+                Some(status) if self.deleted.contains_key(&status.inode) => found.push(status),
+                Some(status) if status.is_dir() => {
+                    Box::pin(self.search(&status.path, found)).await?
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Turns pairs of a deletion and a creation into renames. Comparing a renamed directory may reveal more pairs.
+    async fn find_renames(&mut self) -> Result<(), FsError> {
+        while !self.deleted.is_empty() {
+            let pairs = self.created.extract_if(.., |inode, _| self.deleted.contains_key(inode));
+            let mut moved: Vec<FileStatus> = pairs.map(|(_, status)| status).collect();
+            if moved.is_empty() {
+                for directory in self.created.values().filter(|status| status.is_dir()) {
+                    self.search(&directory.path, &mut moved).await?;
+                }
+            }
+            if moved.is_empty() {
+                break;
+            }
+            for new in moved {
+                let Some(old) = self.deleted.remove(&new.inode) else { continue };
+                self.entries.push(entry("R", &old.path, Some(&new.path)));
+                self.compare(&old, &new).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Invocation<'_> {
+    pub(super) async fn snapshot_diff(
+        &self,
+        request: wire::SnapshotPairRequest,
+    ) -> Reply<wire::SnapshotDiffResponse> {
+        let root = self.directory(&request.path).await?;
+        let state = async |name: &str| {
+            let path = if name.is_empty() { root.clone() } else { snapshot_path(&root, name)? };
+            let status = FileStatus { path: String::new(), ..self.status(&path, &[]).await? };
+            Ok((path, status))
+        };
+        let (from, old) = state(&request.from).await.map_err(|error| refusal(&root, error))?;
+        let (to, new) = state(&request.to).await.map_err(|error| refusal(&root, error))?;
+        let (deleted, created) = (BTreeMap::new(), BTreeMap::new());
+        let mut diff = Diff { call: self, from, to, entries: Vec::new(), deleted, created };
+        diff.compare(&old, &new).await?;
+        diff.find_renames().await?;
+        let Diff { mut entries, deleted, created, .. } = diff;
+        // Deletions come before creations, which may reuse their paths.
+        for (label, statuses) in [("-", deleted), ("+", created)] {
+            let mut paths: Vec<String> = statuses.into_values().map(|status| status.path).collect();
+            paths.sort_unstable();
+            entries.extend(paths.iter().map(|path| entry(label, path, None)));
+        }
+        let wire::SnapshotPairRequest { path, from, to } = request;
+        Ok(wire::SnapshotDiffResponse { report: Report { root: path, from, to, entries } })
+    }
+}

@@ -1,0 +1,280 @@
+//! Opening and closing files for Hadoop writers, and their leases.
+
+use std::time::Duration;
+
+use doldam_hadoop::exception::class;
+use doldam_hadoop::{convert, wire};
+use doldam_proto::FsError;
+use doldam_proto::file::FileStatus;
+use doldam_proto::id::{ClientId, InodeId};
+use doldam_proto::limits::{BLOCK_BYTES_MAX, BLOCK_BYTES_MIN};
+use doldam_proto::path::FsPath;
+use doldam_proto::permissions::Access;
+use doldam_proto::wire::hadoop_command::Change as HadoopChange;
+use doldam_proto::wire::{
+    self as doldam, AppendCommand, AppendOutcome, BlockCommand, CreateCommand, Durability, outcome,
+};
+use tokio::time::timeout;
+
+use super::cluster::check_storage_policy;
+use super::{Invocation, Refusal, Reply, invalid, lease_holder, or_not_found, parse_path};
+use crate::engine::namespace::view;
+use crate::rpc::write::append::{ATTEMPTS_MAX, is_outdated};
+use crate::rpc::write::placement::BlockToPlace;
+use crate::rpc::{check_text, wrong_outcome};
+
+const CREATE: u32 = 0x01;
+const OVERWRITE: u32 = 0x02;
+const LAZY_PERSIST: u32 = 0x10;
+const NEW_BLOCK: u32 = 0x20;
+
+/// How long `fsync` waits for the datanode's report, which normally precedes it.
+const FSYNC_TIMEOUT: Duration = Duration::from_secs(30);
+
+fn status_of(status: Option<doldam::FileStatus>) -> Result<FileStatus, FsError> {
+    Ok(status.ok_or_else(wrong_outcome)?.try_into()?)
+}
+
+/// A block of a write as the client names it.
+pub(super) fn block_command(inode: InodeId, block: Option<&wire::Block>) -> BlockCommand {
+    let (block_id, length) = block.map_or((0, 0), |block| (block.id, block.length()));
+    BlockCommand { inode_id: inode.0, block_id, length }
+}
+
+impl Invocation<'_> {
+    pub(super) async fn create(&self, request: wire::CreateRequest) -> Reply<wire::StatusResponse> {
+        let path = parse_path(&request.path)?;
+        if !request.erasure_coding().is_empty() {
+            return Err(Refusal::unsupported(&request.path, "erasure coding"));
+        }
+        if !request.storage_policy().is_empty() {
+            check_storage_policy(&request.path, request.storage_policy())?;
+        }
+        if request.flags & CREATE == 0 {
+            self.existing(&request.path, &[]).await?;
+        }
+        let durability =
+            if request.flags & LAZY_PERSIST == 0 { Durability::All } else { Durability::Memory };
+        let equivalent = doldam::CreateRequest {
+            replication: request.replication,
+            // Java and hdfs-native use the block size of the response.
+            block_bytes: match request.block_size {
+                0 => 0,
+                asked => asked.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX).next_power_of_two(),
+            },
+            durability: durability.into(),
+            overwrite: request.flags & OVERWRITE != 0,
+            parents: request.parents,
+            holder: request.client.clone(),
+            permissions: Some(request.permission.bits),
+            path: request.path,
+            ..doldam::CreateRequest::default()
+        };
+        let command = self.context.create_command(&path, &equivalent);
+        let command = command.map_err(|error| Refusal::of_class(class::IO, error))?;
+        let change =
+            |take_over| HadoopChange::Create(CreateCommand { take_over, ..command.clone() });
+        let outcome::Kind::Flush(created) = self.open(&request.client, &path, change).await? else {
+            return Err(wrong_outcome().into());
+        };
+        Ok(wire::StatusResponse {
+            status: Some(self.status_for_writer(&status_of(created.status)?)),
+        })
+    }
+
+    pub(super) async fn append(&self, request: wire::AppendRequest) -> Reply<wire::AppendResponse> {
+        let (path, position) = (parse_path(&request.path)?, self.position());
+        check_text("client name", &request.client)?;
+        let equivalent = doldam::AppendRequest {
+            path: request.path.clone(),
+            holder: request.client.clone(),
+            client_host: position.hosts.clone(),
+            ..doldam::AppendRequest::default()
+        };
+        let mut attempts = 0;
+        let opened = loop {
+            attempts += 1;
+            match self.try_append(&path, &equivalent, request.flags()).await {
+                Err(refusal) if attempts < ATTEMPTS_MAX && is_outdated(&refusal.cause) => {}
+                opened => break opened?,
+            }
+        };
+        let status = status_of(opened.status)?;
+        let mut last_block = None;
+        if opened.block_id != 0 {
+            let tail = (opened.block_id, opened.generation, opened.targets.as_slice());
+            let mut located = self.writable(&position, &request.client, tail).await?;
+            located.block.length = Some(opened.length % status.block_bytes);
+            last_block = Some(located);
+        }
+        Ok(wire::AppendResponse { last_block, status: Some(self.status_for_writer(&status)) })
+    }
+
+    async fn try_append(
+        &self,
+        path: &FsPath,
+        request: &doldam::AppendRequest,
+        flags: u32,
+    ) -> Reply<AppendOutcome> {
+        let tail = self.context.driver.read(|tables| {
+            view::check_read(tables, &self.caller, path, Some(Access::Write))?;
+            view::tail(tables, path, None)
+        });
+        let tail = tail.await.map_err(|error| match error {
+            FsError::IsADirectory { path } => FsError::AlreadyExists { path }.into(),
+            _ => or_not_found(error),
+        })?;
+        if flags & NEW_BLOCK != 0 && tail.block.is_some() {
+            return Err(Refusal::unsupported(
+                &request.path,
+                "appending in a new block after a partial one",
+            ));
+        }
+        let command = self.context.append_command(request, path, &tail).await?;
+        let change =
+            |take_over| HadoopChange::Append(AppendCommand { take_over, ..command.clone() });
+        match self.open(&request.holder, path, change).await? {
+            outcome::Kind::Append(opened) => Ok(opened),
+            _ => Err(wrong_outcome().into()),
+        }
+    }
+
+    /// Takes the lease of `path`. A client never takes over its own write, because programs use files as locks.
+    async fn open(
+        &self,
+        client_name: &str,
+        path: &FsPath,
+        change: impl Fn(bool) -> HadoopChange,
+    ) -> Reply<outcome::Kind> {
+        let (context, holder) = (self.context, lease_holder(client_name));
+        let propose = |take_over| self.propose_once(Some(holder), change(take_over));
+        // Before the change, so that a call that is cancelled leaves no lease that never expires.
+        context.cluster_state.leases().renew(holder, context.cluster_state.now());
+        match context.take_lease(None, path, propose).await {
+            Ok(outcome) => Ok(outcome.kind.ok_or_else(wrong_outcome)?),
+            Err(error @ FsError::LeaseHeld { .. }) => {
+                let writer =
+                    context.driver.read(|tables| view::writer_of_path(tables, path)).await?;
+                let is_writing = writer.is_some_and(|writer| !writer.is_in_recovery());
+                Err(Refusal::of_class(
+                    if is_writing { class::BEING_CREATED } else { class::RECOVERING },
+                    error,
+                ))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// With three or more replicas, Java fails a flushed write unless it can replace a failed datanode. Without a spare
+    /// datanode, it is therefore told two. The pipeline and the file still have the requested number.
+    fn status_for_writer(&self, status: &FileStatus) -> wire::FileStatus {
+        let with_spare = status.replication as usize + 1;
+        let wish = BlockToPlace {
+            replicas: with_spare,
+            block_bytes: status.block_bytes,
+            client_host: "",
+            excluded: &[],
+            holders: &[],
+        };
+        let has_spare =
+            || self.context.place("", &wish).is_ok_and(|nodes| nodes.len() == with_spare);
+        let replication =
+            if status.replication < 3 || has_spare() { status.replication } else { 2 };
+        wire::FileStatus { replication: Some(replication), ..convert::file_status(status, "") }
+    }
+
+    /// The file that a writer names by its id, or by its path if the id is 0.
+    pub(super) async fn inode_of(&self, file_id: u64, path: &str) -> Reply<InodeId> {
+        match file_id {
+            0 => Ok(self.existing_file(path, &[]).await?.inode),
+            id => Ok(InodeId(id)),
+        }
+    }
+
+    /// The write of `inode`, if `holder` has its lease. Renews that lease.
+    pub(super) async fn own_write(
+        &self,
+        inode: InodeId,
+        holder: ClientId,
+    ) -> Reply<view::WriteView> {
+        let write =
+            self.context.driver.read(|tables| view::unfinished_write(tables, inode)).await?;
+        let write = write
+            .filter(|write| write.client == holder)
+            .ok_or(FsError::LeaseLost { inode: inode.0 })?;
+        self.context.cluster_state.leases().renew(holder, self.context.cluster_state.now());
+        Ok(write)
+    }
+
+    /// Waits until the acknowledged bytes of the last block are visible. The datanode has flushed them already, unless
+    /// they end on a packet boundary and another thread kept writing.
+    pub(super) async fn fsync(&self, request: wire::FsyncRequest) -> Reply<wire::Empty> {
+        let inode = self.inode_of(request.file_id(), &request.path).await?;
+        let wanted = u64::try_from(request.last_block_length()).unwrap_or(0);
+        let waiting = async {
+            let mut awaited = None;
+            loop {
+                let reported = self.context.hadoop.reported.notified();
+                let write = self.own_write(inode, lease_holder(&request.client)).await?;
+                let open =
+                    self.context.driver.read(|tables| Ok(view::open_block(tables, inode)?)).await?;
+                // A full block is committed before its last bytes are acknowledged.
+                let Some(open) =
+                    open.filter(|open| open.floor < wanted && wanted < write.block_bytes)
+                else {
+                    return Ok(wire::Empty {});
+                };
+                if *awaited.get_or_insert(open.index) != open.index {
+                    return Ok(wire::Empty {});
+                }
+                reported.await;
+            }
+        };
+        match self.context.stopping.run_until_cancelled(timeout(FSYNC_TIMEOUT, waiting)).await {
+            Some(Ok(reply)) => reply,
+            Some(Err(_elapsed)) => {
+                let why =
+                    format!("no datanode has reported {wanted} bytes within {FSYNC_TIMEOUT:?}");
+                Err(Refusal::of_class(class::IO, invalid(&request.path, why)))
+            }
+            None => Err(FsError::AnswerLost.into()),
+        }
+    }
+
+    pub(super) async fn complete(
+        &self,
+        request: wire::CompleteRequest,
+    ) -> Reply<wire::BoolResponse> {
+        let inode = self.inode_of(request.file_id(), &request.path).await?;
+        let change = HadoopChange::Complete(block_command(inode, request.last.as_ref()));
+        self.propose_for(&request.client, change).await?;
+        self.context.cluster_state.release_write(inode);
+        Ok(wire::BoolResponse { result: true })
+    }
+
+    pub(super) async fn renew_lease(&self, request: wire::RenewLeaseRequest) -> Reply<wire::Empty> {
+        let request =
+            doldam::RenewLeaseRequest { client_id: lease_holder(&request.client).to_bytes() };
+        self.context.renew_lease(self.caller.clone(), request).await?;
+        Ok(wire::Empty {})
+    }
+
+    /// Starts lease recovery without waiting for the soft limit. Returns whether the file is closed.
+    pub(super) async fn recover_lease(
+        &self,
+        request: wire::PathRequest,
+    ) -> Reply<wire::BoolResponse> {
+        if !self.existing_file(&request.path, &[]).await?.being_written {
+            return Ok(wire::BoolResponse { result: true });
+        }
+        let inode = self.existing_file(&request.path, &[Access::Write]).await?.inode;
+        let result =
+            match self.context.driver.read(|tables| view::unfinished_write(tables, inode)).await? {
+                Some(write) => {
+                    !write.is_in_recovery() && !self.context.begin_recovery(&write).await?
+                }
+                None => true,
+            };
+        Ok(wire::BoolResponse { result })
+    }
+}
