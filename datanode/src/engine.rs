@@ -8,6 +8,7 @@
 //! * [`failed_volume_grace`]: how long the replicas of a failed folder are left alone.
 //! * [`wal_segments`]: which part of the small-block log is filled, and which may be used again.
 //! * [`receive`]: one block as it comes in: order, limits, verification, acknowledgement.
+//! * [`packet_ledger`]: when the packets of a Hadoop writer are flushed and acknowledged.
 //! * [`open_blocks`]: blocks that are no replicas yet: who writes them, and who may go on with them.
 //! * [`startup_plan`]: what to make of the files a crash left behind.
 //! * [`orders`]: the namenode's orders, each carried out once, in time, and not too many at once.
@@ -27,6 +28,7 @@ pub(crate) mod namenode_choice;
 pub(crate) mod open_blocks;
 pub(crate) mod orders;
 pub(crate) mod outbox;
+pub(crate) mod packet_ledger;
 pub(crate) mod read_history;
 pub(crate) mod receive;
 pub(crate) mod repair_throttle;

@@ -29,6 +29,7 @@ mod config;
 mod descriptor_limits;
 mod driver;
 mod engine;
+mod hadoop;
 mod identify;
 mod incremental_block_report;
 pub mod inspect;

@@ -167,6 +167,7 @@ pub(crate) async fn keep_link(
 
 fn mark_disconnected(node: &Node) {
     node.membership.set_connected(false);
+    node.membership.set_leader(None);
     node.metrics.registered(false);
     node.store.pending_reports().stream_lost();
 }
@@ -245,7 +246,7 @@ impl Link<'_> {
         let connect_timeout = node.config.connect_timeout.0;
         let channel = grpc::channel(Arc::clone(&node.seams.net), namenode, connect_timeout)
             .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
-        let mut client = DatanodeServiceClient::new(channel)
+        let mut client = DatanodeServiceClient::new(channel.clone())
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let registering = register(&mut client, namenode, self.register_request());
@@ -260,6 +261,7 @@ impl Link<'_> {
         // Never abandoned for another namenode: its thread would still write this cluster id to the data directories.
         join(node, namenode, cluster).await?;
         node.membership.register(registration.node);
+        node.membership.set_leader(Some(channel));
         namenodes.update(|choice| choice.registered(cluster, registration.epoch));
         namenodes.registered.notify_waiters();
         info!(namenode, node = %registration.node, epoch = registration.epoch, "registered");

@@ -7,7 +7,9 @@ use doldam_proto::id::{ClusterId, NodeId, NodeUuid};
 use doldam_runtime::Seams;
 use doldam_runtime::connection::Deadlines;
 use doldam_runtime::descriptors::Budget;
+use doldam_runtime::grpc::Channel;
 use doldam_runtime::pool::ConnectionPool;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -134,6 +136,8 @@ pub(crate) struct Membership {
     joined: OnceLock<Joined>,
     node_id: AtomicU32,
     connected: AtomicBool,
+    /// The number of the latest session with a namenode, and its connection while it lasts.
+    session: Mutex<(u64, Option<Channel>)>,
     changed: Notify,
 }
 
@@ -151,6 +155,7 @@ impl Membership {
             joined: OnceLock::new(),
             node_id: AtomicU32::new(0),
             connected: AtomicBool::new(false),
+            session: Mutex::default(),
             changed: Notify::new(),
         }
     }
@@ -178,6 +183,28 @@ impl Membership {
     /// Whether the stream to the namenode is up.
     pub(crate) fn is_connected(&self) -> bool {
         self.connected.load(Ordering::Acquire)
+    }
+
+    /// Starts or ends a session with the leader.
+    pub(crate) fn set_leader(&self, channel: Option<Channel>) {
+        let mut session = self.session.lock();
+        *session = (session.0 + 1, channel);
+        drop(session);
+        self.changed.notify_waiters();
+    }
+
+    /// Waits for a session with the leader, and returns its number and its connection. Cancel-safe.
+    pub(crate) async fn leader(&self) -> (u64, Channel) {
+        let current = |this: &Self| {
+            let (number, channel) = this.session.lock().clone();
+            Some((number, channel?))
+        };
+        self.until(current).await
+    }
+
+    /// Waits until the session `number` has ended. Cancel-safe.
+    pub(crate) async fn left(&self, number: u64) {
+        self.until(|this| (this.session.lock().0 != number).then_some(())).await;
     }
 
     /// Its cluster, if it ever joined one.

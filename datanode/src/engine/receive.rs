@@ -233,6 +233,35 @@ impl BlockReceiver {
         Ok(Verified { offset, payload: &payload[known..], finished })
     }
 
+    /// As [`check_header`](Self::check_header) and [`verify`](Self::verify), for a frame that this datanode has made
+    /// of a Hadoop client's bytes: it writes the hashes into `body`. Returns the block's digest after the last frame.
+    ///
+    /// # Errors
+    /// If the frame cannot follow those before it.
+    pub(crate) fn seal(
+        &mut self,
+        header: &FrameHeader,
+        body: &mut [u8],
+    ) -> Result<Option<BlockDigest>, ReceiveError> {
+        self.check_header(header)?;
+        assert_eq!(body.len(), header.write_body_bytes(), "the body fits its header");
+        let (values, rest) = body.split_at_mut(header.groups() * VALUE_BYTES);
+        let (payload, block_value) = rest.split_at_mut(header.payload_bytes as usize);
+        if !payload.is_empty() && self.partial_bytes() > 0 {
+            self.reopen_last_group(payload, self.partial_bytes())?;
+        }
+        for (group, value) in
+            payload.chunks(GROUP_BYTES as usize).zip(values.chunks_exact_mut(VALUE_BYTES))
+        {
+            value.copy_from_slice(&self.tree.push_group(group).0);
+        }
+        let digest = header.last.then(|| self.tree.digest()).flatten();
+        if let Some(digest) = &digest {
+            block_value.copy_from_slice(&digest.chaining_value.0);
+        }
+        Ok(digest)
+    }
+
     /// The last group comes again. Its first `known` bytes are stored and stay as they are, so they must be the same.
     fn reopen_last_group(&mut self, payload: &[u8], known: usize) -> Result<(), ReceiveError> {
         let offset = self.next_offset();

@@ -1,4 +1,5 @@
-//! Accepts block streams, greets, and spreads them over the data runtimes.
+//! Accepts connections, tells block streams from Hadoop clients by their first byte, and spreads them over the data
+//! runtimes.
 //!
 //! The greeting is sent from here, since a disk may hold up a thread of those for seconds: a client that wants to know
 //! who of a silent pipeline is stuck takes it as a sign of life.
@@ -8,22 +9,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use doldam_hadoop::transfer;
 use doldam_proto::frame::{codec, handshake};
 use doldam_proto::id::ClusterId;
 use doldam_runtime::admission::{Admitted, ConnectionLimit};
 use doldam_runtime::connection::BlockConnection;
 use doldam_runtime::net::{Incoming, Listener};
 use doldam_runtime::tasks::DataRuntimes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
 use super::failure::{Code, chain};
 use super::serve::{evict, serve, too_many_connections};
+use crate::hadoop;
 use crate::metrics::Operation;
 use crate::node::Node;
 
 /// Pause after the system refused a connection (no file handles), which it will do again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long a silent peer may still be a Hadoop client, which a greeting would confuse. Older Doldam clients probe a
+/// datanode by waiting three seconds for its greeting, without sending theirs.
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shortest time between two warnings about the connection limit.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -43,10 +51,26 @@ pub(crate) async fn listen(
     let greeting = handshake::encode(cluster);
     let limit = ConnectionLimit::new(node.limits.connections);
     let mut warned_at: Option<Instant> = None;
+    let hand_over = |(mut incoming, admitted, is_hadoop): (Box<dyn Incoming>, Admitted, bool)| {
+        let node = Arc::clone(&node);
+        if is_hadoop {
+            runtimes.spawn_on_next("data transfer", move || start_hadoop(node, incoming, admitted));
+        } else if let Err(cause) = incoming.greet(&greeting) {
+            debug!(peer = incoming.peer(), %cause, "the peer disconnected");
+        } else {
+            runtimes
+                .spawn_on_next("block stream", move || start(node, cluster, incoming, admitted));
+        }
+    };
+    let mut arrivals = FuturesUnordered::new();
     loop {
         let accepted = tokio::select! {
             biased;
             () = stopping.cancelled() => return Ok(()),
+            Some(arrival) = arrivals.next() => {
+                hand_over(arrival);
+                continue;
+            }
             accepted = listener.accept() => accepted,
         };
         let mut incoming = match accepted {
@@ -68,12 +92,18 @@ pub(crate) async fn listen(
             respond_busy(&node, &greeting, incoming);
             continue;
         };
-        if let Err(cause) = incoming.greet(&greeting) {
-            debug!(peer = incoming.peer(), %cause, "the peer disconnected");
-            continue;
-        }
-        let node = Arc::clone(&node);
-        runtimes.spawn_on_next("block stream", move || start(node, cluster, incoming, admitted));
+        arrivals.push(async move {
+            let first = timeout(FIRST_BYTE_TIMEOUT, incoming.first_byte()).await.ok().flatten();
+            (incoming, admitted, first.is_some_and(transfer::starts_with))
+        });
+    }
+}
+
+async fn start_hadoop(node: Arc<Node>, incoming: Box<dyn Incoming>, admitted: Admitted) {
+    let peer = incoming.peer();
+    match incoming.register() {
+        Ok(stream) => hadoop::serve(&node, stream, &peer, &admitted).await,
+        Err(cause) => warn!(peer, %cause, "cannot serve a connection"),
     }
 }
 

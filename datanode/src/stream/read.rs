@@ -39,12 +39,12 @@ enum Cut {
 }
 
 /// A range of a replica in whole groups, with its proof.
-struct Prepared {
-    readable: Readable,
+pub(crate) struct Prepared {
+    pub(crate) readable: Readable,
     /// The proof is for a tree over so many bytes.
     block_length: u64,
-    range: Range<u64>,
-    proof: BytesMut,
+    pub(crate) range: Range<u64>,
+    pub(crate) proof: BytesMut,
 }
 
 /// Sends one range.
@@ -87,7 +87,7 @@ pub(crate) async fn serve_read(
 
 /// As [`prepare`], in a thread that may wait if the proof takes long: after a start the values of an open block are
 /// found by reading it.
-async fn prepare_anywhere(
+pub(crate) async fn prepare_anywhere(
     node: &Arc<Node>,
     key: ReplicaKey,
     request: ReadBlock,

@@ -9,7 +9,7 @@
 
 pub(crate) mod ack;
 pub(crate) mod catch_up;
-mod disk_queue;
+pub(crate) mod disk_queue;
 pub(crate) mod forward;
 pub(crate) mod pipeline_recovery;
 
@@ -68,18 +68,18 @@ impl<F: Into<Failure>> From<F> for Stop {
 }
 
 /// The next datanode, while a block is forwarded to it.
-pub(super) struct Next {
-    pub(super) address: NodeAddress,
-    pub(super) connection: PooledConnection,
-    pub(super) timeouts: Timeouts,
+pub(crate) struct Next {
+    pub(crate) address: NodeAddress,
+    pub(crate) connection: PooledConnection,
+    pub(crate) timeouts: Timeouts,
     /// Bytes of the block that it has already.
-    pub(super) has: u64,
+    pub(crate) has: u64,
 }
 
 /// A block that is published here.
-struct Stored {
-    length: u64,
-    value: ChainingValue,
+pub(crate) struct Stored {
+    pub(crate) length: u64,
+    pub(crate) value: ChainingValue,
     durable: bool,
 }
 
@@ -151,7 +151,7 @@ async fn receive_block(
     }
     let mut next = tokio::select! {
         biased;
-        () = fenced.cancelled() => return Err(fenced_error(key)),
+        () = fenced.cancelled() => return Err(fenced_error(key).into()),
         next = open_next(node, request, trace) => next?,
     };
 
@@ -178,7 +178,7 @@ async fn receive_block(
 
 /// Refuses a new block while open blocks and streams use all descriptors that are meant for them. Existing blocks can
 /// still be resumed and closed, which frees descriptors.
-fn check_open_files(node: &Node) -> Result<(), Failure> {
+pub(crate) fn check_open_files(node: &Node) -> Result<(), Failure> {
     let (open, limit) = (node.store.state().open.count(), node.limits.open_files);
     if open + node.active_streams() <= limit {
         return Ok(());
@@ -232,7 +232,7 @@ async fn receive_frames(
     let storing = async {
         tokio::select! {
             biased;
-            () = fenced.cancelled() => Err(fenced_error(key)),
+            () = fenced.cancelled() => Err(fenced_error(key).into()),
             stored = storing => stored,
         }
     };
@@ -240,9 +240,9 @@ async fn receive_frames(
 }
 
 /// The block is gone on with under a newer generation: this writer is late.
-fn fenced_error(key: ReplicaKey) -> Stop {
+pub(crate) fn fenced_error(key: ReplicaKey) -> Failure {
     let message = format!("{key} was superseded by a newer generation");
-    Failure::here(Code::StaleGeneration, message).into()
+    Failure::here(Code::StaleGeneration, message)
 }
 
 /// Runs `storing` to its end while acknowledgements go out. Those are never cut in the middle of
@@ -269,17 +269,17 @@ async fn side_by_side<T>(
 }
 
 /// The frames of a block on their way in, and on to the next node.
-struct Incoming<'a> {
-    node: &'a Arc<Node>,
-    tracker: &'a AckTracker,
+pub(crate) struct Incoming<'a> {
+    pub(crate) node: &'a Arc<Node>,
+    pub(crate) tracker: &'a AckTracker,
     /// Datanodes after this one in the pipeline.
-    downstream: usize,
-    next: Option<(&'a NodeAddress, &'a mut ConnectionWriter)>,
+    pub(crate) downstream: usize,
+    pub(crate) next: Option<(&'a NodeAddress, &'a mut ConnectionWriter)>,
 }
 
 impl<'a> Incoming<'a> {
     /// Waits for the right to hold a frame in memory.
-    async fn slot(&mut self) -> Result<Slot<'a>, Failure> {
+    pub(crate) async fn slot(&mut self) -> Result<Slot<'a>, Failure> {
         let started = Instant::now();
         let slot = self.node.streams.for_write(self.downstream).await;
         self.tracker.queued(started.elapsed());
@@ -287,12 +287,12 @@ impl<'a> Incoming<'a> {
     }
 
     /// Sends the next node what is here of the block behind the `has` bytes that are there: all or nothing.
-    async fn feed(
+    pub(crate) async fn feed(
         &mut self,
         partial: &PartialReplica,
         receiver: &BlockReceiver,
         has: u64,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), Failure> {
         if has == receiver.length() {
             return Ok(());
         }
@@ -304,7 +304,7 @@ impl<'a> Incoming<'a> {
             length: receiver.length(),
             groups: receiver.tree().groups(),
         };
-        Ok(feed(self.node, &source, writer, self.tracker, next).await?)
+        feed(self.node, &source, writer, self.tracker, next).await
     }
 
     /// Receives all frames, then publishes the block.
@@ -327,6 +327,17 @@ impl<'a> Incoming<'a> {
                 }
             }
         };
+        Ok(self.publish(queue, receiver, digest, sync).await?)
+    }
+
+    /// Waits until all frames are written, then finalizes the replica.
+    pub(crate) async fn publish(
+        self,
+        queue: DiskQueue<'a>,
+        receiver: BlockReceiver,
+        digest: BlockDigest,
+        sync: bool,
+    ) -> Result<Stored, Failure> {
         let partial = queue.finish().await?;
         let length = receiver.length();
         let node = Arc::clone(self.node);
@@ -405,13 +416,13 @@ impl<'a> Incoming<'a> {
     }
 
     /// Hands the frame to the next node's socket, then verifies it here while that drains.
-    async fn forward_then<T>(
+    pub(crate) async fn forward_then<T>(
         &mut self,
         frame: &[u8],
         header: &FrameHeader,
         (before, end): (u64, u64),
-        store: impl FnOnce() -> Result<T, Stop>,
-    ) -> Result<T, Stop> {
+        store: impl FnOnce() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         let clock = &*self.node.seams.clock;
         let begun = clock.now();
         let Some((next, writer)) = &mut self.next else {
@@ -443,8 +454,8 @@ impl<'a> Incoming<'a> {
                 self.node.metrics.sent(end - before);
                 Ok(stored)
             }
-            Err(Ok(stop)) => Err(stop),
-            Err(Err(cause)) => Err(forward::cannot_send(next, &cause).await.into()),
+            Err(Ok(failure)) => Err(failure),
+            Err(Err(cause)) => Err(forward::cannot_send(next, &cause).await),
         }
     }
 }
@@ -459,7 +470,7 @@ async fn throttle_repair(node: &Node, bytes: u64, took: Duration) {
 }
 
 /// Puts all that is written of an open block on stable storage. The next node does the same meanwhile.
-async fn sync_open(file: Arc<OpenFile>) -> Result<(), Failure> {
+pub(crate) async fn sync_open(file: Arc<OpenFile>) -> Result<(), Failure> {
     let synced = run_blocking(move || file.sync()).await;
     Ok(synced.map_err(|_panicked| Failure::here(Code::Disk, "syncing the block failed"))??)
 }

@@ -165,7 +165,7 @@ impl AckTracker {
     }
 
     /// What to acknowledge to the sender next; `None` once the write has ended.
-    async fn next_ack(&self) -> Option<Ack> {
+    pub(crate) async fn next_ack(&self) -> Option<Ack> {
         loop {
             if self.finished.load(Ordering::Relaxed) {
                 return None;

@@ -33,13 +33,13 @@ use crate::stream::slots::Slot;
 const FRAMES_MAX: usize = 6;
 
 /// The new bytes of a verified frame.
-pub(super) struct Payload {
+pub(crate) struct Payload {
     /// The whole frame.
-    pub(super) buffer: FrameBuffer,
+    pub(crate) buffer: FrameBuffer,
     /// Where the bytes are in `buffer`.
-    pub(super) range: Range<usize>,
+    pub(crate) range: Range<usize>,
     /// Where they belong in the block.
-    pub(super) offset: u64,
+    pub(crate) offset: u64,
 }
 
 impl Payload {
@@ -80,7 +80,7 @@ impl Batch {
 type Written = (PartialReplica, Result<Range<u64>, StoreError>, Duration);
 
 /// The frames of one block on their way to the disk.
-pub(super) struct DiskQueue<'a> {
+pub(crate) struct DiskQueue<'a> {
     node: &'a Arc<Node>,
     tracker: &'a AckTracker,
     router: WriteRouter,
@@ -93,7 +93,7 @@ pub(super) struct DiskQueue<'a> {
 }
 
 impl<'a> DiskQueue<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         node: &'a Arc<Node>,
         tracker: &'a AckTracker,
         partial: PartialReplica,
@@ -120,7 +120,7 @@ impl<'a> DiskQueue<'a> {
     ///
     /// # Errors
     /// If the disk is full or fails. The queue must be dropped then.
-    pub(super) async fn push(
+    pub(crate) async fn push(
         &mut self,
         payload: Payload,
         tree: &BlockTree,
@@ -154,7 +154,7 @@ impl<'a> DiskQueue<'a> {
     ///
     /// # Errors
     /// If a job fails first.
-    pub(super) async fn during<T>(
+    pub(crate) async fn during<T>(
         &mut self,
         work: Pin<&mut impl Future<Output = T>>,
     ) -> Result<T, Failure> {
@@ -177,7 +177,7 @@ impl<'a> DiskQueue<'a> {
     ///
     /// # Errors
     /// If the disk is full or fails.
-    pub(super) async fn drain(&mut self) -> Result<&mut PartialReplica, Failure> {
+    pub(crate) async fn drain(&mut self) -> Result<&mut PartialReplica, Failure> {
         while self.job.is_some() {
             self.finish_job().await?;
         }
@@ -188,7 +188,7 @@ impl<'a> DiskQueue<'a> {
     ///
     /// # Errors
     /// If the disk is full or fails.
-    pub(super) async fn finish(mut self) -> Result<PartialReplica, Failure> {
+    pub(crate) async fn finish(mut self) -> Result<PartialReplica, Failure> {
         self.drain().await?;
         self.partial.ok_or_else(job_failed)
     }

@@ -91,7 +91,7 @@ async fn resume_here(
 ///
 /// # Errors
 /// If it cannot be reached; the failure names it.
-pub(super) async fn open_next(
+pub(crate) async fn open_next(
     node: &Node,
     request: WriteBlock,
     trace: &TraceId,

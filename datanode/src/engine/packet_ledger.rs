@@ -1,0 +1,258 @@
+//! Decides when the packets of a Hadoop writer are acknowledged.
+//!
+//! `hflush` has no flag on the wire: the client sends what it has and waits for the acknowledgement. Readers and lease
+//! recovery rely on the namenode, so a packet that may end a flush is acknowledged only after the namenode knows it:
+//!
+//! * A short packet may end a flush. From the first one on, every packet waits for the namenode.
+//! * A full packet is acknowledged once another has followed it. If silence follows instead, it waits for the namenode.
+//! * A packet with the sync flag waits until the namenode knows that it is on stable storage.
+//! * The packet that fills or ends the block waits for the commit.
+//!
+//! A *checkpoint* is a length with its hash. It is reported once the whole pipeline has those bytes.
+
+use std::collections::VecDeque;
+
+use doldam_hadoop::transfer::PacketHead;
+use doldam_proto::digest::block::BlockDigest;
+
+use super::receive::{Ack, ReceiveError};
+
+/// The data of a full packet from Java with default settings.
+const FULL_PACKET_BYTES: usize = 63 << 10;
+/// The most packets, or checkpoints, that may wait. Java keeps at most 80 packets in flight.
+const WAITING_MAX: usize = 1024;
+
+/// What must be true before a packet is acknowledged, besides that the pipeline has it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Successor,
+    Visible,
+    Synced,
+    Committed,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Waiting {
+    sequence: i64,
+    end: u64,
+    need: Need,
+}
+
+/// A prefix of the block that is to be reported to the namenode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Checkpoint {
+    pub(crate) length: u64,
+    pub(crate) digest: BlockDigest,
+    /// Whether the pipeline was asked to sync it.
+    pub(crate) synced: bool,
+}
+
+/// The packets of one block that are not acknowledged yet.
+#[derive(Debug)]
+pub(crate) struct PacketLedger {
+    block_bytes: u64,
+    /// The bytes of the block that have arrived or were resumed.
+    length: u64,
+    waiting: VecDeque<Waiting>,
+    most_waiting: usize,
+    full_packet_bytes: usize,
+    is_flushing: bool,
+    /// The length up to which a checkpoint is needed immediately.
+    flush_to: Option<u64>,
+    sync_to: Option<u64>,
+    checkpoints: VecDeque<Checkpoint>,
+    stored: Ack,
+    /// What the namenode knows.
+    reported: Ack,
+    has_ended: bool,
+    is_committed: bool,
+}
+
+impl PacketLedger {
+    /// For a block that starts with `length` bytes, of which the namenode knows `visible`.
+    pub(crate) fn new(block_bytes: u64, length: u64, visible: u64) -> Self {
+        Self {
+            block_bytes,
+            length,
+            waiting: VecDeque::new(),
+            most_waiting: 0,
+            full_packet_bytes: FULL_PACKET_BYTES,
+            is_flushing: false,
+            flush_to: None,
+            sync_to: None,
+            checkpoints: VecDeque::new(),
+            stored: Ack { received: length, synced: 0 },
+            reported: Ack { received: visible, synced: 0 },
+            has_ended: false,
+            is_committed: false,
+        }
+    }
+
+    /// Enters a packet. Returns how many of its first bytes have arrived before.
+    ///
+    /// # Errors
+    /// If it cannot follow the packets before it.
+    pub(crate) fn accept(&mut self, packet: &PacketHead) -> Result<usize, ReceiveError> {
+        let end = packet.offset.saturating_add(packet.data_bytes as u64);
+        let max = if self.is_complete() { self.length } else { self.block_bytes };
+        if packet.offset > self.length {
+            return Err(ReceiveError::OutOfOrder { expected: self.length, found: packet.offset });
+        } else if end > max {
+            return Err(ReceiveError::TooLong { max, found: end });
+        } else if packet.sequence < 0 || self.has_ended {
+            return Err(ReceiveError::Protocol { what: "a packet has an invalid sequence number" });
+        } else if packet.last && (end < self.length || end == 0) {
+            return Err(ReceiveError::Protocol {
+                what: "the last packet is not at the end of the data",
+            });
+        }
+        let repeated = (self.length.min(end) - packet.offset) as usize;
+        self.length = self.length.max(end);
+        self.has_ended = packet.last;
+        self.full_packet_bytes = self.full_packet_bytes.max(packet.data_bytes);
+        if packet.sync && !packet.last {
+            self.request_sync();
+        } else if packet.data_bytes < self.full_packet_bytes {
+            self.is_flushing = true;
+            self.flush_to = Some(self.length);
+        }
+        let need = match () {
+            () if self.is_complete() => Need::Committed,
+            () if packet.sync => Need::Synced,
+            () if self.is_flushing => Need::Visible,
+            () => Need::Successor,
+        };
+        self.waiting.push_back(Waiting { sequence: packet.sequence, end: self.length, need });
+        self.most_waiting = self.most_waiting.max(self.waiting.len());
+        Ok(repeated)
+    }
+
+    /// Whether all data of the block has arrived.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.has_ended || self.is_committed || self.length == self.block_bytes
+    }
+
+    /// Whether the last packet has arrived.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Whether another packet may be entered.
+    pub(crate) fn has_room(&self) -> bool {
+        self.waiting.len().max(self.checkpoints.len()) < WAITING_MAX
+    }
+
+    /// Whether the client is waiting for an acknowledgement.
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Whether the client may be unable to send more: it never had more packets in flight.
+    pub(crate) fn is_window_full(&self) -> bool {
+        self.waiting.len() > 1 && self.waiting.len() >= self.most_waiting
+    }
+
+    /// Whether the newest packet needs a flush that nothing has requested yet.
+    pub(crate) fn awaits_silence(&self) -> bool {
+        let covered = self.checkpoints.back().map_or(self.reported.received, |last| last.length);
+        self.waiting
+            .back()
+            .is_some_and(|newest| newest.need == Need::Successor || covered < newest.end)
+    }
+
+    /// No packet has followed the newest one, so it may end a flush.
+    pub(crate) fn note_silence(&mut self) {
+        if let Some(newest) = self.waiting.back_mut() {
+            if newest.need == Need::Successor {
+                newest.need = Need::Visible;
+            }
+            self.flush_to = Some(self.length);
+        }
+    }
+
+    /// Requests that everything so far is synced and reported.
+    pub(crate) fn request_sync(&mut self) {
+        (self.flush_to, self.sync_to) = (Some(self.length), Some(self.length));
+    }
+
+    /// Whether everything that has arrived must be sent without waiting for more.
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.flush_to.is_some()
+    }
+
+    /// Whether the next frame must be synced.
+    pub(crate) fn wants_sync(&self) -> bool {
+        self.sync_to.is_some()
+    }
+
+    /// The frame that ends at `length` is about to be sent. `digest` is called if it needs a checkpoint, or if one is
+    /// `overdue`. Returns whether it got one.
+    pub(crate) fn note_frame(
+        &mut self,
+        length: u64,
+        overdue: bool,
+        digest: impl FnOnce() -> Option<BlockDigest>,
+    ) -> bool {
+        let (synced, is_wanted) =
+            (self.wants_sync(), self.is_urgent() || self.is_flushing || overdue);
+        self.flush_to = self.flush_to.filter(|wanted| *wanted > length);
+        self.sync_to = self.sync_to.filter(|wanted| *wanted > length);
+        let newest = self.checkpoints.back().map_or(self.reported.received, |last| last.length);
+        let digest = (synced || (is_wanted && length > newest)).then(digest).flatten();
+        self.checkpoints.extend(digest.map(|digest| Checkpoint { length, digest, synced }));
+        digest.is_some()
+    }
+
+    /// The whole pipeline has stored so much.
+    pub(crate) fn note_stored(&mut self, stored: Ack) {
+        self.stored = stored;
+    }
+
+    /// The bytes that the whole pipeline has.
+    pub(crate) fn stored(&self) -> u64 {
+        self.stored.received
+    }
+
+    /// The checkpoint to report next. It supersedes those before it, except that a plain one cannot replace a synced one.
+    pub(crate) fn next_report(&self) -> Option<Checkpoint> {
+        let reached = |it: &&Checkpoint| {
+            it.length <= if it.synced { self.stored.synced } else { self.stored.received }
+        };
+        let ready = self.checkpoints.iter().take_while(reached);
+        ready.max_by_key(|checkpoint| (checkpoint.synced, checkpoint.length)).copied()
+    }
+
+    /// The namenode knows `checkpoint`.
+    pub(crate) fn note_reported(&mut self, checkpoint: Checkpoint) {
+        assert!(
+            checkpoint.length <= self.stored.received,
+            "bytes were reported before they were stored"
+        );
+        self.reported.received = checkpoint.length;
+        if checkpoint.synced {
+            self.reported.synced = checkpoint.length;
+        }
+        let Ack { received, synced } = self.reported;
+        self.checkpoints.retain(|it| it.length > if it.synced { synced } else { received });
+    }
+
+    /// The namenode has committed the block.
+    pub(crate) fn note_committed(&mut self) {
+        self.is_committed = true;
+    }
+
+    /// Takes the sequence number of the next packet that may be acknowledged.
+    pub(crate) fn next_ack(&mut self) -> Option<i64> {
+        let Waiting { sequence, end, need } = *self.waiting.front()?;
+        let is_met = match need {
+            Need::Successor => self.waiting.len() > 1 && self.stored.received >= end,
+            Need::Visible => self.reported.received >= end,
+            Need::Synced => self.reported.synced >= end,
+            Need::Committed => false,
+        };
+        self.waiting.pop_front_if(|_| is_met || self.is_committed).map(|_| sequence)
+    }
+}
+
+#[cfg(test)]
+mod tests;

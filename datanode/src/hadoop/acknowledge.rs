@@ -1,0 +1,154 @@
+//! The parts of a Hadoop write that run beside the reception of packets: reports to the namenode, and acknowledgements
+//! to the client.
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use doldam_hadoop::transfer::{self, HEARTBEAT};
+use doldam_proto::digest::block::BlockDigest;
+use doldam_proto::id::NodeId;
+use doldam_proto::wire::{BlockCommit, BlockToken, ReportBlockRequest};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::namenode;
+use super::socket::Output;
+use crate::engine::packet_ledger::PacketLedger;
+use crate::node::Node;
+use crate::stream::failure::Failure;
+use crate::stream::write::ack::AckTracker;
+
+/// How often a waiting client hears of this datanode, for example while no namenode responds.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
+
+/// What the parts of one write share. They all run in one task.
+pub(super) struct SharedWrite {
+    token: BlockToken,
+    pub(super) pipeline: Vec<NodeId>,
+    ledger: Mutex<PacketLedger>,
+    owes_heartbeat: AtomicBool,
+    changed: Notify,
+}
+
+impl SharedWrite {
+    pub(super) fn new(token: BlockToken, pipeline: Vec<NodeId>, ledger: PacketLedger) -> Self {
+        let token = BlockToken { pipeline: Vec::new(), ..token };
+        let (ledger, owes_heartbeat) = (Mutex::new(ledger), AtomicBool::new(false));
+        Self { token, pipeline, ledger, owes_heartbeat, changed: Notify::new() }
+    }
+
+    pub(super) fn read<T>(&self, read: impl FnOnce(&PacketLedger) -> T) -> T {
+        read(&self.ledger.lock())
+    }
+
+    pub(super) fn update<T>(&self, update: impl FnOnce(&mut PacketLedger) -> T) -> T {
+        let result = update(&mut self.ledger.lock());
+        self.changed.notify_waiters();
+        result
+    }
+
+    /// Waits until `wanted` returns a value. Cancel-safe.
+    pub(super) async fn until<T>(
+        &self,
+        mut wanted: impl FnMut(&mut PacketLedger) -> Option<T>,
+    ) -> T {
+        loop {
+            let changed = self.changed.notified(); // Before reading, so that no change is missed.
+            let found = wanted(&mut self.ledger.lock());
+            match found {
+                Some(found) => return found,
+                None => changed.await,
+            }
+        }
+    }
+
+    pub(super) fn note_heartbeat(&self) {
+        self.owes_heartbeat.store(true, Ordering::Relaxed);
+        self.changed.notify_waiters();
+    }
+
+    /// Passes the pipeline's progress to the ledger.
+    pub(super) async fn follow(&self, tracker: &AckTracker) -> Infallible {
+        while let Some(stored) = tracker.next_ack().await {
+            self.update(|ledger| ledger.note_stored(stored));
+        }
+        std::future::pending().await
+    }
+
+    /// Reports checkpoints, one at a time, until the namenode refuses one.
+    pub(super) async fn report_checkpoints(&self, node: &Node) -> Failure {
+        loop {
+            let checkpoint = self.until(|ledger| ledger.next_report()).await;
+            let request = self.report(checkpoint.length, &checkpoint.digest);
+            match namenode::report(
+                node,
+                ReportBlockRequest { synced: checkpoint.synced, ..request },
+            )
+            .await
+            {
+                Ok(()) => self.update(|ledger| ledger.note_reported(checkpoint)),
+                Err(failure) => return failure,
+            }
+        }
+    }
+
+    /// Commits the block, which the whole pipeline has finalized.
+    pub(super) async fn commit(
+        &self,
+        node: &Node,
+        length: u64,
+        digest: &BlockDigest,
+    ) -> Result<(), Failure> {
+        namenode::report(
+            node,
+            ReportBlockRequest { finalized: true, ..self.report(length, digest) },
+        )
+        .await?;
+        self.update(PacketLedger::note_committed);
+        Ok(())
+    }
+
+    fn report(&self, length: u64, digest: &BlockDigest) -> ReportBlockRequest {
+        let block = BlockCommit {
+            block_id: self.token.block_id,
+            generation: self.token.generation,
+            length,
+            chaining_value: digest.chaining_value.to_bytes(),
+            root_value: digest.root_value.map(|root| root.to_bytes()).unwrap_or_default(),
+            node_ids: self.pipeline.iter().map(|node| node.0).collect(),
+        };
+        ReportBlockRequest {
+            token: Some(self.token.clone()),
+            block: Some(block),
+            ..Default::default()
+        }
+    }
+
+    /// Acknowledges packets, up to and including the last one. Cancel-safe.
+    pub(super) async fn acknowledge(&self, output: &mut Output) -> Result<(), Failure> {
+        let nodes = self.pipeline.len();
+        loop {
+            let queueing = self.until(|ledger| {
+                if self.owes_heartbeat.swap(false, Ordering::Relaxed) {
+                    transfer::put_ack(HEARTBEAT, nodes, &mut output.bytes);
+                }
+                while let Some(sequence) = ledger.next_ack() {
+                    transfer::put_ack(sequence, nodes, &mut output.bytes);
+                }
+                (!output.bytes.is_empty()).then(|| ledger.has_ended() && !ledger.has_waiting())
+            });
+            let is_done = timeout(HEARTBEAT_INTERVAL, queueing).await.unwrap_or_else(|_elapsed| {
+                self.owes_heartbeat
+                    .fetch_or(self.read(PacketLedger::has_waiting), Ordering::Relaxed);
+                false
+            });
+            self.changed.notify_waiters(); // There is room for more packets.
+            output.flush().await?;
+            if is_done {
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,373 @@
+//! Collects a Hadoop writer's packets into the frames of a block stream.
+//!
+//! Packets do not align with groups. A frame is sent when it is full, and earlier only when the client waits for it, so
+//! that bulk writes stay aligned for direct I/O. A partial group is kept and sent again with the next frame.
+
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Buf;
+use doldam_hadoop::checksum::PacketChecksum;
+use doldam_hadoop::transfer::{HEARTBEAT, PacketHead};
+use doldam_proto::digest::VALUE_BYTES;
+use doldam_proto::digest::block::BlockDigest;
+use doldam_proto::file::Durability;
+use doldam_proto::frame::header::{FrameHeader, HEADER_BYTES};
+use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::acknowledge::SharedWrite;
+use super::socket::{Input, client_gone};
+use crate::blocks::StoreError;
+use crate::blocks::write::partial::PartialReplica;
+use crate::engine::packet_ledger::PacketLedger;
+use crate::engine::receive::{BlockReceiver, ReceiveError};
+use crate::node::Node;
+use crate::stream::buffers::FrameBuffer;
+use crate::stream::failure::{Code, Failure};
+use crate::stream::slots::Slot;
+use crate::stream::write::disk_queue::{DiskQueue, Payload};
+use crate::stream::write::{Incoming, Stored, sync_open};
+
+const GROUP: usize = GROUP_BYTES as usize;
+/// The space for the header and the hashes before a frame's payload.
+const LEAD_BYTES: usize = HEADER_BYTES + FRAME_PAYLOAD_BYTES / GROUP * VALUE_BYTES;
+const FRAME_BYTES: usize = LEAD_BYTES + FRAME_PAYLOAD_BYTES + VALUE_BYTES;
+/// The space for one read from a client that sends full packets. A larger packet needs a slot of its own.
+const INPUT_BYTES: usize = 192 << 10;
+/// The silence after which the newest packet may be the end of a flush.
+const SILENCE: Duration = Duration::from_millis(50);
+/// The silence after which a client with a small window is assumed to wait for acknowledgements.
+const WINDOW_SILENCE: Duration = Duration::from_millis(1);
+/// The longest time without a checkpoint while data arrives. It bounds the wait of the client's `fsync` call.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+/// The least time for which a writer may send nothing. Clients send a heartbeat every 30 seconds.
+pub(super) const CLIENT_SILENCE_MIN: Duration = Duration::from_secs(90);
+/// Attempts to get a slot. A Hadoop client cannot wait for a busy datanode: it would exclude it.
+const SLOT_ATTEMPTS: usize = 15;
+
+/// The packet at the start of `input`, with the length of its head, or else how many more bytes it needs.
+pub(super) fn whole_packet(
+    input: &[u8],
+    checksum: PacketChecksum,
+) -> Result<Result<(PacketHead, usize), usize>, Failure> {
+    let Some((head, start)) = PacketHead::decode(input)? else { return Ok(Err(0)) };
+    let Some(body) = input.get(start..start + head.body_bytes()) else {
+        return Ok(Err(start + head.body_bytes() - input.len()));
+    };
+    let (checksums, data) = body.split_at(head.checksum_bytes);
+    if !checksum.matches(checksums, data) {
+        let message = format!("checksum mismatch in the packet at offset {}", head.offset);
+        return Err(Failure::here(Code::Checksum, message));
+    }
+    Ok(Ok((head, start)))
+}
+
+/// A frame that is being filled. Its payload starts at a group boundary of the block.
+struct Frame<'a> {
+    buffer: FrameBuffer,
+    /// Where the payload starts in `buffer`.
+    start: usize,
+    filled: usize,
+    slot: Slot<'a>,
+}
+
+/// What to do while no packet arrives.
+enum Idle {
+    SendAll,
+    SendGroups,
+    NoteSilence,
+    KeepAlive,
+    GiveUp,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    /// The ledger decides whether the frame is synced.
+    Open,
+    Sync,
+    Last,
+}
+
+/// Receives the data of one block.
+pub(super) struct Framer<'a> {
+    node: &'a Arc<Node>,
+    shared: &'a SharedWrite,
+    incoming: Incoming<'a>,
+    receiver: BlockReceiver,
+    queue: DiskQueue<'a>,
+    frame: Option<Frame<'a>>,
+    /// The bytes after the last whole group that was sent, while there is no frame.
+    tail: Vec<u8>,
+    last_frame: Instant,
+    last_checkpoint: Instant,
+    last_heard: Instant,
+}
+
+impl<'a> Framer<'a> {
+    pub(super) fn new(
+        shared: &'a SharedWrite,
+        incoming: Incoming<'a>,
+        receiver: BlockReceiver,
+        partial: PartialReplica,
+    ) -> Result<Self, Failure> {
+        // The receiver checks these bytes against their hash when they are sent again.
+        let mut tail = vec![0; receiver.length() as usize % GROUP];
+        let (file, offset) = (partial.file(), receiver.length() - tail.len() as u64);
+        file.data()
+            .read_exact_at(&mut tail, offset)
+            .map_err(StoreError::disk(file.path(), "reading a block"))?;
+        let (node, now) = (incoming.node, Instant::now());
+        let queue = DiskQueue::new(node, incoming.tracker, partial);
+        Ok(Self {
+            node,
+            shared,
+            incoming,
+            receiver,
+            queue,
+            frame: None,
+            tail,
+            last_frame: now,
+            last_checkpoint: now,
+            last_heard: now,
+        })
+    }
+
+    /// Receives packets until the block is complete, and publishes it.
+    pub(super) async fn store(
+        mut self,
+        input: &mut Input,
+        checksum: PacketChecksum,
+        durability: Durability,
+    ) -> Result<(Stored, BlockDigest), Failure> {
+        match self.receive(input, checksum, durability).await {
+            Ok(digest) => Ok((
+                self.incoming
+                    .publish(self.queue, self.receiver, digest, durability.syncs_at(0))
+                    .await?,
+                digest,
+            )),
+            Err(failure) => {
+                // The verified frames are kept for the next pipeline. The first failure is the one to report.
+                _ = self.queue.drain().await;
+                Err(failure)
+            }
+        }
+    }
+
+    async fn receive(
+        &mut self,
+        input: &mut Input,
+        checksum: PacketChecksum,
+        durability: Durability,
+    ) -> Result<BlockDigest, Failure> {
+        let (mut wanted, mut large_packet, mut is_synced) = (0, None, false);
+        while !self.shared.read(PacketLedger::is_complete) {
+            match whole_packet(&input.bytes, checksum)? {
+                Ok((head, start)) => {
+                    let end = start + head.body_bytes();
+                    self.take(&head, &input.bytes[end - head.data_bytes..end]).await?;
+                    input.bytes.advance(end);
+                    (wanted, is_synced) =
+                        (if head.data_bytes > GROUP / 2 { INPUT_BYTES } else { 0 }, head.sync);
+                    if large_packet.take().is_some() {
+                        input.shrink();
+                    }
+                }
+                Err(missing) => {
+                    if missing > INPUT_BYTES && large_packet.is_none() {
+                        large_packet = Some(self.slot().await?);
+                    }
+                    if !self.wait(input, wanted.max(missing)).await?
+                        && input.bytes.is_empty()
+                        && self.frame.is_none()
+                    {
+                        input.shrink();
+                        wanted = 0;
+                    }
+                }
+            }
+        }
+        if durability != Durability::All
+            && (is_synced || self.shared.read(PacketLedger::wants_sync))
+        {
+            self.send(usize::MAX, Ending::Sync).await?;
+        }
+        let digest = self.send(usize::MAX, Ending::Last).await?;
+        Ok(digest.ok_or(ReceiveError::Protocol { what: "an empty block" })?)
+    }
+
+    /// Waits for more input, or does what is due meanwhile. Returns whether input arrived.
+    async fn wait(&mut self, input: &mut Input, wanted: usize) -> Result<bool, Failure> {
+        let (node, shared, sent) = (self.node, self.shared, self.receiver.length());
+        let has_groups = self.frame.as_ref().is_some_and(|frame| frame.filled >= GROUP);
+        let due = async {
+            if shared.read(PacketLedger::is_urgent) {
+                return Idle::SendAll;
+            } else if has_groups && !node.streams.has_spare() {
+                return Idle::SendGroups;
+            }
+            // Until then the client may be silent only because it waits for us.
+            shared.until(|ledger| (ledger.stored() >= sent).then_some(())).await;
+            if has_groups && shared.read(PacketLedger::is_window_full) {
+                sleep(WINDOW_SILENCE).await;
+                if shared.read(PacketLedger::is_window_full) {
+                    return Idle::SendGroups;
+                }
+            }
+            if !shared.read(PacketLedger::awaits_silence) {
+                return pending().await;
+            }
+            sleep(SILENCE).await;
+            Idle::NoteSilence
+        };
+        let timeout = node.config.client_timeout.0;
+        let (keep_alive, give_up) =
+            (self.last_frame + timeout / 3, self.last_heard + timeout.max(CLIENT_SILENCE_MIN));
+        let waiting = async {
+            tokio::select! {
+                biased;
+                // First, because a client that only repeats old bytes must not let the next datanode time out.
+                () = async {}, if keep_alive <= Instant::now() => Ok(Some(Idle::KeepAlive)),
+                filled = input.fill(wanted) => filled.map(|()| None),
+                due = due => Ok(Some(due)),
+                () = sleep_until(keep_alive.min(give_up)) => {
+                    Ok(Some(if keep_alive < give_up { Idle::KeepAlive } else { Idle::GiveUp }))
+                }
+            }
+        };
+        let Some(idle) = self.queue.during(pin!(waiting)).await?? else {
+            self.last_heard = Instant::now();
+            return Ok(true);
+        };
+        let (limit, ending) = match idle {
+            Idle::SendAll => (usize::MAX, Ending::Open),
+            Idle::SendGroups => (self.unsent().len() / GROUP * GROUP, Ending::Open),
+            Idle::NoteSilence => {
+                shared.update(PacketLedger::note_silence);
+                (usize::MAX, Ending::Open)
+            }
+            // The block stream has no other empty frame.
+            Idle::KeepAlive => (usize::MAX, Ending::Sync),
+            Idle::GiveUp => {
+                return Err(client_gone("the writer has sent neither data nor a heartbeat"));
+            }
+        };
+        self.send(limit, ending).await.map(|_| false)
+    }
+
+    /// The bytes from the last group boundary that was sent.
+    fn unsent(&self) -> &[u8] {
+        self.frame
+            .as_ref()
+            .map_or(&self.tail, |frame| &frame.buffer[frame.start..frame.start + frame.filled])
+    }
+
+    fn frame_offset(&self) -> u64 {
+        self.receiver.length() / GROUP_BYTES * GROUP_BYTES
+    }
+
+    async fn take(&mut self, head: &PacketHead, data: &[u8]) -> Result<(), Failure> {
+        let shared = self.shared;
+        if head.sequence == HEARTBEAT && data.is_empty() {
+            shared.note_heartbeat();
+            return Ok(());
+        }
+        if !shared.read(PacketLedger::has_room) {
+            shared.update(PacketLedger::note_silence);
+            self.send(usize::MAX, Ending::Open).await?;
+            self.queue.during(pin!(shared.until(|ledger| ledger.has_room().then_some(())))).await?;
+        }
+        let (repeated, mut data) = data.split_at(shared.update(|ledger| ledger.accept(head))?);
+        // After a flush, a packet repeats the last partial chunk. After a recovery it may repeat stored groups.
+        let stored = self.frame_offset().saturating_sub(head.offset) as usize;
+        let position = head.offset.saturating_sub(self.frame_offset()) as usize;
+        if !self.unsent()[position..].starts_with(repeated.get(stored..).unwrap_or_default()) {
+            return Err(ReceiveError::NotTheSame { offset: head.offset }.into());
+        }
+        while !data.is_empty() {
+            let mut frame = self.take_frame().await?;
+            let (part, rest) = data.split_at(data.len().min(FRAME_PAYLOAD_BYTES - frame.filled));
+            frame.buffer[frame.start + frame.filled..][..part.len()].copy_from_slice(part);
+            frame.filled += part.len();
+            let is_full = frame.filled == FRAME_PAYLOAD_BYTES;
+            (self.frame, data) = (Some(frame), rest);
+            if is_full && !(data.is_empty() && shared.read(PacketLedger::is_complete)) {
+                self.send(usize::MAX, Ending::Open).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn slot(&mut self) -> Result<Slot<'a>, Failure> {
+        for _ in 1..SLOT_ATTEMPTS {
+            if let Ok(slot) = self.queue.during(pin!(self.incoming.slot())).await? {
+                return Ok(slot);
+            }
+        }
+        self.queue.during(pin!(self.incoming.slot())).await?
+    }
+
+    /// The current frame, or a new one that starts with the tail.
+    async fn take_frame(&mut self) -> Result<Frame<'a>, Failure> {
+        if let Some(frame) = self.frame.take() {
+            return Ok(frame);
+        }
+        let slot = self.slot().await?;
+        let mut buffer = self.node.buffers.take_for_write(FRAME_BYTES);
+        let (start, filled) =
+            (buffer.aligned(FRAME_BYTES, LEAD_BYTES).start + LEAD_BYTES, self.tail.len());
+        buffer[start..start + filled].copy_from_slice(&self.tail);
+        Ok(Frame { buffer, start, filled, slot })
+    }
+
+    /// Hashes, forwards and queues at most `limit` of the unsent bytes. Returns the digest after the last frame.
+    async fn send(&mut self, limit: usize, ending: Ending) -> Result<Option<BlockDigest>, Failure> {
+        let (before, offset, last) =
+            (self.receiver.length(), self.frame_offset(), ending == Ending::Last);
+        let sync = !last && (ending == Ending::Sync || self.shared.read(PacketLedger::wants_sync));
+        let count =
+            Some(self.unsent().len().min(limit)).filter(|count| offset + *count as u64 > before);
+        if count.is_none() && !last && !sync {
+            self.note_frame();
+            return Ok(None);
+        }
+        let (count, Frame { mut buffer, start, filled, slot }) =
+            (count.unwrap_or(0), self.take_frame().await?);
+        self.tail.clear();
+        self.tail.extend_from_slice(&buffer[start + count / GROUP * GROUP..start + filled]);
+        let header = FrameHeader { sync, ..FrameHeader::data(offset, count, last) };
+        let first = start - HEADER_BYTES - header.groups() * VALUE_BYTES;
+        let frame = &mut buffer[first..first + HEADER_BYTES + header.write_body_bytes()];
+        frame[..HEADER_BYTES].copy_from_slice(&header.encode());
+        let digest = self.receiver.seal(&header, &mut frame[HEADER_BYTES..])?;
+        let end = self.receiver.length();
+        if !last {
+            self.note_frame();
+        }
+        let forwarding = self.incoming.forward_then(frame, &header, (before, end), || Ok(()));
+        self.queue.during(pin!(forwarding)).await??;
+        let range = start + count - (end - before) as usize..start + count;
+        self.queue
+            .push(Payload { buffer, range, offset: before }, self.receiver.tree(), slot)
+            .await?;
+        self.node.metrics.received(end - before);
+        if sync {
+            sync_open(Arc::clone(self.queue.drain().await?.file())).await?;
+            self.incoming.tracker.synced(end);
+        }
+        self.last_frame = Instant::now();
+        Ok(digest)
+    }
+
+    fn note_frame(&mut self) {
+        let (tree, overdue) =
+            (self.receiver.tree(), self.last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL);
+        if self.shared.update(|ledger| ledger.note_frame(tree.length(), overdue, || tree.digest()))
+        {
+            self.last_checkpoint = Instant::now();
+        }
+    }
+}

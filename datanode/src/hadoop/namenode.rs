@@ -1,0 +1,99 @@
+//! Calls to the leader on behalf of a Hadoop client. They use the datanode's own connection, and follow a failover.
+
+use std::time::Duration;
+
+use doldam_proto::FsError;
+use doldam_proto::error::ErrorKind;
+use doldam_proto::wire::client_service_client::ClientServiceClient;
+use doldam_proto::wire::hadoop_service_client::HadoopServiceClient;
+use doldam_proto::wire::{
+    ReportBadReplicaRequest, ReportBlockRequest, ResumeBlockRequest, ResumeBlockResponse,
+};
+use doldam_runtime::grpc::Channel;
+use doldam_runtime::retry::Backoff;
+use tokio::time::{sleep, timeout};
+use tonic::{Response, Status};
+use tracing::debug;
+
+use crate::node::Node;
+use crate::stream::failure::{Code, Failure};
+
+/// How long a report is retried. Java waits eight minutes for an acknowledgement.
+const REPORT_TIMEOUT: Duration = Duration::from_mins(5);
+/// How long the registration of a pipeline is retried. Java waits a little over a minute for its setup.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(55);
+/// How long a bad replica is reported. The scrubber finds it otherwise.
+const BAD_REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
+const PAUSE_FIRST: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+pub(super) async fn resume(
+    node: &Node,
+    request: ResumeBlockRequest,
+) -> Result<ResumeBlockResponse, Failure> {
+    let request = &request;
+    let attempt = |channel| async move {
+        HadoopServiceClient::new(channel).resume_block(request.clone()).await
+    };
+    call(node, RESUME_TIMEOUT, attempt).await
+}
+
+pub(super) async fn report(node: &Node, request: ReportBlockRequest) -> Result<(), Failure> {
+    let request = &request;
+    let attempt = |channel| async move {
+        HadoopServiceClient::new(channel).report_block(request.clone()).await
+    };
+    call(node, REPORT_TIMEOUT, attempt).await.map(drop)
+}
+
+/// The namenode then has this datanode verify the replica against the block's real hash.
+pub(super) async fn report_bad_replica(node: &Node, request: ReportBadReplicaRequest) {
+    let request = &request;
+    let attempt = |channel| async move {
+        ClientServiceClient::new(channel).report_bad_replica(request.clone()).await
+    };
+    if let Err(failure) = call(node, BAD_REPLICA_TIMEOUT, attempt).await {
+        debug!(%failure, "cannot report a bad replica");
+    }
+}
+
+/// Repeats an idempotent call until the leader responds.
+async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
+    node: &Node,
+    limit: Duration,
+    attempt: impl Fn(Channel) -> F,
+) -> Result<T, Failure> {
+    let calling = async {
+        let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
+        loop {
+            let (session, channel) = node.membership.leader().await;
+            let result = tokio::select! {
+                biased;
+                result = attempt(channel) => result,
+                // The old leader may be frozen.
+                () = node.membership.left(session) => continue,
+            };
+            match result {
+                Ok(response) => return Ok(response.into_inner()),
+                Err(status) if is_final(&status) => {
+                    return Err(Failure::here(
+                        Code::BadRequest,
+                        format!("the namenode refused: {}", status.message()),
+                    ));
+                }
+                Err(_) => sleep(backoff.next_pause(&*node.seams.random)).await,
+            }
+        }
+    };
+    let unreachable =
+        |_| Failure::here(Code::Busy, format!("no namenode has responded for {limit:?}"));
+    timeout(limit, calling).await.map_err(unreachable)?
+}
+
+fn is_final(status: &Status) -> bool {
+    match FsError::from_status(status) {
+        Some(FsError::NoDatanodes { .. }) => true,
+        Some(error) => error.kind() != ErrorKind::Unavailable,
+        None => status.code() == tonic::Code::Unimplemented,
+    }
+}

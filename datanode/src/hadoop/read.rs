@@ -1,0 +1,336 @@
+//! Reads and block checksums for Hadoop clients.
+//!
+//! They cannot check BLAKE3, so this datanode verifies each group against the hash in the token, which comes from the
+//! namenode. Java requests the rest of a block and may then pause for minutes. A stalled read keeps only the rest of one
+//! packet: no slot, frame buffer or open replica.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_hadoop::checksum::{self, BlockChecksum, CHUNK_BYTES, CRC_BYTES};
+use doldam_hadoop::transfer::{self, PacketHead};
+use doldam_hadoop::wire::checksum_options::Combination;
+use doldam_hadoop::wire::{self, ChecksumType, OperationResponse, Status, operation_response};
+use doldam_hadoop::{ProtocolError, convert};
+use doldam_proto::convert::block_stream::ReadBlock;
+use doldam_proto::digest::ChainingValue;
+use doldam_proto::digest::group::group_chaining_value;
+use doldam_proto::digest::proof::verify_proof;
+use doldam_proto::id::{BlockId, Generation};
+use doldam_proto::limits::{BLOCK_BYTES_MAX, FRAME_PAYLOAD_BYTES, GROUP_BYTES};
+use doldam_proto::wire::ReportBadReplicaRequest;
+use doldam_runtime::admission::Admitted;
+use tracing::{debug, warn};
+
+use super::socket::{Output, Socket, client_gone};
+use super::{OPERATION_TIMEOUT, namenode, refuse, respond};
+use crate::blocks::format::sidecar::groups_of;
+use crate::engine::replica::ReplicaKey;
+use crate::metrics::Operation;
+use crate::node::Node;
+use crate::stream::failure::{Code, Failure};
+use crate::stream::read::{Prepared, prepare_anywhere};
+use crate::stream::read_ahead::{Caching, ReadAhead};
+use crate::stream::serve::After;
+use crate::stream::slots::{ActiveStream, Slot};
+
+const PACKET_BYTES: usize = 2 * GROUP_BYTES as usize;
+/// How long a client may take nothing before its read releases its resources.
+const STALL_AFTER: Duration = Duration::from_millis(250);
+/// How long a stalled read is kept. Afterwards the client reconnects.
+const STALL_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// A block as the namenode described it in a token.
+#[derive(Debug, Clone, Copy)]
+struct Expected {
+    key: ReplicaKey,
+    length: u64,
+    value: ChainingValue,
+}
+
+impl Expected {
+    fn of(header: &wire::BlockHeader) -> Result<Self, ProtocolError> {
+        let token = convert::token_of(header)?;
+        let value = ChainingValue::from_slice(&token.chaining_value);
+        let value = value.filter(|_| (1..=BLOCK_BYTES_MAX).contains(&token.length));
+        let value =
+            value.ok_or(ProtocolError::Invalid("the block token does not allow reading"))?;
+        let key =
+            ReplicaKey { block: BlockId(token.block_id), generation: Generation(token.generation) };
+        Ok(Self { key, length: token.length, value })
+    }
+}
+
+/// The proven hashes of the groups from `offset` on.
+struct Verifier {
+    file_offset: u64,
+    offset: u64,
+    hashes: std::vec::IntoIter<ChainingValue>,
+    /// The code for a mismatch. A replica of another generation may differ without being corrupt.
+    mismatch: Code,
+}
+
+impl Verifier {
+    /// Verifies the next groups, and returns where they are in the block.
+    fn verify(&mut self, groups: &[u8]) -> Result<Range<u64>, Failure> {
+        let start = self.offset;
+        for group in groups.chunks(GROUP_BYTES as usize) {
+            if self.hashes.next()
+                != Some(group_chaining_value(self.file_offset + self.offset, group))
+            {
+                return Err(Failure::here(
+                    self.mismatch,
+                    format!("checksum mismatch at offset {}", self.offset),
+                ));
+            }
+            self.offset += group.len() as u64;
+        }
+        Ok(start..self.offset)
+    }
+}
+
+/// The groups that cover a range of a block.
+struct Source<'a> {
+    frames: ReadAhead<'a>,
+    verifier: Verifier,
+    _resources: (Option<[Slot<'a>; 2]>, ActiveStream<'a>),
+}
+
+impl<'a> Source<'a> {
+    async fn open(
+        node: &'a Arc<Node>,
+        block: Expected,
+        range: Range<u64>,
+    ) -> Result<Self, Failure> {
+        let request = ReadBlock {
+            id: block.key.block,
+            generation: block.key.generation,
+            offset: range.start,
+            length: range.end - range.start,
+            block_length: Some(block.length),
+            values_only: false,
+        };
+        let (slot, active) = (node.streams.for_read(), node.streams.enter());
+        let Prepared { readable, range, proof, .. } =
+            prepare_anywhere(node, block.key, request).await?;
+        let is_same = readable.generation() == block.key.generation;
+        let mismatch = if is_same { Code::Checksum } else { Code::StaleGeneration };
+        let groups = groups_of(range.start)..groups_of(range.end);
+        let hashes = verify_proof(&block.value, groups_of(block.length), groups, &proof)
+            .map_err(|cause| Failure::here(mismatch, cause.to_string()))?;
+        let file_offset = readable.file_offset();
+        let verifier =
+            Verifier { file_offset, offset: range.start, hashes: hashes.into_iter(), mismatch };
+        let frame_bytes = if slot.is_some() { FRAME_PAYLOAD_BYTES as u64 } else { GROUP_BYTES };
+        let frames = ReadAhead::new(node, readable, range, frame_bytes, Caching::IfRepeated);
+        Ok(Self { frames, verifier, _resources: (slot, active) })
+    }
+}
+
+/// A read in progress.
+struct Reading {
+    block: Expected,
+    /// What is not queued yet. It starts at a chunk boundary.
+    range: Range<u64>,
+    with_checksums: bool,
+    /// The next packet's number. The response precedes packet 0, so a failure until then is an ordinary refusal.
+    sequence: i64,
+}
+
+impl Reading {
+    fn new(request: &wire::ReadBlock) -> Result<Self, ProtocolError> {
+        let block = Expected::of(&request.header.base)?;
+        let end = request.offset.checked_add(request.length).filter(|end| *end <= block.length);
+        let end = end.ok_or(ProtocolError::Invalid("the range is beyond the end of the block"))?;
+        let chunk = CHUNK_BYTES as u64;
+        let start = request.offset / chunk * chunk;
+        let end =
+            if request.length == 0 { start } else { end.next_multiple_of(chunk).min(block.length) };
+        Ok(Self { block, range: start..end, with_checksums: request.with_checksums(), sequence: 0 })
+    }
+
+    /// Queues what precedes `data` in its packet. A packet without data is the last one.
+    fn put_head(&mut self, data: &[u8], output: &mut Output) {
+        if self.sequence == 0 {
+            let kind = if self.with_checksums { ChecksumType::Crc32c } else { ChecksumType::None };
+            let checksum = wire::Checksum { kind: kind.into(), chunk_bytes: CHUNK_BYTES as u32 };
+            let read = Some(operation_response::ReadStart { checksum, offset: self.range.start });
+            output.put(&OperationResponse { read, ..OperationResponse::default() });
+        }
+        let checked = if self.with_checksums { data } else { &[] };
+        let head = PacketHead {
+            offset: self.range.start,
+            sequence: self.sequence,
+            last: data.is_empty(),
+            sync: false,
+            checksum_bytes: checked.len().div_ceil(CHUNK_BYTES) * CRC_BYTES,
+            data_bytes: data.len(),
+        };
+        head.put(&mut output.bytes);
+        checksum::put_crcs(checked, &mut output.bytes);
+        self.sequence += 1;
+        self.range.start += data.len() as u64;
+    }
+
+    /// Sends packets until the range ends or the client stalls.
+    async fn send_some(&mut self, node: &Arc<Node>, output: &mut Output) -> Result<(), Failure> {
+        let mut source = Source::open(node, self.block, self.range.clone()).await?;
+        while !self.range.is_empty() {
+            let frame = source.frames.next().await?;
+            assert!(!frame.is_empty(), "the frames cover the range");
+            for groups in frame.chunks(PACKET_BYTES) {
+                let at = source.verifier.verify(groups)?;
+                let data = &groups[(self.range.start - at.start) as usize
+                    ..(self.range.end.min(at.end) - at.start) as usize];
+                self.put_head(data, output);
+                node.metrics.sent(data.len() as u64);
+                if !output.send(data, STALL_AFTER).await? {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_all(
+        &mut self,
+        node: &Arc<Node>,
+        output: &mut Output,
+        admitted: &Admitted,
+    ) -> Result<(), Failure> {
+        loop {
+            if !self.range.is_empty() {
+                let _request = admitted.activity().begin_request();
+                self.send_some(node, output).await?;
+                node.served_client();
+            }
+            let is_done = self.range.is_empty();
+            if is_done {
+                self.put_head(&[], output);
+            }
+            let is_sent = tokio::select! {
+                biased;
+                is_sent = output.send(&[], STALL_TIMEOUT) => is_sent?,
+                () = admitted.evicted() => false,
+                () = node.stopping.cancelled() => false,
+            };
+            match (is_sent, is_done) {
+                (false, _) => return Err(client_gone("the reader has stalled")),
+                (true, true) => return Ok(()),
+                (true, false) => {}
+            }
+        }
+    }
+}
+
+/// Sends a range of a block. After a failure the client moves to another replica.
+pub(super) async fn read(
+    node: &Arc<Node>,
+    socket: &mut Socket,
+    request: wire::ReadBlock,
+    admitted: &Admitted,
+) -> After {
+    let started = node.seams.clock.now();
+    let mut reading = match Reading::new(&request) {
+        Ok(reading) => reading,
+        Err(invalid) => return fail(node, Some(socket), None, invalid.into()).await,
+    };
+    if let Err(failure) = reading.send_all(node, &mut socket.output, admitted).await {
+        return fail(node, (reading.sequence == 0).then_some(socket), Some(reading.block), failure)
+            .await;
+    }
+    node.metrics.request(Operation::Read, None);
+    node.metrics.served(Operation::Read, node.seams.clock.now().saturating_sub(started));
+    // A client that wants to reuse the connection first sends its status.
+    let is_reused = socket.input.await_more(node, admitted).await
+        && socket
+            .input
+            .receive::<wire::ReadStatus>(transfer::decode_message, OPERATION_TIMEOUT)
+            .await
+            .is_ok();
+    if is_reused { After::Next } else { After::Close }
+}
+
+/// Responds with HDFS's checksum of the first bytes of a block.
+pub(super) async fn checksum(
+    node: &Arc<Node>,
+    socket: &mut Socket,
+    request: wire::ChecksumBlock,
+    admitted: &Admitted,
+) -> After {
+    let _request = admitted.activity().begin_request();
+    let block = match Expected::of(&request.header) {
+        Ok(block) => block,
+        Err(invalid) => return fail(node, Some(socket), None, invalid.into()).await,
+    };
+    let (length, options) = (request.header.block.length(), request.options.unwrap_or_default());
+    let value = match compute(node, block, length, options).await {
+        Ok(value) => value,
+        Err(failure) => return fail(node, Some(socket), Some(block), failure).await,
+    };
+    node.metrics.request(Operation::Read, None);
+    let block_checksum = Some(operation_response::BlockChecksum {
+        chunk_bytes: CHUNK_BYTES as u32,
+        chunks: block.length.div_ceil(CHUNK_BYTES as u64),
+        value,
+        kind: Some(ChecksumType::Crc32c.into()),
+        options: Some(options),
+    });
+    respond(socket, &OperationResponse { block_checksum, ..OperationResponse::default() }).await
+}
+
+async fn compute(
+    node: &Arc<Node>,
+    block: Expected,
+    length: u64,
+    options: wire::ChecksumOptions,
+) -> Result<bytes::Bytes, Failure> {
+    if length > block.length || options.stripe_length() != 0 {
+        return Err(ProtocolError::Invalid("invalid length for a block checksum").into());
+    }
+    let mut checksum = match options.combination() {
+        Combination::Md5OfCrcs => BlockChecksum::md5_of_crcs(),
+        Combination::CompositeCrc => BlockChecksum::composite(),
+    };
+    if length > 0 {
+        let mut source = Source::open(node, block, 0..length).await?;
+        while source.verifier.offset < length {
+            let frame = source.frames.next().await?;
+            assert!(!frame.is_empty(), "the frames cover the range");
+            let at = source.verifier.verify(frame)?;
+            checksum.update(&frame[..(length.min(at.end) - at.start) as usize]);
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok(checksum.finish())
+}
+
+/// Ends a failed operation. Without `socket`, data was sent already, and closing the connection is the only signal.
+async fn fail(
+    node: &Node,
+    socket: Option<&mut Socket>,
+    block: Option<Expected>,
+    failure: Failure,
+) -> After {
+    node.metrics.request(Operation::Read, Some(failure.code));
+    debug!(%failure, "cannot serve a Hadoop reader");
+    let after = match socket {
+        Some(socket) => refuse(socket, Status::Error, &failure, None).await,
+        None => After::Close,
+    };
+    if let (Code::Checksum, Some(Expected { key, .. }), Some(here)) =
+        (failure.code, block, node.membership.node_id())
+    {
+        warn!(%key, %failure, "a replica does not match the hash in a reader's token");
+        let (block_id, generation) = (key.block.0, key.generation.0);
+        let report = ReportBadReplicaRequest {
+            block_id,
+            generation,
+            node_id: here.0,
+            what: failure.message,
+        };
+        namenode::report_bad_replica(node, report).await;
+    }
+    after
+}

@@ -1,0 +1,292 @@
+//! A block from a Hadoop writer. This datanode is the first of the pipeline, and the others see an ordinary block
+//! stream. The client sees the whole pipeline and drives its recovery, so a failure is reported at its position.
+
+use std::sync::Arc;
+
+use bytes::Buf;
+use doldam_hadoop::checksum::PacketChecksum;
+use doldam_hadoop::transfer::{self, HEARTBEAT, PacketHead};
+use doldam_hadoop::wire::write_block::Stage;
+use doldam_hadoop::wire::{self, Status};
+use doldam_hadoop::{ProtocolError, convert};
+use doldam_proto::convert::block_stream::WriteBlock;
+use doldam_proto::digest::block::subtree_value;
+use doldam_proto::file::Durability;
+use doldam_proto::id::{BlockId, Generation, NodeId};
+use doldam_proto::limits::REPLICATION_MAX;
+use doldam_proto::wire::{self as doldam, BlockToken, ResumeBlockRequest, ResumeBlockResponse};
+use doldam_runtime::tasks::run_blocking;
+use doldam_runtime::telemetry::TraceId;
+use tokio::time::timeout;
+use tracing::info;
+
+use super::acknowledge::SharedWrite;
+use super::frames::{CLIENT_SILENCE_MIN, Framer, whole_packet};
+use super::socket::{Input, Socket, client_gone};
+use super::{namenode, refuse, success};
+use crate::engine::packet_ledger::PacketLedger;
+use crate::engine::replica::ReplicaKey;
+use crate::metrics::Operation;
+use crate::node::Node;
+use crate::stream::failure::{Code, Failure};
+use crate::stream::serve::After;
+use crate::stream::write::ack::AckTracker;
+use crate::stream::write::pipeline_recovery::{Begun, begin, open_next};
+use crate::stream::write::{Incoming, Next, check_open_files, fenced_error, forward};
+
+/// A block that is open here, and the connection to the next datanode.
+struct Pipeline {
+    begun: Begun,
+    next: Option<Next>,
+    durability: Durability,
+}
+
+/// A write that is set up. It has no pipeline if the block is already committed: the client missed the last
+/// acknowledgements.
+struct Setup {
+    shared: SharedWrite,
+    checksum: PacketChecksum,
+    pipeline: Option<Pipeline>,
+}
+
+/// Receives one block.
+pub(super) async fn write(
+    node: &Arc<Node>,
+    socket: &mut Socket,
+    request: wire::WriteBlock,
+    peer: &str,
+) -> After {
+    let (started, mut is_streaming) = (node.seams.clock.now(), false);
+    let written = tokio::select! {
+        biased;
+        () = node.stopping.cancelled() => Err(Failure::here(Code::Stopping, "the datanode is stopping")),
+        written = run(node, socket, &request, &mut is_streaming) => written,
+    };
+    node.served_client();
+    node.metrics.request(Operation::Write, written.as_ref().err().map(|failure| failure.code));
+    let Err(failure) = written else {
+        node.metrics.served(Operation::Write, node.seams.clock.now().saturating_sub(started));
+        socket.input.shrink();
+        return After::Next;
+    };
+    info!(block = request.header.base.block.id, peer, %failure, "cannot store a block of a Hadoop client");
+    let is_failed = |node: &wire::Datanode| {
+        failure.elsewhere.as_ref().is_some_and(|(id, _)| convert::node_id(node) == Ok(NodeId(*id)))
+    };
+    let failed = request.downstream.iter().position(is_failed);
+    if !is_streaming {
+        let link = failed
+            .map(|at| &request.downstream[at].id)
+            .map(|id| format!("{}:{}", id.ip, id.transfer_port));
+        return refuse(socket, Status::Error, &failure, link).await;
+    }
+    let status = if failure.code == Code::Checksum { Status::ErrorChecksum } else { Status::Error };
+    transfer::put_failure(failed.map_or(0, |at| at + 1), status, &mut socket.output.bytes);
+    if socket.output.flush().await.is_ok() { After::Linger } else { After::Close }
+}
+
+async fn run(
+    node: &Arc<Node>,
+    Socket { input, output }: &mut Socket,
+    request: &wire::WriteBlock,
+    is_streaming: &mut bool,
+) -> Result<(), Failure> {
+    let Setup { shared, checksum, pipeline } = set_up(node, request).await?;
+    let is_closing = request.stage() == Stage::CloseRecovery;
+    if is_closing {
+        // No packets follow. The response says that the block is committed.
+        let last = PacketHead { offset: request.acknowledged, last: true, ..PacketHead::default() };
+        shared.update(|ledger| ledger.accept(&last))?;
+        if let Some(pipeline) = pipeline {
+            store(node, &shared, pipeline, input, checksum).await?;
+        }
+        output.put(&success());
+        return output.flush().await;
+    }
+    output.put(&success());
+    *is_streaming = true;
+    output.flush().await?;
+    let receiving = async {
+        if let Some(pipeline) = pipeline {
+            store(node, &shared, pipeline, input, checksum).await?;
+        }
+        discard_rest(node, &shared, input, checksum).await
+    };
+    tokio::try_join!(biased; receiving, shared.acknowledge(output)).map(drop)
+}
+
+async fn set_up(node: &Arc<Node>, request: &wire::WriteBlock) -> Result<Setup, Failure> {
+    let (token, checksum) =
+        (convert::token_of(&request.header.base)?, request.checksum.try_into()?);
+    let here = node
+        .membership
+        .node_id()
+        .ok_or_else(|| Failure::here(Code::Busy, "not registered with a namenode yet"))?;
+    let nodes = std::iter::once(Ok(here)).chain(request.downstream.iter().map(convert::node_id));
+    let nodes: Vec<NodeId> = nodes.take(REPLICATION_MAX as usize + 1).collect::<Result<_, _>>()?;
+    let start = start_of(node, request, &token, &nodes).await?;
+    let mut ledger = PacketLedger::new(token.block_bytes, start.length, start.visible);
+    if start.committed {
+        ledger.note_committed();
+        return Ok(Setup {
+            shared: SharedWrite::new(token, nodes, ledger),
+            checksum,
+            pipeline: None,
+        });
+    }
+    if !start.pipeline.iter().map(|it| it.node_id).eq(nodes.iter().map(|node| node.0)) {
+        return Err(
+            ProtocolError::Invalid("the pipeline is not the one that the namenode chose").into()
+        );
+    }
+    // The namenode learns of a replacement once it has synced the old bytes, which proves that it has them.
+    if start.length > start.visible || (start.length > 0 && start.holders.len() < nodes.len()) {
+        ledger.request_sync();
+    }
+    let key =
+        ReplicaKey { block: BlockId(token.block_id), generation: Generation(token.generation) };
+    let write = WriteBlock::try_from(doldam::WriteBlock {
+        block_id: token.block_id,
+        generation: token.generation,
+        file_offset: token.file_offset,
+        block_bytes: token.block_bytes,
+        durability: token.durability,
+        resume: resume_of(node, key, &start).await?,
+        downstream: start.pipeline[1..].to_vec(),
+        writer: "a Hadoop client".to_owned(),
+        ..doldam::WriteBlock::default()
+    })?;
+    if write.resume.is_none() {
+        check_open_files(node)?;
+    }
+    let (begun, durability) = (begin(node, &write, here, key, None).await?, write.durability);
+    let (fenced, trace) = (begun.partial.fenced(), TraceId::new(&*node.seams.random));
+    let next = fenced.run_until_cancelled(open_next(node, write, &trace)).await;
+    let pipeline =
+        Some(Pipeline { next: next.ok_or_else(|| fenced_error(key))??, begun, durability });
+    Ok(Setup { shared: SharedWrite::new(token, nodes, ledger), checksum, pipeline })
+}
+
+/// Where the write starts. An append or a recovery registers its pipeline with the namenode first.
+async fn start_of(
+    node: &Node,
+    request: &wire::WriteBlock,
+    token: &BlockToken,
+    nodes: &[NodeId],
+) -> Result<ResumeBlockResponse, Failure> {
+    match Stage::try_from(request.stage) {
+        Ok(Stage::Create) if !token.lease_holder.is_empty() => Ok(ResumeBlockResponse {
+            pipeline: token.pipeline.clone(),
+            ..ResumeBlockResponse::default()
+        }),
+        Ok(
+            Stage::Append | Stage::AppendRecovery | Stage::StreamingRecovery | Stage::CloseRecovery,
+        ) => {
+            let (token, node_ids) =
+                (Some(token.clone()), nodes.iter().map(|node| node.0).collect());
+            namenode::resume(
+                node,
+                ResumeBlockRequest { token, acknowledged: request.acknowledged, node_ids },
+            )
+            .await
+        }
+        _ => Err(ProtocolError::Invalid("invalid stage or token for writing a block").into()),
+    }
+}
+
+/// What the holders must prove to have. Beyond the flushed bytes, only the datanodes know the hash.
+async fn resume_of(
+    node: &Node,
+    key: ReplicaKey,
+    start: &ResumeBlockResponse,
+) -> Result<Option<doldam::Resume>, Failure> {
+    let (length, mut chaining_value) = (start.length, start.chaining_value.clone());
+    if length == 0 {
+        return Ok(None);
+    }
+    if chaining_value.is_empty() {
+        let store = Arc::clone(&node.store);
+        let groups = run_blocking(move || store.open_to_read(key, length)?.groups(length)).await;
+        let groups = groups
+            .map_err(|_panicked| Failure::here(Code::Disk, "reading an open block failed"))??;
+        chaining_value = subtree_value(&groups).map(|value| value.to_bytes()).unwrap_or_default();
+    }
+    Ok(Some(doldam::Resume { length, chaining_value, holders: start.holders.clone() }))
+}
+
+/// Receives the data, stores it on all datanodes, and commits the block.
+async fn store(
+    node: &Arc<Node>,
+    shared: &SharedWrite,
+    Pipeline { begun: Begun { partial, receiver }, mut next, durability }: Pipeline,
+    input: &mut Input,
+    checksum: PacketChecksum,
+) -> Result<(), Failure> {
+    let (key, fenced, downstream) = (partial.key(), partial.fenced(), shared.pipeline.len() - 1);
+    let tracker = &AckTracker::new(receiver.length(), next.as_ref().map(|next| next.has));
+    let storing = async {
+        let Some(Next { address, connection, timeouts, has }) = &mut next else {
+            let incoming = Incoming { node, tracker, downstream, next: None };
+            return Framer::new(shared, incoming, receiver, partial)?
+                .store(input, checksum, durability)
+                .await;
+        };
+        let (responses, frames) = connection.halves();
+        let mut incoming = Incoming { node, tracker, downstream, next: Some((&*address, frames)) };
+        let storing = async {
+            incoming.feed(&partial, &receiver, *has).await?;
+            Framer::new(shared, incoming, receiver, partial)?
+                .store(input, checksum, durability)
+                .await
+        };
+        let watching = forward::watch(responses, tracker, address, *timeouts);
+        let ((stored, digest), done) = tokio::try_join!(biased; storing, watching)?;
+        let receipts = forward::check_done(done, stored.length, stored.value, address)?;
+        if !receipts.iter().map(|it| it.node_id).eq(shared.pipeline[1..].iter().map(|node| node.0))
+        {
+            return Err(Failure::downstream(
+                address,
+                "other datanodes than the pipeline's stored the block",
+            ));
+        }
+        Ok((stored, digest))
+    };
+    let (stored, digest) = tokio::select! {
+        biased;
+        () = fenced.cancelled() => return Err(fenced_error(key)),
+        stored = Box::pin(storing) => stored?,
+        never = shared.follow(tracker) => match never {},
+        failure = shared.report_checkpoints(node) => return Err(failure),
+    };
+    if let Some(next) = next {
+        next.connection.put_back();
+    }
+    shared.commit(node, stored.length, &digest).await
+}
+
+/// Takes the packets that follow the commit: the last one, and those that are sent again after a recovery.
+async fn discard_rest(
+    node: &Node,
+    shared: &SharedWrite,
+    input: &mut Input,
+    checksum: PacketChecksum,
+) -> Result<(), Failure> {
+    while !shared.read(PacketLedger::has_ended) {
+        match whole_packet(&input.bytes, checksum)? {
+            Ok((head, start)) => {
+                input.bytes.advance(start + head.body_bytes());
+                if head.sequence == HEARTBEAT {
+                    shared.note_heartbeat();
+                } else {
+                    shared.until(|ledger| ledger.has_room().then_some(())).await;
+                    shared.update(|ledger| ledger.accept(&head))?;
+                }
+            }
+            Err(_) => {
+                let limit = node.config.client_timeout.0.max(CLIENT_SILENCE_MIN);
+                timeout(limit, input.fill(0)).await.map_err(client_gone)??;
+            }
+        }
+    }
+    Ok(())
+}
