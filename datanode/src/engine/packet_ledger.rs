@@ -12,6 +12,7 @@
 
 use std::collections::VecDeque;
 
+use doldam_hadoop::checksum::CHUNK_BYTES;
 use doldam_hadoop::transfer::PacketHead;
 use doldam_proto::digest::block::BlockDigest;
 
@@ -110,9 +111,12 @@ impl PacketLedger {
         self.length = self.length.max(end);
         self.has_ended = packet.last;
         self.full_packet_bytes = self.full_packet_bytes.max(packet.data_bytes);
+        // Hadoop 3.3 starts every block after the first with a packet of one chunk. That one counts as full.
+        let is_opening =
+            packet.offset == 0 && packet.sequence > 0 && packet.data_bytes == CHUNK_BYTES;
         if packet.sync && !packet.last {
             self.request_sync();
-        } else if packet.data_bytes < self.full_packet_bytes {
+        } else if packet.data_bytes < self.full_packet_bytes && !is_opening {
             self.is_flushing = true;
             self.flush_to = Some(self.length);
         }

@@ -66,8 +66,8 @@ pub(super) async fn write(
     node.metrics.request(Operation::Write, written.as_ref().err().map(|failure| failure.code));
     let Err(failure) = written else {
         node.metrics.served(Operation::Write, node.seams.clock.now().saturating_sub(started));
-        socket.input.shrink();
-        return After::Next;
+        // Heartbeats may follow the last packet, so the connection cannot be used again.
+        return After::Linger;
     };
     info!(block = request.header.base.block.id, peer, %failure, "cannot store a block of a Hadoop client");
     let is_failed = |node: &wire::Datanode| {

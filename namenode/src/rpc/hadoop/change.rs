@@ -116,6 +116,24 @@ impl Invocation<'_> {
         self.set_attributes(SetAttributesCommand { path, permissions, ..Default::default() }).await
     }
 
+    /// An ACL of only the three base entries is a permission. Spark restores one when it truncates a table.
+    pub(super) async fn set_acl(&self, request: wire::SetAclRequest) -> Reply<wire::Empty> {
+        let wire::SetAclRequest { path, entries } = request;
+        let rights = |kind| {
+            let mut base =
+                entries.iter().filter(|entry| entry.scope == 0 && entry.name().is_empty());
+            base.find(|entry| entry.kind == kind).map(|entry| entry.rights & 7)
+        };
+        let (3, Some(owner), Some(group), Some(others)) =
+            (entries.len(), rights(0), rights(1), rights(3))
+        else {
+            return self.refuse_acl(wire::PathRequest { path }).await;
+        };
+        let sticky = self.existing(&path, &[]).await?.permissions.bits() & !0o777;
+        let permission = wire::Permission { bits: sticky | owner << 6 | group << 3 | others };
+        self.set_permission(wire::SetPermissionRequest { path, permission }).await
+    }
+
     pub(super) async fn set_owner(&self, request: wire::SetOwnerRequest) -> Reply<wire::Empty> {
         let (owner, group) = (request.owner.unwrap_or_default(), request.group.unwrap_or_default());
         self.set_attributes(SetAttributesCommand {

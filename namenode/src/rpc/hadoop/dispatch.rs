@@ -74,8 +74,9 @@ methods! {
     "setQuota" => set_quota(SetQuotaRequest) as SetPolicy [path];
     "concat" => concat(ConcatRequest) as Concat [target sources];
     "truncate" => truncate(TruncateRequest) as Append [path];
-    "setAcl" | "modifyAclEntries" | "removeAclEntries" | "removeDefaultAcl" | "removeAcl" =>
-        change_acl(PathRequest) as SetAttributes [path];
+    "setAcl" => set_acl(SetAclRequest) as SetAttributes [path];
+    "modifyAclEntries" | "removeAclEntries" => refuse_acl(PathRequest) as SetAttributes [path];
+    "removeAcl" | "removeDefaultAcl" => exists(PathRequest) as Stat [path];
 
     "setXAttr" => set_xattr(XattrRequest) as SetXattr [path];
     "removeXAttr" => remove_xattr(XattrRequest) as RemoveXattr [path];

@@ -297,7 +297,7 @@ impl Invocation<'_> {
         Ok(wire::AclStatusResponse { acl })
     }
 
-    pub(super) async fn change_acl(&self, request: wire::PathRequest) -> Reply<wire::Empty> {
+    pub(super) async fn refuse_acl(&self, request: wire::PathRequest) -> Reply<wire::Empty> {
         self.existing(&request.path, &[]).await?;
         let why = "Doldam does not support ACLs; use owners, groups and permissions".to_owned();
         Err(Refusal::of_class(class::ACL, FsError::NotAllowed { path: request.path, why }))
