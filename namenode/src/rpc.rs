@@ -25,6 +25,7 @@ mod restore_guard;
 mod retirement;
 mod services;
 mod snapshot;
+mod subtree;
 #[cfg(test)]
 mod tests;
 mod trash;

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use doldam_hadoop::exception::class;
 use doldam_proto::FsError;
 use doldam_proto::id::ClientId;
-use doldam_proto::path::FsPath;
+use doldam_proto::path::{FsPath, PathError};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::hadoop_command::Change as HadoopChange;
 use doldam_proto::wire::{Caller, Command, HadoopCommand, Outcome, RequestId};
@@ -134,11 +134,19 @@ fn or_not_found(error: FsError) -> Refusal {
 }
 
 fn parse_path(text: &str) -> Reply<FsPath> {
-    let path = view::parse_path(text)?;
+    let path = view::parse_path(text).map_err(|error| match FsPath::parse(text) {
+        Err(PathError::NameTooLong { .. }) => Refusal::of_class(class::NAME_TOO_LONG, error),
+        _ => error.into(),
+    })?;
     if path.components().next() == Some(RESERVED) {
         return Err(Refusal::unsupported(text, "paths under /.reserved"));
     }
     Ok(path)
+}
+
+/// HDFS keeps only these bits. Go's client also sends the file's type.
+fn mode(permission: doldam_hadoop::wire::Permission) -> u32 {
+    permission.bits & 0o1777
 }
 
 /// Derives a client id from a name that a Hadoop client chose.

@@ -17,6 +17,8 @@ pub mod class {
     pub const NOT_EMPTY: &str = "org.apache.hadoop.fs.PathIsNotEmptyDirectoryException";
     pub const ACL: &str = "org.apache.hadoop.hdfs.protocol.AclException";
     pub const BEING_CREATED: &str = "org.apache.hadoop.hdfs.protocol.AlreadyBeingCreatedException";
+    pub const NAME_TOO_LONG: &str =
+        "org.apache.hadoop.hdfs.protocol.FSLimitException$PathComponentTooLongException";
     pub const NAME_QUOTA: &str = "org.apache.hadoop.hdfs.protocol.NSQuotaExceededException";
     pub const SPACE_QUOTA: &str = "org.apache.hadoop.hdfs.protocol.DSQuotaExceededException";
     pub const RECOVERING: &str = "org.apache.hadoop.hdfs.protocol.RecoveryInProgressException";

@@ -7,14 +7,15 @@ mod tests;
 
 use doldam_proto::FsError;
 use doldam_proto::id::{ClientId, ROOT_INODE};
-use doldam_proto::path::FsPath;
+use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
 use doldam_proto::permissions::Permissions;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::hadoop_command::Change as HadoopChange;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    BothTimesCommand, CreateCommand, DeleteSnapshotCommand, Done, FlushCommand, HadoopCommand,
-    MkdirCommand, MkdirOutcome, RenameCommand, SetTimesCommand, SnapshotOutcome,
+    BothTimesCommand, CreateCommand, CreateSnapshotCommand, DeleteSnapshotCommand, Done,
+    FlushCommand, HadoopCommand, MkdirCommand, MkdirOutcome, RemoveXattrCommand, RenameCommand,
+    SetAttributesCommand, SetTimesCommand, SetXattrCommand, SnapshotOutcome,
 };
 
 use super::apply::dispatch;
@@ -47,13 +48,14 @@ pub(super) fn apply(
         HadoopChange::MoveInto(command) => move_into(txn, command),
         HadoopChange::SetTimes(command) => set_times(txn, command),
         HadoopChange::CreateSnapshot(command) => {
+            check_snapshot_name(&command.name)?;
             checked(txn, &Change::CreateSnapshot(command.clone()))?;
             let path = snapshot::named(&parse(&command.path)?, &command.name)?.to_string();
             Ok(Kind::Snapshot(SnapshotOutcome { path }))
         }
         HadoopChange::RenameSnapshot(command) => {
-            let (path, name) = (command.path.clone(), command.from.clone());
-            check(txn, &Change::DeleteSnapshot(DeleteSnapshotCommand { path, name }))?;
+            check_owner(txn, &command.path)?;
+            check_snapshot_name(&command.to)?;
             snapshot::rename(txn, command)
         }
         HadoopChange::Append(command) => {
@@ -90,8 +92,40 @@ fn check(txn: &Transaction<'_>, change: &Change) -> Result<(), NamespaceError> {
 }
 
 fn checked(txn: &mut Transaction<'_>, change: &Change) -> Result<Kind, NamespaceError> {
+    // HDFS reserves more for the owner than Doldam does.
+    if let Change::CreateSnapshot(CreateSnapshotCommand { path, .. })
+    | Change::DeleteSnapshot(DeleteSnapshotCommand { path, .. }) = change
+    {
+        check_owner(txn, path)?;
+    } else if let Change::SetXattr(SetXattrCommand { path, .. })
+    | Change::RemoveXattr(RemoveXattrCommand { path, .. }) = change
+        && let Some(inode) = lookup_if_exists(&txn.set, &parse(path)?)?
+        && let record = inodes::require(&txn.set, inode)?
+        && record.file.is_none()
+        && permissions_of(&record).is_sticky()
+    {
+        check_owner(txn, path)?;
+    }
     check(txn, change)?;
     dispatch(txn, change)
+}
+
+fn check_owner(txn: &Transaction<'_>, path: &str) -> Result<(), NamespaceError> {
+    check(
+        txn,
+        &Change::SetAttributes(SetAttributesCommand {
+            path: path.to_owned(),
+            ..Default::default()
+        }),
+    )
+}
+
+fn check_snapshot_name(name: &str) -> Result<(), FsError> {
+    if name == SNAPSHOT_DIR {
+        let why = format!("{SNAPSHOT_DIR} is reserved");
+        return Err(FsError::InvalidArgument { field: "name".to_owned(), why });
+    }
+    Ok(())
 }
 
 /// Links an empty, open file. With `overwrite` it replaces the old file immediately, whose writer loses its lease.

@@ -12,7 +12,9 @@ use doldam_proto::wire::{
 };
 use doldam_runtime::net::BoxFuture;
 
-use super::{DataMover, Invocation, Refusal, Reply, invalid, is_missing, or_not_found, parse_path};
+use super::{
+    DataMover, Invocation, Refusal, Reply, invalid, is_missing, mode, or_not_found, parse_path,
+};
 use crate::engine::namespace::view;
 
 const TRUE: wire::BoolResponse = wire::BoolResponse { result: true };
@@ -38,16 +40,21 @@ impl Invocation<'_> {
     pub(super) async fn mkdirs(&self, request: wire::MkdirsRequest) -> Reply<wire::BoolResponse> {
         let wire::MkdirsRequest { path, permission, parents } = request;
         parse_path(&path)?;
-        let command = MkdirCommand { path, parents, permissions: Some(permission.bits) };
+        let command = MkdirCommand { path, parents, permissions: Some(mode(permission)) };
         self.propose_once(None, HadoopChange::Mkdirs(command)).await?;
         Ok(TRUE)
     }
 
     pub(super) async fn rename(&self, request: wire::RenameRequest) -> Reply<wire::BoolResponse> {
-        parse_path(&request.from).and(parse_path(&request.to))?;
+        let (_, to) = (parse_path(&request.from)?, parse_path(&request.to)?);
+        let is_above_target =
+            |file: &str| view::parse_path(file).is_ok_and(|file| to.starts_with(&file));
         let command = RenameCommand { from: request.from, to: request.to, replace: false };
         match self.propose_once(None, HadoopChange::MoveInto(command)).await {
             Ok(_) => Ok(TRUE),
+            Err(FsError::NotADirectory { path }) if is_above_target(&path) => {
+                Err(FsError::NotADirectory { path }.into())
+            }
             Err(error @ FsError::AlreadyExists { .. }) => Err(Refusal::responding(&FALSE, error)),
             Err(error) if is_missing(&error) || is_impossible(&error) => {
                 Err(Refusal::responding(&FALSE, error))
@@ -91,7 +98,13 @@ impl Invocation<'_> {
     /// Bypasses Doldam's trash: Hadoop clients implement their own.
     pub(super) async fn delete(&self, request: wire::DeleteRequest) -> Reply<wire::BoolResponse> {
         let wire::DeleteRequest { path, recursive } = request;
-        parse_path(&path)?;
+        let parsed = parse_path(&path)?;
+        if recursive
+            && let Err(denied) = self.context.check_subtree(&self.caller, &parsed).await
+            && !self.was_applied().await?
+        {
+            return Err(denied.into());
+        }
         match self.propose_common(Change::Delete(DeleteCommand { path, recursive })).await {
             Ok(_) => Ok(TRUE),
             Err(error) if has_snapshots(&error) => Err(Refusal::of_class(class::SNAPSHOT, error)),
@@ -112,7 +125,7 @@ impl Invocation<'_> {
         &self,
         request: wire::SetPermissionRequest,
     ) -> Reply<wire::Empty> {
-        let (path, permissions) = (request.path, Some(request.permission.bits));
+        let (path, permissions) = (request.path, Some(mode(request.permission)));
         self.set_attributes(SetAttributesCommand { path, permissions, ..Default::default() }).await
     }
 
@@ -238,6 +251,12 @@ impl Invocation<'_> {
         Ok(TRUE)
     }
 
+    /// Whether this call is a retry of one that has a stored outcome.
+    async fn was_applied(&self) -> Result<bool, FsError> {
+        let Some(request) = &self.request else { return Ok(false) };
+        self.context.driver.read(|tables| Ok(view::was_applied(tables, request)?)).await
+    }
+
     /// Runs `work`, unless this call is a retry of one that succeeded.
     async fn move_data<'a>(
         &'a self,
@@ -247,9 +266,7 @@ impl Invocation<'_> {
             return Err(FsError::Unavailable { why: "it cannot move data yet".to_owned() }.into());
         };
         self.context.check_feature_level()?;
-        if let Some(request) = &self.request
-            && self.context.driver.read(|tables| Ok(view::was_applied(tables, request)?)).await?
-        {
+        if self.was_applied().await? {
             return Ok(());
         }
         work(&**mover).await.map_err(or_not_found)?;

@@ -1,6 +1,7 @@
 //! The pipelines of Hadoop writers. The client drives recovery: it drops the failed datanode, may ask for a
 //! replacement, and gets a new generation stamp. The first datanode then registers the pipeline ([`super::service`]).
 
+use doldam_hadoop::exception::class;
 use doldam_hadoop::wire;
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, NodeId};
@@ -11,7 +12,7 @@ use doldam_proto::wire::{AddBlockCommand, BlockToken, Durability, outcome};
 
 use super::locations::{Position, node_ids};
 use super::write::block_command;
-use super::{Invocation, Reply, invalid, lease_holder};
+use super::{Invocation, Refusal, Reply, invalid, lease_holder};
 use crate::engine::namespace::view::{self, WriteView};
 use crate::rpc::write::placement::{BlockToPlace, check_placement_fields};
 use crate::rpc::wrong_outcome;
@@ -26,7 +27,13 @@ impl Invocation<'_> {
         let state =
             self.context.driver.read(|tables| Ok(view::block_state(tables, BlockId(block))?));
         let why = "does not exist; its file was deleted or recovered".to_owned();
-        let state = state.await?.ok_or(FsError::BlockMismatch { block, generation: 0, why })?;
+        let gone = || {
+            Refusal::of_class(
+                class::LEASE_EXPIRED,
+                FsError::BlockMismatch { block, generation: 0, why },
+            )
+        };
+        let state = state.await?.ok_or_else(gone)?;
         Ok((self.own_write(state.inode, lease_holder(client_name)).await?, state))
     }
 

@@ -26,6 +26,7 @@ pub(super) fn refusal(directory: &FsPath, error: FsError) -> Refusal {
         FsError::NotADirectory { path } if path == directory.as_str() => class::NOT_DIRECTORY,
         FsError::NotFound { path } if path != directory.as_str() => class::SNAPSHOT,
         FsError::AlreadyExists { .. } => class::SNAPSHOT,
+        FsError::InvalidArgument { .. } => class::INVALID_PATH,
         FsError::NotAllowed { .. } if !directory.has_snapshot() => class::SNAPSHOT,
         _ => return or_not_found(error),
     };

@@ -14,8 +14,9 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::ListRequest;
 
 use super::snapshot::{refusal, snapshot_path};
-use super::{Invocation, Reply};
+use super::{Invocation, Reply, is_missing};
 use crate::engine::namespace::view;
+use crate::engine::tables::Tables;
 
 /// The most differences in one report.
 const ENTRIES_MAX: usize = 100_000;
@@ -62,7 +63,8 @@ struct Diff<'a> {
     to: FsPath,
     entries: Vec<Entry>,
     deleted: BTreeMap<InodeId, FileStatus>,
-    created: BTreeMap<InodeId, FileStatus>,
+    /// With the path under which each is reported.
+    created: BTreeMap<InodeId, (FileStatus, String)>,
 }
 
 fn differs(old: &FileStatus, new: &FileStatus) -> bool {
@@ -97,19 +99,36 @@ impl Diff<'_> {
                     (Some(old), Some(new)) if old.inode == new.inode => {
                         Box::pin(self.compare(&old, &new)).await?
                     }
-                    (old, new) => {
+                    (gone, added) => {
                         is_modified = true;
-                        self.deleted.extend(old.map(|old| (old.inode, old)));
-                        self.created.extend(new.map(|new| (new.inode, new)));
+                        self.deleted.extend(gone.map(|gone| (gone.inode, gone)));
+                        if let Some(added) = added {
+                            let reported =
+                                format!("{}{}", before.prefix, &added.path[after.prefix.len()..]);
+                            self.created.insert(added.inode, (added, reported));
+                        }
                     }
                 }
                 self.check_size()?;
             }
         }
-        if is_modified {
+        if is_modified || self.xattrs_differ(old, new).await? {
             self.entries.insert(position, entry("M", &old.path, None));
         }
         Ok(())
+    }
+
+    async fn xattrs_differ(&self, old: &FileStatus, new: &FileStatus) -> Result<bool, FsError> {
+        let old = view::parse_path(&format!("{}/{}", self.from, old.path))?;
+        let new = view::parse_path(&format!("{}/{}", self.to, new.path))?;
+        let read = |tables: &dyn Tables| {
+            Ok(view::xattrs(tables, &old, "")? != view::xattrs(tables, &new, "")?)
+        };
+        match self.call.context.driver.read(read).await {
+            // The current state has changed since it was listed.
+            Err(error) if is_missing(&error) => Ok(true),
+            compared => compared,
+        }
     }
 
     fn check_size(&self) -> Result<(), FsError> {
@@ -139,9 +158,9 @@ impl Diff<'_> {
     async fn find_renames(&mut self) -> Result<(), FsError> {
         while !self.deleted.is_empty() {
             let pairs = self.created.extract_if(.., |inode, _| self.deleted.contains_key(inode));
-            let mut moved: Vec<FileStatus> = pairs.map(|(_, status)| status).collect();
+            let mut moved: Vec<FileStatus> = pairs.map(|(_, (status, _))| status).collect();
             if moved.is_empty() {
-                for directory in self.created.values().filter(|status| status.is_dir()) {
+                for (directory, _) in self.created.values().filter(|(status, _)| status.is_dir()) {
                     self.search(&directory.path, &mut moved).await?;
                 }
             }
@@ -177,8 +196,9 @@ impl Invocation<'_> {
         diff.find_renames().await?;
         let Diff { mut entries, deleted, created, .. } = diff;
         // Deletions come before creations, which may reuse their paths.
-        for (label, statuses) in [("-", deleted), ("+", created)] {
-            let mut paths: Vec<String> = statuses.into_values().map(|status| status.path).collect();
+        let deleted: Vec<String> = deleted.into_values().map(|status| status.path).collect();
+        let created = created.into_values().map(|(_, reported)| reported).collect();
+        for (label, mut paths) in [("-", deleted), ("+", created)] {
             paths.sort_unstable();
             entries.extend(paths.iter().map(|path| entry(label, path, None)));
         }

@@ -17,7 +17,7 @@ use doldam_proto::wire::{
 use tokio::time::timeout;
 
 use super::cluster::check_storage_policy;
-use super::{Invocation, Refusal, Reply, invalid, lease_holder, or_not_found, parse_path};
+use super::{Invocation, Refusal, Reply, invalid, lease_holder, mode, or_not_found, parse_path};
 use crate::engine::namespace::view;
 use crate::rpc::write::append::{ATTEMPTS_MAX, is_outdated};
 use crate::rpc::write::placement::BlockToPlace;
@@ -66,7 +66,7 @@ impl Invocation<'_> {
             overwrite: request.flags & OVERWRITE != 0,
             parents: request.parents,
             holder: request.client.clone(),
-            permissions: Some(request.permission.bits),
+            permissions: Some(mode(request.permission)),
             path: request.path,
             ..doldam::CreateRequest::default()
         };
@@ -84,6 +84,10 @@ impl Invocation<'_> {
 
     pub(super) async fn append(&self, request: wire::AppendRequest) -> Reply<wire::AppendResponse> {
         let (path, position) = (parse_path(&request.path)?, self.position());
+        if path.has_snapshot() {
+            let why = "snapshots are read-only".to_owned();
+            return Err(FsError::NotAllowed { path: request.path, why }.into());
+        }
         check_text("client name", &request.client)?;
         let equivalent = doldam::AppendRequest {
             path: request.path.clone(),
@@ -199,8 +203,9 @@ impl Invocation<'_> {
     ) -> Reply<view::WriteView> {
         let write =
             self.context.driver.read(|tables| view::unfinished_write(tables, inode)).await?;
+        // The path of a file below a deleted directory has no root.
         let write = write
-            .filter(|write| write.client == holder)
+            .filter(|write| write.client == holder && write.path.starts_with('/'))
             .ok_or(FsError::LeaseLost { inode: inode.0 })?;
         self.context.cluster_state.leases().renew(holder, self.context.cluster_state.now());
         Ok(write)
@@ -247,7 +252,10 @@ impl Invocation<'_> {
     ) -> Reply<wire::BoolResponse> {
         let inode = self.inode_of(request.file_id(), &request.path).await?;
         let change = HadoopChange::Complete(block_command(inode, request.last.as_ref()));
-        self.propose_for(&request.client, change).await?;
+        self.propose_for(&request.client, change).await.map_err(|error| match error {
+            FsError::NotFound { .. } => Refusal::of_class(class::LEASE_EXPIRED, error),
+            _ => error.into(),
+        })?;
         self.context.cluster_state.release_write(inode);
         Ok(wire::BoolResponse { result: true })
     }

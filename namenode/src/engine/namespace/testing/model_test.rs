@@ -523,6 +523,7 @@ fn compare(found: Result<Outcome, FsError>, expected: Result<Answer, FsError>) {
                 | Kind::Done(_)
                 | Kind::RegisterNode(_)
                 | Kind::Garbage(_)
+                | Kind::Snapshot(_)
                 | Kind::ExpireTrash(_) => Answer::Done,
             };
             assert_eq!(answer, expected);
