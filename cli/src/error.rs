@@ -69,9 +69,30 @@ pub(crate) enum CommandError {
         /// The suggested next step.
         next_step: String,
     },
+    /// The HDFS source of a sync failed.
+    #[error("{what}")]
+    Hdfs {
+        /// What failed, with its URI and the cause.
+        what: String,
+        /// The suggested next step.
+        next_step: &'static str,
+        /// What the failure affects.
+        failure: HdfsFailure,
+    },
     /// Standard output does not take the result.
     #[error("cannot write to standard output")]
     Output(#[source] io::Error),
+}
+
+/// How the HDFS source of a sync failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HdfsFailure {
+    /// One file or directory is unreadable, or has changed.
+    Entry,
+    /// It denied permission.
+    Denied,
+    /// No namenode is available.
+    Unreachable,
 }
 
 impl CommandError {
@@ -112,7 +133,8 @@ impl CommandError {
             Self::Local { .. } | Self::Request { .. } | Self::NoMatch { .. } | Self::Output(_) => {
                 ExitCode::BadRequest
             }
-            Self::Server { .. } | Self::Unmet { .. } => ExitCode::ClusterFailed,
+            Self::Hdfs { failure: HdfsFailure::Denied, .. } => ExitCode::Denied,
+            Self::Server { .. } | Self::Unmet { .. } | Self::Hdfs { .. } => ExitCode::ClusterFailed,
         }
     }
 
@@ -128,6 +150,7 @@ impl CommandError {
             | Self::Request { .. }
             | Self::Server { .. }
             | Self::Unmet { .. }
+            | Self::Hdfs { .. }
             | Self::Output(_) => false,
         }
     }
@@ -138,6 +161,7 @@ impl CommandError {
         match self {
             Self::Cluster { source, .. } => is_away(source),
             Self::Server { .. } | Self::Unmet { .. } => true,
+            Self::Hdfs { failure, .. } => *failure == HdfsFailure::Unreachable,
             Self::Local { .. } | Self::Request { .. } | Self::NoMatch { .. } | Self::Output(_) => {
                 false
             }
@@ -169,6 +193,7 @@ impl CommandError {
             Self::Request { next_step, .. }
             | Self::Server { next_step, .. }
             | Self::Unmet { next_step, .. } => next_step.clone(),
+            Self::Hdfs { next_step, .. } => (*next_step).to_owned(),
             Self::Output(_) => "check the disk or program that receives the output".to_owned(),
         }
     }
@@ -200,6 +225,7 @@ impl CommandError {
             | Self::NoMatch { .. }
             | Self::Server { .. }
             | Self::Unmet { .. }
+            | Self::Hdfs { .. }
             | Self::Output(_) => String::from(": "),
         }
     }

@@ -9,6 +9,7 @@ mod config;
 mod error;
 mod exit_code;
 mod failover;
+mod hadoop;
 mod outliers;
 mod output;
 mod parser;
@@ -88,7 +89,8 @@ fn init_logging(global: &GlobalArgs, command: &Command) -> Result<Tracing, Comma
         0 if command.is_cluster() => {
             options.filter += ",doldam_namenode::member::runner::admin=error";
         }
-        0 => {}
+        // `sync` reports a failed read itself; these warnings are dumps of internal state.
+        0 => options.filter += ",hdfs_native=error",
         1 => options.filter = LogOptions::server().filter,
         _ => {
             options.filter = String::from(

@@ -29,6 +29,11 @@ const FAILURES_IN_A_ROW_MAX: u64 = 32;
 pub(crate) trait Job {
     /// How large it is, if known.
     fn bytes(&self) -> Option<u64>;
+
+    /// How many of `slots` it takes if it is large.
+    fn large_weight(&self, slots: usize) -> usize {
+        slots / 2
+    }
 }
 
 /// Runs `start` on every job of `jobs`, several at a time, and hands each result to `report`.
@@ -60,7 +65,7 @@ where
         tokio::select! {
             job = jobs.next(), if wants_job => match job {
                 Some(Ok(job)) => {
-                    let weight = weight(job.bytes(), slots);
+                    let weight = weight(&job, slots);
                     waiting = Some((job, weight));
                 }
                 Some(Err(error)) => failures.add(&error),
@@ -122,10 +127,10 @@ impl<'a> Failures<'a> {
     }
 }
 
-/// How many of `slots` a file of `bytes` takes.
-fn weight(bytes: Option<u64>, slots: usize) -> usize {
-    let large = bytes.is_none_or(|bytes| bytes >= LARGE_BYTES_MIN);
-    if large { (slots / 2).max(1) } else { 1 }
+/// How many of `slots` `job` takes.
+fn weight(job: &impl Job, slots: usize) -> usize {
+    let large = job.bytes().is_none_or(|bytes| bytes >= LARGE_BYTES_MIN);
+    if large { job.large_weight(slots).clamp(1, slots.max(1)) } else { 1 }
 }
 
 #[cfg(test)]

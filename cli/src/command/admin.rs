@@ -5,6 +5,7 @@ pub(crate) mod balance;
 pub(crate) mod decommission;
 pub(crate) mod discard_unknown;
 pub(crate) mod forget;
+pub(crate) mod hadoop_conf;
 pub(crate) mod handover;
 pub(crate) mod health;
 pub(crate) mod leaving;
@@ -39,6 +40,7 @@ pub(crate) enum AdminCommand {
     Members(members::MembersArgs),
     Handover(handover::HandoverArgs),
     RemoveMember(remove_member::RemoveMemberArgs),
+    HadoopConf(hadoop_conf::HadoopConfArgs),
     Backup(backup::BackupArgs),
     Verify(verify::VerifyArgs),
     Restore(restore::RestoreArgs),
@@ -63,6 +65,7 @@ pub(crate) async fn run(session: &mut Session, command: AdminCommand) -> Command
         AdminCommand::Members(args) => members::run(session, args).await,
         AdminCommand::Handover(args) => handover::run(session, args).await,
         AdminCommand::RemoveMember(args) => remove_member::run(session, args).await,
+        AdminCommand::HadoopConf(args) => Box::pin(hadoop_conf::run(session, args)).await,
         AdminCommand::Backup(args) => backup::run(session, args).await,
         AdminCommand::Verify(args) => verify::run(session, args).await,
         AdminCommand::Restore(args) => restore::run(session, args).await,

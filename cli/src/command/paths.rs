@@ -13,7 +13,7 @@ use crate::command::defaults::DefaultsCommand;
 use crate::command::put::PutArgs;
 use crate::command::quota::QuotaCommand;
 use crate::command::snapshot::SnapshotCommand;
-use crate::command::sync::SyncArgs;
+use crate::command::sync::{SyncArgs, is_hdfs_source};
 use crate::command::trash::TrashCommand;
 use crate::error::CommandError;
 use crate::session::Session;
@@ -120,12 +120,15 @@ async fn resolve_sync(
     session: &mut Session,
     args: &mut SyncArgs,
 ) -> Result<Option<String>, CommandError> {
-    let (role, path) = match (is_marked(&args.source), is_marked(&args.target)) {
+    let is_target_marked = is_marked(&args.target);
+    // With a target in the cluster, such a source is read through Hadoop's protocols, and `sync` resolves it.
+    let is_hdfs = is_target_marked && is_hdfs_source(&args.source);
+    let (role, path) = match (is_marked(&args.source) && !is_hdfs, is_target_marked) {
         (true, true) => {
             return Err(CommandError::request(
                 format!("{:?} and {:?} are both cluster paths", args.source, args.target),
-                "sync needs one local directory; use `doldam cp -r` within a cluster, or sync twice through a \
-                 local directory between clusters",
+                "use `doldam cp -r` within a cluster; to copy from another cluster, write the source as \
+                 hdfs://HOST:PORT/PATH",
             ));
         }
         // Not `Read`: a URI that lost its path would overwrite the local directory with the wrong files.

@@ -5,11 +5,14 @@ mod copier;
 mod directories;
 mod endpoints;
 mod filter;
+mod hdfs;
 mod local_side;
 mod merge;
 mod plan;
+mod route;
 
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -23,21 +26,27 @@ use crate::output::summary::Summary;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
 use crate::transfer::{self, SLOTS_DEFAULT, preserve};
-use crate::tree::sources::Outcomes;
 use change::{Action, ChangeRecord, Step};
-use copier::{Copier, Roots};
 use directories::Directories;
-use endpoints::{Ends, Towards};
+use endpoints::Towards;
 use filter::Filter;
+use hdfs::Metadata;
+pub(crate) use hdfs::is_hdfs_source;
+use merge::{Merge, Side};
 use plan::Plan;
+use route::Connected;
 
-/// Synchronise a directory to or from the cluster.
+/// Synchronise a directory to or from the cluster, or copy one from HDFS.
 ///
 /// Prefix the cluster path with a colon (`:/archive`), or write it as a URI (`hdfs://HOST:PORT/archive`).
 ///
 /// Files with the same size and modification time are assumed to be identical. If only the times differ, the digests
 /// are compared, and the file is copied only if they differ. Copies get the modification time of their source, and
 /// interrupted copies are resumed. Local symbolic links are followed in SOURCE, but never in TARGET.
+///
+/// If SOURCE is an `hdfs://` URI and TARGET is a cluster path, SOURCE is read through Hadoop's protocols, as
+/// `HADOOP_USER_NAME` and with the nameservices in `HADOOP_CONF_DIR`. Owners, groups, permissions and times are then
+/// always preserved. Each file, ACL or extended attribute that is not copied is reported, and the command fails.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -46,7 +55,8 @@ Examples:
   doldam sync --delete --dry-run site :/www            preview copies and deletions
   doldam sync --preserve scripts :/scripts             with permissions
   doldam sync --exclude '*.tmp' --exclude target . :/backup
-  doldam sync --exclude '*' --include '*.gz' :/logs .  only *.gz files")]
+  doldam sync --exclude '*' --include '*.gz' :/logs .  only *.gz files
+  doldam sync hdfs://old-cluster/data :/data           from HDFS")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 pub(crate) struct SyncArgs {
     /// Directory to copy from.
@@ -74,8 +84,8 @@ pub(crate) struct SyncArgs {
 
     /// Preserve the permissions of files and directories, and the modification times of directories.
     ///
-    /// Permissions are also updated on files whose content is up to date. Owners, groups and access times are not
-    /// preserved.
+    /// Permissions are also updated on files whose content is up to date. Owners, groups and access times are
+    /// preserved only from HDFS.
     #[arg(long)]
     preserve: bool,
 
@@ -92,11 +102,22 @@ pub(crate) struct SyncArgs {
     #[arg(long, value_name = "PATTERN")]
     include: Vec<String>,
 
+    /// With an HDFS source, do not preserve or report this metadata. Separate several values with commas.
+    #[arg(long, value_name = "METADATA", value_delimiter = ',')]
+    ignore: Vec<Metadata>,
+
     #[command(flatten)]
     write: WriteArgs,
 
     #[command(flatten)]
     parallel: ParallelArgs,
+}
+
+impl SyncArgs {
+    /// Valid once the cluster paths are resolved, which leaves no other URI.
+    fn has_hdfs_source(&self) -> bool {
+        is_hdfs_source(&self.source)
+    }
 }
 
 /// What was found and done, shared by those who do it.
@@ -124,24 +145,21 @@ impl Counts {
 ///
 /// # Errors
 /// If nothing could even be tried; what fails of several files is counted instead.
-pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult {
+pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandResult {
     let start = session.now();
     let filter = Filter::parse(&args.exclude, &args.include)?;
-    let (local, remote, towards) = find_ends(&args.source, &args.target)?;
-    let absolute = std::path::absolute(&local).map_err(CommandError::local("read", &local))?;
-    filter::refuse_rooted(
-        args.exclude.iter().chain(&args.include),
-        &[absolute, remote.as_str().into()],
-    )?;
+    args.preserve |= args.has_hdfs_source();
     let mut settings =
         session.settings.clone().with_write(&args.write).with_parallel(&args.parallel);
     settings.trash &= !args.skip_trash;
-    let client = session.connect().await?;
-    let roots =
-        Roots { client: client.clone(), local: local.clone(), remote: remote.clone(), towards };
-    let copier = Copier::new(session, &settings, roots.clone(), &args);
-    let ends = Ends::new(&settings, client, local, remote, towards);
-    let (source, target) = ends.sides(args.dry_run).await?;
+    let Connected { route, source, target } =
+        Box::pin(route::connect(session, &settings, &args)).await?;
+    let (route, existing) = (Rc::new(route), target.side().await?);
+    // The importer creates directories itself, as private ones.
+    if existing.is_none() && !args.dry_run && !args.has_hdfs_source() {
+        target.make_directory("").await?;
+    }
+    let merge = Merge::new(source, existing.unwrap_or(Side::Nothing), filter);
     let counts = Arc::new(Counts::default());
     session.progress.start("sync");
     if !args.dry_run {
@@ -149,11 +167,11 @@ pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult 
     }
     let (stack, filling) = preserve::way();
     let mut open =
-        (args.preserve && !args.dry_run).then_some(Directories::new(roots.clone(), stack));
+        (args.preserve && !args.dry_run).then_some(Directories::new(Rc::clone(&route), stack));
     if let Some(open) = &mut open {
         Box::pin(open.enter("")).await?;
     }
-    let plan = Plan::new(ends, merge::Merge::new(source, target, filter), open, &args, &counts);
+    let plan = Plan::new(Rc::clone(&route), target, merge, open, &args, &counts);
     let jobs = plan.into_jobs(session.progress.clone());
     let slots = settings.parallel.unwrap_or(SLOTS_DEFAULT);
     let messages = session.messages.clone();
@@ -164,7 +182,7 @@ pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult 
         slots,
         jobs,
         |Step { change, inside }| {
-            let applied = copier.apply(change);
+            let applied = route.apply(change);
             async move {
                 let record = applied.await;
                 drop(inside);
@@ -176,24 +194,23 @@ pub(crate) async fn run(session: &mut Session, args: SyncArgs) -> CommandResult 
             if tells && record.action != Action::None { output.line(&record) } else { Ok(()) }
         },
     ));
-    let finish = async |directory| directories::finish(&roots, directory).await;
+    let finish = async |directory| route.finish_directory(directory).await;
     let mut tally = preserve::finish_beside(transferred, filling, &messages, &finish).await?;
     let up_to_date = counts.up_to_date.load(Ordering::Relaxed);
     if up_to_date > 0 {
         // As if it had been copied now: what fails beside it is not all there is.
         tally.add_done();
     }
-    let mut outcomes = Outcomes::default();
-    outcomes.add(tally);
     session.progress.finish();
     session.shortfalls.warn(&messages);
     counts.warn(&messages);
+    let omitted = route.finish();
     if !session.output.is_json() && !session.global.quiet {
         let up_to_date = totals.up_to_date + up_to_date;
-        let (failed, seconds) = (outcomes.tally().failed(), session.seconds_since(start));
+        let (failed, seconds) = (tally.failed(), session.seconds_since(start));
         session.output.text(&totals.tell(args.dry_run, up_to_date, seconds, failed))?;
     }
-    Ok(outcomes.exit_code())
+    Ok(tally.plus(omitted).exit_code())
 }
 
 /// Which of the two is on this machine, which in the cluster, and which is changed.
@@ -224,6 +241,7 @@ struct Totals {
     copied_bytes: u64,
     deleted: u64,
     modes: u64,
+    owners: u64,
     up_to_date: u64,
 }
 
@@ -236,6 +254,7 @@ impl Totals {
             }
             Action::Delete => self.deleted += 1,
             Action::Mode => self.modes += 1,
+            Action::Owner => self.owners += 1,
             Action::Time | Action::None => self.up_to_date += 1,
         }
     }
@@ -253,7 +272,8 @@ impl Totals {
         };
         let (modes, deleted) =
             (also(self.modes, "given new permissions"), also(self.deleted, "deleted"));
-        format!("{done}; {} up to date{modes}{deleted}", grouped(up_to_date))
+        let owners = also(self.owners, "given a new owner or group");
+        format!("{done}; {} up to date{modes}{owners}{deleted}", grouped(up_to_date))
     }
 }
 

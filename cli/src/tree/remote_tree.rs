@@ -1,6 +1,6 @@
 //! Lists and walks cluster directories, page by page.
 
-mod external_sort;
+pub(crate) mod external_sort;
 mod order;
 
 use doldam_client::{Client, ClientError, ErrorKind, FileStatus};

@@ -110,7 +110,9 @@ fn paths_in_two_clusters_are_refused_before_anything_changes() {
     }
     run_elsewhere(&cluster, &format!("mv {here} /moved")).expect(2).says(&["the default cluster"]);
     run(&cluster, &format!("--namenode {NOBODY} rm {here}")).expect(2).says(&["--namenode is"]);
-    for source in [&here, &there] {
+    for source in
+        [":/user".to_owned(), "hdfs:///user".to_owned(), there.replace("hdfs:", "doldam:")]
+    {
         run(&cluster, &format!("sync {source} :/copy")).expect(2).says(&["both cluster paths"]);
     }
     // A URI of the configured cluster may be mixed with plain paths.

@@ -7,6 +7,7 @@ use doldam_proto::limits::REPLICATION_MAX;
 use super::failure::{Failure, Outcome};
 use super::location;
 use crate::args::{parse_account, parse_block_bytes, parse_umask};
+use crate::hadoop::configuration::{Properties, namenodes_of, properties_in};
 use crate::session::Session;
 
 /// Prefixes of properties that tune Hadoop's Java client or other services, and do not change a result.
@@ -21,12 +22,27 @@ const TUNING: &[&str] = &[
 ];
 
 /// Storage settings that were given as properties. They override the environment variables of the native commands.
-#[derive(Debug, Default, Clone, Copy)]
+#[derive(Debug, Default, Clone)]
 pub(super) struct Storage {
     /// `dfs.replication`.
     pub(super) replication: Option<u32>,
     /// `dfs.blocksize`, in bytes.
     pub(super) block_bytes: Option<u64>,
+    /// All properties of the `-conf` files, which may define nameservices.
+    pub(super) site: Properties,
+}
+
+impl Storage {
+    /// The namenodes for the `address` of a URI, which may be a nameservice followed by the default port.
+    pub(super) fn namenodes(
+        &self,
+        address: String,
+        configured: &[String],
+    ) -> Result<Vec<String>, String> {
+        let name = address.strip_suffix(&format!(":{}", location::DEFAULT_PORT));
+        let members = name.map(|name| namenodes_of(&self.site, name)).transpose()?.flatten();
+        Ok(members.unwrap_or_else(|| location::with_standbys(address, configured)))
+    }
 }
 
 /// Applies the generic options at the start of `words`, and returns the remaining words.
@@ -39,6 +55,7 @@ pub(super) fn apply<'w>(
     }
     choose_user(session, words.len())?;
     let (mut storage, mut typed, mut rest) = (Storage::default(), Vec::new(), words);
+    let mut files = Vec::new();
     while let Some((word, after)) = rest.split_first() {
         let value = || after.first().ok_or_else(|| Failure::Usage(format!("{word} needs a value")));
         match word.as_str() {
@@ -47,10 +64,9 @@ pub(super) fn apply<'w>(
             "-conf" => {
                 let file = value()?;
                 let failed = |why: String| Failure::Usage(format!("-conf {file}: {why}"));
-                for (key, value) in read_properties(file).map_err(failed)? {
-                    // The file also configures servers, so other keys are expected.
-                    set(session, &mut storage, &key, &value).map_err(failed)?;
-                }
+                let properties = read_properties(file).map_err(failed)?;
+                storage.site.extend(properties.clone());
+                files.push((file, properties));
             }
             "-archives" | "-files" | "-jt" | "-libjars" | "-tokenCacheFile" => {
                 return Err(Failure::Usage(format!("Option {word} is not supported")));
@@ -63,6 +79,14 @@ pub(super) fn apply<'w>(
             }
         }
         rest = &after[1..];
+    }
+    // After all files are read, because one may define the nameservice that another uses.
+    for (file, properties) in files {
+        for (key, value) in properties {
+            // The file also configures servers, so other keys are expected.
+            let applied = set(session, &mut storage, &key, &value);
+            applied.map_err(|why| Failure::Usage(format!("-conf {file}: {why}")))?;
+        }
     }
     for property in typed {
         let malformed = || Failure::Usage(format!("-D {property}: expected KEY=VALUE"));
@@ -102,8 +126,8 @@ fn set(
     match key {
         "fs.defaultFS" | "fs.default.name" => {
             let address = location::namenode_of(value).map_err(invalid)?;
-            session.settings.namenodes =
-                location::with_standbys(address, &session.settings.namenodes);
+            let namenodes = storage.namenodes(address, &session.settings.namenodes);
+            session.settings.namenodes = namenodes.map_err(invalid)?;
         }
         "dfs.replication" => {
             let count = value.parse().ok().filter(|count| (1..=REPLICATION_MAX).contains(count));
@@ -133,14 +157,5 @@ fn read_properties(file: &str) -> Result<Vec<(String, String)>, String> {
     if document.descendants().any(|node| node.tag_name().name() == "include") {
         return Err("XInclude is not supported; pass each file with -conf".to_owned());
     }
-    let properties = document.descendants().filter(|node| node.has_tag_name("property"));
-    let properties = properties.filter_map(|property| {
-        let field = |name: &str| {
-            let child = property.children().find(|child| child.has_tag_name(name));
-            let text = child.and_then(|child| child.text()).or_else(|| property.attribute(name));
-            text.map(|text| text.trim().to_owned())
-        };
-        field("name").zip(field("value"))
-    });
-    Ok(properties.collect())
+    Ok(properties_in(&document))
 }

@@ -9,7 +9,7 @@ use crate::args::parse_address;
 use crate::tree::glob::{is_disabled_in_paths, is_pattern};
 
 /// The namenode's port if a URI has none.
-const DEFAULT_PORT: u16 = 8020;
+pub(super) const DEFAULT_PORT: u16 = 8020;
 /// Maximum number of patterns that braces with slashes in them may expand to.
 const ALTERNATIVES_MAX: usize = 1000;
 

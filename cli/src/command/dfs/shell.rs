@@ -13,7 +13,7 @@ use futures::stream::{self, LocalBoxStream, StreamExt, TryStreamExt};
 
 use super::failure::{Failure, IS_DIRECTORY, Outcome};
 use super::generic::Storage;
-use super::location::{self, Location, show_below};
+use super::location::{Location, show_below};
 use crate::command::Command;
 use crate::error::CommandError;
 use crate::exit_code::ExitCode;
@@ -212,7 +212,10 @@ impl<'a> Shell<'a> {
 
     async fn connect(&mut self, location: &Location) -> Outcome<Client> {
         let namenodes = match location.namenode.clone() {
-            Some(address) => location::with_standbys(address, &self.default_namenodes),
+            Some(address) => {
+                let namenodes = self.storage.namenodes(address, &self.default_namenodes);
+                namenodes.map_err(|why| Failure::at(&location.typed, why))?
+            }
             None => self.default_namenodes.clone(),
         };
         let Some((client, known)) = &mut self.cluster else {

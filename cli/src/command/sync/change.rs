@@ -5,9 +5,13 @@ use std::fmt;
 use doldam_client::{FileDigest, Permissions};
 use serde::Serialize;
 
+use super::hdfs::Origin;
 use crate::output::size::human_bytes;
 use crate::transfer::Job;
 use crate::transfer::preserve::DirectoryGuard;
+
+/// The slots that a large file from HDFS takes. It is a single stream, but its writer retains up to a block.
+const LARGE_IMPORT_SLOTS: usize = 4;
 
 /// What is at a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,8 +32,26 @@ pub(super) struct Entry {
     /// Last change, milliseconds since the Unix epoch.
     pub(super) modified_ms: u64,
     pub(super) permissions: Permissions,
+    pub(super) ownership: Ownership,
     /// In the cluster the digest is known.
     pub(super) digest: Option<FileDigest>,
+    /// Present if the entry is in HDFS.
+    pub(super) origin: Option<Box<Origin>>,
+}
+
+/// The owner and group of an entry. In HDFS, `None` means that it is not to be preserved.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Ownership {
+    pub(super) owner: Option<String>,
+    pub(super) group: Option<String>,
+}
+
+impl Ownership {
+    /// Whether a copy with the ownership `target` has all that is to be preserved.
+    pub(super) fn is_met_by(&self, target: &Self) -> bool {
+        (self.owner.is_none() || self.owner == target.owner)
+            && (self.group.is_none() || self.group == target.group)
+    }
 }
 
 impl Entry {
@@ -40,7 +62,7 @@ impl Entry {
     /// Whether size and modification time suggest that two files have the same content.
     pub(super) fn looks_like(&self, other: &Self) -> bool {
         // A time before 1970 is recorded as 0, and files such as those in /proc have content but no size.
-        let is_conclusive = self.modified_ms != 0 && self.bytes != 0;
+        let is_conclusive = self.modified_ms != 0 && (self.bytes != 0 || self.origin.is_some());
         is_conclusive && (self.bytes, self.modified_ms) == (other.bytes, other.modified_ms)
     }
 }
@@ -67,6 +89,13 @@ impl Job for Step {
             Change::Deleted(_) => Some(0),
         }
     }
+
+    fn large_weight(&self, slots: usize) -> usize {
+        match &self.change {
+            Change::Copy { source, .. } if source.origin.is_some() => LARGE_IMPORT_SLOTS,
+            Change::Copy { .. } | Change::Deleted(_) => slots / 2,
+        }
+    }
 }
 
 /// The action taken, or planned in a dry run.
@@ -79,6 +108,8 @@ pub(super) enum Action {
     Time,
     /// With `--preserve`: the content was identical, and the permissions differed.
     Mode,
+    /// With an HDFS source: the content was identical, and the owner or group differed.
+    Owner,
     /// No action: the content and modification time are identical.
     None,
 }
@@ -86,8 +117,9 @@ pub(super) enum Action {
 /// A change that was made, or that `--dry-run` would make.
 #[derive(Debug, Serialize)]
 pub(super) struct ChangeRecord {
-    /// `copy`, `delete`, `time` or `mode`. `time` means that only the modification time differed. `mode` occurs with
-    /// `--preserve`, and means that the permissions differed but the content did not.
+    /// `copy`, `delete`, `time`, `mode` or `owner`. `time` means that only the modification time differed. `mode`
+    /// occurs with `--preserve` or an HDFS source, and means that the permissions differed but the content did not.
+    /// `owner` occurs with an HDFS source, and means that the owner or group differed but the content did not.
     pub(super) action: Action,
     /// Path relative to the source and target directories.
     pub(super) path: String,
@@ -106,6 +138,7 @@ impl fmt::Display for ChangeRecord {
             Action::Delete => write!(formatter, "delete  {}", self.path),
             Action::Time => write!(formatter, "time    {}", self.path),
             Action::Mode => write!(formatter, "mode    {}", self.path),
+            Action::Owner => write!(formatter, "owner   {}", self.path),
             Action::None => write!(formatter, "same    {}", self.path),
         }
     }

@@ -10,8 +10,8 @@ use doldam_client::{
 };
 
 use super::SyncArgs;
-use super::change::{Action, Change, ChangeRecord, Entry};
-use super::endpoints::Towards;
+use super::change::{Action, ChangeRecord, Entry};
+use super::endpoints::{Towards, cluster_path};
 use super::local_side::below;
 use crate::command::put::write_options;
 use crate::config::Settings;
@@ -39,15 +39,7 @@ impl Roots {
     }
 
     pub(super) fn remote_path(&self, relative: &str) -> Result<FsPath, CommandError> {
-        if relative.is_empty() {
-            return Ok(self.remote.clone());
-        }
-        self.remote.join(relative).map_err(|error| {
-            CommandError::request(
-                format!("cannot store {relative} under {}: {error}", self.remote),
-                "rename it, or --exclude it",
-            )
-        })
+        cluster_path(&self.remote, relative)
     }
 
     /// Fails if the local directory `relative` is reached through a symbolic link, which could lead out of the target.
@@ -107,14 +99,16 @@ impl Copier {
         }
     }
 
-    /// Applies `change`, unless this is a dry run, and returns its record.
-    pub(super) async fn apply(&self, change: Change) -> Result<ChangeRecord, CommandError> {
-        let (source, target) = match change {
-            Change::Copy { source, target } => (source, target),
-            Change::Deleted(Entry { relative: path, bytes, .. }) => {
-                return Ok(ChangeRecord { action: Action::Delete, path, bytes, saved_bytes: 0 });
-            }
-        };
+    pub(super) fn roots(&self) -> &Roots {
+        &self.roots
+    }
+
+    /// Makes `target` like `source`, unless this is a dry run.
+    pub(super) async fn apply(
+        &self,
+        source: Entry,
+        target: Option<Entry>,
+    ) -> Result<ChangeRecord, CommandError> {
         let record = |action, (bytes, saved_bytes)| ChangeRecord {
             action,
             path: source.relative.clone(),

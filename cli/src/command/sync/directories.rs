@@ -6,26 +6,25 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::rc::Rc;
 
 use doldam_client::Permissions;
 
 use super::copier::Roots;
 use super::endpoints::Towards;
+use super::route::{Pending, Route};
 use crate::error::CommandError;
 use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, PreservedAttributes};
 
-/// A directory's path relative to the roots, and the attributes of its source.
-pub(super) type Pending = (String, PreservedAttributes);
-
 /// The directories that the walk is in.
 pub(super) struct Directories {
-    roots: Roots,
+    route: Rc<Route>,
     stack: DirectoryStack<Pending>,
 }
 
 impl Directories {
-    pub(super) fn new(roots: Roots, stack: DirectoryStack<Pending>) -> Self {
-        Self { roots, stack }
+    pub(super) fn new(route: Rc<Route>, stack: DirectoryStack<Pending>) -> Self {
+        Self { route, stack }
     }
 
     /// Enters the directory at `relative` and all its ancestors. An ancestor that the filter excludes is entered only
@@ -38,8 +37,8 @@ impl Directories {
         for end in std::iter::once(0).chain(ends).chain(last) {
             if entered.is_none_or(|entered| end > entered) {
                 let directory = &relative[..end];
-                let kept = open(&self.roots, directory).await?;
-                self.stack.enter(directory, (directory.to_owned(), kept));
+                let pending = self.route.open_directory(directory).await?;
+                self.stack.enter(directory, pending);
             }
         }
         Ok(())
@@ -52,7 +51,10 @@ impl Directories {
 }
 
 /// Creates the target directory if necessary and lets its owner fill it. Returns the attributes of its source.
-async fn open(roots: &Roots, relative: &str) -> Result<PreservedAttributes, CommandError> {
+pub(super) async fn open(
+    roots: &Roots,
+    relative: &str,
+) -> Result<PreservedAttributes, CommandError> {
     let (client, local, remote) =
         (&roots.client, roots.local_path(relative), roots.remote_path(relative)?);
     let opened = |kept: PreservedAttributes| {
@@ -92,16 +94,20 @@ async fn open(roots: &Roots, relative: &str) -> Result<PreservedAttributes, Comm
 }
 
 /// Gives a target directory the permissions and modification time of its source.
-pub(super) async fn finish(roots: &Roots, (relative, kept): Pending) -> Result<(), CommandError> {
+pub(super) async fn finish(
+    roots: &Roots,
+    relative: &str,
+    kept: PreservedAttributes,
+) -> Result<(), CommandError> {
     match roots.towards {
         Towards::Cluster => {
-            let path = roots.remote_path(&relative)?;
+            let path = roots.remote_path(relative)?;
             let now =
                 roots.client.stat(&path).await.map_err(CommandError::cluster("stat", &path))?;
             kept.set_in_cluster(&roots.client, &path, &now).await
         }
         Towards::ThisMachine => {
-            let path = roots.local_path(&relative);
+            let path = roots.local_path(relative);
             if PreservedAttributes::of_local(&path)? == kept {
                 return Ok(());
             }

@@ -21,102 +21,106 @@ pub(super) enum Towards {
     ThisMachine,
 }
 
-/// The local and the cluster directory of a sync.
+/// A directory that a sync reads or modifies.
 #[derive(Clone)]
-pub(super) struct Ends {
-    client: Client,
-    local: PathBuf,
-    remote: FsPath,
-    towards: Towards,
-    /// Whether entries deleted in the cluster move to the trash.
-    trash: bool,
+pub(super) enum Root {
+    Cluster(FsPath),
+    ThisMachine(PathBuf),
 }
 
-impl Ends {
-    pub(super) fn new(
-        settings: &Settings,
-        client: Client,
-        local: PathBuf,
-        remote: FsPath,
-        towards: Towards,
-    ) -> Self {
-        Self { client, local, remote, towards, trash: settings.trash }
-    }
-
-    /// Returns the source and the target. Creates a missing target, unless this is a `dry_run`.
+impl Root {
+    /// A walk of the directory, or `None` if it does not exist.
     ///
     /// # Errors
-    /// If either is not a directory, or the source does not exist.
-    pub(super) async fn sides(&self, dry_run: bool) -> Result<(Side, Side), CommandError> {
+    /// If it is not a directory.
+    pub(super) async fn side(
+        &self,
+        client: &Client,
+        links: Links,
+    ) -> Result<Option<Side>, CommandError> {
         let no_directory = |path: String| {
             CommandError::request(
                 format!("{path} is not a directory"),
                 "specify a directory, or use `put --resume` or `get --resume` for a file",
             )
         };
-        let status = self.client.try_stat(&self.remote).await;
-        let status = status.map_err(CommandError::cluster("stat", &self.remote))?;
-        if status.as_ref().is_some_and(|status| !status.is_dir()) {
-            return Err(no_directory(self.remote.to_string()));
-        }
-        let local = match fs::metadata(&self.local) {
-            Ok(found) if !found.is_dir() => {
-                return Err(no_directory(self.local.display().to_string()));
+        match self {
+            Self::Cluster(root) => {
+                match client.try_stat(root).await.map_err(CommandError::cluster("stat", root))? {
+                    None => Ok(None),
+                    Some(status) if !status.is_dir() => Err(no_directory(root.to_string())),
+                    Some(status) => {
+                        let walk =
+                            RemoteWalk::new(client, RemoteEntry { path: root.clone(), status });
+                        Ok(Some(Side::Cluster { root: root.clone(), walk: Box::new(walk) }))
+                    }
+                }
             }
-            Ok(_) => true,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-            Err(error) => return Err(CommandError::local("read", &self.local)(error)),
-        };
-        let cluster_side = status.map(|status| {
-            let (root, path) = (self.remote.clone(), self.remote.clone());
-            let walk = RemoteWalk::new(&self.client, RemoteEntry { path, status });
-            Side::Cluster { root, walk: Box::new(walk) }
-        });
-        let links = if self.towards == Towards::Cluster { Links::Follow } else { Links::Show };
-        let local_side =
-            local.then(|| Side::ThisMachine(LocalSide::new(self.local.clone(), links)));
-        let (source, target) = match self.towards {
-            Towards::Cluster => (local_side, cluster_side),
-            Towards::ThisMachine => (cluster_side, local_side),
-        };
-        let Some(source) = source else {
-            let missing = match self.towards {
-                Towards::Cluster => self.local.display().to_string(),
-                Towards::ThisMachine => format!("{} in the cluster", self.remote),
-            };
-            return Err(CommandError::request(
-                format!("{missing}: no such directory"),
-                "check the path; the source comes before the target",
-            ));
-        };
-        if target.is_none() && !dry_run {
-            self.make_directory("").await?;
+            Self::ThisMachine(root) => match fs::metadata(root) {
+                Ok(found) if !found.is_dir() => Err(no_directory(root.display().to_string())),
+                Ok(_) => Ok(Some(Side::ThisMachine(LocalSide::new(root.clone(), links)))),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                Err(error) => Err(CommandError::local("read", root)(error)),
+            },
         }
-        Ok((source, target.unwrap_or(Side::Nothing)))
     }
 
-    fn remote_path(&self, relative: &str) -> Result<FsPath, CommandError> {
-        if relative.is_empty() {
-            return Ok(self.remote.clone());
-        }
-        self.remote.join(relative).map_err(|error| {
+    /// A walk of the directory as the source, which must exist.
+    pub(super) async fn source_side(&self, client: &Client) -> Result<Side, CommandError> {
+        self.side(client, Links::Follow).await?.ok_or_else(|| {
+            let missing = match self {
+                Self::ThisMachine(root) => root.display().to_string(),
+                Self::Cluster(root) => format!("{root} in the cluster"),
+            };
             CommandError::request(
-                format!("cannot store {relative} under {}: {error}", self.remote),
-                "rename it, or --exclude it",
+                format!("{missing}: no such directory"),
+                "check the path; the source comes before the target",
             )
         })
+    }
+}
+
+/// The path of the entry at `relative` below `root`.
+pub(super) fn cluster_path(root: &FsPath, relative: &str) -> Result<FsPath, CommandError> {
+    if relative.is_empty() {
+        return Ok(root.clone());
+    }
+    root.join(relative).map_err(|error| {
+        CommandError::request(
+            format!("cannot store {relative} under {root}: {error}"),
+            "rename it, or --exclude it",
+        )
+    })
+}
+
+/// The directory that the sync modifies.
+pub(super) struct Target {
+    client: Client,
+    root: Root,
+    /// Whether entries deleted in the cluster move to the trash.
+    trash: bool,
+}
+
+impl Target {
+    pub(super) fn new(settings: &Settings, client: Client, root: Root) -> Self {
+        Self { client, root, trash: settings.trash }
+    }
+
+    /// A walk of the directory, or `None` if it does not exist.
+    pub(super) async fn side(&self) -> Result<Option<Side>, CommandError> {
+        self.root.side(&self.client, Links::Show).await
     }
 
     /// Creates a directory in the target, including missing parents.
     pub(super) async fn make_directory(&self, relative: &str) -> Result<(), CommandError> {
-        match self.towards {
-            Towards::Cluster => {
-                let path = self.remote_path(relative)?;
+        match &self.root {
+            Root::Cluster(root) => {
+                let path = cluster_path(root, relative)?;
                 let made = self.client.mkdir(&path, true).await;
                 made.map(drop).map_err(CommandError::cluster("create the directory", &path))
             }
-            Towards::ThisMachine => {
-                let path = below(&self.local, relative);
+            Root::ThisMachine(root) => {
+                let path = below(root, relative);
                 let made = tokio::fs::create_dir_all(&path).await;
                 made.map_err(CommandError::local("create the directory", &path))
             }
@@ -125,9 +129,9 @@ impl Ends {
 
     /// Deletes an entry of the target recursively.
     pub(super) async fn delete(&self, entry: &Entry) -> Result<(), CommandError> {
-        match self.towards {
-            Towards::Cluster => {
-                let path = self.remote_path(&entry.relative)?;
+        match &self.root {
+            Root::Cluster(root) => {
+                let path = cluster_path(root, &entry.relative)?;
                 if self.trash && !is_in_trash(&path) {
                     let moved = self.client.trash(&path, true).await;
                     let error = CommandError::cluster("move to the trash", &path);
@@ -136,8 +140,8 @@ impl Ends {
                 let deleted = self.client.delete(&path, true).await;
                 deleted.map_err(CommandError::cluster("delete", &path))
             }
-            Towards::ThisMachine => {
-                let path = below(&self.local, &entry.relative);
+            Root::ThisMachine(root) => {
+                let path = below(root, &entry.relative);
                 let deleted = match entry.kind {
                     Kind::Directory => tokio::fs::remove_dir_all(&path).await,
                     Kind::File | Kind::Other => tokio::fs::remove_file(&path).await,
@@ -149,9 +153,9 @@ impl Ends {
 
     /// Deletes a directory of the target if it is empty, bypassing the trash. Returns whether it was deleted.
     pub(super) async fn delete_if_empty(&self, relative: &str) -> Result<bool, CommandError> {
-        match self.towards {
-            Towards::Cluster => {
-                let path = self.remote_path(relative)?;
+        match &self.root {
+            Root::Cluster(root) => {
+                let path = cluster_path(root, relative)?;
                 match self.client.delete(&path, false).await {
                     Err(error)
                         if matches!(error.refusal(), Some(FsError::DirectoryNotEmpty { .. })) =>
@@ -163,8 +167,8 @@ impl Ends {
                     }
                 }
             }
-            Towards::ThisMachine => {
-                let path = below(&self.local, relative);
+            Root::ThisMachine(root) => {
+                let path = below(root, relative);
                 match tokio::fs::remove_dir(&path).await {
                     Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(false),
                     deleted => deleted.map(|()| true).map_err(CommandError::local("delete", &path)),

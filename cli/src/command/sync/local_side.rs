@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use super::change::{Entry, Kind};
+use super::change::{Entry, Kind, Ownership};
 use crate::error::CommandError;
 use crate::transfer::preserve::portable;
 
@@ -186,7 +186,7 @@ fn read_folder(
 }
 
 /// The path of the entry `name` of `folder`, both below the root.
-fn joined(folder: &str, name: &str) -> String {
+pub(super) fn joined(folder: &str, name: &str) -> String {
     if folder.is_empty() { name.to_owned() } else { format!("{folder}/{name}") }
 }
 
@@ -205,7 +205,9 @@ fn entry_of(folder: &str, name: &str, metadata: &Metadata) -> Entry {
         bytes: if kind == Kind::File { metadata.len() } else { 0 },
         modified_ms: modified.map_or(0, |since| since.as_millis() as u64),
         permissions: portable(metadata.mode(), metadata.is_dir()),
+        ownership: Ownership::default(),
         digest: None,
+        origin: None,
     }
 }
 

@@ -5,8 +5,9 @@ use std::cmp::Ordering;
 
 use doldam_client::{FsPath, is_partial};
 
-use super::change::{Entry, Kind};
+use super::change::{Entry, Kind, Ownership};
 use super::filter::{Filter, Verdict};
+use super::hdfs::HdfsSide;
 use super::local_side::{Found, LocalSide, Missed};
 use crate::error::CommandError;
 use crate::transfer::preserve::portable;
@@ -19,6 +20,7 @@ pub(super) enum Side {
         root: FsPath,
         walk: Box<RemoteWalk>,
     },
+    Hdfs(HdfsSide),
     /// A target that is not there yet.
     Nothing,
 }
@@ -66,6 +68,7 @@ impl Side {
     async fn next(&mut self) -> Option<Found> {
         match self {
             Self::ThisMachine(side) => side.next().await,
+            Self::Hdfs(side) => Box::pin(side.next()).await,
             Self::Cluster { root, walk } => loop {
                 let (entry, level) = match walk.next().await? {
                     Ok(found) => found,
@@ -79,7 +82,12 @@ impl Side {
                         bytes: status.length,
                         modified_ms: status.modified_ms,
                         permissions: portable(status.permissions.bits(), status.is_dir()),
+                        ownership: Ownership {
+                            owner: Some(status.owner.clone()),
+                            group: Some(status.group.clone()),
+                        },
                         digest: status.digest,
+                        origin: None,
                     }));
                 }
             },
@@ -91,6 +99,7 @@ impl Side {
     fn skip(&mut self) {
         match self {
             Self::ThisMachine(side) => side.skip(),
+            Self::Hdfs(side) => side.skip(),
             Self::Cluster { walk, .. } => walk.leave(),
             Self::Nothing => {}
         }

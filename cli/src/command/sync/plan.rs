@@ -1,6 +1,7 @@
 //! What a sync does about each difference. Directories are made, and what is to be deleted is deleted, on the way;
 //! files become jobs.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -8,8 +9,9 @@ use futures::stream::{self, Stream};
 
 use super::change::{Change, Entry, Kind, Step};
 use super::directories::Directories;
-use super::endpoints::Ends;
+use super::endpoints::Target;
 use super::merge::{Merge, Place, Trouble};
+use super::route::Route;
 use super::{Counts, SyncArgs};
 use crate::error::CommandError;
 use crate::output::progress::Progress;
@@ -17,7 +19,8 @@ use crate::output::progress::Progress;
 /// A sync under way.
 #[expect(clippy::struct_excessive_bools, reason = "each is independent of the others")]
 pub(super) struct Plan {
-    ends: Ends,
+    route: Rc<Route>,
+    target: Target,
     merge: Merge,
     checksum: bool,
     delete: bool,
@@ -48,14 +51,16 @@ type Next = Option<Result<Change, CommandError>>;
 
 impl Plan {
     pub(super) fn new(
-        ends: Ends,
+        route: Rc<Route>,
+        target: Target,
         merge: Merge,
         directories: Option<Directories>,
         args: &SyncArgs,
         counts: &Arc<Counts>,
     ) -> Self {
         Self {
-            ends,
+            route,
+            target,
             merge,
             checksum: args.checksum,
             delete: args.delete,
@@ -90,6 +95,7 @@ impl Plan {
 
     async fn next(&mut self) -> Next {
         loop {
+            let is_new = self.waiting.is_empty();
             let next = match self.waiting.pop() {
                 Some(place) => Some(Ok(place)),
                 None => self.merge.next().await,
@@ -100,7 +106,12 @@ impl Plan {
                 }
             }
             let place = match next {
-                Some(Ok(place)) => Some(place),
+                Some(Ok(place)) => {
+                    if is_new && let Err(error) = self.admit(&place) {
+                        return Some(Err(error));
+                    }
+                    Some(place)
+                }
                 Some(Err(Trouble::Target(error))) => {
                     // In one of them is what cannot be looked at.
                     for doomed in &mut self.doomed {
@@ -125,6 +136,23 @@ impl Plan {
                 return next;
             }
         }
+    }
+
+    /// Skips `place` on both sides if its source cannot be copied. The target keeps what it has there.
+    fn admit(&mut self, place: &Place) -> Result<(), CommandError> {
+        let (source, target) = match place {
+            Place::Source(source) => (source, None),
+            Place::Both { source, target } => (source, Some(target)),
+            Place::Target(_) => return Ok(()),
+        };
+        self.route.admit(source).inspect_err(|_| {
+            if source.is_dir() {
+                self.merge.skip_source();
+            }
+            if target.is_some_and(Entry::is_dir) {
+                self.merge.skip_target();
+            }
+        })
     }
 
     /// A doomed directory of which all has been looked at when `place` comes, or the end.
@@ -152,11 +180,12 @@ impl Plan {
                     }
                     return Some(Err(error));
                 }
-                let has_mode = !self.preserve || source.permissions == target.permissions;
-                if source.is_dir() && has_mode {
+                let has_attributes = (!self.preserve || source.permissions == target.permissions)
+                    && (source.origin.is_none() || source.ownership.is_met_by(&target.ownership));
+                if source.is_dir() && has_attributes {
                     return None;
                 }
-                if has_mode && !self.checksum && source.looks_like(&target) {
+                if has_attributes && !self.checksum && source.looks_like(&target) {
                     self.counts.up_to_date.fetch_add(1, Ordering::Relaxed);
                     return None;
                 }
@@ -186,7 +215,7 @@ impl Plan {
         if self.dry_run || self.preserve {
             return None;
         }
-        let error = self.ends.make_directory(&source.relative).await.err()?;
+        let error = self.target.make_directory(&source.relative).await.err()?;
         self.merge.skip_source();
         Some(Err(error))
     }
@@ -209,7 +238,7 @@ impl Plan {
     }
 
     async fn delete(&mut self, target: Entry) -> Next {
-        let deleted = if self.dry_run { Ok(()) } else { self.ends.delete(&target).await };
+        let deleted = if self.dry_run { Ok(()) } else { self.target.delete(&target).await };
         Some(deleted.map(|()| Change::Deleted(target)))
     }
 
@@ -221,7 +250,7 @@ impl Plan {
         } else if self.dry_run {
             Ok(true)
         } else {
-            self.ends.delete_if_empty(&directory.relative).await
+            self.target.delete_if_empty(&directory.relative).await
         };
         match deleted {
             Ok(true) => {

@@ -71,6 +71,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("admin members", LINES, "Member"),
     ("admin handover", ONE, "Handover"),
     ("admin remove-member", ONE, "RemovedMember"),
+    ("admin hadoop-conf", ONE, "HadoopConfRecord"),
     ("admin backup", ONE, "BackupRecord"),
     ("admin verify", ONE, "VerifiedRecord"),
     ("admin restore", ONE, "RestoredDirectoryRecord"),

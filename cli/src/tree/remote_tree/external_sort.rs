@@ -15,7 +15,7 @@ type Record = (u128, Vec<u8>);
 type Run = Box<dyn Iterator<Item = io::Result<Record>> + Send>;
 
 /// Takes records in any order.
-pub(super) struct Sorter {
+pub(crate) struct Sorter {
     run_bytes_max: usize,
     held: Vec<Record>,
     held_bytes: usize,
@@ -25,7 +25,7 @@ pub(super) struct Sorter {
 
 impl Sorter {
     /// Uses about `run_bytes_max` of memory, plus an 8 KiB buffer for each run.
-    pub(super) fn new(run_bytes_max: usize) -> Self {
+    pub(crate) fn new(run_bytes_max: usize) -> Self {
         Self { run_bytes_max, held: Vec::new(), held_bytes: 0, file: None, runs: Vec::new() }
     }
 
@@ -33,14 +33,14 @@ impl Sorter {
     ///
     /// # Errors
     /// If the temporary file cannot be created or written. Records are then lost.
-    pub(super) fn push(&mut self, key: u128, bytes: Vec<u8>) -> io::Result<()> {
+    pub(crate) fn push(&mut self, key: u128, bytes: Vec<u8>) -> io::Result<()> {
         self.held_bytes += size_of::<Record>() + bytes.len();
         self.held.push((key, bytes));
         if self.held_bytes > self.run_bytes_max { self.write_run() } else { Ok(()) }
     }
 
     /// The bytes of all records, the smallest key first.
-    pub(super) fn finish(mut self) -> Merge {
+    pub(crate) fn finish(mut self) -> Merge {
         self.held.sort_unstable();
         self.runs.push(Box::new(self.held.into_iter().map(Ok)));
         Merge { to_read: 0..self.runs.len(), runs: self.runs, heads: BinaryHeap::new() }
@@ -95,7 +95,7 @@ impl Read for At {
 }
 
 /// The merge of all runs. After an error, the rest of one run is missing.
-pub(super) struct Merge {
+pub(crate) struct Merge {
     runs: Vec<Run>,
     /// The next record of each run, and the number of that run.
     heads: BinaryHeap<Reverse<(Record, usize)>>,

@@ -1,6 +1,7 @@
 //! Runs the real binary with an empty home and a clean environment, alone or against a cluster of
 //! its own.
 
+pub(crate) mod hdfs;
 pub(crate) mod stalled;
 pub(crate) mod terminal;
 pub(crate) mod wired;

@@ -25,7 +25,7 @@ type Room = watch::Sender<usize>;
 pub(crate) struct Wired {
     _servers: [Server; 2],
     /// `HOST:PORT` of the namenode.
-    address: String,
+    pub(crate) address: String,
     /// For local files.
     pub(crate) home: Home,
     /// To the datanode, and back.

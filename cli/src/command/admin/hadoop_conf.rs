@@ -1,0 +1,214 @@
+//! `admin hadoop-conf`: the configuration that Hadoop clients need for this cluster.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fmt, fs};
+
+use doldam_client::{Client, Group, Member};
+use futures::future::join_all;
+use serde::Serialize;
+
+use crate::args::parse_local;
+use crate::error::{CommandError, CommandResult};
+use crate::exit_code::ExitCode;
+use crate::hadoop::configuration::{CORE_SITE, HDFS_SITE, Properties, define_nameservice, to_xml};
+use crate::session::Session;
+
+const NAMESERVICE_DEFAULT: &str = "doldam";
+const DEFAULT_FS: &str = "fs.defaultFS";
+/// The longest wait for a member at one of its addresses.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Hadoop's defaults wait up to 15 s between attempts, which is much longer than an election. Shorter waits need more
+/// attempts.
+const FAILOVER: [(&str, &str); 3] = [
+    ("dfs.client.failover.sleep.base.millis", "100"),
+    ("dfs.client.failover.sleep.max.millis", "1000"),
+    ("dfs.client.failover.max.attempts", "60"),
+];
+
+/// Print the configuration that Hadoop clients need for this cluster.
+///
+/// The output works as `core-site.xml`. A group of namenodes becomes a nameservice with automatic failover. Run the
+/// command in the clients' network: it chooses each namenode's advertised or external address by what it can reach.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  doldam admin hadoop-conf > core-site.xml
+  doldam admin hadoop-conf --output conf           then set HADOOP_CONF_DIR=conf
+  doldam admin hadoop-conf --nameservice lake      for paths such as hdfs://lake/logs")]
+pub(crate) struct HadoopConfArgs {
+    /// Use this name for the nameservice. Default: `doldam` for a group, and no nameservice for a lone namenode.
+    #[arg(long, value_name = "NAME", value_parser = parse_nameservice)]
+    nameservice: Option<String>,
+
+    /// Write `core-site.xml` and `hdfs-site.xml` into this directory, which is created if necessary.
+    #[arg(long, short = 'o', value_name = "DIR", value_parser = parse_local)]
+    output: Option<PathBuf>,
+
+    /// With --output, overwrite files that have different content.
+    #[arg(long, short = 'f', requires = "output")]
+    force: bool,
+}
+
+/// The configuration for Hadoop clients.
+#[derive(Debug, Serialize)]
+struct HadoopConfRecord {
+    /// The URI of the cluster, which is the value of `fs.defaultFS`.
+    default_fs: String,
+    /// The `HOST:PORT` of each namenode.
+    namenodes: Vec<String>,
+    /// All properties, by name.
+    properties: BTreeMap<String, String>,
+    /// The files in the `--output` directory; empty without that option.
+    files: Vec<String>,
+}
+
+impl fmt::Display for HadoopConfRecord {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.files.is_empty() {
+            return formatter.write_str(to_xml(&self.properties).trim_end());
+        }
+        write!(formatter, "wrote {} for {}", self.files.join(" and "), self.default_fs)
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If the cluster cannot be reached, or a file cannot be written or would be overwritten.
+pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandResult {
+    let client = session.connect().await?;
+    let group = client.members().await;
+    let group = group.map_err(CommandError::cluster("reach", session.cluster_name()))?;
+    let chosen = group.members.iter().map(|member| address_of(session, &client, &group, member));
+    let mut namenodes: Vec<String> = join_all(chosen).await.into_iter().flatten().collect();
+    // The output must not depend on which member is the leader.
+    namenodes.sort();
+    let Some(first) = namenodes.first() else {
+        return Err(CommandError::Unmet {
+            what: format!("{} reports no namenode address", session.cluster_name()),
+            next_step: "check the members with `doldam admin members`".to_owned(),
+        });
+    };
+    let nameservice = args.nameservice.as_deref();
+    let nameservice = nameservice.or(group.group_id.as_ref().map(|_| NAMESERVICE_DEFAULT));
+    let default_fs = format!("hdfs://{}", nameservice.unwrap_or(first));
+    let core = Properties::from([(DEFAULT_FS.to_owned(), default_fs.clone())]);
+    let mut hdfs = storage_properties(&client);
+    if let Some(nameservice) = nameservice {
+        hdfs.extend(define_nameservice(nameservice, &namenodes));
+        hdfs.extend(FAILOVER.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    }
+    let files = match &args.output {
+        Some(directory) => save(directory, [(CORE_SITE, &core), (HDFS_SITE, &hdfs)], args.force)?,
+        None => Vec::new(),
+    };
+    let properties = core.into_iter().chain(hdfs).collect();
+    session.output.record(&HadoopConfRecord { default_fs, namenodes, properties, files })?;
+    Ok(ExitCode::Done)
+}
+
+/// Hadoop clients send their own replication factor and block size, and fail a write if no datanode can replace a
+/// failed one.
+fn storage_properties(client: &Client) -> Properties {
+    let best_effort = "dfs.client.block.write.replace-datanode-on-failure.best-effort";
+    Properties::from([
+        ("dfs.replication".to_owned(), client.default_replication().to_string()),
+        ("dfs.blocksize".to_owned(), client.default_block_bytes().to_string()),
+        (best_effort.to_owned(), "true".to_owned()),
+    ])
+}
+
+/// The first address of `member` that leads to this cluster from here, or else the most likely one.
+async fn address_of(
+    session: &Session,
+    client: &Client,
+    group: &Group,
+    member: &Member,
+) -> Option<String> {
+    let candidates = candidates(group, member, &session.settings.namenodes);
+    for address in &candidates {
+        let mut config = session.client_config();
+        config.connect_timeout = config.connect_timeout.min(PROBE_TIMEOUT);
+        let probe = Client::builder().namenodes([address.as_str()]).config(config).connect().await;
+        if probe.is_ok_and(|other| other.cluster_id() == client.cluster_id()) {
+            return Some(address.clone());
+        }
+    }
+    let likely = candidates.into_iter().next()?;
+    session.messages.warn(&format!(
+        "the namenode at {likely} does not respond from here, but is listed anyway; check that it is running, and \
+         its --advertise and --advertise-external"
+    ));
+    Some(likely)
+}
+
+/// The addresses at which `member` may be reachable, the most likely first.
+fn candidates(group: &Group, member: &Member, configured: &[String]) -> Vec<String> {
+    let mut externals = group.members.iter().filter_map(|member| member.external_address.as_ref());
+    let mut addresses = vec![member.address.clone()];
+    addresses.extend(member.external_address.clone());
+    if externals.any(|external| configured.contains(external)) {
+        addresses.reverse();
+    }
+    if group.members.len() == 1 {
+        // Such as a forwarded port that the namenode does not know.
+        addresses.extend_from_slice(configured);
+    }
+    addresses.retain(|address| !address.is_empty());
+    addresses.dedup();
+    addresses
+}
+
+/// Writes the files into `directory`, and returns their paths. Writes none if any would be overwritten without `force`.
+fn save(
+    directory: &Path,
+    files: [(&str, &Properties); 2],
+    force: bool,
+) -> Result<Vec<String>, CommandError> {
+    let files = files.map(|(name, properties)| (directory.join(name), to_xml(properties)));
+    let mut outdated = Vec::new();
+    for (path, xml) in &files {
+        match fs::read(path) {
+            Ok(old) if old == xml.as_bytes() => {}
+            Ok(_) if !force => {
+                return Err(CommandError::request(
+                    format!("{} exists and has different content", path.display()),
+                    "choose another directory, or add --force to overwrite it and lose its other properties",
+                ));
+            }
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(CommandError::local("read", path)(error));
+            }
+            Ok(_) | Err(_) => outdated.push((path, xml)),
+        }
+    }
+    fs::create_dir_all(directory)
+        .map_err(CommandError::local("create the directory", directory))?;
+    for (path, xml) in outdated {
+        replace(directory, path, xml).map_err(CommandError::local("write", path))?;
+    }
+    Ok(files.iter().map(|(path, _)| path.display().to_string()).collect())
+}
+
+/// Replaces the file at `path`, which is in `directory`, atomically.
+fn replace(directory: &Path, path: &Path, text: &str) -> io::Result<()> {
+    let before_umask = fs::Permissions::from_mode(0o666);
+    let mut file = tempfile::Builder::new().permissions(before_umask).tempfile_in(directory)?;
+    file.write_all(text.as_bytes())?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    Ok(())
+}
+
+/// Java parses a nameservice as the host of a URI.
+fn parse_nameservice(text: &str) -> Result<String, String> {
+    let is_valid = text.starts_with(|first: char| first.is_ascii_alphabetic())
+        && !text.ends_with('-')
+        && text.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '-');
+    let rule = "expected ASCII letters, digits and inner hyphens, starting with a letter";
+    if is_valid { Ok(text.to_owned()) } else { Err(rule.to_owned()) }
+}

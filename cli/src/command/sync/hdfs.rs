@@ -1,0 +1,19 @@
+//! An HDFS directory as the source of a sync.
+//!
+//! A [`Source`] reads the cluster, an [`HdfsSide`] walks it for the planner, and an [`Importer`] applies the changes.
+//! An *obstacle* prevents an entry from being copied. An *omission* is metadata that its copy lacks. Both make the
+//! command fail.
+
+mod attributes;
+mod content;
+mod importer;
+mod inode;
+mod omissions;
+mod source;
+mod walk;
+
+pub(super) use importer::Importer;
+pub(super) use omissions::Metadata;
+pub(super) use source::Source;
+pub(crate) use source::is_source as is_hdfs_source;
+pub(super) use walk::{HdfsSide, Origin};

@@ -1,0 +1,43 @@
+//! Gives a copy the owner, group, permissions and times of its source.
+
+use doldam_client::{Client, ClientError, ErrorKind, FileStatus, FsPath};
+
+use super::walk::for_another_group;
+use crate::command::sync::change::Entry;
+use crate::error::CommandError;
+use crate::transfer::preserve::{PreservedAttributes, portable};
+
+/// Sets the owner and group of `path`, as far as the user may, and updates `now`. Returns the refusal, if any.
+pub(super) async fn set_ownership(
+    client: &Client,
+    path: &FsPath,
+    source: &Entry,
+    now: &mut FileStatus,
+) -> Result<Option<ClientError>, CommandError> {
+    let owner = source.ownership.owner.as_ref().filter(|owner| **owner != now.owner);
+    let group = source.ownership.group.as_ref().filter(|group| **group != now.group);
+    // A user who may not give a file away may still be a member of its group.
+    let group_only = owner.and(group).map(|group| (None, Some(group)));
+    let mut refusal = None;
+    for (owner, group) in owner.or(group).map(|_| (owner, group)).into_iter().chain(group_only) {
+        match client.set_owner(path, owner.map(String::as_str), group.map(String::as_str)).await {
+            Ok(()) => {
+                now.owner = owner.unwrap_or(&now.owner).clone();
+                now.group = group.unwrap_or(&now.group).clone();
+                break;
+            }
+            Err(error) if error.kind() == ErrorKind::Denied => refusal = refusal.or(Some(error)),
+            Err(error) => return Err(CommandError::cluster("set the owner of", path)(error)),
+        }
+    }
+    Ok(refusal)
+}
+
+/// The permissions and modification time for a copy of `source` whose status is `now`.
+pub(super) fn preserved(source: &Entry, now: &FileStatus) -> PreservedAttributes {
+    let mut permissions = source.permissions;
+    if source.ownership.group.as_ref().is_some_and(|group| *group != now.group) {
+        permissions = portable(for_another_group(permissions.bits()), source.is_dir());
+    }
+    PreservedAttributes { permissions, modified_ms: source.modified_ms }
+}

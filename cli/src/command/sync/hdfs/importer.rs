@@ -1,0 +1,248 @@
+//! Applies the planner's changes when the source is HDFS.
+
+use std::rc::Rc;
+
+use doldam_client::{Client, FileStatus, FsPath, Permissions, WriteOptions};
+
+use super::attributes::{preserved, set_ownership};
+use super::content::{Reader, Uploader};
+use super::omissions::{Metadata, Omissions};
+use super::source::Source;
+use super::walk::{HdfsSide, Inspector};
+use crate::command::put::write_options;
+use crate::command::sync::SyncArgs;
+use crate::command::sync::change::{Action, ChangeRecord, Entry};
+use crate::command::sync::endpoints::cluster_path;
+use crate::config::Settings;
+use crate::error::CommandError;
+use crate::output::progress::{Advance, Progress};
+use crate::session::Session;
+use crate::transfer::preserve::{portable, writable};
+use crate::transfer::resume::LeaseWait;
+use crate::transfer::shortfalls::Shortfalls;
+
+/// Copies files and directories with their attributes. A new copy is private until it has its owner and group.
+pub(in crate::command::sync) struct Importer {
+    inspector: Rc<Inspector>,
+    client: Client,
+    uploader: Uploader,
+    checksum: bool,
+    dry_run: bool,
+    progress: Progress,
+    shortfalls: Shortfalls,
+    pub(in crate::command::sync) omissions: Omissions,
+}
+
+impl Importer {
+    pub(in crate::command::sync) fn new(
+        session: &Session,
+        settings: &Settings,
+        client: Client,
+        (source, target): (Source, FsPath),
+        args: &SyncArgs,
+    ) -> Self {
+        let permissions = Some(portable(0o600, false));
+        let options = WriteOptions { overwrite: true, permissions, ..write_options(settings) };
+        let lease_wait = LeaseWait::new(&session.messages, &session.seams);
+        Self {
+            inspector: Rc::new(Inspector { source, target, ignored: args.ignore.clone() }),
+            uploader: Uploader { client: client.clone(), options, lease_wait },
+            client,
+            checksum: args.checksum,
+            dry_run: args.dry_run,
+            progress: session.progress.clone(),
+            shortfalls: session.shortfalls.clone(),
+            omissions: Omissions::new(&session.messages),
+        }
+    }
+
+    /// Starts a walk of the source, and reports the omissions of its root.
+    pub(in crate::command::sync) async fn side(&self) -> Result<HdfsSide, CommandError> {
+        self.admit(&self.inspector.directory("").await?)?;
+        Ok(HdfsSide::new(Rc::clone(&self.inspector)))
+    }
+
+    /// Reports the omissions of an entry that the filter includes, even if its copy is up to date.
+    ///
+    /// # Errors
+    /// If the entry has an obstacle.
+    pub(in crate::command::sync) fn admit(&self, entry: &Entry) -> Result<(), CommandError> {
+        let Some(origin) = &entry.origin else { return Ok(()) };
+        let uri = || self.inspector.source.uri(&entry.relative);
+        if let Some(obstacle) = &origin.inode.obstacle {
+            return Err(obstacle.error(&uri()));
+        }
+        for (metadata, why) in &origin.omissions {
+            self.omissions.report(*metadata, &uri(), why);
+        }
+        Ok(())
+    }
+
+    /// Makes `target` like `source`, unless this is a dry run.
+    pub(in crate::command::sync) async fn apply(
+        &self,
+        source: &Entry,
+        target: Option<&Entry>,
+    ) -> Result<ChangeRecord, CommandError> {
+        let path = cluster_path(&self.inspector.target, &source.relative)?;
+        let record = |action, saved_bytes| {
+            let (path, bytes) = (source.relative.clone(), source.bytes);
+            ChangeRecord { action, path, bytes, saved_bytes }
+        };
+        if let Some(target) = target.filter(|_| source.is_dir()) {
+            return Ok(record(self.update(source, target, &path).await?, 0));
+        }
+        let progress = self.progress.start_file(&source.relative, Some(source.bytes));
+        let done = match target {
+            Some(target) if self.has_same_content(source, target).await? => {
+                progress.advance()(source.bytes);
+                record(self.update(source, target, &path).await?, 0)
+            }
+            _ if self.dry_run => record(Action::Copy, 0),
+            _ => record(Action::Copy, self.copy(source, target, &path, progress.advance()).await?),
+        };
+        progress.done();
+        Ok(done)
+    }
+
+    fn reader<'a>(&'a self, source: &'a Entry) -> Result<Reader<'a>, CommandError> {
+        let cluster = &self.inspector.source;
+        let origin = source.origin.as_ref().ok_or_else(|| cluster.changed(&source.relative))?;
+        Ok(Reader::new(cluster, &source.relative, &origin.inode))
+    }
+
+    async fn has_same_content(&self, source: &Entry, target: &Entry) -> Result<bool, CommandError> {
+        if !self.checksum && source.looks_like(target) {
+            return Ok(true);
+        }
+        Ok(source.bytes == target.bytes
+            && Some(self.reader(source)?.digest().await?) == target.digest)
+    }
+
+    /// Copies a file, and returns the number of bytes that an earlier run had copied.
+    async fn copy(
+        &self,
+        source: &Entry,
+        target: Option<&Entry>,
+        path: &FsPath,
+        advance: Advance,
+    ) -> Result<u64, CommandError> {
+        // Replacing a file requires write permission.
+        let read_only = target.map(|old| old.permissions).filter(|old| writable(*old) != *old);
+        if let Some(old) = read_only {
+            self.set_permissions(path, writable(old)).await?;
+        }
+        let stored = Box::pin(self.uploader.upload(self.reader(source)?, path, advance)).await;
+        if let (Err(_), Some(old)) = (&stored, read_only) {
+            // The upload's error is the one to report, and the next sync corrects the permissions.
+            drop(self.set_permissions(path, old).await);
+        }
+        let (report, saved_bytes) = stored?;
+        self.shortfalls.note(&self.client, path.as_str(), &report).await;
+        self.set_accessed(source, path).await?;
+        self.set_attributes(source, path, report.status).await?;
+        Ok(saved_bytes)
+    }
+
+    /// Updates the attributes of a directory, or of a file whose content is up to date.
+    async fn update(
+        &self,
+        source: &Entry,
+        target: &Entry,
+        path: &FsPath,
+    ) -> Result<Action, CommandError> {
+        let action = |owner_differs, permissions, modified_ms| {
+            if owner_differs {
+                Action::Owner
+            } else if permissions != target.permissions {
+                Action::Mode
+            } else if modified_ms != target.modified_ms && !source.is_dir() {
+                Action::Time
+            } else {
+                Action::None
+            }
+        };
+        let owner_differs = !source.ownership.is_met_by(&target.ownership);
+        let planned = action(owner_differs, source.permissions, source.modified_ms);
+        if self.dry_run || planned == Action::None {
+            return Ok(planned);
+        }
+        let before = self.stat(path).await?;
+        let mut now = before.clone();
+        if source.is_dir() {
+            // `finish_directory` sets the rest, and reports a refusal.
+            set_ownership(&self.client, path, source, &mut now).await?;
+        } else {
+            if source.modified_ms != target.modified_ms {
+                self.set_accessed(source, path).await?;
+            }
+            now = self.set_attributes(source, path, now).await?;
+        }
+        let owner_changed = (&now.owner, &now.group) != (&before.owner, &before.group);
+        Ok(action(owner_changed, preserved(source, &now).permissions, source.modified_ms))
+    }
+
+    /// Creates the target directory if necessary and lets its owner fill it. Returns its source.
+    pub(in crate::command::sync) async fn open_directory(
+        &self,
+        relative: &str,
+    ) -> Result<Entry, CommandError> {
+        let source = self.inspector.directory(relative).await?;
+        let path = cluster_path(&self.inspector.target, relative)?;
+        let now =
+            self.client.try_stat(&path).await.map_err(CommandError::cluster("stat", &path))?;
+        match now.filter(FileStatus::is_dir).map(|now| now.permissions.bits()) {
+            Some(bits) if bits & 0o700 == 0o700 => {}
+            Some(bits) => self.set_permissions(&path, portable(bits | 0o700, true)).await?,
+            None => {
+                let made = self.client.mkdir(&path, true).await;
+                made.map_err(CommandError::cluster("create the directory", &path))?;
+                self.set_permissions(&path, Permissions::PRIVATE).await?;
+            }
+        }
+        Ok(source)
+    }
+
+    /// Gives a target directory the attributes of `source`, after everything in it is done.
+    pub(in crate::command::sync) async fn finish_directory(
+        &self,
+        source: &Entry,
+    ) -> Result<(), CommandError> {
+        let path = cluster_path(&self.inspector.target, &source.relative)?;
+        self.set_attributes(source, &path, self.stat(&path).await?).await.map(drop)
+    }
+
+    /// Returns `now` with the new owner and group.
+    async fn set_attributes(
+        &self,
+        source: &Entry,
+        path: &FsPath,
+        mut now: FileStatus,
+    ) -> Result<FileStatus, CommandError> {
+        if let Some(refusal) = set_ownership(&self.client, path, source, &mut now).await? {
+            let uri = self.inspector.source.uri(&source.relative);
+            self.omissions.report(Metadata::Owners, &uri, &refusal.to_string());
+        }
+        preserved(source, &now).set_in_cluster(&self.client, path, &now).await?;
+        Ok(now)
+    }
+
+    /// The access time is never compared, because the copy itself changes it in the source.
+    async fn set_accessed(&self, source: &Entry, path: &FsPath) -> Result<(), CommandError> {
+        let accessed_ms = source.origin.as_ref().map_or(0, |origin| origin.inode.accessed_ms);
+        if accessed_ms == 0 {
+            return Ok(());
+        }
+        let set = self.client.set_accessed(path, accessed_ms).await;
+        set.map_err(CommandError::cluster("set the access time of", path))
+    }
+
+    async fn set_permissions(&self, path: &FsPath, bits: Permissions) -> Result<(), CommandError> {
+        let set = self.client.set_permissions(path, bits).await;
+        set.map_err(CommandError::cluster("set the permissions of", path))
+    }
+
+    async fn stat(&self, path: &FsPath) -> Result<FileStatus, CommandError> {
+        self.client.stat(path).await.map_err(CommandError::cluster("stat", path))
+    }
+}

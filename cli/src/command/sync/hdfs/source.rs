@@ -1,0 +1,296 @@
+//! Connects to the source cluster and reads its metadata.
+
+use std::env;
+use std::time::Duration;
+
+use bytes::Bytes;
+use doldam_client::{Client, FsPath};
+use doldam_hadoop::exception::class;
+use doldam_hadoop::wire;
+use doldam_proto::path::SNAPSHOT_DIR;
+use doldam_runtime::user::system_user;
+use prost::Message;
+
+use super::inode::Inode;
+use crate::args::cluster_path::join;
+use crate::args::parse_namenode;
+use crate::error::{CommandError, HdfsFailure};
+use crate::hadoop::configuration::{define_nameservice, from_environment, namenodes_of};
+use crate::hadoop::rpc::{Namenodes, RpcError};
+use crate::session::Session;
+
+/// The name under which `hdfs-native` gets the resolved namenodes.
+const NAMESERVICE: &str = "doldam-sync-source";
+/// The longest wait for a datanode without `--timeout`, as in Hadoop.
+const READ_TIMEOUT_DEFAULT: Duration = Duration::from_mins(1);
+const DENIED_NEXT_STEP: &str =
+    "set HADOOP_USER_NAME to a user who may read it, such as a superuser, or use --exclude";
+
+/// Whether `typed` is an `hdfs://` URI that names a cluster.
+pub(crate) fn is_source(typed: &str) -> bool {
+    split_uri(typed).is_some()
+}
+
+/// The authority and the path.
+fn split_uri(typed: &str) -> Option<(&str, &str)> {
+    let (scheme, rest) = typed.split_once("://")?;
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    (scheme.eq_ignore_ascii_case("hdfs") && !authority.is_empty()).then_some((authority, path))
+}
+
+/// A directory in a cluster that speaks Hadoop's protocols.
+pub(in crate::command::sync) struct Source {
+    /// As typed: a nameservice, or a namenode's address.
+    authority: String,
+    pub(in crate::command::sync) root: FsPath,
+    namenodes: Namenodes,
+    /// Reads the content of files.
+    pub(super) client: hdfs_native::Client,
+    pub(super) read_timeout: Duration,
+}
+
+impl Source {
+    /// Connects to the cluster of the URI `typed`, and checks that it names a directory.
+    pub(in crate::command::sync) async fn connect(
+        session: &Session,
+        typed: &str,
+    ) -> Result<Self, CommandError> {
+        let invalid = |why: String| {
+            CommandError::request(
+                format!("invalid source {typed:?}: {why}"),
+                "write hdfs://HOST:PORT/PATH, or hdfs://NAMESERVICE/PATH with HADOOP_CONF_DIR",
+            )
+        };
+        let uri = split_uri(typed).filter(|(_, path)| !path.is_empty());
+        let (authority, path) = uri.ok_or_else(|| invalid("the URI has no path".to_owned()))?;
+        let root = join("", path).map_err(invalid)?;
+        if root.name() == Some(SNAPSHOT_DIR) {
+            return Err(invalid("append the name of a snapshot".to_owned()));
+        }
+        let addresses = match namenodes_of(&from_environment()?, authority).map_err(invalid)? {
+            Some(addresses) => addresses,
+            None => vec![parse_namenode(authority).map_err(invalid)?],
+        };
+        let user = env::var("HADOOP_USER_NAME").ok().filter(|name| !name.is_empty());
+        let user = user.or_else(|| session.settings.user.clone()).unwrap_or_else(system_user);
+        let config = session.client_config();
+        let timeouts = (config.connect_timeout, config.operation_timeout);
+        let namenodes = Namenodes::new(addresses, user.clone(), session.seams.clone(), timeouts);
+        let found = file_info(&namenodes, root.as_str()).await;
+        match found.map_err(|error| failure("read", typed, error))? {
+            Some(inode) if inode.is_dir => {}
+            Some(_) => {
+                return Err(CommandError::request(
+                    format!("{typed} is not a directory"),
+                    "specify its directory, and select the file with --exclude '*' --include NAME",
+                ));
+            }
+            None => {
+                return Err(CommandError::request(
+                    format!("{typed}: no such directory"),
+                    "check the path; the source comes before the target",
+                ));
+            }
+        }
+        let read_timeout = session.settings.timeout.unwrap_or(READ_TIMEOUT_DEFAULT);
+        let client = content_client(&namenodes, user, read_timeout).map_err(|error| {
+            CommandError::request(
+                format!("cannot use the Hadoop configuration for {typed}: {error}"),
+                "fix the files in HADOOP_CONF_DIR",
+            )
+        })?;
+        Ok(Self { authority: authority.to_owned(), root, namenodes, client, read_timeout })
+    }
+
+    /// Refuses a `target` that is the source, or inside or above it. That is possible if the source is Doldam.
+    pub(in crate::command::sync) async fn refuse_overlap(
+        &self,
+        client: &Client,
+        target: &FsPath,
+    ) -> Result<(), CommandError> {
+        if !self.root.starts_with(target) && !target.starts_with(&self.root) {
+            return Ok(());
+        }
+        // The root of HDFS has another inode id, so HDFS never gets a request in Doldam's protocol.
+        let ours = client.stat("/").await.map_err(CommandError::cluster("stat", "/"))?;
+        let theirs = file_info(&self.namenodes, "/").await;
+        let theirs = theirs.map_err(|error| failure("read", &self.uri(""), error))?;
+        if theirs.and_then(|root| root.id) != Some(ours.inode.0) {
+            return Ok(());
+        }
+        let other = Client::builder().namenodes(self.namenodes.addresses());
+        let other = other.config(client.config().clone()).connect().await;
+        let other =
+            other.map_err(CommandError::cluster("identify the cluster of", self.uri("")))?;
+        if other.cluster_id() != client.cluster_id() {
+            return Ok(());
+        }
+        Err(CommandError::request(
+            format!("{} and {target} overlap: they are in the same cluster", self.uri("")),
+            "choose a target outside the source, or select the other cluster with --namenode",
+        ))
+    }
+
+    /// The absolute path of the entry at `relative`.
+    pub(super) fn path(&self, relative: &str) -> String {
+        match relative {
+            "" => self.root.to_string(),
+            _ => format!("{}/{relative}", self.root.as_str().trim_end_matches('/')),
+        }
+    }
+
+    /// Names the entry at `relative` in messages.
+    pub(super) fn uri(&self, relative: &str) -> String {
+        format!("hdfs://{}{}", self.authority, self.path(relative))
+    }
+
+    /// The error for an entry that is no longer as it was listed.
+    pub(super) fn changed(&self, relative: &str) -> CommandError {
+        CommandError::Hdfs {
+            what: format!("cannot copy {}: it changed during the copy", self.uri(relative)),
+            next_step: "run the command again, or use a snapshot as the source",
+            failure: HdfsFailure::Entry,
+        }
+    }
+
+    /// The status of the directory at `relative`.
+    pub(super) async fn directory(&self, relative: &str) -> Result<Inode, CommandError> {
+        let found = file_info(&self.namenodes, &self.path(relative)).await;
+        let found = found.map_err(|error| failure("read", &self.uri(relative), error))?;
+        found.filter(|inode| inode.is_dir).ok_or_else(|| self.changed(relative))
+    }
+
+    /// The entries of the directory at `relative` that follow the name `after`, with their blocks. A file lists itself
+    /// with an empty name. An error says that `action` failed.
+    pub(super) async fn list(
+        &self,
+        action: &str,
+        relative: &str,
+        after: Bytes,
+    ) -> Result<wire::listing_response::Page, CommandError> {
+        let path = self.path(relative);
+        let request = wire::ListingRequest { path, start_after: after, with_locations: true };
+        let response = self.namenodes.call::<wire::ListingResponse>("getListing", &request).await;
+        let response = response.map_err(|error| failure(action, &self.uri(relative), error))?;
+        response.page.ok_or_else(|| self.changed(relative))
+    }
+
+    /// Fails unless the file at `relative` is closed and still has the content that `listed` describes.
+    pub(super) async fn check_unchanged(
+        &self,
+        relative: &str,
+        listed: &Inode,
+    ) -> Result<(), CommandError> {
+        let now = self.list("read", relative, Bytes::new()).await?.entries.pop().map(Inode::from);
+        let is_same = now.is_some_and(|now| {
+            now.name.is_empty() && now.obstacle.is_none() && now.version == listed.version
+        });
+        if is_same { Ok(()) } else { Err(self.changed(relative)) }
+    }
+
+    /// The names of the extended attributes that the user may see.
+    pub(super) async fn xattr_names(&self, relative: &str) -> Result<Vec<String>, RpcError> {
+        let request = wire::PathRequest { path: self.path(relative) };
+        match self.namenodes.call::<wire::XattrsResponse>("listXAttrs", &request).await {
+            Ok(response) => Ok(response.xattrs.iter().map(full_name).collect()),
+            Err(RpcError::Exception { class, message })
+                if class == class::NO_SUCH_METHOD
+                    || message.contains("dfs.namenode.xattrs.enabled") =>
+            {
+                Ok(Vec::new())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The three permission bits that the ACL gives the owning group; `None` if there is only a default ACL.
+    pub(super) async fn acl_group_bits(&self, relative: &str) -> Result<Option<u32>, RpcError> {
+        let request = wire::PathRequest { path: self.path(relative) };
+        let response: AclResponse = self.namenodes.call("getAclStatus", &request).await?;
+        let mut entries = response.acl.into_iter().flat_map(|acl| acl.entries);
+        let group = entries.find(|entry| {
+            (entry.kind, entry.scope) == (ACL_GROUP, ACL_ACCESS) && entry.name.is_empty()
+        });
+        Ok(group.map(|entry| entry.bits & 0o7))
+    }
+}
+
+fn full_name(xattr: &wire::Xattr) -> String {
+    format!("{}.{}", xattr.namespace().as_str_name().to_lowercase(), xattr.name)
+}
+
+async fn file_info(namenodes: &Namenodes, path: &str) -> Result<Option<Inode>, RpcError> {
+    let request = wire::PathRequest { path: path.to_owned() };
+    let response: wire::StatusResponse = namenodes.call("getFileInfo", &request).await?;
+    Ok(response.status.map(Inode::from))
+}
+
+/// A client for the same namenodes and user. Other settings, such as `dfs.client.use.datanode.hostname`, come from the
+/// user's configuration.
+fn content_client(
+    namenodes: &Namenodes,
+    user: String,
+    read_timeout: Duration,
+) -> hdfs_native::Result<hdfs_native::Client> {
+    let mut properties = define_nameservice(NAMESERVICE, &namenodes.addresses());
+    for (name, value) in [
+        ("hadoop.security.authentication", "simple".to_owned()),
+        ("dfs.client.socket-timeout", read_timeout.as_millis().to_string()),
+        ("dfs.client.failover.sleep.max.millis", "1000".to_owned()),
+    ] {
+        properties.insert(name.to_owned(), value);
+    }
+    let builder = hdfs_native::ClientBuilder::new().with_url(format!("hdfs://{NAMESERVICE}"));
+    builder.with_config(properties).with_user(user).build()
+}
+
+/// The error for a call that was to `action` the entry at `uri`.
+pub(super) fn failure(action: &str, uri: &str, error: RpcError) -> CommandError {
+    let (failure, next_step) = match &error {
+        RpcError::Unreachable(_) => (
+            HdfsFailure::Unreachable,
+            "check that the source is running, and use its RPC port; for a nameservice, set HADOOP_CONF_DIR",
+        ),
+        RpcError::Unauthorized(why) if why.contains("SIMPLE authentication is not enabled") => (
+            HdfsFailure::Denied,
+            "sync does not support Kerberos; copy from this cluster with `hadoop distcp` instead",
+        ),
+        RpcError::Unauthorized(_) => (HdfsFailure::Denied, DENIED_NEXT_STEP),
+        RpcError::Exception { class, .. } if class == class::ACCESS_CONTROL => {
+            (HdfsFailure::Denied, DENIED_NEXT_STEP)
+        }
+        RpcError::Exception { .. } => (
+            HdfsFailure::Entry,
+            "check it with `hdfs fsck` in the source, and run the command again",
+        ),
+    };
+    CommandError::Hdfs { what: format!("cannot {action} {uri}: {error}"), next_step, failure }
+}
+
+const ACL_GROUP: u32 = 1;
+const ACL_ACCESS: u32 = 0;
+
+/// The response to `getAclStatus` with its entries, which Doldam's own servers never send.
+#[derive(Message)]
+struct AclResponse {
+    #[prost(message, optional, tag = "1")]
+    acl: Option<Acl>,
+}
+
+#[derive(Message)]
+struct Acl {
+    #[prost(message, repeated, tag = "4")]
+    entries: Vec<AclEntry>,
+}
+
+#[derive(Message)]
+struct AclEntry {
+    #[prost(uint32, tag = "1")]
+    kind: u32,
+    #[prost(uint32, tag = "2")]
+    scope: u32,
+    #[prost(uint32, tag = "3")]
+    bits: u32,
+    #[prost(string, tag = "4")]
+    name: String,
+}

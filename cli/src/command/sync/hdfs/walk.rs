@@ -1,0 +1,215 @@
+//! Walks the source in the order in which Doldam lists.
+//!
+//! HDFS compares the bytes of names as signed numbers, so it lists `é` before `a`. The planner would mistake such
+//! entries for missing ones. Therefore each directory is listed completely and sorted, through a temporary file if it
+//! is large, before its first entry is returned.
+
+use std::io;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use doldam_client::FsPath;
+use doldam_proto::account::check_account;
+use doldam_proto::trash::TRASH_NAME;
+use futures::stream::{self, StreamExt, TryStreamExt};
+
+use super::inode::{Inode, Obstacle};
+use super::omissions::Metadata;
+use super::source::{Source, failure};
+use crate::command::sync::change::{Entry, Kind, Ownership};
+use crate::command::sync::local_side::{Found, joined};
+use crate::error::CommandError;
+use crate::hadoop::rpc::RpcError;
+use crate::transfer::preserve::portable;
+use crate::tree::remote_tree::external_sort::{Merge, Sorter};
+
+/// The memory for sorting one directory, enough for about 12,000 entries.
+const SORTED_BYTES_MAX: usize = 4 << 20;
+/// The number of entries whose ACLs and extended attributes are requested in advance.
+const BATCH_ENTRIES: usize = 256;
+/// The number of such requests in flight.
+const REQUESTS_MAX: usize = 8;
+
+/// What an [`Entry`] from HDFS has in addition to other entries.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::command::sync) struct Origin {
+    pub(super) inode: Inode,
+    /// The metadata that the copy will lack, and why.
+    pub(super) omissions: Vec<(Metadata, String)>,
+}
+
+/// Describes the source's entries as they are to be in the target.
+pub(super) struct Inspector {
+    pub(super) source: Source,
+    pub(super) target: FsPath,
+    pub(super) ignored: Vec<Metadata>,
+}
+
+impl Inspector {
+    /// The directory at `relative`.
+    pub(super) async fn directory(&self, relative: &str) -> Result<Entry, CommandError> {
+        self.inspect(relative.to_owned(), self.source.directory(relative).await?).await
+    }
+
+    /// Fails only if the source is unreachable.
+    async fn inspect(&self, relative: String, mut inode: Inode) -> Result<Entry, CommandError> {
+        inode.obstacle = inode.obstacle.take().or_else(|| self.refused_name(&relative));
+        let (mut mode, mut omissions) = (inode.mode, Vec::new());
+        let reachable = |error: RpcError| match error {
+            RpcError::Unreachable(_) => Err(failure("read", &self.source.uri(&relative), error)),
+            _ => Ok(error),
+        };
+        if inode.has_acl && inode.obstacle.is_none() {
+            // The group bits are the ACL's mask, which can exceed the rights of the group.
+            let group_bits = match self.source.acl_group_bits(&relative).await {
+                Ok(bits) => bits.unwrap_or(0o7),
+                Err(error) => reachable(error).map(|_| 0)?,
+            };
+            mode &= !0o070 | (group_bits << 3);
+            omissions.push((Metadata::Acls, "ACLs are not supported".to_owned()));
+        }
+        if !self.ignored.contains(&Metadata::Xattrs) && inode.obstacle.is_none() {
+            let why = match self.source.xattr_names(&relative).await {
+                Ok(names) if names.is_empty() => None,
+                Ok(names) => Some(format!("sync does not copy {}", names.join(", "))),
+                Err(error) => Some(format!("cannot list them: {}", reachable(error)?)),
+            };
+            omissions.extend(why.map(|why| (Metadata::Xattrs, why)));
+        }
+        let mut ownership = Ownership::default();
+        if !self.ignored.contains(&Metadata::Owners) {
+            let mut refused = None;
+            let mut valid = |name: &String| match check_account(name) {
+                Ok(()) => Some(name.clone()),
+                Err(why) => {
+                    refused = Some(format!("invalid name {name:?}: {why}"));
+                    None
+                }
+            };
+            ownership = Ownership { owner: valid(&inode.owner), group: valid(&inode.group) };
+            omissions.extend(refused.map(|why| (Metadata::Owners, why)));
+            if ownership.group.is_none() {
+                mode = for_another_group(mode);
+            }
+        }
+        omissions.retain(|(metadata, _)| !self.ignored.contains(metadata));
+        Ok(Entry {
+            relative,
+            kind: if inode.is_dir { Kind::Directory } else { Kind::File },
+            bytes: inode.length,
+            modified_ms: inode.modified_ms,
+            permissions: portable(mode, inode.is_dir),
+            ownership,
+            digest: None,
+            origin: Some(Box::new(Origin { inode, omissions })),
+        })
+    }
+
+    fn refused_name(&self, relative: &str) -> Option<Obstacle> {
+        if self.target.is_root() && relative == TRASH_NAME {
+            return Some(Obstacle::Name("the name is reserved for the target's trash".to_owned()));
+        }
+        self.target.join(relative).err().map(|why| Obstacle::Name(why.to_string()))
+    }
+}
+
+/// `mode` for a copy that could not get its source's group: the group that it has instead gets no more than all users.
+pub(super) fn for_another_group(mode: u32) -> u32 {
+    mode & (!0o070 | ((mode & 0o007) << 3))
+}
+
+/// A depth-first walk. It holds one sorted run and one batch for each level.
+pub(in crate::command::sync) struct HdfsSide {
+    inspector: Rc<Inspector>,
+    open: Vec<Directory>,
+    /// The directory that was returned last, or at first the root.
+    next_directory: Option<String>,
+}
+
+struct Directory {
+    relative: String,
+    /// Each record is a name, a NUL and an [`Inode`], so that records sort by name.
+    records: Merge,
+    batch: std::vec::IntoIter<Entry>,
+}
+
+impl HdfsSide {
+    pub(super) fn new(inspector: Rc<Inspector>) -> Self {
+        Self { inspector, open: Vec::new(), next_directory: Some(String::new()) }
+    }
+
+    /// Does not enter the directory that was returned last.
+    pub(in crate::command::sync) fn skip(&mut self) {
+        self.next_directory = None;
+    }
+
+    /// The next entry. After an error, the walk continues without the rest of that directory.
+    pub(in crate::command::sync) async fn next(&mut self) -> Option<Found> {
+        if let Some(relative) = self.next_directory.take() {
+            match list_sorted(&self.inspector.source, &relative).await {
+                Ok(records) => {
+                    self.open.push(Directory { relative, records, batch: Vec::new().into_iter() });
+                }
+                Err(error) => return Some(Err(error.into())),
+            }
+        }
+        loop {
+            match self.open.last_mut()?.next(&self.inspector).await {
+                Ok(Some(entry)) => {
+                    self.next_directory = entry.is_dir().then(|| entry.relative.clone());
+                    return Some(Ok(entry));
+                }
+                Ok(None) => drop(self.open.pop()),
+                Err(error) => {
+                    self.open.pop();
+                    return Some(Err(error.into()));
+                }
+            }
+        }
+    }
+}
+
+impl Directory {
+    async fn next(&mut self, inspector: &Inspector) -> Result<Option<Entry>, CommandError> {
+        if self.batch.as_slice().is_empty() {
+            let records = self.records.by_ref().take(BATCH_ENTRIES);
+            let inodes: io::Result<Vec<Inode>> = records.map(|record| decode(&record?)).collect();
+            let entries = stream::iter(inodes.map_err(cannot_sort)?)
+                .map(|inode| inspector.inspect(joined(&self.relative, &inode.name), inode));
+            self.batch = entries.buffered(REQUESTS_MAX).try_collect::<Vec<_>>().await?.into_iter();
+        }
+        Ok(self.batch.next())
+    }
+}
+
+async fn list_sorted(source: &Source, relative: &str) -> Result<Merge, CommandError> {
+    let (mut sorter, mut after) = (Sorter::new(SORTED_BYTES_MAX), Bytes::new());
+    loop {
+        let page = source.list("list", relative, after.clone()).await?;
+        let last = page.entries.last().map(|entry| entry.name.clone());
+        // A directory that has become a file lists itself with an empty name.
+        if last.as_ref() == Some(&after) || last.as_ref().is_some_and(Bytes::is_empty) {
+            return Err(source.changed(relative));
+        }
+        for status in page.entries {
+            let record = encode(&status.into());
+            record.and_then(|record| sorter.push(0, record)).map_err(cannot_sort)?;
+        }
+        if page.remaining == 0 {
+            return Ok(sorter.finish());
+        }
+        after = last.ok_or_else(|| source.changed(relative))?;
+    }
+}
+
+fn encode(inode: &Inode) -> io::Result<Vec<u8>> {
+    Ok([inode.name.as_bytes(), &[0], &serde_json::to_vec(inode)?].concat())
+}
+
+fn decode(record: &[u8]) -> io::Result<Inode> {
+    Ok(serde_json::from_slice(record.splitn(2, |byte| *byte == 0).last().unwrap_or_default())?)
+}
+
+fn cannot_sort(error: io::Error) -> CommandError {
+    CommandError::local("sort a long listing in TMPDIR,", std::env::temp_dir())(error)
+}

@@ -1,0 +1,129 @@
+//! The two ways in which a sync copies: between this machine and the cluster, or from HDFS into the cluster.
+
+use super::change::{Action, Change, ChangeRecord, Entry};
+use super::copier::{Copier, Roots};
+use super::endpoints::{Root, Target, Towards};
+use super::hdfs::{Importer, Source};
+use super::merge::Side;
+use super::{SyncArgs, directories, filter, find_ends};
+use crate::config::Settings;
+use crate::error::CommandError;
+use crate::exit_code::Tally;
+use crate::session::Session;
+use crate::transfer::destination::remote_path;
+use crate::transfer::preserve::PreservedAttributes;
+
+/// Applies the changes that the plan finds.
+pub(super) enum Route {
+    Local(Box<Copier>),
+    Hdfs(Box<Importer>),
+}
+
+/// A target directory that gets the attributes of its source once everything in it is done.
+pub(super) enum Pending {
+    /// With its path relative to the roots.
+    Local(String, PreservedAttributes),
+    Hdfs(Box<Entry>),
+}
+
+/// A sync that is ready to start.
+pub(super) struct Connected {
+    pub(super) route: Route,
+    pub(super) source: Side,
+    pub(super) target: Target,
+}
+
+/// Connects to both ends, and checks that the source is a directory. Changes nothing.
+pub(super) async fn connect(
+    session: &Session,
+    settings: &Settings,
+    args: &SyncArgs,
+) -> Result<Connected, CommandError> {
+    let patterns = args.exclude.iter().chain(&args.include);
+    if let Some(target) = args.target.strip_prefix(':').filter(|_| args.has_hdfs_source()) {
+        let root = remote_path(target)?;
+        let source = Source::connect(session, &args.source).await?;
+        filter::refuse_rooted(patterns, &[source.root.as_str().into(), root.as_str().into()])?;
+        let client = session.connect().await?;
+        source.refuse_overlap(&client, &root).await?;
+        let target = Target::new(settings, client.clone(), Root::Cluster(root.clone()));
+        let importer = Importer::new(session, settings, client, (source, root), args);
+        let source = Side::Hdfs(importer.side().await?);
+        return Ok(Connected { route: Route::Hdfs(Box::new(importer)), source, target });
+    }
+    if !args.ignore.is_empty() {
+        return Err(CommandError::request(
+            "--ignore applies only to a copy from hdfs:// into the cluster",
+            "remove it; use --exclude to skip files",
+        ));
+    }
+    let (local, remote, towards) = find_ends(&args.source, &args.target)?;
+    let absolute = std::path::absolute(&local).map_err(CommandError::local("read", &local))?;
+    filter::refuse_rooted(patterns, &[absolute, remote.as_str().into()])?;
+    let client = session.connect().await?;
+    let (here, there) = (Root::ThisMachine(local.clone()), Root::Cluster(remote.clone()));
+    let (source, target) = if towards == Towards::Cluster { (here, there) } else { (there, here) };
+    let source = source.source_side(&client).await?;
+    let target = Target::new(settings, client.clone(), target);
+    let copier = Copier::new(session, settings, Roots { client, local, remote, towards }, args);
+    Ok(Connected { route: Route::Local(Box::new(copier)), source, target })
+}
+
+impl Route {
+    /// Checks an entry of the source before anything is decided about it.
+    pub(super) fn admit(&self, source: &Entry) -> Result<(), CommandError> {
+        match self {
+            Self::Local(_) => Ok(()),
+            Self::Hdfs(importer) => importer.admit(source),
+        }
+    }
+
+    /// Applies `change`, unless this is a dry run, and returns its record.
+    pub(super) async fn apply(&self, change: Change) -> Result<ChangeRecord, CommandError> {
+        match (self, change) {
+            (_, Change::Deleted(Entry { relative: path, bytes, .. })) => {
+                Ok(ChangeRecord { action: Action::Delete, path, bytes, saved_bytes: 0 })
+            }
+            (Self::Local(copier), Change::Copy { source, target }) => {
+                copier.apply(source, target).await
+            }
+            (Self::Hdfs(importer), Change::Copy { source, target }) => {
+                Box::pin(importer.apply(&source, target.as_ref())).await
+            }
+        }
+    }
+
+    /// Creates the target directory at `relative` if necessary, and lets its owner fill it.
+    pub(super) async fn open_directory(&self, relative: &str) -> Result<Pending, CommandError> {
+        Ok(match self {
+            Self::Local(copier) => {
+                let kept = directories::open(copier.roots(), relative).await?;
+                Pending::Local(relative.to_owned(), kept)
+            }
+            Self::Hdfs(importer) => {
+                Pending::Hdfs(Box::new(importer.open_directory(relative).await?))
+            }
+        })
+    }
+
+    /// Completes a directory that [`open_directory`](Self::open_directory) returned.
+    pub(super) async fn finish_directory(&self, pending: Pending) -> Result<(), CommandError> {
+        match (self, pending) {
+            (Self::Local(copier), Pending::Local(relative, kept)) => {
+                directories::finish(copier.roots(), &relative, kept).await
+            }
+            (Self::Hdfs(importer), Pending::Hdfs(source)) => {
+                importer.finish_directory(&source).await
+            }
+            _ => unreachable!("a route finishes only the directories that it opened"),
+        }
+    }
+
+    /// Reports the metadata that was not preserved, and returns it as failures.
+    pub(super) fn finish(&self) -> Tally {
+        match self {
+            Self::Local(_) => Tally::default(),
+            Self::Hdfs(importer) => importer.omissions.finish(),
+        }
+    }
+}
