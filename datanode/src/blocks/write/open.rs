@@ -326,10 +326,15 @@ pub(crate) fn tree_of(
     length: u64,
     groups: &[ChainingValue],
 ) -> Result<BlockTree, StoreError> {
-    let full = groups[..(length / GROUP_BYTES) as usize].to_vec();
-    let mut tree = BlockTree::from_full_groups(file_offset, full, None);
-    if !length.is_multiple_of(GROUP_BYTES) {
-        let value = tree.push_group(&partial_bytes(data, path, length)?);
+    // The root hash of a file of one group cannot be derived from that group's value, so it is hashed again too.
+    let is_whole_file = file_offset == 0 && length == GROUP_BYTES;
+    let full = if is_whole_file { 0 } else { (length / GROUP_BYTES) as usize };
+    let mut tree = BlockTree::from_full_groups(file_offset, groups[..full].to_vec(), None);
+    if tree.length() < length {
+        let mut last = vec![0; (length - tree.length()) as usize];
+        let read = data.read_exact_at(&mut last, tree.length());
+        read.map_err(StoreError::disk(path, "reading a block"))?;
+        let value = tree.push_group(&last);
         if groups.last() != Some(&value) {
             let what = "checksum mismatch in its last group".to_owned();
             return Err(StoreError::Damaged { key, what });

@@ -22,7 +22,13 @@ fn run(world: &mut World, holder: u8, change: HadoopChange) -> Result<Outcome, F
 }
 
 fn create(world: &mut World, holder: u8, path: &str, overwrite: bool) -> Result<u64, FsError> {
-    let command = CreateCommand { overwrite, parents: true, ..create_command(path) };
+    let command = CreateCommand {
+        overwrite,
+        parents: true,
+        allocate_first: false,
+        first_targets: vec![],
+        ..create_command(path)
+    };
     // All holders share one RPC client, as in a JVM.
     world.request(9, wrapped(holder, HadoopChange::Create(command)))?;
     Ok(world.stat(path).inode.0)
