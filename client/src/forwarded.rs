@@ -1,9 +1,40 @@
-//! A client that makes calls for a remote caller, as a gateway does.
+//! Clients that make calls for remote callers, as a gateway does.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::client::{Client, Inner};
+use crate::config::ClientConfig;
+use crate::error::ClientError;
+use crate::metadata::Metadata;
+
+/// The effect of a [Hadoop call](Client::hadoop_call), which decides how it is retried.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HadoopCallKind {
+    /// Changes nothing.
+    Read,
+    /// Changes the namespace. Every attempt carries the same request id.
+    Change,
+    /// A change for which the namenode copies data, such as `concat`. An attempt may take up to an hour.
+    MoveData,
+}
+
+/// The namenode's response to a [Hadoop call](Client::hadoop_call).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HadoopResponse {
+    /// The encoded response message.
+    Success(Bytes),
+    /// The call failed with a Java exception.
+    Exception {
+        /// The full name of the class.
+        class: String,
+        /// The exception's message.
+        message: String,
+    },
+}
 
 impl Client {
     /// Returns a client whose calls name `caller` as their origin. The namenode records that address as
@@ -12,7 +43,48 @@ impl Client {
     /// The new client shares its connections, lease and user with this one, so it is cheap to create one per request.
     #[must_use]
     pub fn forwarding_for(&self, caller: SocketAddr) -> Self {
-        let metadata = Arc::new(self.inner.metadata.forwarding_for(caller));
+        self.with_metadata(self.inner.metadata.forwarding_for(caller))
+    }
+
+    /// Returns a client whose calls are checked and audited as those of `user`. The name is not authenticated.
+    ///
+    /// The new client shares its connections, lease and request ids with this one, so it is cheap to create one per
+    /// request. Combine it with [`with_own_lease`](Self::with_own_lease) if several callers may write the same path.
+    ///
+    /// # Errors
+    /// If `user` is not a valid user name.
+    pub fn acting_as(&self, user: &str) -> Result<Self, ClientError> {
+        let config = ClientConfig { user: Some(user.to_owned()), ..self.inner.config.clone() };
+        let metadata = Arc::new(self.inner.metadata.acting_as(config.user_name()?));
+        Ok(Self { inner: Arc::new(Inner { config, metadata, ..Inner::clone(&self.inner) }) })
+    }
+
+    /// Returns a client that shares its connections with this one, but is another writer to the namenode.
+    ///
+    /// A client that creates a path again aborts its own unfinished write of that path. Between clients with different
+    /// leases, the second write fails with [`FsError::LeaseHeld`](crate::FsError::LeaseHeld) instead. The namenode
+    /// remembers each writer for some time, so reuse the new client for consecutive writes.
+    #[must_use]
+    pub fn with_own_lease(&self) -> Self {
+        self.with_metadata(self.inner.metadata.with_own_lease())
+    }
+
+    /// Makes one call of Hadoop's `ClientProtocol`, such as `getFileInfo`, with the encoded request message `body`.
+    /// It is retried and fails over like every other metadata operation.
+    ///
+    /// # Errors
+    /// If no leader responds in time. A Java exception is a response, not an error.
+    pub async fn hadoop_call(
+        &self,
+        kind: HadoopCallKind,
+        method: &'static str,
+        body: Bytes,
+    ) -> Result<HadoopResponse, ClientError> {
+        self.inner.metadata.hadoop_call(kind, method, body).await
+    }
+
+    fn with_metadata(&self, metadata: Metadata) -> Self {
+        let metadata = Arc::new(metadata);
         Self { inner: Arc::new(Inner { metadata, ..Inner::clone(&self.inner) }) }
     }
 }

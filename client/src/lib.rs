@@ -102,6 +102,7 @@ pub use doldam_proto::node::{NodeAddress, NodeState};
 pub use doldam_proto::path::{FsPath, PathError};
 pub use doldam_proto::permissions::{Access, Permissions};
 pub use error::{ClientError, NamenodeFailure, NodeFailure};
+pub use forwarded::{HadoopCallKind, HadoopResponse};
 pub use namespace::listing::{ListPage, ListStream};
 pub use namespace::policy::PolicyChange;
 pub use namespace::trash::{DeletedFile, TrashStream};

@@ -16,6 +16,7 @@ mod attribute_calls;
 mod calls;
 mod endpoints;
 mod failover;
+mod hadoop_call;
 mod lease;
 mod member_calls;
 mod requests;
@@ -147,6 +148,17 @@ impl Metadata {
     pub(crate) fn forwarding_for(&self, caller: SocketAddr) -> Self {
         // A socket address is always ASCII.
         Self { forwarded_for: caller.to_string().parse().ok(), ..self.clone() }
+    }
+
+    /// A clone whose calls are made for `user`.
+    pub(crate) fn acting_as(&self, user: AsciiMetadataValue) -> Self {
+        Self { user, ..self.clone() }
+    }
+
+    /// A clone with a new client id, which identifies both its lease and its requests.
+    pub(crate) fn with_own_lease(&self) -> Self {
+        let requests = Arc::new(RequestIds::new(Arc::clone(&self.seams.random)));
+        Self { requests, leases: Arc::default(), ..self.clone() }
     }
 
     /// Who writes, for people.
