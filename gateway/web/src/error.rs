@@ -18,14 +18,14 @@ const SEE_MANUAL: &str = "see docs/http.md for the supported requests";
 
 /// The body of an error response.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct HttpError {
+pub struct HttpError {
     /// The status.
     #[serde(serialize_with = "as_number")]
-    pub(crate) status: StatusCode,
+    pub status: StatusCode,
     /// What is wrong, with the path and all causes.
-    pub(crate) error: String,
+    pub error: String,
     /// The suggested next step.
-    pub(crate) next_step: String,
+    pub next_step: String,
     /// The namenodes, if they have no leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) group: Option<Box<Group>>,
@@ -38,11 +38,7 @@ fn as_number<S: serde::Serializer>(status: &StatusCode, to: S) -> Result<S::Ok, 
 
 impl HttpError {
     /// What is wrong, and what to do about it.
-    pub(crate) fn new(
-        status: StatusCode,
-        error: impl Into<String>,
-        next_step: impl Into<String>,
-    ) -> Self {
+    pub fn new(status: StatusCode, error: impl Into<String>, next_step: impl Into<String>) -> Self {
         Self { status, error: error.into(), next_step: next_step.into(), group: None }
     }
 

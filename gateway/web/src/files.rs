@@ -3,12 +3,10 @@
 mod change;
 pub(crate) mod conditions;
 mod copy;
-mod digests;
+pub(crate) mod digests;
 mod download;
 mod listing;
 mod upload;
-
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -17,29 +15,13 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use doldam_client::{Client, FileStatus, FsPath};
 use doldam_runtime::http::keep_place;
-use futures::StreamExt;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
 
 use self::conditions::{Conditions, Validators};
 use crate::error::{HttpError, bad_request};
+use crate::gateway::discard_body;
 use crate::{Web, query};
-
-/// How long the unread rest of a request body is discarded. Most clients read the response only after they have sent
-/// everything, and would otherwise see a connection reset.
-const DISCARD_FOR: Duration = Duration::from_secs(5);
-
-/// Said with every answer: what was stored by anybody must not run as a page of this server, nor be shown in one of
-/// another.
-const PROTECTION: [(header::HeaderName, HeaderValue); 3] = [
-    (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; sandbox")),
-    (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
-    (
-        header::HeaderName::from_static("cross-origin-resource-policy"),
-        HeaderValue::from_static("same-origin"),
-    ),
-];
 
 /// What a request is about.
 struct Target<'a> {
@@ -56,22 +38,18 @@ pub(crate) async fn answer(State(web): State<Web>, request: Request) -> Response
     let mut response = match web.file_request() {
         Ok(place) => {
             let answered = answer_parts(&web, &parts, &mut body).await;
-            // A client that waits for `100 Continue` would take a read of the body as the signal to send it.
-            if !parts.headers.contains_key(header::EXPECT) {
-                discard(body).await;
-            }
+            discard_body(&parts, body).await;
             keep_place(answered.unwrap_or_else(IntoResponse::into_response), place)
         }
         Err(busy) => busy.into_response(),
     };
-    response.headers_mut().extend(PROTECTION);
-    web.shared.metrics.answered(&parts.method, response.status());
+    web.finish_response(&parts, &mut response);
     response
 }
 
 async fn answer_parts(web: &Web, parts: &Parts, body: &mut Body) -> Result<Response, HttpError> {
     let reads = parts.method == Method::GET || parts.method == Method::HEAD;
-    web.shared.names.check(&parts.headers, !reads)?;
+    web.check_origin(parts, !reads)?;
     if web.read_only && !reads {
         return Err(HttpError::new(
             StatusCode::FORBIDDEN,
@@ -97,13 +75,6 @@ async fn answer_parts(web: &Web, parts: &Parts, body: &mut Body) -> Result<Respo
             Ok(([(header::ALLOW, known)], error).into_response())
         }
     }
-}
-
-async fn discard(body: Body) {
-    let mut body = body.into_data_stream();
-    let rest = async { while let Some(Ok(_bytes)) = body.next().await {} };
-    // After a timeout the connection is closed.
-    let _ = timeout(DISCARD_FOR, rest).await;
 }
 
 impl Target<'_> {

@@ -12,12 +12,15 @@
 //! While a group of namenodes has no leader, these routes respond with 503 and the members: [`outage`].
 //!
 //! Nobody logs in, so a browser must not be made to act for another site: [`guard`].
+//!
+//! Other protocols on the same address build on [`gateway`].
 
 mod alarms;
 mod cluster;
 mod entry;
 mod error;
 mod files;
+pub mod gateway;
 mod guard;
 mod metrics;
 mod outage;
@@ -37,16 +40,16 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::{any, get};
 use doldam_client::{Client, ClientConfig};
-use doldam_runtime::http::{CONNECTIONS_MAX, RemoteAddress, Router};
+use doldam_runtime::http::{CONNECTIONS_MAX, Router};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::sync::{Mutex, OnceCell, OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
 
 pub use crate::alarms::{Alarm, Severity, alarms};
 use crate::cluster::Snapshot;
 use crate::error::{HttpError, bad_request};
 use crate::files::conditions;
+use crate::gateway::{Transfer, acquire};
 use crate::guard::OwnNames;
 use crate::metrics::Metrics;
 use crate::outage::Outage;
@@ -124,7 +127,7 @@ impl Web {
             .route("/files/", any(files::answer))
             .route("/files/{*path}", any(files::answer))
             .with_state(self.clone());
-        let registry = self.shared.metrics.registry(Arc::clone(&self.shared.transfers));
+        let registry = self.shared.metrics.registry();
         Router { paths, registry: Arc::new(registry) }
     }
 
@@ -150,13 +153,6 @@ impl Web {
         Ok(self.shared.client.get_or_try_init(connect).await?)
     }
 
-    /// A client whose calls appear in the audit log with the address that `request` came from.
-    async fn client_for(&self, request: &Parts) -> Result<Client, HttpError> {
-        let client = self.client().await?;
-        let remote = request.extensions.get::<RemoteAddress>();
-        Ok(remote.map_or_else(|| client.clone(), |remote| client.forwarding_for(remote.0)))
-    }
-
     /// A place among the requests for files. Nobody waits for one: that would take a connection.
     fn file_request(&self) -> Result<OwnedSemaphorePermit, HttpError> {
         let place = Arc::clone(&self.shared.file_requests).try_acquire_owned();
@@ -164,22 +160,16 @@ impl Web {
     }
 
     /// A place among the transfers.
-    async fn transfer(&self) -> Result<OwnedSemaphorePermit, HttpError> {
-        acquire(&self.shared.transfers)
-            .await
-            .ok_or_else(|| HttpError::busy(TRANSFERS_MAX, "transfers"))
+    async fn transfer(&self) -> Result<Transfer, HttpError> {
+        Ok(self.count(self.transfer_permit(TRANSFER_TIMEOUT).await?))
     }
 
     /// A permit to scan a whole listing.
     async fn scan(&self) -> Result<OwnedSemaphorePermit, HttpError> {
-        acquire(&self.shared.scans)
+        acquire(&self.shared.scans, TRANSFER_TIMEOUT)
             .await
             .ok_or_else(|| HttpError::busy(SCANS_MAX, "sorted listings"))
     }
-}
-
-async fn acquire(permits: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
-    timeout(TRANSFER_TIMEOUT, Arc::clone(permits).acquire_owned()).await.ok()?.ok()
 }
 
 /// Middleware for `/api`: checks the host name, and forbids caching.

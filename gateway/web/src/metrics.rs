@@ -1,21 +1,14 @@
 //! What is counted of files over HTTP, for Prometheus.
 
-use std::fmt;
-use std::sync::Arc;
-
 use axum::http::{Method, StatusCode};
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
+use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
-use tokio::sync::Semaphore;
-
-use crate::TRANSFERS_MAX;
 
 /// Methods that have a name of their own: whoever asks may invent others, and each would stay for ever.
-const METHODS: [&str; 7] = ["GET", "HEAD", "PUT", "DELETE", "MKCOL", "MOVE", "COPY"];
+const METHODS: [&str; 8] = ["GET", "HEAD", "PUT", "POST", "DELETE", "MKCOL", "MOVE", "COPY"];
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
@@ -29,23 +22,21 @@ pub(crate) struct Metrics {
     requests: Family<RequestLabels, Counter>,
     received_bytes: Counter,
     sent_bytes: Counter,
+    pub(crate) transfers: Gauge,
 }
 
-/// The places for transfers, of which those are shown that are taken.
-#[derive(Debug)]
-struct Transfers(Arc<Semaphore>);
-
 impl Metrics {
-    /// Shows them, and how many places of `transfers` are taken.
-    pub(crate) fn registry(&self, transfers: Arc<Semaphore>) -> Registry {
+    /// Registers them.
+    pub(crate) fn registry(&self) -> Registry {
         let mut registry = Registry::with_prefix("doldam_web");
-        let help = "Responses to /files requests, by method and status class";
+        let help = "Responses to /files and /webhdfs requests, by method and status class";
         registry.register("requests", help, self.requests.clone());
         let help = "File bytes received in uploads";
         registry.register_with_unit("received", help, Unit::Bytes, self.received_bytes.clone());
         let help = "File bytes sent in downloads";
         registry.register_with_unit("sent", help, Unit::Bytes, self.sent_bytes.clone());
-        registry.register_collector(Box::new(Transfers(transfers)));
+        let help = "Uploads, downloads and copies in progress";
+        registry.register("transfers", help, self.transfers.clone());
         registry
     }
 
@@ -70,15 +61,5 @@ impl Metrics {
     /// Bytes of a file go out.
     pub(crate) fn sent(&self, bytes: usize) {
         self.sent_bytes.inc_by(bytes as u64);
-    }
-}
-
-impl Collector for Transfers {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let taken = TRANSFERS_MAX.saturating_sub(self.0.available_permits());
-        let (taken, help) =
-            (ConstGauge::new(taken as u64), "Uploads, downloads and copies in progress.");
-        let kind = taken.metric_type();
-        taken.encode(encoder.encode_descriptor("transfers", help, None, kind)?)
     }
 }

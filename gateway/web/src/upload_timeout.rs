@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-/// How long a sender may be waited for, in all, for each [`PIECE_BYTES`].
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the file API waits for a sender, in all, for each [`PIECE_BYTES`].
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Somebody sends too little.
@@ -15,14 +15,15 @@ pub(crate) struct TooSlow;
 /// The time that one sender has left.
 #[derive(Debug)]
 pub(crate) struct UploadTimeout {
+    per_piece: Duration,
     left: Duration,
     received: usize,
 }
 
 impl UploadTimeout {
     /// At the start of a transfer.
-    pub(crate) fn new() -> Self {
-        Self { left: TIMEOUT, received: 0 }
+    pub(crate) fn new(per_piece: Duration) -> Self {
+        Self { per_piece, left: per_piece, received: 0 }
     }
 
     /// Waits for `next`. Time that passes between two calls is not the sender's fault.
@@ -37,7 +38,7 @@ impl UploadTimeout {
     pub(crate) fn received(&mut self, bytes: usize) {
         self.received += bytes;
         if self.received >= PIECE_BYTES {
-            *self = Self::new();
+            *self = Self::new(self.per_piece);
         }
     }
 }
@@ -50,7 +51,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_sender_may_take_hours_and_one_that_trickles_may_not() {
-        let (mut slow, mut trickle) = (UploadTimeout::new(), UploadTimeout::new());
+        let (mut slow, mut trickle) = (UploadTimeout::new(TIMEOUT), UploadTimeout::new(TIMEOUT));
         for _ in 0..1000 {
             slow.wait(sleep(TIMEOUT * 9 / 10)).await.unwrap();
             slow.received(PIECE_BYTES);

@@ -209,7 +209,7 @@ impl Digests {
 ///
 /// # Errors
 /// Status 400.
-pub(super) fn check_trailers(trailers: &HeaderMap) -> Result<(), HttpError> {
+pub(crate) fn check_trailers(trailers: &HeaderMap) -> Result<(), HttpError> {
     match HEADERS.iter().find(|(header, _)| trailers.contains_key(*header)) {
         Some((header, _)) => {
             Err(rejected(format!("a {header} trailer cannot be verified"), "send it as a header"))

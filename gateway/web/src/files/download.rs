@@ -7,23 +7,17 @@
 use std::ops::Range;
 
 use axum::Json;
-use axum::body::Body;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bytes::Bytes;
 use doldam_client::{ClientError, FileReader, FileStatus, FsError};
-use futures::{StreamExt, TryStreamExt, future, stream};
+use futures::TryStreamExt;
 use serde::Deserialize;
-use tokio::io::AsyncSeekExt;
-use tokio::sync::OwnedSemaphorePermit;
-use tracing::warn;
 
 use super::conditions::Validators;
 use super::listing::Sort;
 use super::{Target, listing};
-use crate::Web;
 use crate::entry::Entry;
 use crate::error::{HttpError, bad_request};
 use crate::selection::Order;
@@ -143,7 +137,8 @@ async fn send(target: &Target<'_>, reader: FileReader) -> Result<Response, HttpE
     };
     set(&mut response, header::CONTENT_LENGTH, &(range.end - range.start).to_string());
     if target.parts.method != Method::HEAD {
-        *response.body_mut() = body(target, reader, range).await?;
+        let transfer = target.web.transfer().await?;
+        *response.body_mut() = target.web.download(reader, range, transfer).await?;
     }
     Ok(response)
 }
@@ -193,56 +188,6 @@ fn set(response: &mut Response, name: header::HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         response.headers_mut().insert(name, value);
     }
-}
-
-/// The bytes of a range on their way.
-struct Download {
-    web: Web,
-    path: String,
-    reader: FileReader,
-    left: u64,
-    _place: OwnedSemaphorePermit,
-}
-
-impl Download {
-    async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
-        if self.left == 0 {
-            return Ok(None);
-        }
-        let Some(mut bytes) = self.reader.read_chunk().await? else {
-            return Err(FsError::FileChanged { path: self.path.clone() }.into());
-        };
-        bytes.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
-        self.left -= bytes.len() as u64;
-        self.web.shared.metrics.sent(bytes.len());
-        Ok(Some(bytes))
-    }
-
-    /// The next bytes, and what is to come.
-    async fn step(mut self) -> Result<Option<(Bytes, Self)>, ClientError> {
-        match self.next().await {
-            Ok(bytes) => Ok(bytes.map(|bytes| (bytes, self))),
-            Err(error) => {
-                warn!(path = self.path, left = self.left, %error, "a download was interrupted");
-                Err(error)
-            }
-        }
-    }
-}
-
-async fn body(
-    target: &Target<'_>,
-    mut reader: FileReader,
-    range: Range<u64>,
-) -> Result<Body, HttpError> {
-    let place = target.web.transfer().await?;
-    let seek = reader.seek(std::io::SeekFrom::Start(range.start)).await;
-    seek.map_err(bad_request)?;
-    let (path, left) = (target.path.clone(), range.end - range.start);
-    let mut download = Download { web: target.web.clone(), path, reader, left, _place: place };
-    let Some(first) = download.next().await? else { return Ok(Body::empty()) };
-    let rest = stream::try_unfold(download, Download::step);
-    Ok(Body::from_stream(stream::once(future::ready(Ok(first))).chain(rest)))
 }
 
 #[cfg(test)]

@@ -1,26 +1,20 @@
 //! Stores a file. It appears atomically, after its last byte was received and its stated digests were verified.
 
-use std::future::poll_fn;
-use std::pin::Pin;
-
 use axum::Json;
-use axum::body::{Body, HttpBody as _};
+use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use doldam_client::{ClientError, Durability, FileWriter, FsError, WriteOptions};
 use doldam_runtime::config::ByteSize;
 use serde::{Deserialize, Serialize};
-use tokio::io::AsyncWriteExt;
 
 use super::Target;
 use super::conditions::FETCH_AGAIN;
-use super::digests::{Digests, check_trailers};
+use super::digests::Digests;
 use crate::entry::Entry;
 use crate::error::{HttpError, bad_request};
-use crate::metrics::Metrics;
-use crate::upload_timeout::{TooSlow, UploadTimeout};
-
-const SEND_AGAIN: &str = "check the connection, and upload the file again";
+use crate::gateway::Upload;
+use crate::upload_timeout::TIMEOUT;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -71,7 +65,7 @@ pub(super) async fn answer(target: &Target<'_>, body: &mut Body) -> Result<Respo
     let _place = target.web.transfer().await?;
     let created = client.create(&target.path).options(options).open().await;
     let mut file = created.map_err(refused)?;
-    let filled = fill(&mut file, body, &mut digests, &target.web.shared.metrics).await;
+    let filled = fill(&mut file, Upload::new(target.web, body, TIMEOUT), &mut digests).await;
     let verified_digests = match filled.and_then(|()| digests.verify(&target.path)) {
         Ok(verified) => verified,
         Err(error) => {
@@ -108,38 +102,12 @@ fn refusal(error: ClientError, was_absent: bool, was_present: bool) -> HttpError
 /// Writes all that comes. If the connection breaks, this ends with an error or is dropped, and the file with it.
 async fn fill(
     file: &mut FileWriter,
-    body: &mut Body,
+    mut upload: Upload<'_>,
     digests: &mut Digests,
-    metrics: &Metrics,
 ) -> Result<(), HttpError> {
-    let mut pace = UploadTimeout::new();
-    loop {
-        let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context));
-        let frame = match pace.wait(frame).await {
-            Ok(None) => return Ok(()),
-            Ok(Some(Ok(frame))) => frame,
-            Ok(Some(Err(cause))) => {
-                let error = bad_request(format!("the upload was interrupted: {cause}"));
-                return Err(error.with_next_step(SEND_AGAIN));
-            }
-            Err(TooSlow) => {
-                return Err(HttpError::new(
-                    StatusCode::REQUEST_TIMEOUT,
-                    "the upload was too slow; the file was not stored",
-                    SEND_AGAIN,
-                ));
-            }
-        };
-        if let Some(trailers) = frame.trailers_ref() {
-            check_trailers(trailers)?;
-        }
-        let Ok(bytes) = frame.into_data() else { continue };
+    while let Some(bytes) = upload.receive().await? {
         digests.update(&bytes);
-        pace.received(bytes.len());
-        metrics.received(bytes.len());
-        file.write_all(&bytes).await.map_err(|error| match error.downcast::<ClientError>() {
-            Ok(cause) => cause.into(),
-            Err(error) => bad_request(error),
-        })?;
+        file.write_chunk(&bytes).await?;
     }
+    Ok(())
 }
