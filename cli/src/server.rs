@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use doldam_namenode::{GroupError, NamenodeError};
+use doldam_runtime::http::Router;
 use doldam_runtime::tasks::{BackgroundTasks, TaskFailure, with_causes};
+use doldam_web::Web;
 
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
@@ -53,6 +55,12 @@ pub(crate) enum LogFormatChoice {
     Text,
     /// One JSON object per line.
     Json,
+}
+
+/// The routes of an HTTP address: the web UI, the HTTP file API and WebHDFS.
+pub(crate) fn http_routes(web: &Web, read_only: bool) -> Router {
+    let Router { paths, registry } = if read_only { web.read_only_router() } else { web.router() };
+    Router { paths: paths.merge(doldam_webhdfs::routes(web.clone(), read_only)), registry }
 }
 
 /// Serves until a signal or a failure, then stops `tasks`.

@@ -25,7 +25,7 @@ const PACKAGES: &[(&str, &str, &[&str])] = &[
     (
         "gateway/webhdfs",
         "doldam-webhdfs",
-        &["doldam-proto", "doldam-runtime", "doldam-hadoop", "doldam-client"],
+        &["doldam-proto", "doldam-runtime", "doldam-hadoop", "doldam-client", "doldam-web"],
     ),
     (
         "cli",

@@ -139,7 +139,7 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
         return Ok(ExitCode::Done);
     }
     let web = Web::new(args.names.http_names, session.client_config());
-    let routes = Some(if config.http_read_only { web.read_only_router() } else { web.router() });
+    let routes = Some(server::http_routes(&web, config.http_read_only));
     // Joining a large cluster takes minutes. The next start resumes an interrupted join.
     let started = tokio::select! {
         biased;

@@ -79,7 +79,7 @@ pub(crate) async fn run(session: &mut Session, args: WebArgs) -> CommandResult {
         health: Box::new(|| Health::new(true)),
         page: None,
     };
-    let routes = if args.read_only { web.read_only_router() } else { web.router() };
+    let routes = server::http_routes(&web, args.read_only);
     let listeners = Listeners { http: Some(listener), metrics: monitoring };
     serve_on(listeners, pages, Some(routes), None, &tasks);
     session.output.record(&ReadyRecord { ready: "web", address, http: None, metrics })?;

@@ -1,1 +1,136 @@
-//! The WebHDFS REST API.
+//! The WebHDFS REST API at `/webhdfs/v1`. `docs/webhdfs.md` describes it for users.
+//!
+//! A metadata operation is one call of Hadoop's `ClientProtocol` ([`namenode`]), so its results and exceptions are
+//! those of Hadoop RPC. File data goes through the client library, after a [`redirect`] to this same server. The
+//! connection to the cluster, the browser protections, the limits and the metrics come from [`doldam_web::gateway`].
+
+mod change;
+mod checksum;
+mod download;
+mod error;
+mod inspect;
+mod json;
+mod listing;
+mod namenode;
+mod operation;
+mod parameters;
+mod redirect;
+mod snapshot;
+mod upload;
+mod xattr;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::any;
+use doldam_client::Client;
+use doldam_hadoop::exception::class;
+use doldam_web::Web;
+use doldam_web::gateway::{HttpError, discard_body};
+
+use crate::error::{Error, INVALID_TOKEN};
+use crate::operation::Effect;
+use crate::parameters::Parameters;
+use crate::upload::Writers;
+
+const PREFIX: &str = "/webhdfs/v1";
+/// How long a transfer waits for others to end. Hadoop's client does not retry a refused transfer.
+const QUEUE_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// What all requests share.
+struct Server {
+    web: Web,
+    read_only: bool,
+    writers: Writers,
+}
+
+/// A request that passed the checks.
+struct Call<'a> {
+    server: &'a Server,
+    parts: &'a Parts,
+    parameters: &'a Parameters,
+    /// The decoded path in the cluster.
+    path: String,
+    user: String,
+    /// Acts as `user`.
+    client: Client,
+}
+
+/// The routes below `/webhdfs/v1`, for the cluster that `web` serves. If `read_only`, they reject every change.
+pub fn routes(web: Web, read_only: bool) -> axum::Router {
+    let server = Server { web, read_only, writers: Writers::default() };
+    axum::Router::new()
+        .route(PREFIX, any(respond))
+        .route(&format!("{PREFIX}/"), any(respond))
+        .route(&format!("{PREFIX}/{{*path}}"), any(respond))
+        .with_state(Arc::new(server))
+}
+
+async fn respond(State(server): State<Arc<Server>>, request: Request) -> Response {
+    let (parts, mut body) = request.into_parts();
+    let result = Box::pin(server.handle(&parts, &mut body)).await;
+    discard_body(&parts, body).await;
+    let mut response = result.unwrap_or_else(IntoResponse::into_response);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    server.web.finish_response(&parts, &mut response);
+    response
+}
+
+impl Server {
+    async fn handle(&self, parts: &Parts, body: &mut Body) -> Result<Response, Error> {
+        let changes = parts.method != Method::GET && parts.method != Method::HEAD;
+        self.web.check_origin(parts, changes)?;
+        if changes && self.read_only {
+            let message = "Permission denied: this server is read-only; use one that is not";
+            return Err(Error::new(class::ACCESS_CONTROL, message));
+        }
+        let parameters = Parameters::parse(parts.uri.query().unwrap_or_default())?;
+        let op = parameters.required("op")?.to_ascii_uppercase();
+        let effect = operation::effect(&op, changes, &parameters)?;
+        let mut may_have_applied = false;
+        // The outer error makes the gateway look for the leader.
+        let request = async {
+            let client = self.web.client_for(parts).await?;
+            match Box::pin(self.run(client, parts, &parameters, &op, body)).await {
+                Err(error) if error.exception.class == class::STANDBY => {
+                    may_have_applied = error.is_unanswered && effect == Effect::NotRepeatable;
+                    let (status, cause) = (StatusCode::SERVICE_UNAVAILABLE, error.exception);
+                    Err(HttpError::new(status, cause.message, "check `doldam admin members`"))
+                }
+                result => Ok(result),
+            }
+        };
+        match self.web.unless_leaderless(effect != Effect::None, request).await {
+            Ok(result) => result,
+            Err(error) => Err(Error::without_leader(&error, may_have_applied)),
+        }
+    }
+
+    async fn run(
+        &self,
+        client: Client,
+        parts: &Parts,
+        parameters: &Parameters,
+        op: &str,
+        body: &mut Body,
+    ) -> Result<Response, Error> {
+        let user = match parameters.text("doas").or_else(|| parameters.text("user.name")) {
+            Some(user) => user.to_owned(),
+            // The caller relies on the token to name its user, and must not become the server's user instead.
+            None if parameters.text("delegation").is_some() => {
+                let message = "this cluster issues no delegation tokens; pass user.name instead";
+                return Err(Error::new(INVALID_TOKEN, message));
+            }
+            None => client.config().user.clone().unwrap_or_else(doldam_runtime::user::system_user),
+        };
+        let client = client.acting_as(&user)?;
+        let path = parameters::decode_path(parts.uri.path())?;
+        operation::run(&Call { server: self, parts, parameters, path, user, client }, op, body)
+            .await
+    }
+}

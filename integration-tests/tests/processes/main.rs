@@ -31,3 +31,4 @@ mod small_windows;
 mod stalled_node;
 mod stopped;
 mod tree;
+mod webhdfs;

@@ -173,9 +173,7 @@ impl Launcher<'_> {
             }
         }
         let tasks = if count == 1 { self.tasks.clone() } else { self.supervised(index) };
-        let routes = (index == 0).then(|| {
-            if config.http_read_only { self.web.read_only_router() } else { self.web.router() }
-        });
+        let routes = (index == 0).then(|| server::http_routes(self.web, config.http_read_only));
         let seams = self.session.seams.clone();
         match Box::pin(doldam_namenode::run_with(config, seams, &tasks, routes)).await {
             Ok(handle) => Ok(Namenode { handle, tasks, is_supervised: count > 1 }),

@@ -1,0 +1,81 @@
+//! `GETFILECHECKSUM`: HDFS's default file checksum, the MD5 of each block's MD5 of CRCs. It is computed by reading the
+//! file.
+
+use std::io;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use doldam_client::FileReader;
+use doldam_hadoop::checksum::{BlockChecksum, CHUNK_BYTES};
+use doldam_web::Web;
+use futures::{FutureExt, TryStreamExt, stream};
+use md5::{Digest as _, Md5};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+use tracing::warn;
+
+use crate::error::Error;
+use crate::json::{hex, respond};
+use crate::{Call, QUEUE_TIMEOUT, redirect};
+
+/// The longest silence towards the client. Hadoop's gives up after 60 s.
+const KEEP_ALIVE: Duration = Duration::from_secs(20);
+const MD5_BYTES: u64 = 16;
+/// The initial size of the buffers that Hadoop fills. It uses their unfilled rest as well.
+const BUFFER_BYTES_MIN: u64 = 32;
+/// The length of an encoded checksum: the chunk size, the CRCs per block and the MD5.
+const CHECKSUM_BYTES: usize = 28;
+
+pub(crate) async fn get(call: &Call<'_>) -> Result<Response, Error> {
+    let reader = call.client.open(&call.path).await?;
+    if !redirect::is_followed(call.parameters)? {
+        return redirect::to_data(call);
+    }
+    let mut checksum = compute(call.server.web.clone(), reader).boxed();
+    if let Ok(result) = timeout(KEEP_ALIVE, &mut checksum).await {
+        return result.map(respond);
+    }
+    // Spaces before the JSON keep the client waiting. An error now closes the connection.
+    let text = stream::try_unfold(Some(checksum), |checksum| async move {
+        let Some(mut checksum) = checksum else { return Ok(None) };
+        match timeout(KEEP_ALIVE, &mut checksum).await {
+            Err(_elapsed) => Ok(Some((" ".to_owned(), Some(checksum)))),
+            Ok(Ok(result)) => Ok(Some((result.to_string(), None))),
+            Ok(Err(Error { exception, .. })) => {
+                warn!(cause = ?exception.message, "a WebHDFS checksum failed");
+                Err(io::Error::other(exception))
+            }
+        }
+    });
+    Ok(([(header::CONTENT_TYPE, "application/json")], Body::from_stream(text)).into_response())
+}
+
+async fn compute(web: Web, reader: FileReader) -> Result<Value, Error> {
+    let _transfer = web.start_transfer(QUEUE_TIMEOUT).await?;
+    let _permit = web.transfer_permit(QUEUE_TIMEOUT).await?;
+    let (length, block_bytes) = (reader.status().length, reader.status().block_bytes);
+    let blocks = length.div_ceil(block_bytes);
+    let mut md5 = Md5::new();
+    for index in 0..blocks {
+        let mut block = BlockChecksum::md5_of_crcs();
+        let mut pieces = reader.stream(index * block_bytes..(index + 1) * block_bytes);
+        while let Some(piece) = pieces.try_next().await? {
+            block.update(&piece);
+        }
+        md5.update(block.finish());
+    }
+    let buffer_bytes = (blocks * MD5_BYTES).next_power_of_two().max(BUFFER_BYTES_MIN);
+    for _ in blocks..buffer_bytes / MD5_BYTES {
+        md5.update([0; MD5_BYTES as usize]);
+    }
+    let (chunk_bytes, crc) = if blocks == 0 { (0, "CRC32") } else { (CHUNK_BYTES, "CRC32C") };
+    let crcs_per_block = if blocks > 1 { block_bytes / CHUNK_BYTES as u64 } else { 0 };
+    let digest = hex(&md5.finalize());
+    Ok(json!({"FileChecksum": {
+        "algorithm": format!("MD5-of-{crcs_per_block}MD5-of-{chunk_bytes}{crc}"),
+        "bytes": format!("{chunk_bytes:08x}{crcs_per_block:016x}{digest}00000000"),
+        "length": CHECKSUM_BYTES,
+    }}))
+}

@@ -1,0 +1,38 @@
+//! `OPEN`: a range of a file. If a read fails later, the connection closes before `Content-Length` is reached.
+
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use doldam_hadoop::exception::class;
+
+use crate::error::{END_OF_FILE, Error};
+use crate::{Call, QUEUE_TIMEOUT, redirect};
+
+pub(crate) async fn open(call: &Call<'_>) -> Result<Response, Error> {
+    let offset = call.parameters.size("offset")?.unwrap_or(0);
+    let wanted = call.parameters.size("length")?.unwrap_or(u64::MAX);
+    let outside = |length: u64| {
+        format!("Offset={offset} out of the range [0, {length}); OPEN, path={}", call.path)
+    };
+    if !redirect::is_followed(call.parameters)? {
+        // Report as much as possible here, because fsspec ignores the status of the second step.
+        let length = call.client.open(&call.path).await?.status().length;
+        if offset > 0 && offset >= length {
+            return Err(Error::new(class::IO, outside(length)));
+        }
+        return redirect::to_data(call);
+    }
+    let web = &call.server.web;
+    let transfer = web.start_transfer(QUEUE_TIMEOUT).await?;
+    let reader = call.client.open(&call.path).await?;
+    let length = reader.status().length;
+    // Hadoop's client repeats only this step after a seek, which may be to the end.
+    let rest =
+        length.checked_sub(offset).ok_or_else(|| Error::new(END_OF_FILE, outside(length)))?;
+    let bytes = rest.min(wanted);
+    let body = web.download(reader, offset..offset + bytes, transfer).await?;
+    let kind = [
+        (header::CONTENT_TYPE, "application/octet-stream"),
+        (header::CONTENT_DISPOSITION, "attachment"),
+    ];
+    Ok((kind, [(header::CONTENT_LENGTH, bytes)], body).into_response())
+}

@@ -1,0 +1,123 @@
+//! Errors as HDFS reports them: a `RemoteException` object, with an HTTP status that depends on the Java class.
+
+use std::fmt::Display;
+
+use axum::Json;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use doldam_client::{ClientError, FsError};
+use doldam_hadoop::exception::{Exception, class};
+use doldam_runtime::tasks::with_causes;
+use doldam_web::gateway::HttpError;
+use serde_json::json;
+
+pub(crate) const END_OF_FILE: &str = "java.io.EOFException";
+pub(crate) const INVALID_TOKEN: &str =
+    "org.apache.hadoop.security.token.SecretManager$InvalidToken";
+const INVALID_PARAMETER: &str = "java.lang.IllegalArgumentException";
+
+/// A failed request.
+#[derive(Debug)]
+pub(crate) struct Error {
+    status: StatusCode,
+    pub(crate) exception: Exception,
+    /// Whether no namenode responded, so that a change may have been applied.
+    pub(crate) is_unanswered: bool,
+}
+
+impl Error {
+    pub(crate) fn new(class: &str, message: impl Into<String>) -> Self {
+        Exception::new(class, message).into()
+    }
+
+    /// Hadoop's client recognises an unknown operation by the first words.
+    pub(crate) fn invalid_parameter(name: &str, why: impl Display) -> Self {
+        let message = format!("Invalid value for webhdfs parameter \"{name}\": {why}");
+        Self::new(INVALID_PARAMETER, message)
+    }
+
+    pub(crate) fn unsupported(what: impl Display, why: &str) -> Self {
+        Self::new(class::UNSUPPORTED, format!("{what} is not supported: {why}"))
+    }
+
+    pub(crate) fn not_found(path: &str) -> Self {
+        Exception::from(&FsError::NotFound { path: path.to_owned() }).into()
+    }
+
+    /// No leader was reached. A `StandbyException` makes clients repeat the request at another server, which is wrong
+    /// if it `may_have_applied`.
+    pub(crate) fn without_leader(error: &HttpError, may_have_applied: bool) -> Self {
+        let HttpError { error: cause, next_step, .. } = error;
+        if may_have_applied {
+            let next_step = "the change may have been applied, so check it before you try again";
+            return Self::new(class::IO, format!("{cause}; {next_step}"));
+        }
+        Self::new(class::STANDBY, format!("{cause}; {next_step}"))
+    }
+}
+
+impl From<Exception> for Error {
+    fn from(exception: Exception) -> Self {
+        let status = match exception.class.as_str() {
+            class::FILE_NOT_FOUND => StatusCode::NOT_FOUND,
+            INVALID_PARAMETER
+            | class::ILLEGAL_ARGUMENT
+            | class::INVALID_PATH
+            | class::UNSUPPORTED => StatusCode::BAD_REQUEST,
+            class::RETRIABLE => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::FORBIDDEN,
+        };
+        Self { status, exception, is_unanswered: false }
+    }
+}
+
+impl From<ClientError> for Error {
+    fn from(error: ClientError) -> Self {
+        if let Some(refusal) = error.refusal() {
+            return Exception::from(refusal).into();
+        }
+        let mut cause = &error;
+        while let ClientError::Earlier(earlier) = cause {
+            cause = earlier;
+        }
+        let message = with_causes(cause);
+        match cause {
+            ClientError::InvalidPath { .. } => Self::new(class::INVALID_PATH, message),
+            ClientError::InvalidOption { .. } => Self::new(INVALID_PARAMETER, message),
+            ClientError::Unreachable { .. } => {
+                Self { is_unanswered: true, ..Self::new(class::STANDBY, message) }
+            }
+            _ => match cause.next_step() {
+                Some(next_step) => Self::new(class::IO, format!("{message}; {next_step}")),
+                None => Self::new(class::IO, message),
+            },
+        }
+    }
+}
+
+impl From<HttpError> for Error {
+    fn from(error: HttpError) -> Self {
+        let class = match error.status {
+            StatusCode::FORBIDDEN | StatusCode::MISDIRECTED_REQUEST => class::ACCESS_CONTROL,
+            StatusCode::SERVICE_UNAVAILABLE => class::RETRIABLE,
+            _ => class::IO,
+        };
+        let message = format!("{}; {}", error.error, error.next_step);
+        Self { status: error.status, ..Self::new(class, message) }
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        let body = json!({"RemoteException": {
+            "exception": self.exception.simple_name().rsplit('$').next(),
+            "javaClassName": self.exception.class,
+            "message": self.exception.message,
+        }});
+        let mut response = (self.status, Json(body)).into_response();
+        if self.status == StatusCode::SERVICE_UNAVAILABLE {
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("2"));
+        }
+        response
+    }
+}

@@ -1,0 +1,117 @@
+//! Hadoop's messages in the JSON schemas of WebHDFS.
+
+use axum::Json;
+use axum::response::{IntoResponse, Response};
+use doldam_hadoop::wire::{self, file_status::Kind};
+use serde_json::{Value, json};
+
+/// An empty token in Hadoop's URL encoding. WebHDFS clients do not contact datanodes themselves.
+const EMPTY_TOKEN: &str = "AAAAAA";
+
+pub(crate) fn respond(body: Value) -> Response {
+    Json(body).into_response()
+}
+
+pub(crate) fn boolean(response: wire::BoolResponse) -> Response {
+    respond(json!({"boolean": response.result}))
+}
+
+pub(crate) fn empty(_: wire::Empty) -> Response {
+    Response::default()
+}
+
+pub(crate) fn octal(permission: wire::Permission) -> String {
+    format!("{:o}", permission.bits)
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+pub(crate) fn file_status(status: &wire::FileStatus) -> Value {
+    json!({
+        "accessTime": status.accessed_ms,
+        "blockSize": status.block_size(),
+        "childrenNum": status.children(),
+        "fileId": status.file_id(),
+        "group": status.group,
+        "length": status.length,
+        "modificationTime": status.modified_ms,
+        "owner": status.owner,
+        "pathSuffix": String::from_utf8_lossy(&status.name),
+        "permission": octal(status.permission),
+        "replication": status.replication(),
+        "storagePolicy": status.storage_policy(),
+        "type": if status.kind() == Kind::File { "FILE" } else { "DIRECTORY" },
+    })
+}
+
+pub(crate) fn storage_policy(policy: &wire::StoragePolicy) -> Value {
+    let types: Vec<_> = policy.for_creation.types().map(|kind| kind.as_str_name()).collect();
+    json!({
+        "copyOnCreateFile": false,
+        "creationFallbacks": [],
+        "id": policy.id,
+        "name": policy.name,
+        "replicationFallbacks": [],
+        "storageTypes": types,
+    })
+}
+
+/// A block for `GETFILEBLOCKLOCATIONS`.
+pub(crate) fn block_location(block: &wire::LocatedBlock) -> Value {
+    let each = |text: fn(&wire::Datanode) -> String| -> Vec<String> {
+        block.locations.iter().map(text).collect()
+    };
+    json!({
+        "cachedHosts": [],
+        "corrupt": block.corrupt,
+        "hosts": each(|node| node.id.host.clone()),
+        "length": block.block.length(),
+        "names": each(address),
+        "offset": block.offset,
+        "storageIds": block.storage_ids,
+        "storageTypes": storage_types(block),
+        "topologyPaths": each(|node| format!("{}/{}", node.rack(), address(node))),
+    })
+}
+
+/// A block for `GET_BLOCK_LOCATIONS`.
+pub(crate) fn located_block(block: &wire::LocatedBlock) -> Value {
+    json!({
+        "block": {
+            "blockId": block.block.id,
+            "blockPoolId": block.block.pool_id,
+            "generationStamp": block.block.generation,
+            "numBytes": block.block.length(),
+        },
+        "blockToken": {"urlString": EMPTY_TOKEN},
+        "cachedLocations": [],
+        "isCorrupt": block.corrupt,
+        "locations": block.locations.iter().map(datanode).collect::<Value>(),
+        "startOffset": block.offset,
+        "storageTypes": storage_types(block),
+    })
+}
+
+fn storage_types(block: &wire::LocatedBlock) -> Vec<&'static str> {
+    block.storage_types().map(|kind| kind.as_str_name()).collect()
+}
+
+fn address(node: &wire::Datanode) -> String {
+    format!("{}:{}", node.id.ip, node.id.transfer_port)
+}
+
+fn datanode(node: &wire::Datanode) -> Value {
+    json!({
+        "hostName": node.id.host,
+        "infoPort": node.id.http_port,
+        "infoSecurePort": 0,
+        "ipAddr": node.id.ip,
+        "ipcPort": node.id.ipc_port,
+        "name": address(node),
+        "networkLocation": node.rack(),
+        "storageID": node.id.uuid,
+        "xferPort": node.id.transfer_port,
+    })
+}

@@ -1,0 +1,120 @@
+//! The path and the query parameters of a request.
+//!
+//! As in HDFS, parameter names are case-insensitive, an empty value selects the default, and unknown parameters are
+//! ignored. Everything is percent-decoded once. `+` is a space in a parameter, but not in the path.
+
+use std::str::FromStr;
+
+use doldam_client::Permissions;
+use doldam_hadoop::exception::class;
+use percent_encoding::percent_decode_str;
+
+use crate::PREFIX;
+use crate::error::Error;
+
+/// The decoded names, in lower case, and their non-empty values.
+#[derive(Debug)]
+pub(crate) struct Parameters(Vec<(String, String)>);
+
+/// The path in the cluster that the path of a URL stands for.
+pub(crate) fn decode_path(path: &str) -> Result<String, Error> {
+    let encoded = path.strip_prefix(PREFIX).unwrap_or(path);
+    let path = percent_decode_str(encoded).decode_utf8().map_err(|_| {
+        Error::new(class::INVALID_PATH, format!("{encoded}: the decoded path is not valid UTF-8"))
+    })?;
+    Ok(if path.is_empty() { "/".to_owned() } else { path.into_owned() })
+}
+
+impl Parameters {
+    pub(crate) fn parse(query: &str) -> Result<Self, Error> {
+        let mut parameters = Vec::new();
+        for (name, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
+            let decode =
+                |text: &str| match percent_decode_str(&text.replace('+', " ")).decode_utf8() {
+                    Ok(text) => Ok(text.into_owned()),
+                    Err(_) => Err(Error::invalid_parameter(name, "it is not valid UTF-8")),
+                };
+            if !value.is_empty() {
+                parameters.push((decode(name)?.to_ascii_lowercase(), decode(value)?));
+            }
+        }
+        Ok(Self(parameters))
+    }
+
+    /// Every value of a repeated parameter.
+    pub(crate) fn all(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
+    }
+
+    pub(crate) fn text(&self, name: &'static str) -> Option<&str> {
+        self.all(name).next()
+    }
+
+    pub(crate) fn required(&self, name: &'static str) -> Result<&str, Error> {
+        self.text(name).ok_or_else(|| missing(name))
+    }
+
+    pub(crate) fn flag(&self, name: &'static str, default: bool) -> Result<bool, Error> {
+        self.text(name).map_or(Ok(default), |text| {
+            let flag = text.to_ascii_lowercase().parse();
+            flag.map_err(|_| {
+                Error::invalid_parameter(name, format!("{text:?} is not true or false"))
+            })
+        })
+    }
+
+    pub(crate) fn number<T: FromStr>(&self, name: &'static str) -> Result<Option<T>, Error> {
+        let Some(text) = self.text(name).filter(|text| *text != "null") else { return Ok(None) };
+        let why = || format!("{text:?} is not an integer, or is out of range");
+        text.parse().map(Some).map_err(|_| Error::invalid_parameter(name, why()))
+    }
+
+    /// A number of bytes. It must fit Java's `long`.
+    pub(crate) fn size(&self, name: &'static str) -> Result<Option<u64>, Error> {
+        let size = self.number::<i64>(name)?.map(u64::try_from).transpose();
+        size.map_err(|_| Error::invalid_parameter(name, "it must not be negative"))
+    }
+
+    /// A number for which -1 has a special meaning, as Hadoop's messages encode it.
+    pub(crate) fn signed(&self, name: &'static str, default: i64) -> Result<u64, Error> {
+        match self.number(name)?.unwrap_or(default) {
+            ..-1 => Err(Error::invalid_parameter(name, "it must be at least -1")),
+            number => Ok(number.cast_unsigned()),
+        }
+    }
+
+    pub(crate) fn permission(&self, default: Permissions) -> Result<Permissions, Error> {
+        let Some(text) = self.text("permission").filter(|text| *text != "null") else {
+            return Ok(default);
+        };
+        u32::from_str_radix(text, 8).ok().and_then(Permissions::new).ok_or_else(|| {
+            let why = format!("{text:?} is not an octal number from 0 to 1777");
+            Error::invalid_parameter("permission", why)
+        })
+    }
+
+    /// A comma-separated set of the `known` upper-case words.
+    pub(crate) fn words(
+        &self,
+        name: &'static str,
+        known: &[&'static str],
+    ) -> Result<Vec<&'static str>, Error> {
+        let words = self.text(name).into_iter().flat_map(|text| text.split(','));
+        words.map(|word| one_of(name, word.trim(), known)).collect()
+    }
+}
+
+/// The entry of `known` that equals `word`, ignoring case.
+pub(crate) fn one_of(
+    name: &str,
+    word: &str,
+    known: &[&'static str],
+) -> Result<&'static str, Error> {
+    known.iter().copied().find(|known| known.eq_ignore_ascii_case(word)).ok_or_else(|| {
+        Error::invalid_parameter(name, format!("{word:?} is not one of {}", known.join(", ")))
+    })
+}
+
+pub(crate) fn missing(name: &str) -> Error {
+    Error::invalid_parameter(name, "it is required for this operation")
+}

@@ -1,0 +1,52 @@
+//! The first step of an operation on file data. HDFS redirects it to a datanode; this server redirects it to itself,
+//! and marks the second step with `data=true`, as HttpFS does.
+
+use axum::http::uri::Authority;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use doldam_hadoop::exception::class;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use serde_json::json;
+
+use crate::Call;
+use crate::error::Error;
+use crate::json::respond;
+use crate::parameters::Parameters;
+
+/// Characters that clients send unescaped although a URL must not contain them. Non-ASCII ones are always escaped.
+const UNSAFE: &AsciiSet =
+    &CONTROLS.add(b'"').add(b'\\').add(b'^').add(b'`').add(b'{').add(b'|').add(b'}');
+
+/// Whether a request is the second step.
+pub(crate) fn is_followed(parameters: &Parameters) -> Result<bool, Error> {
+    parameters.flag("data", false)
+}
+
+/// Sends the caller to the second step, under the host name by which it reached this server.
+pub(crate) fn to_data(call: &Call<'_>) -> Result<Response, Error> {
+    let header = |name: &str| call.parts.headers.get(name).and_then(|value| value.to_str().ok());
+    let host = header("host").and_then(|host| host.parse::<Authority>().ok()).ok_or_else(|| {
+        Error::new(class::ILLEGAL_ARGUMENT, "cannot redirect: send a valid Host header")
+    })?;
+    let scheme = if header("x-forwarded-proto") == Some("https") { "https" } else { "http" };
+    let pairs = call.parts.uri.query().unwrap_or_default().split('&').filter(|pair| {
+        let name = pair.split('=').next().unwrap_or_default();
+        !name.eq_ignore_ascii_case("noredirect") && !name.eq_ignore_ascii_case("data")
+    });
+    let query: String = pairs.flat_map(|pair| [pair, "&"]).collect();
+    let target = format!("{}?{query}data=true", call.parts.uri.path());
+    let location = format!("{scheme}://{host}{}", utf8_percent_encode(&target, UNSAFE));
+    if call.parameters.flag("noredirect", false)? {
+        return Ok(respond(json!({"Location": location})));
+    }
+    Ok((StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response())
+}
+
+/// The response to an upload that created the file.
+pub(crate) fn created(call: &Call<'_>) -> Response {
+    let host = call.parts.headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    let path = call.parts.uri.path().strip_prefix(crate::PREFIX).unwrap_or_default();
+    let location =
+        format!("webhdfs://{}{}", host.unwrap_or_default(), utf8_percent_encode(path, UNSAFE));
+    (StatusCode::CREATED, [(header::LOCATION, location)]).into_response()
+}

@@ -1,0 +1,159 @@
+//! `CREATE` and `APPEND`. The bytes become visible atomically, after the whole request body has arrived.
+//!
+//! An upload takes a transfer permit and opens its file only once it has sent [`SMALL_BYTES_MAX`]. Small files and
+//! streams that are open but still idle, as Parquet writers are, therefore never wait for large uploads or delay them.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use doldam_client::{Client, ClientError, FileWriter, FsError, Permissions, WriteOptions};
+use doldam_hadoop::exception::class;
+use doldam_proto::limits::{BLOCK_BYTES_MAX, BLOCK_BYTES_MIN};
+use doldam_runtime::http::RemoteAddress;
+use doldam_web::gateway::Upload;
+
+use crate::error::Error;
+use crate::namenode::find;
+use crate::{Call, QUEUE_TIMEOUT, redirect};
+
+/// How long a client may take for each 64 KiB. Hadoop programs keep a stream open while they compute.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
+/// The most bytes that are buffered without a transfer permit, apart from the last piece received.
+const SMALL_BYTES_MAX: usize = 1 << 20;
+/// The values of `createflag`. The last four ask for what Doldam does anyway, or are hints.
+const CREATE_FLAGS: [&str; 7] = [
+    "CREATE",
+    "OVERWRITE",
+    "APPEND",
+    "SYNC_BLOCK",
+    "SHOULD_REPLICATE",
+    "NO_LOCAL_WRITE",
+    "IGNORE_CLIENT_LOCALITY",
+];
+
+/// Idle clients with a lease of their own. Uploads that shared a lease would abort each other's writes of a path, and
+/// the namenode would have to remember a new client for every upload if they were not reused.
+#[derive(Default)]
+pub(crate) struct Writers(Mutex<Vec<Client>>);
+
+impl Writers {
+    fn idle(&self) -> MutexGuard<'_, Vec<Client>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+enum Mode {
+    Create(WriteOptions),
+    Append,
+}
+
+pub(crate) async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response, Error> {
+    let parameters = call.parameters;
+    let flags = parameters.words("createflag", &CREATE_FLAGS)?;
+    let round_up = |bytes: u64| bytes.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX).next_power_of_two();
+    let options = WriteOptions {
+        replication: parameters.number("replication")?,
+        block_bytes: parameters.size("blocksize")?.map(round_up),
+        overwrite: parameters.flag("overwrite", false)? || flags.contains(&"OVERWRITE"),
+        parents: parameters.flag("createparent", true)?,
+        permissions: Some(parameters.permission(Permissions::FILE)?),
+        ..WriteOptions::default()
+    };
+    let appends = flags.contains(&"APPEND");
+    if appends && options.overwrite {
+        return Err(Error::invalid_parameter("createflag", "APPEND excludes overwriting"));
+    }
+    if !redirect::is_followed(parameters)? {
+        // Clients can fail over only in this step, so it must reach the leader.
+        find(&call.client, &call.path).await?;
+        return redirect::to_data(call);
+    }
+    let must_exist = !flags.is_empty() && !flags.contains(&"CREATE");
+    let exists = (appends || must_exist) && find(&call.client, &call.path).await?.is_some();
+    if must_exist && !exists {
+        return Err(Error::not_found(&call.path));
+    }
+    let mode = if appends && exists { Mode::Append } else { Mode::Create(options) };
+    store(call, mode, body).await?;
+    Ok(redirect::created(call))
+}
+
+pub(crate) async fn append(call: &Call<'_>, body: &mut Body) -> Result<Response, Error> {
+    if !redirect::is_followed(call.parameters)? {
+        call.status().await?;
+        return redirect::to_data(call);
+    }
+    store(call, Mode::Append, body).await?;
+    Ok(Response::default())
+}
+
+async fn store(call: &Call<'_>, mode: Mode, body: &mut Body) -> Result<(), Error> {
+    let web = &call.server.web;
+    let _transfer = web.start_transfer(QUEUE_TIMEOUT).await?;
+    let (mut upload, mut start) = (Upload::new(web, body, IDLE_TIMEOUT), Vec::new());
+    let permit = loop {
+        let Some(bytes) = upload.receive().await? else { break None };
+        start.extend_from_slice(&bytes);
+        if start.len() > SMALL_BYTES_MAX {
+            break Some(web.transfer_permit(QUEUE_TIMEOUT).await?);
+        }
+    };
+    let rest = permit.is_some().then_some(upload);
+    let idle = call.server.writers.idle().pop();
+    let writer = idle.unwrap_or_else(|| call.client.with_own_lease());
+    let mut client = writer.acting_as(&call.user)?;
+    if let Some(RemoteAddress(caller)) = call.parts.extensions.get() {
+        client = client.forwarding_for(*caller);
+    }
+    let written = Box::pin(write(&client, &call.path, mode, start, rest)).await;
+    // Without a response the namenode may still have the write, whose lease must be left to expire.
+    if !written.as_ref().is_err_and(|error| error.is_unanswered) {
+        call.server.writers.idle().push(writer);
+    }
+    written
+}
+
+async fn write(
+    client: &Client,
+    path: &str,
+    mode: Mode,
+    start: Vec<u8>,
+    rest: Option<Upload<'_>>,
+) -> Result<(), Error> {
+    let mut file = match mode {
+        Mode::Create(options) => {
+            client.create(path).options(options).open().await.map_err(not_created)?
+        }
+        Mode::Append => client.append(path).open().await?,
+    };
+    if let Err(error) = fill(&mut file, start, rest).await {
+        // Frees the path before the client sees the response. The first error is the one to report.
+        let _ = file.abandon().await;
+        return Err(error);
+    }
+    file.close().await.map_err(not_created)?;
+    Ok(())
+}
+
+async fn fill(
+    file: &mut FileWriter,
+    start: Vec<u8>,
+    rest: Option<Upload<'_>>,
+) -> Result<(), Error> {
+    file.write_chunk(&start).await?;
+    drop(start);
+    let Some(mut rest) = rest else { return Ok(()) };
+    while let Some(bytes) = rest.receive().await? {
+        file.write_chunk(&bytes).await?;
+    }
+    Ok(())
+}
+
+fn not_created(error: ClientError) -> Error {
+    if let Some(FsError::IsADirectory { path }) = error.refusal() {
+        return Error::new(class::ALREADY_EXISTS, format!("{path} already exists as a directory"));
+    }
+    error.into()
+}
