@@ -18,7 +18,7 @@ use tracing::warn;
 
 use crate::error::Error;
 use crate::json::{hex, respond};
-use crate::{Call, QUEUE_TIMEOUT, redirect};
+use crate::{Call, QUEUE_TIMEOUT, download, redirect};
 
 /// The longest silence towards the client. Hadoop's gives up after 60 s.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
@@ -29,7 +29,7 @@ const BUFFER_BYTES_MIN: u64 = 32;
 const CHECKSUM_BYTES: usize = 28;
 
 pub(crate) async fn get(call: &Call<'_>) -> Result<Response, Error> {
-    let reader = call.client.open(&call.path).await?;
+    let reader = download::reader(call).await?;
     if !redirect::is_followed(call.parameters)? {
         return redirect::to_data(call);
     }

@@ -2,6 +2,7 @@
 
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use doldam_client::{FileReader, FsError};
 use doldam_hadoop::exception::class;
 
 use crate::error::{END_OF_FILE, Error};
@@ -15,7 +16,7 @@ pub(crate) async fn open(call: &Call<'_>) -> Result<Response, Error> {
     };
     if !redirect::is_followed(call.parameters)? {
         // Report as much as possible here, because fsspec ignores the status of the second step.
-        let length = call.client.open(&call.path).await?.status().length;
+        let length = reader(call).await?.status().length;
         if offset > 0 && offset >= length {
             return Err(Error::new(class::IO, outside(length)));
         }
@@ -23,16 +24,24 @@ pub(crate) async fn open(call: &Call<'_>) -> Result<Response, Error> {
     }
     let web = &call.server.web;
     let transfer = web.start_transfer(QUEUE_TIMEOUT).await?;
-    let reader = call.client.open(&call.path).await?;
-    let length = reader.status().length;
+    let file = reader(call).await?;
+    let length = file.status().length;
     // Hadoop's client repeats only this step after a seek, which may be to the end.
     let rest =
         length.checked_sub(offset).ok_or_else(|| Error::new(END_OF_FILE, outside(length)))?;
     let bytes = rest.min(wanted);
-    let body = web.download(reader, offset..offset + bytes, transfer).await?;
+    let body = web.download(file, offset..offset + bytes, transfer).await?;
     let kind = [
         (header::CONTENT_TYPE, "application/octet-stream"),
         (header::CONTENT_DISPOSITION, "attachment"),
     ];
     Ok((kind, [(header::CONTENT_LENGTH, bytes)], body).into_response())
+}
+
+/// Opens the path. As in HDFS, it counts as missing if one of its ancestors is a file.
+pub(crate) async fn reader(call: &Call<'_>) -> Result<FileReader, Error> {
+    call.client.open(&call.path).await.map_err(|error| match error.refusal() {
+        Some(FsError::NotADirectory { .. }) => Error::not_found(&call.path),
+        _ => error.into(),
+    })
 }

@@ -55,7 +55,7 @@ pub(crate) async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response,
     let round_up = |bytes: u64| bytes.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX).next_power_of_two();
     let options = WriteOptions {
         replication: parameters.number("replication")?,
-        block_bytes: parameters.size("blocksize")?.map(round_up),
+        block_bytes: parameters.size("blocksize")?.filter(|bytes| *bytes > 0).map(round_up),
         overwrite: parameters.flag("overwrite", false)? || flags.contains(&"OVERWRITE"),
         parents: parameters.flag("createparent", true)?,
         permissions: Some(parameters.permission(Permissions::FILE)?),
