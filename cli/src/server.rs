@@ -1,5 +1,6 @@
 //! What all server commands share: options, readiness, and stopping on a signal.
 
+pub(crate) mod data_mover;
 pub(crate) mod ready;
 
 use std::error::Error;

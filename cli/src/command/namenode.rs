@@ -156,6 +156,7 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
             return Err(server::namenode_not_started("the namenode", error));
         }
     };
+    server::data_mover::attach(&namenode, session.client_config());
     web.serve(vec![namenode.local_addr().to_owned()]);
     session.output.record(&ReadyRecord {
         ready: "namenode",

@@ -176,7 +176,10 @@ impl Launcher<'_> {
         let routes = (index == 0).then(|| server::http_routes(self.web, config.http_read_only));
         let seams = self.session.seams.clone();
         match Box::pin(doldam_namenode::run_with(config, seams, &tasks, routes)).await {
-            Ok(handle) => Ok(Namenode { handle, tasks, is_supervised: count > 1 }),
+            Ok(handle) => {
+                server::data_mover::attach(&handle, self.session.client_config());
+                Ok(Namenode { handle, tasks, is_supervised: count > 1 })
+            }
             Err(error) if count == 1 => Err(server::namenode_not_started("the namenode", error)),
             Err(NamenodeError::Listen { address, source }) if index > 0 => {
                 Err(CommandError::Server {

@@ -1,0 +1,103 @@
+//! Runs Hadoop's `concat` and `truncate` for a namenode. They copy data, so they need the client library, on which the
+//! namenode does not depend.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_client::{
+    Client, ClientConfig, ClientError, ConcatOptions, ErrorKind, FsError, WriteReport,
+};
+use doldam_namenode::{DataMover, NamenodeHandle};
+use doldam_runtime::net::BoxFuture;
+use doldam_runtime::tasks::with_causes;
+use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::timeout;
+
+/// The operations that run concurrently.
+const OPERATIONS_MAX: usize = 8;
+/// How long an operation waits for others to end.
+const QUEUE_TIMEOUT: Duration = Duration::from_mins(5);
+/// The most bytes that an operation keeps in the namenode's memory.
+const RETAINED_BYTES_MAX: u64 = 16 << 20;
+
+/// A client of the namenode's own cluster, which connects when it is first needed.
+struct ClientMover {
+    namenode: String,
+    config: ClientConfig,
+    client: OnceCell<Client>,
+    permits: Semaphore,
+}
+
+/// Lets `namenode` serve `concat` and `truncate`, through a client with the settings `config`.
+pub(crate) fn attach(namenode: &NamenodeHandle, config: ClientConfig) {
+    namenode.set_data_mover(Arc::new(ClientMover {
+        namenode: namenode.local_addr().to_owned(),
+        config: ClientConfig { retained_bytes_max: RETAINED_BYTES_MAX, ..config },
+        client: OnceCell::new(),
+        permits: Semaphore::new(OPERATIONS_MAX),
+    }));
+}
+
+impl ClientMover {
+    async fn run<F: Future<Output = Result<WriteReport, ClientError>>>(
+        &self,
+        user: &str,
+        operation: impl FnOnce(Client) -> F,
+    ) -> Result<(), FsError> {
+        let Ok(Ok(_permit)) = timeout(QUEUE_TIMEOUT, self.permits.acquire()).await else {
+            let why = format!("{OPERATIONS_MAX} concat or truncate operations are in progress");
+            return Err(FsError::Unavailable { why });
+        };
+        let connect = || {
+            let builder = Client::builder().namenodes([self.namenode.as_str()]);
+            Box::pin(builder.config(self.config.clone()).connect())
+        };
+        let client = self.client.get_or_try_init(connect).await;
+        let client = client.map_err(|error| FsError::Unavailable { why: with_causes(&error) })?;
+        // With a shared lease, two operations on one file would abort each other.
+        let client = client.with_own_lease().acting_as(user).map_err(|error| refusal(&error))?;
+        Box::pin(operation(client)).await.map(drop).map_err(|error| refusal(&error))
+    }
+}
+
+impl DataMover for ClientMover {
+    fn concat<'a>(
+        &'a self,
+        user: &'a str,
+        target: &'a str,
+        sources: &'a [String],
+    ) -> BoxFuture<'a, Result<(), FsError>> {
+        Box::pin(self.run(user, move |client| async move {
+            client.concat(target, sources, ConcatOptions::default()).await
+        }))
+    }
+
+    fn truncate<'a>(
+        &'a self,
+        user: &'a str,
+        path: &'a str,
+        length: u64,
+    ) -> BoxFuture<'a, Result<(), FsError>> {
+        Box::pin(self.run(user, move |client| async move { client.truncate(path, length).await }))
+    }
+}
+
+/// The error for the Hadoop client. `Unavailable` invites a retry, so it is used only if nothing has changed.
+fn refusal(error: &ClientError) -> FsError {
+    match error {
+        ClientError::Refused(refusal) => refusal.clone(),
+        ClientError::Earlier(cause) => refusal(cause),
+        ClientError::InvalidPath { path, source } => {
+            FsError::InvalidPath { path: path.clone(), why: source.to_string() }
+        }
+        ClientError::InvalidOption { option, why } => {
+            FsError::InvalidArgument { field: (*option).to_owned(), why: why.clone() }
+        }
+        ClientError::BlockUnreadable { .. } | ClientError::BlockUnwritable { .. }
+            if error.kind() == ErrorKind::Unavailable =>
+        {
+            FsError::Unavailable { why: with_causes(error) }
+        }
+        _ => FsError::Internal { what: with_causes(error) },
+    }
+}
