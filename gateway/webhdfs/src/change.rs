@@ -9,7 +9,7 @@ use crate::Call;
 use crate::error::Error;
 use crate::json::{boolean, empty};
 use crate::namenode::invoke;
-use crate::parameters::missing;
+use crate::parameters::{missing, rights};
 
 /// Leaves a quota unchanged.
 const SAME_QUOTA: i64 = i64::MAX;
@@ -21,9 +21,22 @@ pub(crate) async fn on_path(call: &Call<'_>, method: &'static str) -> Result<Res
     call.change(method, call.path_request()).await.map(empty)
 }
 
-pub(crate) fn no_acls(op: &str) -> Error {
-    let why = "Doldam has no ACLs; use SETPERMISSION and SETOWNER";
-    Error::new(class::ACL, format!("{op} is not supported: {why}"))
+pub(crate) fn no_acls() -> Error {
+    Error::new(class::ACL, "Doldam does not support ACLs; use SETPERMISSION and SETOWNER")
+}
+
+/// Accepts only the three entries that stand for the permission bits.
+pub(crate) async fn set_acl(call: &Call<'_>) -> Result<Response, Error> {
+    let entries: Vec<&str> = call.parameters.required("aclspec")?.split(',').collect();
+    let classes = ["user::", "group::", "other::"];
+    let bits = classes.iter().try_fold(0, |bits, class| {
+        Some(bits * 8 + entries.iter().find_map(|entry| rights(entry.strip_prefix(class)?))?)
+    });
+    let bits = bits.filter(|_| entries.len() == classes.len()).ok_or_else(no_acls)?;
+    let sticky = call.status().await?.permission.bits & !0o777;
+    let permission = wire::Permission { bits: bits | sticky };
+    let request = wire::SetPermissionRequest { path: call.path.clone(), permission };
+    call.change("setPermission", request).await.map(empty)
 }
 
 pub(crate) async fn mkdirs(call: &Call<'_>) -> Result<Response, Error> {

@@ -1,12 +1,14 @@
 //! `OPEN`: a range of a file. If a read fails later, the connection closes before `Content-Length` is reached.
 
+use axum::Extension;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use doldam_client::{FileReader, FsError};
 use doldam_hadoop::exception::class;
+use doldam_runtime::http::SendTimeout;
 
 use crate::error::{END_OF_FILE, Error};
-use crate::{Call, QUEUE_TIMEOUT, redirect};
+use crate::{Call, IDLE_TIMEOUT, QUEUE_TIMEOUT, redirect};
 
 pub(crate) async fn open(call: &Call<'_>) -> Result<Response, Error> {
     let offset = call.parameters.size("offset")?.unwrap_or(0);
@@ -35,7 +37,8 @@ pub(crate) async fn open(call: &Call<'_>) -> Result<Response, Error> {
         (header::CONTENT_TYPE, "application/octet-stream"),
         (header::CONTENT_DISPOSITION, "attachment"),
     ];
-    Ok((kind, [(header::CONTENT_LENGTH, bytes)], body).into_response())
+    let timeout = Extension(SendTimeout(IDLE_TIMEOUT));
+    Ok((kind, [(header::CONTENT_LENGTH, bytes)], timeout, body).into_response())
 }
 
 /// Opens the path. As in HDFS, it counts as missing if one of its ancestors is a file.

@@ -6,6 +6,7 @@ use doldam_hadoop::wire;
 use serde_json::{Value, json};
 
 use crate::error::Error;
+use crate::parameters::rights;
 use crate::{Call, json};
 
 pub(crate) async fn status(call: &Call<'_>) -> Result<Value, Error> {
@@ -19,17 +20,12 @@ pub(crate) async fn link_target(call: &Call<'_>) -> Result<Value, Error> {
 
 pub(crate) async fn check_access(call: &Call<'_>) -> Result<Response, Error> {
     let action = call.parameters.required("fsaction")?;
-    let rights = match action.as_bytes() {
-        [read @ (b'r' | b'-'), write @ (b'w' | b'-'), execute @ (b'x' | b'-')] => {
-            [read, write, execute]
-                .iter()
-                .fold(0, |bits, letter| bits * 2 + u32::from(**letter != b'-'))
-        }
-        _ => {
-            let why = format!("{action:?} does not have the form rwx or r--");
-            return Err(Error::invalid_parameter("fsaction", why));
-        }
-    };
+    let rights = rights(action).ok_or_else(|| {
+        Error::invalid_parameter(
+            "fsaction",
+            format!("{action:?} does not have the form rwx or r--"),
+        )
+    })?;
     let request = wire::CheckAccessRequest { path: call.path.clone(), rights };
     call.read("checkAccess", request).await.map(json::empty)
 }

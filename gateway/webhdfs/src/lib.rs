@@ -41,6 +41,8 @@ use crate::upload::Writers;
 const PREFIX: &str = "/webhdfs/v1";
 /// How long a transfer waits for others to end. Hadoop's client does not retry a refused transfer.
 const QUEUE_TIMEOUT: Duration = Duration::from_mins(10);
+/// How long a client may take to send or read each 64 KiB. Hadoop programs keep streams open while they compute.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// What all requests share.
 struct Server {

@@ -105,9 +105,10 @@ async fn put(call: &Call<'_>, op: &str) -> Result<Response, Error> {
         "RENAMESNAPSHOT" => return snapshot::rename(call).await,
         "ALLOWSNAPSHOT" => "allowSnapshot",
         "DISALLOWSNAPSHOT" => "disallowSnapshot",
-        "SETACL" | "MODIFYACLENTRIES" | "REMOVEACLENTRIES" | "REMOVEDEFAULTACL" | "REMOVEACL" => {
-            return Err(change::no_acls(op));
-        }
+        "SETACL" => return change::set_acl(call).await,
+        "MODIFYACLENTRIES" | "REMOVEACLENTRIES" => return Err(change::no_acls()),
+        "REMOVEACL" => "removeAcl",
+        "REMOVEDEFAULTACL" => "removeDefaultAcl",
         "CREATESYMLINK" => return Err(Error::unsupported(op, "Doldam has no symbolic links")),
         "ENABLEECPOLICY" | "DISABLEECPOLICY" | "SETECPOLICY" => {
             return Err(Error::unsupported(op, NO_ERASURE_CODING));

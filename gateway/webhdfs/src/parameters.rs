@@ -115,6 +115,12 @@ pub(crate) fn one_of(
     })
 }
 
+/// The three bits of text such as `r-x`.
+pub(crate) fn rights(text: &str) -> Option<u32> {
+    let forms = ["---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx"];
+    forms.iter().position(|form| *form == text).map(|bits| bits as u32)
+}
+
 pub(crate) fn missing(name: &str) -> Error {
     Error::invalid_parameter(name, "it is required for this operation")
 }

@@ -4,7 +4,6 @@
 //! streams that are open but still idle, as Parquet writers are, therefore never wait for large uploads or delay them.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
@@ -16,10 +15,8 @@ use doldam_web::gateway::Upload;
 
 use crate::error::Error;
 use crate::namenode::find;
-use crate::{Call, QUEUE_TIMEOUT, redirect};
+use crate::{Call, IDLE_TIMEOUT, QUEUE_TIMEOUT, redirect};
 
-/// How long a client may take for each 64 KiB. Hadoop programs keep a stream open while they compute.
-const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// The most bytes that are buffered without a transfer permit, apart from the last piece received.
 const SMALL_BYTES_MAX: usize = 1 << 20;
 /// The values of `createflag`. The last four ask for what Doldam does anyway, or are hints.

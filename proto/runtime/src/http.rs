@@ -23,6 +23,7 @@ use tracing::warn;
 pub use self::connection::RemoteAddress;
 use self::connection::listen;
 pub use self::permit::keep_place;
+pub use self::write_timeout::SendTimeout;
 use crate::descriptors::{Budget, HTTP_CONNECTIONS_MAX};
 use crate::net::Listener;
 use crate::tasks::BackgroundTasks;

@@ -45,6 +45,7 @@ async fn changes_show_in_statuses_attributes_and_snapshot_diffs() {
         "PUT /d/f?op=RENAME&destination=%2Fd%2Fg&renameoptions=OVERWRITE",
         "PUT /d/g?op=SETOWNER&owner=ann",
         "PUT /d/g?op=SETPERMISSION&permission=640",
+        "PUT /d?op=SETACL&aclspec=other::--x,user::rwx,group::r-x",
         "PUT /d/g?op=SETTIMES&modificationtime=1234",
         "PUT /d?op=SETQUOTA&namespacequota=9",
     ] {
@@ -53,6 +54,7 @@ async fn changes_show_in_statuses_attributes_and_snapshot_diffs() {
     let status = &server.ok("GET /d/g?Op=getFileStatus").await["FileStatus"];
     let fields = ["length", "owner", "permission", "modificationTime"].map(|key| &status[key]);
     assert_eq!(json!(fields), json!([4, "ann", "640", 1234]));
+    assert_eq!(server.ok("GET /d?op=GETACLSTATUS").await["AclStatus"]["permission"], "751");
     let usage = &server.ok("GET /d?op=GETQUOTAUSAGE").await["QuotaUsage"];
     assert_eq!(json!([usage["quota"], usage["spaceQuota"]]), json!([9, -1]));
 

@@ -25,11 +25,12 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::permit::hold_until_sent;
-use super::write_timeout::WriteTimeout;
+use super::write_timeout::{SendTimeout, WriteTimeout};
 use crate::admission::{Admitted, ConnectionLimit};
 use crate::net::{Incoming, Listener};
 use crate::tasks::BackgroundTasks;
@@ -113,7 +114,8 @@ impl Server {
         admitted: &Admitted,
     ) -> io::Result<()> {
         let remote = incoming.peer().parse().ok().map(RemoteAddress);
-        let stream = TokioIo::new(WriteTimeout::new(incoming.register()?));
+        let timeout = Arc::new(Mutex::new(SendTimeout::default()));
+        let stream = TokioIo::new(WriteTimeout::new(incoming.register()?, Arc::clone(&timeout)));
         let mut builder = auto::Builder::new(TokioExecutor::new()).http1_only();
         builder
             .http1()
@@ -123,8 +125,10 @@ impl Server {
         let activity = Arc::clone(admitted.activity());
         let service = service_fn(move |request| {
             let (server, guard) = (Arc::clone(&self), activity.begin_request());
+            let timeout = Arc::clone(&timeout);
             async move {
                 let response = server.respond(request, remote).await;
+                *timeout.lock() = response.extensions().get().copied().unwrap_or_default();
                 Ok::<_, Infallible>(hold_until_sent(response, guard))
             }
         });

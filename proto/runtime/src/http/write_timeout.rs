@@ -1,22 +1,35 @@
 //! Closes a connection whose peer reads too slowly.
 //!
-//! A response may take any time, but some pending data must be sent within each [`TIMEOUT`].
+//! A response may take any time, but some pending data must be sent within each [`SendTimeout`].
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-/// Time in which a peer must take [`PIECE_BYTES`], or all that waits if that is less.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const PIECE_BYTES: usize = 64 << 10;
+
+/// The time in which a client must read 64 KiB of a response, or all that is pending if that is less. A response
+/// overrides the default of 30 s by carrying this as an extension.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SendTimeout(pub Duration);
+
+impl Default for SendTimeout {
+    fn default() -> Self {
+        Self(Duration::from_secs(30))
+    }
+}
 
 /// A stream whose writes fail when the other side is too slow.
 pub(super) struct WriteTimeout<S> {
     stream: S,
+    /// That of the current response.
+    timeout: Arc<Mutex<SendTimeout>>,
     waiting: Option<Waiting>,
 }
 
@@ -27,8 +40,8 @@ struct Waiting {
 }
 
 impl<S> WriteTimeout<S> {
-    pub(super) fn new(stream: S) -> Self {
-        Self { stream, waiting: None }
+    pub(super) fn new(stream: S, timeout: Arc<Mutex<SendTimeout>>) -> Self {
+        Self { stream, timeout, waiting: None }
     }
 
     fn pace(
@@ -37,12 +50,13 @@ impl<S> WriteTimeout<S> {
         written: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         let Poll::Ready(written) = written else {
+            let SendTimeout(timeout) = *self.timeout.lock();
             let waiting = self.waiting.get_or_insert_with(|| Waiting {
-                until: Box::pin(tokio::time::sleep(TIMEOUT)),
+                until: Box::pin(tokio::time::sleep(timeout)),
                 taken: 0,
             });
             ready!(waiting.until.as_mut().poll(context));
-            let why = format!("the client read fewer than {PIECE_BYTES} bytes in {TIMEOUT:?}");
+            let why = format!("the client read fewer than {PIECE_BYTES} bytes in {timeout:?}");
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)));
         };
         if let (Some(waiting), Ok(bytes)) = (&mut self.waiting, &written) {
