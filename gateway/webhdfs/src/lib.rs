@@ -39,6 +39,8 @@ use crate::parameters::Parameters;
 use crate::upload::Writers;
 
 const PREFIX: &str = "/webhdfs/v1";
+/// A header that only Hadoop's Java client sends.
+const JAVA_CLIENT_HEADER: &str = "x-hadoop-accept-ez";
 /// How long a transfer waits for others to end. Hadoop's client does not retry a refused transfer.
 const QUEUE_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long a client may take to send or read each 64 KiB. Hadoop programs keep streams open while they compute.
@@ -79,6 +81,13 @@ async fn respond(State(server): State<Arc<Server>>, request: Request) -> Respons
     discard_body(&parts, body).await;
     let mut response = result.unwrap_or_else(IntoResponse::into_response);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    // The client jars of Hadoop 3.5, as in Spark 4, lack the class that parses a content type. No version needs one.
+    let headers = response.headers_mut();
+    if parts.headers.contains_key(JAVA_CLIENT_HEADER)
+        && headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json")
+    {
+        headers.remove(header::CONTENT_TYPE);
+    }
     server.web.finish_response(&parts, &mut response);
     response
 }

@@ -121,16 +121,16 @@ async fn write(
 ) -> Result<(), Error> {
     let mut file = match mode {
         Mode::Create(options) => {
-            client.create(path).options(options).open().await.map_err(not_created)?
+            client.create(path).options(options).open().await.map_err(not_written)?
         }
-        Mode::Append => client.append(path).open().await?,
+        Mode::Append => client.append(path).open().await.map_err(not_written)?,
     };
     if let Err(error) = fill(&mut file, start, rest).await {
         // Frees the path before the client sees the response. The first error is the one to report.
         let _ = file.abandon().await;
         return Err(error);
     }
-    file.close().await.map_err(not_created)?;
+    file.close().await.map_err(not_written)?;
     Ok(())
 }
 
@@ -148,7 +148,7 @@ async fn fill(
     Ok(())
 }
 
-fn not_created(error: ClientError) -> Error {
+fn not_written(error: ClientError) -> Error {
     if let Some(FsError::IsADirectory { path }) = error.refusal() {
         return Error::new(class::ALREADY_EXISTS, format!("{path} already exists as a directory"));
     }

@@ -3,7 +3,7 @@
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
-use super::Server;
+use super::{Response, Server};
 
 fn names(statuses: &Value) -> Vec<&str> {
     let statuses = statuses["FileStatuses"]["FileStatus"].as_array().unwrap();
@@ -27,6 +27,12 @@ async fn listings_cover_every_page() {
     assert_eq!(last["remainingEntries"], 0);
     assert!(names(&server.ok("GET /d/0000?op=LISTSTATUS").await).is_empty());
     assert_eq!(server.failure("GET /missing?op=LISTSTATUS").await, "404 FileNotFoundException");
+
+    for (headers, kind) in [("", Some("application/json")), ("X-Hadoop-Accept-EZ: true\r\n", None)]
+    {
+        let response = Response::read(server.begin("GET /?op=LISTSTATUS", headers, 0).await).await;
+        assert_eq!((response.header("content-type"), names(&response.json())), (kind, vec!["d"]));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
