@@ -23,8 +23,8 @@ const SETTLE_WITHIN: Duration = Duration::from_secs(2);
 /// Serve the web UI and HTTP file access in the foreground.
 ///
 /// A namenode serves the same on its --http address; this command keeps HTTP transfers off the namenode's machine.
-/// Expose the address only to a trusted network: there is no authentication, and every request runs as this
-/// server's user.
+/// Expose the address only to a trusted network: there is no authentication. Requests run as this server's user,
+/// except that a WebHDFS request can name any user.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

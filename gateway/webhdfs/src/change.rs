@@ -25,18 +25,18 @@ pub(crate) fn no_acls() -> Error {
     Error::new(class::ACL, "Doldam does not support ACLs; use SETPERMISSION and SETOWNER")
 }
 
-/// Accepts only the three entries that stand for the permission bits.
+/// The namenode accepts only the three entries that stand for the permission bits.
 pub(crate) async fn set_acl(call: &Call<'_>) -> Result<Response, Error> {
-    let entries: Vec<&str> = call.parameters.required("aclspec")?.split(',').collect();
-    let classes = ["user::", "group::", "other::"];
-    let bits = classes.iter().try_fold(0, |bits, class| {
-        Some(bits * 8 + entries.iter().find_map(|entry| rights(entry.strip_prefix(class)?))?)
-    });
-    let bits = bits.filter(|_| entries.len() == classes.len()).ok_or_else(no_acls)?;
-    let sticky = call.status().await?.permission.bits & !0o777;
-    let permission = wire::Permission { bits: bits | sticky };
-    let request = wire::SetPermissionRequest { path: call.path.clone(), permission };
-    call.change("setPermission", request).await.map(empty)
+    let entries = call.parameters.required("aclspec")?.split(',').map(base_entry);
+    let entries = entries.collect::<Option<_>>().ok_or_else(no_acls)?;
+    call.change("setAcl", wire::SetAclRequest { path: call.path.clone(), entries }).await.map(empty)
+}
+
+/// An ACL entry without a name, such as `group::r-x`.
+fn base_entry(text: &str) -> Option<wire::set_acl_request::Entry> {
+    let (kind, action) = text.split_once("::")?;
+    let kind = ["user", "group", "mask", "other"].iter().position(|known| *known == kind)? as u32;
+    Some(wire::set_acl_request::Entry { kind, scope: 0, rights: rights(action)?, name: None })
 }
 
 pub(crate) async fn mkdirs(call: &Call<'_>) -> Result<Response, Error> {
