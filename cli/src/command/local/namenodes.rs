@@ -173,12 +173,13 @@ impl Launcher<'_> {
             }
         }
         let tasks = if count == 1 { self.tasks.clone() } else { self.supervised(index) };
-        let routes = (index == 0).then(|| {
-            if config.http_read_only { self.web.read_only_router() } else { self.web.router() }
-        });
+        let routes = (index == 0).then(|| server::http_routes(self.web, config.http_read_only));
         let seams = self.session.seams.clone();
         match Box::pin(doldam_namenode::run_with(config, seams, &tasks, routes)).await {
-            Ok(handle) => Ok(Namenode { handle, tasks, is_supervised: count > 1 }),
+            Ok(handle) => {
+                server::data_mover::attach(&handle, self.session.client_config());
+                Ok(Namenode { handle, tasks, is_supervised: count > 1 })
+            }
             Err(error) if count == 1 => Err(server::namenode_not_started("the namenode", error)),
             Err(NamenodeError::Listen { address, source }) if index > 0 => {
                 Err(CommandError::Server {
