@@ -1,10 +1,15 @@
-"""Locates the clients that `install` has set up, and builds their command lines."""
+"""Locates and runs the clients that `install` has set up."""
 
+import hashlib
+import json
 import os
+import select
+import signal
 import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 HERE = Path(__file__).parent
 CACHE = Path(os.environ.get("DOLDAM_CLIENTS_CACHE") or HERE / "../../target/hadoop-clients")
@@ -47,3 +52,40 @@ class Hadoop:
 HADOOP_33 = Hadoop("3.3", "spark3")
 HADOOP_35 = Hadoop("3.5", "spark4")
 HADOOPS = (HADOOP_33, HADOOP_35)
+
+
+def content(size: int, seed: str = "") -> bytes:
+    """Reproducible bytes without repetitions."""
+    return hashlib.shake_128(seed.encode()).digest(size)
+
+
+class Worker:
+    """A long-lived program that responds to each line on its standard input with a line of JSON."""
+
+    def __init__(self, command: Sequence[str | Path], directory: Path) -> None:
+        self._command, self._directory = command, directory
+        self.log = directory / "worker.log"
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def call(self, request: str, timeout: float = 600) -> Any:
+        """Starts the program if it is not running, sends a request, and returns the response."""
+        if not self._process:
+            with self.log.open("ab") as log:
+                pipe = subprocess.PIPE
+                self._process = subprocess.Popen(
+                    self._command, cwd=self._directory, stdin=pipe, stdout=pipe, stderr=log, start_new_session=True
+                )
+        assert self._process.stdin and self._process.stdout
+        self._process.stdin.write(f"{request}\n".encode())
+        self._process.stdin.flush()
+        if select.select([self._process.stdout], [], [], timeout)[0] and (line := self._process.stdout.readline()):
+            return json.loads(line)
+        self.kill()
+        raise RuntimeError(f"no response to {request[:200]}; {self.log} ends with:\n{self.log.read_text()[-6000:]}")
+
+    def kill(self) -> None:
+        """Sends SIGKILL to the program and its children."""
+        if self._process:
+            with self._process:
+                os.killpg(self._process.pid, signal.SIGKILL)
+            self._process = None

@@ -38,6 +38,13 @@ class Place:
         """The path as a `webhdfs://` URL."""
         return f"webhdfs://{self.http}{self.path}"
 
+    def check_natively(self, name: str, expected: bytes) -> None:
+        """On Doldam, checks the file `name` below the path with the native client, which verifies its digest."""
+        if self.cluster:
+            found = self.cluster.run("cat", f"{self.path}/{name}")
+            if found != expected:
+                pytest.fail(f"`doldam cat` returned other content for {name}: {len(found)} of {len(expected)} bytes")
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--binary", type=Path, help="Test this doldam binary.")
@@ -81,14 +88,22 @@ def cluster(
         shutil.rmtree(running.directory)
 
 
+def _new_place(request: pytest.FixtureRequest) -> Place:
+    name, user = uuid.uuid4().hex[:12], getpass.getuser()
+    if reference := request.config.getoption("reference"):
+        url, http = urlsplit(reference), request.config.getoption("reference_http")
+        return Place(url.netloc, http, f"{url.path.rstrip('/')}/{name}", user, None)
+    shared: Cluster = request.getfixturevalue("cluster")
+    return Place(shared.namenodes[0].address, shared.http, f"/{name}", user, shared)
+
+
 @pytest.fixture
 def place(request: pytest.FixtureRequest) -> Place:
     """A new path, and the addresses to reach it. The user is a superuser."""
-    name, user = uuid.uuid4().hex[:12], getpass.getuser()
-    if reference := request.config.getoption("reference"):
-        url = urlsplit(reference)
-        return Place(
-            url.netloc, request.config.getoption("reference_http"), f"{url.path.rstrip('/')}/{name}", user, None
-        )
-    shared: Cluster = request.getfixturevalue("cluster")
-    return Place(shared.namenodes[0].address, shared.http, f"/{name}", user, shared)
+    return _new_place(request)
+
+
+@pytest.fixture(scope="module")
+def module_place(request: pytest.FixtureRequest) -> Place:
+    """As `place`, but shared by the tests of a file."""
+    return _new_place(request)
