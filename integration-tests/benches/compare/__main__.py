@@ -3,9 +3,10 @@
     python3 integration-tests/benches/compare --large-files [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare [--peers DIR] [--also-in-memory DIR] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --high-availability --namespace DIR [--peers DIR] [--baseline FILE]
+    python3 integration-tests/benches/compare --hadoop [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
 
-The large-file and high-availability modes take under ten minutes each, and the full comparison more than an hour. All
-print their figures as Markdown tables, and build any program that is not passed as an option.
+The large-file, high-availability and Hadoop modes take about ten minutes each, and the full comparison more than an
+hour. All print their figures as Markdown tables, and build any program that is not passed as an option.
 
 DIR contains the directories `hdfs` (scripts `up`, `cli`, `down`) and `seaweedfs` (`up`, `put`, `get`, `down`), which
 start and stop a cluster with three data servers. A peer that fails to start is reported and skipped.
@@ -36,6 +37,8 @@ import availability  # noqa: E402
 import availability_tables  # noqa: E402
 import document  # noqa: E402
 import elsewhere  # noqa: E402
+import hadoop  # noqa: E402
+import hadoop_tables  # noqa: E402
 import large  # noqa: E402
 import large_rows  # noqa: E402
 import machine  # noqa: E402
@@ -268,6 +271,17 @@ def measure_availability(bench: Bench, started: list) -> None:
         raise
 
 
+def measure_hadoop(bench: Bench, started: list) -> None:
+    """Runs the Hadoop mode."""
+    try:
+        hadoop.Hadoop(bench, started).measure()
+    except (machine.Failed, KeyboardInterrupt):
+        if bench.figures.rows:
+            print(f"Incomplete results:{hadoop_tables.in_full(bench.figures)}", flush=True)
+        raise
+    bench.figures.rounds = bench.options.runs
+
+
 def built(options):
     """Builds what was not given."""
 
@@ -283,7 +297,7 @@ def built(options):
     doldam = os.path.abspath(options.doldam or cargo("build", "--release", "--bin", "doldam"))
     commit = None if options.doldam else built_commit()
     limits = http_load = None
-    is_full_comparison = not options.large_files and not options.high_availability
+    is_full_comparison = not (options.large_files or options.high_availability or options.hadoop)
     if is_full_comparison or ("limit" in options.systems and "put" in options.only):
         limits = os.path.abspath(options.limits or cargo("bench", "--no-run", *tests, "--bench", "limits"))
     if is_full_comparison:
@@ -322,22 +336,28 @@ def names(text: str) -> list[str]:
 
 
 def available_systems(options: argparse.Namespace) -> dict[str, str | None]:
-    """Each system of the large-file mode, with the option that it still needs, if any."""
-    needs = dict.fromkeys(large.SYSTEMS)
-    for system, peer in {"hdfs": "hdfs", "hdfs-client": "hdfs", "seaweedfs": "seaweedfs"}.items():
-        if not options.peers or not os.path.isdir(os.path.join(options.peers, peer)):
+    """Each system of the large-file or Hadoop mode, with the option that it still needs, if any."""
+    needs = dict.fromkeys(hadoop.SYSTEMS if options.hadoop else large.SYSTEMS)
+    for system, peer in {"hdfs": "hdfs", "hdfs-client": "hdfs", "hdfs-sync": "hdfs", "seaweedfs": "seaweedfs"}.items():
+        if system in needs and not (options.peers and os.path.isdir(os.path.join(options.peers, peer))):
             needs[system] = f"--peers with a directory `{peer}`"
     if not options.baseline:
         needs["baseline"] = "--baseline"
     return needs
 
 
+def mode_name(options: argparse.Namespace) -> str:
+    """The name of the mode's option, tables and JSON file."""
+    modes = [name for name in ("large_files", "high_availability", "hadoop") if getattr(options, name)]
+    return modes[0].replace("_", "-") if modes else "compare"
+
+
 def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
     """Refuses the options of the other mode, and fills in this mode's defaults."""
     is_large, is_group = options.large_files, options.high_availability
-    if is_large or is_group:
-        mode = "--large-files" if is_large else "--high-availability"
-        for name in ("also_in_memory", "resume", "http_load", "namespace" if is_large else "systems"):
+    if is_large or is_group or options.hadoop:
+        mode = f"--{mode_name(options)}"
+        for name in ("also_in_memory", "resume", "http_load", "systems" if is_group else "namespace"):
             if getattr(options, name):
                 parser.error(f"--{name.replace('_', '-')} conflicts with {mode}")
     else:
@@ -352,19 +372,22 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
         if path and not (os.path.isfile(path) and os.access(path, os.X_OK)):
             parser.error(f"--{name.replace('_', '-')}: {path} is not an executable file")
     parts, needs = large.PARTS if is_large else availability.PARTS if is_group else PARTS, available_systems(options)
+    if options.hadoop:
+        parts = hadoop.PARTS
+        options.only = options.only or [part for part in parts if part != "native" or options.baseline]
     options.only = options.only or parts
     if "catch-up" in options.only and is_group and not options.from_json:
         if not options.namespace or not os.path.isfile(os.path.join(options.namespace, "VERSION")):
             parser.error("the part catch-up needs --namespace with a namenode's directory; see docs/benchmarks.md")
     options.systems = options.systems or [system for system, need in needs.items() if not need]
-    for option, chosen, known in (("--only", options.only, parts), ("--systems", options.systems, large.SYSTEMS)):
+    for option, chosen, known in (("--only", options.only, parts), ("--systems", options.systems, list(needs))):
         for name in set(chosen) - set(known):
             parser.error(f"{option}: invalid name {name!r}; choose from {', '.join(known)}")
     for system in options.systems:
         if needs[system]:
             parser.error(f"--systems {system} needs {needs[system]}")
     if options.runs is None:
-        options.runs = 3 if is_large or is_group else 5
+        options.runs = 3 if is_large or is_group or options.hadoop else 5
     if options.baseline_name and not options.baseline:
         parser.error("--baseline-name needs --baseline")
     if options.baseline:
@@ -380,6 +403,7 @@ def arguments():
     modes = parser.add_mutually_exclusive_group()
     modes.add_argument("--large-files", action="store_true", help="run the large-file mode")
     modes.add_argument("--high-availability", action="store_true", help="run the high-availability mode, as root")
+    modes.add_argument("--hadoop", action="store_true", help="run Hadoop's Java client against Doldam and HDFS")
     parser.add_argument("--peers", metavar="DIR", help="find the scripts of HDFS and SeaweedFS in this directory")
     parser.add_argument("--runs", type=int, metavar="COUNT", help="run this many rounds (default: 5; other modes: 3)")
     parser.add_argument(
@@ -398,7 +422,7 @@ def arguments():
         type=names,
         metavar="PARTS",
         help=f"run only these parts, separated by commas: {', '.join(PARTS)}; large files: {', '.join(large.PARTS)}; "
-        f"high availability: {', '.join(availability.PARTS)}",
+        f"high availability: {', '.join(availability.PARTS)}; Hadoop: {', '.join(hadoop.PARTS)}",
     )
     parser.add_argument(
         "--work", metavar="DIR", default=tempfile.gettempdir(), help="keep all data here (default: %(default)s)"
@@ -408,22 +432,23 @@ def arguments():
         "--json",
         metavar="FILE",
         help="also save all figures here after each round (default with --docs NAME.md: NAME/compare.json, "
-        "NAME/large-files.json or NAME/high-availability.json)",
+        "NAME/large-files.json, NAME/high-availability.json or NAME/hadoop.json)",
     )
     parser.add_argument("--from-json", action="store_true", help="format the saved figures instead of measuring")
     parser.add_argument("--doldam", metavar="FILE", help="use this binary instead of building it")
     parser.add_argument("--limits", metavar="FILE", help="use this build of the benchmark `limits`")
-    group = parser.add_argument_group("options of the large-file mode")
+    group = parser.add_argument_group("options of the large-file and Hadoop modes")
     group.add_argument(
         "--systems",
         action="extend",
         type=names,
         metavar="NAMES",
-        help=f"measure only these systems, separated by commas: {', '.join(large.SYSTEMS)}",
+        help=f"measure only these systems, separated by commas: {', '.join(large.SYSTEMS)}; "
+        f"Hadoop: {', '.join(hadoop.SYSTEMS)}",
     )
     group = parser.add_argument_group("options of the high-availability mode")
     group.add_argument("--namespace", metavar="DIR", help="let new members catch up on a copy of this namenode")
-    group = parser.add_argument_group("options of the large-file and high-availability modes")
+    group = parser.add_argument_group("options of the large-file, high-availability and Hadoop modes")
     group.add_argument("--baseline", metavar="FILE", help="compare with this other Doldam binary")
     group.add_argument("--baseline-name", metavar="TEXT", help="describe the baseline so (default: its version)")
     group = parser.add_argument_group("options of the full comparison")
@@ -439,8 +464,7 @@ def arguments():
     if options.runs < 1:
         parser.error("--runs: at least 1")
     if options.docs and not options.json:
-        name = "large-files" if options.large_files else "high-availability" if options.high_availability else "compare"
-        options.json = os.path.join(os.path.splitext(options.docs)[0], f"{name}.json")
+        options.json = os.path.join(os.path.splitext(options.docs)[0], f"{mode_name(options)}.json")
     if options.from_json and not options.json:
         parser.error("--from-json needs --json or --docs")
     if options.resume and not options.json:
@@ -459,6 +483,10 @@ def places(options):
     if options.high_availability:
         formats = availability_tables.published, availability_tables.in_full
         yield Place("high-availability", options.work, options.only, options.json, {}, *formats)
+        return
+    if options.hadoop:
+        formats = hadoop_tables.published, hadoop_tables.in_full
+        yield Place("hadoop", options.work, options.only, options.json, {}, *formats)
         return
     others = elsewhere.figures(SCALE)
     yield Place("compare", options.work, options.only, options.json, others, published.small_operations)
@@ -484,7 +512,7 @@ def tables(options, programs, place):
         signal.signal(number, signal.default_int_handler)
     bench, started = Bench(options, programs, place), []
     try:
-        modes = {"large-files": measure_large_files, "high-availability": measure_availability}
+        modes = {"large-files": measure_large_files, "high-availability": measure_availability, "hadoop": measure_hadoop}
         modes.get(place.name, measure)(bench, started)
         bench.figures.about = report.about(bench)
         if place.json:
@@ -503,6 +531,9 @@ def publish(options: argparse.Namespace, place: Place) -> Figures:
     is_group = availability_tables.has_figures(figures)
     if is_group != options.high_availability:
         raise machine.Failed(f"{place.json} is from a run {'with' if is_group else 'without'} --high-availability")
+    is_hadoop = hadoop_tables.has_figures(figures)
+    if is_hadoop != options.hadoop:
+        raise machine.Failed(f"{place.json} is from a run {'with' if is_hadoop else 'without'} --hadoop")
     if options.docs:
         document.renew(options.docs, place.name, place.table(figures))
     return figures

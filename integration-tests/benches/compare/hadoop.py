@@ -1,0 +1,252 @@
+"""The Hadoop mode: one Java client against Doldam and HDFS, and Doldam's native client against a baseline."""
+
+# The modules shared with the full comparison have no annotations.
+# mypy: allow-untyped-calls
+
+import itertools
+import os
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, TypeVar
+
+import hadoop_tables as rows
+import machine
+import memory
+from doldam import META_OPS, Doldam
+from hadoop_clients import CheckedHdfs, Client, Cluster, install, url
+from hadoop_tables import Row
+from large import IDLE_SECONDS, TOLERANCE, timed
+from system import MB
+
+PARTS = ["native", "write", "read", "meta-shared", "meta-own", "hflush", "spark", "small"]
+SYSTEMS = ["doldam", "hdfs", "hdfs-sync", "baseline"]
+MIB = 1 << 20
+META_THREADS, META_CALLS = 32, 200
+"""Calls of each operation per thread."""
+META_WARM_UPS = 2
+SMALL_THREADS, SMALL_FILES, SMALL_READS = 16, 30, 5
+FLUSHES = {1: 2_000, 16: 300}
+SPARK_ROWS = 2_000_000
+SomeCluster = TypeVar("SomeCluster", bound=Cluster)
+
+
+class Hadoop:
+    """One run. Each part starts with a warm-up, and the systems take turns within each of its rounds."""
+
+    def __init__(self, bench: Any, started: list[Any]) -> None:
+        """Everything that this starts is added to `started`, for the caller to stop."""
+        self.bench, self.options, self.started = bench, bench.options, started
+        self.parts = set(self.options.only)
+        self.clusters: list[Cluster] = []
+        self.names = map(str, itertools.count())
+        self.freed_at = 0.0
+
+    def measure(self) -> None:
+        """Runs the selected parts."""
+        builds = self.start_builds()
+        if "native" in self.parts and builds:
+            self.native(builds)
+        for build in builds:
+            if build.name == rows.BASELINE:
+                build.stop()
+            else:
+                self.clusters.append(build)
+        if self.parts == {"native"}:
+            return
+        environment = install()
+        self.java = Client.java(environment, self.bench.work)
+        self.started.append(self.java)
+        if "hdfs" in self.options.systems:
+            self.clusters.append(self.start(CheckedHdfs(self.bench, rows.HDFS)))
+        for cluster in self.clusters:
+            self.java.request("prepare", url(cluster, "first"), 1, 1, "shared")
+        if self.parts & {"write", "read"}:
+            self.large_files()
+        for connections in rows.METADATA:
+            if f"meta-{connections}" in self.parts:
+                self.metadata(connections)
+        if "hflush" in self.parts:
+            self.hflush()
+        if "spark" in self.parts:
+            self.spark(environment)
+        # Last, because the servers are busy with thousands of new replicas afterwards.
+        if "small" in self.parts:
+            self.small_files()
+
+    def start(self, cluster: SomeCluster) -> SomeCluster:
+        """Starts a cluster."""
+        self.started.append(cluster)
+        with timed(f"starting {cluster.name}"):
+            cluster.start()
+        return cluster
+
+    def start_builds(self) -> list[Doldam]:
+        """Starts the selected Doldam clusters."""
+        builds = [Doldam(self.bench)] if "doldam" in self.options.systems else []
+        if "baseline" in self.options.systems and "native" in self.parts:
+            builds.append(Doldam(self.bench, rows.BASELINE, self.options.baseline))
+        return [self.start(build) for build in builds]
+
+    def rounds(self, part: str, clusters: Sequence[SomeCluster], warm_ups: int = 1) -> Iterator[list[SomeCluster]]:
+        """Yields the clusters in the order of each round, which alternates. Saves the figures after each round."""
+        for number in range(1 - warm_ups, self.options.runs + 1):
+            self.bench.figures.recording = number > 0
+            with timed(f"{part}, round {number} of {self.options.runs}" if number > 0 else f"{part}, warm-up"):
+                yield list(clusters if number % 2 else reversed(clusters))
+            if self.bench.place.json:
+                self.bench.figures.save(self.bench.place.json)
+
+    def rest(self) -> None:
+        """Before a recorded run, waits until the machine is quiet and has no recently freed memory."""
+        if self.bench.figures.recording:
+            self.bench.quiet.settle()
+            if self.bench.is_full():
+                time.sleep(max(0, self.freed_at + IDLE_SECONDS - time.monotonic()))
+
+    def record(
+        self, row: Row, cluster: Cluster, client: Client, amount: float | None, work: Callable[[], float]
+    ) -> None:
+        """Records `amount` per second of `work`, or else its time, and the CPU time of the client and the servers."""
+        groups = {rows.CLIENT_CPU: client.pids(), rows.SERVER_CPU: cluster.pids()}
+        before = {unit: machine.cpu_seconds(pids) for unit, pids in groups.items()}
+        seconds = work()
+        self.bench.figures.add(*row.key(cluster.name), amount / seconds if amount else seconds)
+        for unit, pids in groups.items():
+            self.bench.figures.add(*row.key(cluster.name, unit), machine.cpu_seconds(pids) - before[unit])
+
+    def run(
+        self, row: Row, cluster: Cluster, operation: str, path: str, threads: int, count: int, *, own: bool = False
+    ) -> None:
+        """Records a request to the Java client. For large files, `count` is in MiB."""
+        amount = threads * count * (MIB / MB if row.unit == "MB/s" else 1)
+        request = (operation, url(cluster, path), threads, count, "own" if own else "shared")
+        self.record(row, cluster, self.java, amount, partial(self.java.request, *request))
+
+    @contextmanager
+    def deleting(self, clusters: Sequence[Cluster], stored_bytes: int) -> Iterator[None]:
+        """Afterwards, waits until the datanodes of each cluster have freed `stored_bytes`."""
+        limits = [machine.disk_bytes(it.data_folders()) - (1 - TOLERANCE) * stored_bytes for it in clusters]
+        yield
+
+        def are_freed() -> bool:
+            used = (machine.disk_bytes(it.data_folders()) for it in clusters)
+            return all(now < limit for now, limit in zip(used, limits, strict=True))
+
+        machine.wait_until("the datanodes free the space of deleted files", are_freed, seconds=120, pause=0.1)
+        self.freed_at = time.monotonic()
+
+    def evict(self, clusters: Sequence[Cluster]) -> None:
+        """Makes the stored data cold."""
+        memory.evict(directory for cluster in clusters for directory in cluster.data_folders())
+        self.freed_at = time.monotonic()
+
+    def large_files(self) -> None:
+        """Half of `--bytes` is in one file, and the other half in four files that are used concurrently."""
+        writers = list(self.clusters)
+        if "hdfs-sync" in self.options.systems and "write" in self.parts:
+            writers.append(self.start(CheckedHdfs(self.bench, rows.HDFS_SYNCED, "dfs.datanode.synconclose=true")))
+        for clusters in self.rounds("large files", writers):
+            total = self.options.bytes // MIB // (2 if self.bench.figures.recording else 4)
+            sizes = {streams: max(1, total // streams) for streams in rows.STREAMS}
+            for streams, size in sizes.items():
+                for cluster in clusters:
+                    self.rest()
+                    self.run(rows.WRITE[streams], cluster, "write", f"large{streams}", streams, size)
+            if "read" in self.parts:
+                self.read([cluster for cluster in clusters if cluster in self.clusters], sizes)
+            with self.deleting(clusters, 3 * MIB * sum(streams * size for streams, size in sizes.items())):
+                for cluster, streams in itertools.product(clusters, sizes):
+                    self.java.request("remove", url(cluster, f"large{streams}"), streams, 1, "shared")
+        for cluster in writers[len(self.clusters) :]:
+            cluster.stop()
+
+    def read(self, clusters: Sequence[Cluster], sizes: dict[int, int]) -> None:
+        """Reads the large files from the disk, and then from the page cache."""
+        self.evict(clusters)
+        for is_cached, cluster in itertools.product((False, True), clusters):
+            if is_cached:
+                memory.cache(cluster.data_folders())
+            self.rest()
+            for streams, size in sizes.items():
+                row = (rows.CACHED_READ if is_cached else rows.COLD_READ)[streams]
+                before = memory.read_from_disk(cluster.datanode_pids())
+                self.run(row, cluster, "read", f"large{streams}", streams, size)
+                share = (memory.read_from_disk(cluster.datanode_pids()) - before) / (streams * size * MIB)
+                if self.bench.figures.recording and (share > TOLERANCE if is_cached else share < 1 - TOLERANCE):
+                    warning = f'{cluster.name} read {share:.0%} from disk in a run of "{row.name}".'
+                    print(f"warning: {warning}", file=sys.stderr, flush=True)
+                    self.bench.warnings.append(warning)
+
+    def metadata(self, connections: str) -> None:
+        """Each thread works in a directory of its own."""
+        is_own, calls = connections == "own", self.bench.count(META_CALLS)
+        # The JVMs need longest to compile the code of these calls, and the first part warms up the second.
+        warm_ups = 1 if is_own and "meta-shared" in self.parts else META_WARM_UPS
+        for clusters in self.rounds(f"meta-{connections}", self.clusters, warm_ups):
+            for cluster in clusters:
+                path = next(self.names)
+                # This also opens the connections.
+                self.java.request("prepare", url(cluster, path), META_THREADS, 10, connections)
+                self.rest()
+                for operation, row in rows.METADATA[connections].items():
+                    self.run(row, cluster, operation, path, META_THREADS, calls, own=is_own)
+
+    def hflush(self) -> None:
+        """Each writer appends records of 1 KiB to its own file, and flushes each."""
+        for clusters in self.rounds("hflush", self.clusters):
+            for cluster in clusters:
+                self.rest()
+                for writers, count in FLUSHES.items():
+                    self.run(
+                        rows.HFLUSH[writers], cluster, "hflush", next(self.names), writers, self.bench.count(count)
+                    )
+
+    def small_files(self) -> None:
+        """Writes small files, and reads each several times."""
+        files = self.bench.count(SMALL_FILES)
+
+        def read(location: str) -> float:
+            request = ("read-small", location, SMALL_THREADS, files, "shared")
+            return sum(self.java.request(*request) for _ in range(SMALL_READS))
+
+        for clusters in self.rounds("small", self.clusters):
+            for cluster in clusters:
+                path = next(self.names)
+                self.rest()
+                self.run(rows.SMALL_WRITE, cluster, "write-small", path, SMALL_THREADS, files)
+                reads = SMALL_THREADS * files * SMALL_READS
+                self.record(rows.SMALL_READ, cluster, self.java, reads, partial(read, url(cluster, path)))
+
+    def spark(self, environment: str) -> None:
+        """Runs the job in one Spark session for all clusters."""
+        spark = Client.spark(environment, self.bench.work)
+        self.started.append(spark)
+        for clusters in self.rounds("spark", self.clusters):
+            for cluster in clusters:
+                self.rest()
+                job = partial(spark.request, url(cluster, next(self.names)), self.bench.count(SPARK_ROWS))
+                self.record(rows.SPARK, cluster, spark, None, job)
+        spark.stop()
+
+    def native(self, builds: Sequence[Doldam]) -> None:
+        """Uploads, downloads and metadata operations with each build's own command."""
+        self.bench.write_source()
+        add, size = self.bench.figures.add, self.options.bytes
+        for ordered in self.rounds("native transfers", builds, warm_ups=0):
+            for build in ordered:
+                self.rest()
+                memory.cache([self.bench.source])
+                add(*rows.NATIVE_PUT.key(build.name), size / MB / build.put_large(self.bench.source).seconds)
+                memory.evict(build.data_folders())
+                add(*rows.NATIVE_GET.key(build.name), size / MB / build.cat_large().seconds)
+                with self.deleting([build], 3 * size):
+                    build.delete_large()
+        os.remove(self.bench.source)
+        options = ["--clients", META_THREADS, "--entries", 10, "--threads", 1, "--ops", self.bench.count(META_OPS // 2)]
+        for ordered in self.rounds("native metadata", builds):
+            for build in ordered:
+                for result in build.bench_json("meta", *options)["operations"]:
+                    add(*rows.NATIVE_METADATA[result["operation"]].key(build.name), result["per_second"])

@@ -1,0 +1,113 @@
+"""The long-lived Java and Spark clients of the Hadoop mode, and the clusters that they use."""
+
+# The modules shared with the full comparison have no annotations.
+# mypy: allow-untyped-calls
+
+import glob
+import os
+import select
+import signal
+import socket
+import subprocess
+from collections.abc import Sequence
+from typing import Any
+
+import machine
+from doldam import Doldam
+from hdfs import Hdfs
+
+HERE = os.path.dirname(os.path.abspath(__file__))
+JARS = ("hadoop-client-api", "hadoop-client-runtime", "slf4j-api", "jcl-over-slf4j", "log4j")
+HDFS_PORTS = 50
+
+
+class CheckedHdfs(Hdfs):
+    """HDFS on free ports, with permission checks, so that several clusters can run side by side."""
+
+    def __init__(self, bench: Any, name: str, *settings: str) -> None:
+        super().__init__(bench)
+        port = next(port for port in range(19_000, 30_000, HDFS_PORTS) if _are_free(range(port, port + HDFS_PORTS)))
+        self.name, self.home, self.address = name, bench.path(f"hdfs-{port}"), f"127.0.0.1:{port}"
+        self.env.update(PEERS_DATA=self.home, NN_RPC=str(port), NN_HTTP=str(port + 1), DN_BASE=str(port))
+        self.env["HDFS_PROPS"] = " ".join(["dfs.permissions.enabled=true", *settings])
+
+
+Cluster = Doldam | CheckedHdfs
+
+
+def _are_free(ports: range) -> bool:
+    try:
+        for port in ports:
+            with socket.socket() as probe:
+                probe.bind(("127.0.0.1", port))
+    except OSError:
+        return False
+    return True
+
+
+def url(cluster: Cluster, path: str) -> str:
+    """The URL of a path in the directory of the benchmark's user."""
+    address = cluster.address if isinstance(cluster, CheckedHdfs) else cluster.env["DOLDAM_NAMENODE"]
+    return f"hdfs://{address}/bench/{path}"
+
+
+def install() -> str:
+    """Installs Spark 3.5, which contains Hadoop 3.3's client, and returns its Python environment."""
+    cache = machine.run([os.path.join(HERE, "../../hadoop/install"), "spark3"]).output.strip()
+    return os.path.join(cache, "spark3")
+
+
+class Client:
+    """A program that responds to each line with the seconds that the request took."""
+
+    def __init__(self, name: str, command: Sequence[str], work: str) -> None:
+        self.name, self.log = name, os.path.join(work, f"{name}.log")
+        env = {key: value for key, value in os.environ.items() if not key.startswith(("HADOOP_", "SPARK_", "PYSPARK_"))}
+        env.update(SPARK_LOCAL_IP="127.0.0.1", SPARK_LOCAL_DIRS=work, PYSPARK_PYTHON=command[0])
+        with open(self.log, "wb") as log:
+            pipe = subprocess.PIPE
+            self.process = subprocess.Popen(
+                command, cwd=work, env=env, stdin=pipe, stdout=pipe, stderr=log, bufsize=0, start_new_session=True
+            )
+
+    @classmethod
+    def java(cls, environment: str, work: str) -> "Client":
+        """Starts HadoopClient.java."""
+        patterns = (f"{glob.escape(environment)}/lib/python3*/site-packages/pyspark/jars/{it}-*.jar" for it in JARS)
+        classpath = os.pathsep.join(jar for pattern in patterns for jar in sorted(glob.glob(pattern)))
+        # Log4j writes to standard output unless it has a configuration.
+        logging = os.path.join(work, "log4j2.properties")
+        with open(logging, "w") as file:
+            file.write("appender.a.type=Console\nappender.a.name=a\nappender.a.target=SYSTEM_ERR\n")
+            file.write("rootLogger.level=warn\nrootLogger.appenderRef.a.ref=a\n")
+        options = ["-Xms1g", "-Xmx1g", f"-Dlog4j2.configurationFile={logging}", "-cp", classpath]
+        return cls("Java", ["java", *options, os.path.join(HERE, "HadoopClient.java")], work)
+
+    @classmethod
+    def spark(cls, environment: str, work: str) -> "Client":
+        """Starts hadoop_spark.py."""
+        return cls("Spark", [os.path.join(environment, "bin/python"), os.path.join(HERE, "hadoop_spark.py")], work)
+
+    def request(self, *words: object) -> float:
+        """Sends a request and returns its time."""
+        assert self.process.stdin and self.process.stdout
+        line = " ".join(map(str, words))
+        try:
+            self.process.stdin.write(f"{line}\n".encode())
+            if select.select([self.process.stdout], [], [], machine.COMMAND_SECONDS)[0]:
+                return float(self.process.stdout.readline())
+        except (BrokenPipeError, ValueError):
+            pass  # The log has the cause.
+        with open(self.log, errors="replace") as log:
+            raise machine.Failed(f"the {self.name} client failed in `{line}`: {log.read()[-6000:]}")
+
+    def pids(self) -> list[int]:
+        """The program and its children, such as Spark's JVM."""
+        with open(f"/proc/{self.process.pid}/task/{self.process.pid}/children") as children:
+            return [self.process.pid, *map(int, children.read().split())]
+
+    def stop(self) -> None:
+        """Kills the program and its children."""
+        if self.process.returncode is None:
+            with self.process:
+                os.killpg(self.process.pid, signal.SIGKILL)

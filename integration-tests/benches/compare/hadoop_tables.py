@@ -1,0 +1,116 @@
+"""The rows and tables of the Hadoop mode."""
+
+# The modules shared with the full comparison have no annotations.
+# mypy: allow-untyped-calls
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from figures import Figures, shown
+from tables import about, table
+
+DOLDAM, HDFS, HDFS_SYNCED, BASELINE = "Doldam", "HDFS", "HDFS with sync on close", "Baseline"
+SYSTEMS = [DOLDAM, HDFS, HDFS_SYNCED, BASELINE]
+CLIENT_CPU, SERVER_CPU = "client CPU s", "server CPU s"
+
+
+class Row(NamedTuple):
+    """One measurement. `goal` is the least factor by which Doldam should be faster than HDFS."""
+
+    name: str
+    unit: str
+    goal: float | None = None
+
+    def key(self, system: str, unit: str | None = None) -> tuple[str, str]:
+        """The row and unit under which `Figures` keeps this measurement of `system`, or its CPU time."""
+        return f"{self.name} [{system}]", unit or self.unit
+
+
+STREAMS = {1: "one stream", 4: "four streams"}
+WRITE = {count: Row(f"Write, {label}", "MB/s", 1.5) for count, label in STREAMS.items()}
+COLD_READ = {count: Row(f"Cold read, {label}", "MB/s", 1) for count, label in STREAMS.items()}
+CACHED_READ = {count: Row(f"Cached read, {label}", "MB/s", 1) for count, label in STREAMS.items()}
+OPERATIONS = ["mkdirs", "create+close", "getFileStatus", "listStatus", "rename", "delete"]
+METADATA = {
+    connections: {operation: Row(f"`{operation}`, {label}", "/s", 2) for operation in OPERATIONS}
+    for connections, label in (("shared", "one connection"), ("own", "32 connections"))
+}
+SMALL_WRITE, SMALL_READ = (Row(f"{verb} 4 KiB files, 16 threads", "/s") for verb in ("Write", "Read"))
+HFLUSH = {1: Row("`hflush`, one writer", "/s"), 16: Row("`hflush`, 16 writers", "/s")}
+SPARK = Row("Spark job", "s")
+JAVA = [
+    *WRITE.values(),
+    *COLD_READ.values(),
+    *CACHED_READ.values(),
+    *METADATA["shared"].values(),
+    *METADATA["own"].values(),
+    SMALL_WRITE,
+    SMALL_READ,
+    *HFLUSH.values(),
+    SPARK,
+]
+
+NATIVE_PUT, NATIVE_GET = Row("`doldam put`", "MB/s"), Row("`doldam cat`, cold", "MB/s")
+NATIVE_METADATA = {
+    operation: Row(f"Native `{operation}`", "/s")
+    for operation in ("mkdir", "create+close", "stat", "list", "rename", "delete")
+}
+NATIVE = [NATIVE_PUT, NATIVE_GET, *NATIVE_METADATA.values()]
+
+
+def _cpu(figures: Figures, row: Row, system: str) -> str:
+    seconds = [figures.median(*row.key(system, unit)) for unit in (CLIENT_CPU, SERVER_CPU)]
+    return "" if None in seconds else " + ".join(map(shown, seconds))
+
+
+def _medians(figures: Figures, row: Row, other: str) -> tuple[list[str], float | None]:
+    """The cells of Doldam and `other`, and how many times as fast Doldam is."""
+    ours, theirs = (figures.median(*row.key(system)) for system in (DOLDAM, other))
+    speedup = None if not (ours and theirs) else theirs / ours if row.unit == "s" else ours / theirs
+    return ["" if value is None else shown(value) for value in (ours, theirs, speedup)], speedup
+
+
+def _java_lines(figures: Figures) -> Iterator[list[str]]:
+    for row in JAVA:
+        for other in (HDFS, HDFS_SYNCED):
+            cells, speedup = _medians(figures, row, other)
+            cpu = [_cpu(figures, row, system) for system in (DOLDAM, other)]
+            if other == HDFS and any(cells):
+                is_missed = row.goal and speedup and speedup < row.goal
+                goal = f"{row.goal:g}{' (**missed**)' if is_missed else ''}" if row.goal else ""
+                yield [row.name, row.unit, *cells, goal, *cpu]
+            elif cells[1]:
+                yield [f"{row.name}, {other}", row.unit, *cells, "", *cpu]
+
+
+def _native_lines(figures: Figures) -> Iterator[list[str]]:
+    for row in NATIVE:
+        cells, _ = _medians(figures, row, BASELINE)
+        if any(cells):
+            yield [row.name, row.unit, *cells]
+
+
+def has_figures(figures: Figures) -> bool:
+    """Whether these figures are from this mode."""
+    return any([*_java_lines(figures), *_native_lines(figures)])
+
+
+def published(figures: Figures) -> str:
+    """The tables of the parts that were measured."""
+    cpu = ["CPU s, client + Doldam", "CPU s, client + HDFS"]
+    parts = [
+        (["Java client", "Unit", DOLDAM, HDFS, "Speedup", "Goal", *cpu], list(_java_lines(figures))),
+        (["Native client", "Unit", DOLDAM, BASELINE, "Speedup"], list(_native_lines(figures))),
+    ]
+    return "\n\n".join([about(figures), *(table(header, lines, 2) for header, lines in parts if lines)])
+
+
+def in_full(figures: Figures) -> str:
+    """The published tables, followed by every run."""
+    runs = [
+        [row.name, row.unit, system, " / ".join(map(shown, figures.rows[row.key(system)]))]
+        for row in (*JAVA, *NATIVE)
+        for system in SYSTEMS
+        if row.key(system) in figures.rows
+    ]
+    return "\n\n".join([published(figures), "### All runs", table(["Workload", "Unit", "System", "Runs"], runs, 4)])
