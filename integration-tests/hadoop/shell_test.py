@@ -5,7 +5,7 @@ import gzip
 import subprocess
 
 import pytest
-from clients import HERE, Worker, content
+from clients import HADOOP_33, HERE, Worker, content
 
 MIB = 1 << 20
 SMALL_BLOCKS = ("-D", f"dfs.blocksize={MIB}")
@@ -332,3 +332,13 @@ def test_unsupported_features_are_refused(fs, cluster):
     assert fs("-getfacl", "@/file").splitlines()[3:] == ["user::rw-", "group::r--", "other::r--"]
     assert "user" in fs.fails("-setfattr", "-n", "trusted.k", "-v", "v", "@/file")
     assert fs("-getfattr", "-d", "@/file").splitlines()[1:] == []
+
+
+def test_append_in_a_new_block_needs_a_full_last_block(worker, hadoop, place, cluster):
+    if hadoop == HADOOP_33:
+        pytest.skip("Hadoop 3.3 has no -appendToFile -n")
+    fs = Shell(worker, place, "hdfs")
+    fs.put("@/file", DATA[:MIB], *SMALL_BLOCKS)
+    fs("-appendToFile", "-n", "-", "@/file", stdin=b"accepted")
+    assert "block" in fs.fails("-appendToFile", "-n", "-", "@/file", stdin=b"refused")
+    fs.check("file", DATA[:MIB] + b"accepted")
