@@ -1,0 +1,91 @@
+"""Locates and runs the clients that `install` has set up."""
+
+import hashlib
+import json
+import os
+import select
+import signal
+import subprocess
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+HERE = Path(__file__).parent
+CACHE = Path(os.environ.get("DOLDAM_CLIENTS_CACHE") or HERE / "../../target/hadoop-clients")
+# Short-lived JVMs start faster and use less CPU without the optimizing compiler and the parallel collector.
+JVM_OPTIONS = ("-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
+JARS = ("hadoop-client-api-", "hadoop-client-runtime-", "slf4j-api-", "jcl-over-slf4j-", "log4j-")
+
+
+@dataclass(frozen=True)
+class Hadoop:
+    """Hadoop's Java client of one version, and the Spark release that contains it."""
+
+    version: str
+    spark: str
+
+    @property
+    def python(self) -> Path:
+        """The Python interpreter that has pyspark."""
+        return CACHE / self.spark / "bin/python"
+
+    @property
+    def classpath(self) -> str:
+        """The client's jars, and a directory with an empty `core-site.xml`."""
+        (directory,) = (CACHE / self.spark).glob("lib/python3*/site-packages/pyspark/jars")
+        jars = sorted(jar for jar in directory.iterdir() if jar.name.startswith(JARS))
+        return os.pathsep.join(map(str, [HERE / "conf", *jars]))
+
+    def compile(self, sources: Sequence[Path], classes: Path) -> None:
+        """Compiles Java files into the directory `classes`."""
+        options = [f"-J{option}" for option in JVM_OPTIONS]
+        command = ["javac", *options, "-encoding", "UTF-8", "-proc:none", "-cp", self.classpath, "-d", str(classes)]
+        subprocess.run([*command, *sources], check=True, timeout=300)
+
+    def java(self, *arguments: str, before: Sequence[Path] = ()) -> list[str]:
+        """A `java` command. `before` lists directories of classes or site files that precede the class path."""
+        classpath = os.pathsep.join([*map(str, before), self.classpath])
+        return ["java", *JVM_OPTIONS, "-cp", classpath, *arguments]
+
+
+HADOOP_33 = Hadoop("3.3", "spark3")
+HADOOP_35 = Hadoop("3.5", "spark4")
+HADOOPS = (HADOOP_33, HADOOP_35)
+
+
+def content(size: int, seed: str = "") -> bytes:
+    """Reproducible bytes without repetitions."""
+    return hashlib.shake_128(seed.encode()).digest(size)
+
+
+class Worker:
+    """A long-lived program that responds to each line on its standard input with a line of JSON."""
+
+    def __init__(self, command: Sequence[str | Path], directory: Path) -> None:
+        self._command, self._directory = command, directory
+        self.log = directory / "worker.log"
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def call(self, request: str, timeout: float = 600) -> Any:
+        """Starts the program if it is not running, sends a request, and returns the response."""
+        if not self._process:
+            with self.log.open("ab") as log:
+                pipe = subprocess.PIPE
+                self._process = subprocess.Popen(
+                    self._command, cwd=self._directory, stdin=pipe, stdout=pipe, stderr=log, start_new_session=True
+                )
+        assert self._process.stdin and self._process.stdout
+        self._process.stdin.write(f"{request}\n".encode())
+        self._process.stdin.flush()
+        if select.select([self._process.stdout], [], [], timeout)[0] and (line := self._process.stdout.readline()):
+            return json.loads(line)
+        self.kill()
+        raise RuntimeError(f"no response to {request[:200]}; {self.log} ends with:\n{self.log.read_text()[-6000:]}")
+
+    def kill(self) -> None:
+        """Sends SIGKILL to the program and its children."""
+        if self._process:
+            with self._process:
+                os.killpg(self._process.pid, signal.SIGKILL)
+            self._process = None
