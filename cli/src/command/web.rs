@@ -24,7 +24,7 @@ const SETTLE_WITHIN: Duration = Duration::from_secs(2);
 ///
 /// A namenode serves the same on its --http address; this command keeps HTTP transfers off the namenode's machine.
 /// Expose the address only to a trusted network: there is no authentication. Requests run as this server's user,
-/// except that a WebHDFS request can name any user.
+/// except that a WebHDFS request can name any user unless you pass --user.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

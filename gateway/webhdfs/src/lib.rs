@@ -139,6 +139,11 @@ impl Server {
             }
             None => client.config().user.clone().unwrap_or_else(doldam_runtime::user::system_user),
         };
+        if let Some(only) = client.config().user.as_ref().filter(|only| **only != user) {
+            let message =
+                format!("this server was started with --user, so user.name must be {only}");
+            return Err(Error::new(class::ACCESS_CONTROL, message));
+        }
         let client = client.acting_as(&user)?;
         let path = parameters::decode_path(parts.uri.path())?;
         operation::run(&Call { server: self, parts, parameters, path, user, client }, op, body)

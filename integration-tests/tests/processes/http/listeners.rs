@@ -106,3 +106,19 @@ async fn the_audit_log_names_the_http_caller() {
     logged.retain(|(call, _)| expected.iter().any(|(wanted, _)| wanted == call));
     assert_eq!(logged, expected);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_with_its_own_user_confines_webhdfs_callers_to_it() {
+    let (port, cluster) = (ReservedPort::take(), Cluster::start_as(Layout::new(1)).await);
+    let _web = start_web(&cluster, &port, &["--user", "web"]);
+    let server = reach(&cluster, &port).await;
+    for (user, status) in [
+        ("", 200),
+        ("&user.name=web", 200),
+        ("&user.name=root", 403),
+        ("&user.name=web&doas=root", 403),
+    ] {
+        let response = server.get(&format!("/webhdfs/v1/?op=LISTSTATUS{user}")).await;
+        assert_eq!(response.status, status, "{user}");
+    }
+}
