@@ -30,7 +30,8 @@ final class AttributeCases extends Cases {
                 return all(c.owner("f"), c.owner("d"));
             });
         }
-        for (String[] to : new String[][] {{"ann", "staff"}, {"ann", null}, {null, "staff"}, {"a.b-c@EXAMPLE.COM", null}, {null, "domain users"}}) {
+        for (String[] to : new String[][] {{"ann", "staff"}, {"ann", null}, {null, "staff"},
+                {"a.b-c@EXAMPLE.COM", null}, {null, "domain users"}}) {
             add("setOwner/" + to[0] + ":" + to[1], c -> {
                 c.make("f").fs.setOwner(c.p("f"), to[0], to[1]);
                 return c.owner("f");
@@ -61,7 +62,8 @@ final class AttributeCases extends Cases {
                 add("setTimes/" + path + " " + to[0] + " " + to[1], c -> {
                     c.make("f", "d/").fs.setTimes(c.p(path), 1001, 2001);
                     c.fs.setTimes(c.p(path), to[0], to[1]);
-                    return all(c.status(path).getModificationTime(), c.status(path).getAccessTime());
+                    long accessed = c.status(path).getAccessTime();
+                    return all(c.status(path).getModificationTime(), recent(accessed) ? "recent" : accessed);
                 });
             }
         }
@@ -89,7 +91,8 @@ final class AttributeCases extends Cases {
                 c.fs.setTimes(c.p(path), 1000, -1);
             }
             change.run(c);
-            return paths.stream().filter(it -> c.attempt(() -> recent(c.status(it).getModificationTime())).equals("true"))
+            return paths.stream().filter(it ->
+                    c.attempt(() -> recent(c.status(it).getModificationTime())).equals("true"))
                     .toList();
         }));
     }
@@ -116,11 +119,13 @@ final class AttributeCases extends Cases {
             for (String name : List.of("user.old", "user.new")) {
                 add("xattr/" + flags + " " + name, c -> {
                     c.fs.setXAttr(c.directory, "user.old", new byte[1]);
-                    return all(c.attempt(() -> c.fs.setXAttr(c.directory, name, VALUE, flags)), c.fs.getXAttrs(c.directory));
+                    return all(c.attempt(() -> c.fs.setXAttr(c.directory, name, VALUE, flags)),
+                            c.fs.getXAttrs(c.directory));
                 });
             }
         }
-        for (String name : List.of("USER.Ab", "user.a.b c", "trusted.a", "system.a", "security.a", "raw.a", "other.a")) {
+        for (String name : List.of("USER.Ab", "user.a.b c", "trusted.a", "system.a", "security.a", "raw.a",
+                "other.a")) {
             add("xattr/name " + name, c ->
                     all(c.attempt(() -> c.fs.setXAttr(c.directory, name, VALUE)), c.fs.listXAttrs(c.directory)));
         }
@@ -175,17 +180,22 @@ final class AttributeCases extends Cases {
     }
 
     private static void quotas() {
-        for (long[] to : new long[][] {{7, 8}, {KEEP, 8}, {7, KEEP}, {-1, KEEP}, {KEEP, -1}, {1, KEEP}, {KEEP, 0}, {0, KEEP}, {-2, KEEP}}) {
+        for (long[] to : new long[][] {{7, 8}, {KEEP, 8}, {7, KEEP}, {-1, KEEP}, {KEEP, -1}, {1, KEEP}, {KEEP, 0},
+                {0, KEEP}, {-2, KEEP}}) {
             add(("quota/set " + to[0] + " " + to[1]).replace("" + KEEP, "keep"), c ->
                     summary(limit(limit(c, 5, 6), to[0], to[1]), "q"));
         }
         add("quota/on a file", c -> c.make("f").attempt(() -> c.dfs().setQuota(c.p("f"), 5, KEEP)));
         add("quota/below the usage", c -> all(
-                summary(limit(c.write("q/f", 10).make("q/g"), 2, 1), "q"), c.change(() -> c.fs.delete(c.p("q/f"), false))));
-        add("quota/names count the directory", c -> limit(c, 2, KEEP).make("q/a/").change(() -> c.fs.mkdirs(c.p("q/b"))));
-        add("quota/names in create", c -> limit(c, 3, KEEP).make("q/a/b").change(() -> c.fs.create(c.p("q/a/c")).close()));
+                summary(limit(c.write("q/f", 10).make("q/g"), 2, 1), "q"),
+                        c.change(() -> c.fs.delete(c.p("q/f"), false))));
+        add("quota/names count the directory", c ->
+                limit(c, 2, KEEP).make("q/a/").change(() -> c.fs.mkdirs(c.p("q/b"))));
+        add("quota/names in create", c ->
+                limit(c, 3, KEEP).make("q/a/b").change(() -> c.fs.create(c.p("q/a/c")).close()));
         add("quota/names in mkdirs", c -> limit(c, 3, KEEP).attempt(() -> c.fs.mkdirs(c.p("q/a/b/c"))));
-        add("quota/names in overwrite", c -> limit(c, 2, KEEP).make("q/f").change(() -> c.fs.create(c.p("q/f")).close()));
+        add("quota/names in overwrite", c ->
+                limit(c, 2, KEEP).make("q/f").change(() -> c.fs.create(c.p("q/f")).close()));
         add("quota/names in rename", c -> all(
                 limit(c, 2, KEEP).make("d/f").change(() -> c.fs.rename(c.p("d"), c.p("q/d"))),
                 c.change(() -> c.rename2("d", "q/d", Rename.NONE))));
@@ -198,8 +208,11 @@ final class AttributeCases extends Cases {
         add("quota/space for the data but not for a block", c -> limit(c, KEEP, 1000).write("q/f", 10).read("q/f"));
         add("quota/space that is exactly enough", c -> summary(limit(c, KEEP, 3 * BLOCK).write("q/f", BLOCK), "q"));
         add("quota/space in append", c ->
-                all(limit(c.write("q/f", 100), KEEP, 400).attempt(() -> c.append("q/f", 1000).read("q/f")), c.read("q/f")));
-        add("quota/space in setReplication", c -> limit(c.write("q/f", 100), KEEP, 350).fs.setReplication(c.p("q/f"), (short) 4));
-        add("quota/space in rename", c -> limit(c, KEEP, 299).write("f", 100).change(() -> c.fs.rename(c.p("f"), c.p("q"))));
+                all(limit(c.write("q/f", 100), KEEP, 400).attempt(() -> c.append("q/f", 1000).read("q/f")),
+                        c.read("q/f")));
+        add("quota/space in setReplication", c ->
+                limit(c.write("q/f", 100), KEEP, 350).fs.setReplication(c.p("q/f"), (short) 4));
+        add("quota/space in rename", c ->
+                limit(c, KEEP, 299).write("f", 100).change(() -> c.fs.rename(c.p("f"), c.p("q"))));
     }
 }

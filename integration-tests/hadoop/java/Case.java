@@ -194,7 +194,8 @@ final class Case extends Cases {
 
     String owner(String path) throws IOException {
         FileStatus status = status(path);
-        return status.getPermission() + " " + status.getOwner().replace(SUPERUSER, "SUPERUSER") + ":" + status.getGroup();
+        return status.getPermission() + " " + status.getOwner().replace(SUPERUSER, "SUPERUSER") + ":"
+                + status.getGroup();
     }
 
     /** The result or the exception class. The message goes to standard error. */
@@ -203,7 +204,8 @@ final class Case extends Cases {
             return show(call.call());
         } catch (Exception e) {
             System.err.println(name + " threw " + e.toString().lines().findFirst().orElse(""));
-            String type = e instanceof RemoteException remote ? "remote " + remote.getClassName() : e.getClass().getName();
+            String type = e instanceof RemoteException remote ? "remote " + remote.getClassName()
+                    : e.getClass().getName();
             return "!" + type.replace("org.apache.hadoop.", "");
         }
     }
@@ -234,7 +236,8 @@ final class Case extends Cases {
 
     private Map<String, Long> tree(Path parent, Map<String, Long> inodes) throws IOException {
         for (FileStatus status : fs.listStatus(parent)) {
-            inodes.put(show(status.getPath()) + (status.isDirectory() ? "/" : ""), ((HdfsFileStatus) status).getFileId());
+            inodes.put(show(status.getPath()) + (status.isDirectory() ? "/" : ""),
+                    ((HdfsFileStatus) status).getFileId());
             if (status.isDirectory()) {
                 tree(status.getPath(), inodes);
             }
@@ -256,7 +259,8 @@ final class Case extends Cases {
         } else if (value instanceof List<?> items) {
             return items.stream().map(this::show).toList().toString();
         } else if (value instanceof Map<?, ?> map) {
-            return map.entrySet().stream().map(it -> it.getKey() + ":" + show(it.getValue())).sorted().toList().toString();
+            return map.entrySet().stream().map(it -> it.getKey() + ":" + show(it.getValue())).sorted().toList()
+                    .toString();
         }
         return String.valueOf(value);
     }

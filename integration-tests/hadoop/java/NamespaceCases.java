@@ -32,7 +32,8 @@ final class NamespaceCases extends Cases {
     private static void renames() {
         for (String source : List.of("file", "dir", "missing")) {
             for (String target : List.of(
-                    "new", "other", "empty", "full", "taken", "missing2/new", "other/new", source, source + "/new", ".")) {
+                    "new", "other", "empty", "full", "taken", "missing2/new", "other/new", source, source + "/new",
+                            ".")) {
                 rename(source, target);
             }
         }
@@ -165,16 +166,19 @@ final class NamespaceCases extends Cases {
         for (String start : List.of("a", "aa", "z")) {
             add("list/page after " + start, c -> {
                 var page = c.make("a/", "b/", "c/").dfs().getClient().listPaths(c.absolute("."), start.getBytes());
-                return all(Arrays.stream(page.getPartialListing()).map(it -> it.getLocalName()).toList(), page.hasMore());
+                return all(Arrays.stream(page.getPartialListing()).map(it -> it.getLocalName()).toList(),
+                        page.hasMore());
             });
         }
-        for (String glob : List.of("d/*", "*/a*", "d/{a,b}", "d/[A-Z]", "*/*/x", "d/?", "d/*.gz", "no/*", "no", "d/b/*")) {
+        for (String glob : List.of("d/*", "*/a*", "d/{a,b}", "d/[A-Z]", "*/*/x", "d/?", "d/*.gz", "no/*", "no",
+                "d/b/*")) {
             add("glob/" + glob, c -> c.make(tree).fs.globStatus(c.p(glob)));
         }
         for (String path : List.of("d", "d/f")) {
             add("status/" + path, c -> {
                 FileStatus s = c.write("d/f", 10).make("d/e/").status(path);
-                return all(s, s.getLen(), s.getReplication(), s.getBlockSize(), c.owner(path), s.isSymlink(), s.hasAcl(),
+                return all(s, s.getLen(), s.getReplication(), s.getBlockSize(), c.owner(path), s.isSymlink(),
+                        s.hasAcl(),
                         s.isEncrypted(), s.isErasureCoded(), ((HdfsFileStatus) s).getChildrenNum(),
                         c.fs.getFileLinkStatus(c.p(path)), c.fs.resolvePath(c.p(path)));
             });
@@ -247,9 +251,11 @@ final class NamespaceCases extends Cases {
                 c.make("f", "g").change(() -> c.fc().rename(c.p("f"), c.p("g"))),
                 c.change(() -> c.fc().rename(c.p("f"), c.p("g"), Rename.OVERWRITE))));
         add("FileContext/delete", c -> all(
-                c.make("d/f").change(() -> c.fc().delete(c.p("d"), false)), c.change(() -> c.fc().delete(c.p("d"), true))));
+                c.make("d/f").change(() -> c.fc().delete(c.p("d"), false)),
+                        c.change(() -> c.fc().delete(c.p("d"), true))));
         add("FileContext/list", c -> all(
-                drain(c.write("d/f", 5).make("d/e/").fc().listStatus(c.p("d"))), drain(c.fc().listLocatedStatus(c.p("d"))),
+                drain(c.write("d/f", 5).make("d/e/").fc().listStatus(c.p("d"))),
+                        drain(c.fc().listLocatedStatus(c.p("d"))),
                 c.fc().util().globStatus(c.p("*/f")), c.attempt(() -> drain(c.fc().listStatus(c.p("missing"))))));
         add("FileContext/copy", c -> all(c.write("d/f", 70_000).fc().util().copy(c.p("d"), c.p("e")), c.read("e/f")));
     }

@@ -21,7 +21,8 @@ final class PermissionCases extends Cases {
     /** "yes", "denied" or the class of another exception. */
     private static String allowed(Case c, Conformance.Body call) {
         String result = c.attempt(() -> call.run(c));
-        return result.equals("!security.AccessControlException") ? "denied" : result.matches("!.*|false") ? result : "yes";
+        return result.equals("!security.AccessControlException") ? "denied" : result.matches("!.*|false") ? result
+                : "yes";
     }
 
     /** Runs each call as bob on ann's directory d and file d/f, with each pair of modes. */
@@ -58,7 +59,8 @@ final class PermissionCases extends Cases {
             List<String> results = new ArrayList<>();
             for (int[] bits : modes) {
                 c.fs.delete(c.directory, true);
-                c.make("d/f").own(".", "ann", null, 0777).own("d", "ann", null, bits[0]).own("d/f", "ann", null, bits[1]);
+                c.make("d/f").own(".", "ann", null, 0777).own("d", "ann", null, bits[0])
+                        .own("d/f", "ann", null, bits[1]);
                 results.add(String.format("%o/%o %s", bits[0], bits[1], allowed(c.as("bob"), call)));
             }
             return results;
@@ -71,12 +73,14 @@ final class PermissionCases extends Cases {
                 add("access/" + user + " " + Integer.toOctalString(bits), c -> {
                     Case other = c.make("f").own("f", "ann", "daemon", bits).as(user);
                     return List.of(FsAction.values()).stream().filter(action ->
-                            c.attempt(() -> other.fs.access(c.p("f"), action)).equals("ok")).map(it -> it.SYMBOL).toList();
+                            c.attempt(() -> other.fs.access(c.p("f"), action)).equals("ok")).map(it -> it.SYMBOL)
+                                    .toList();
                 });
             }
         }
         add("access/denied", c -> c.make("f").attempt(() -> c.as("bob").fs.access(c.p("f"), FsAction.WRITE)));
-        add("access/superuser", c -> c.make("f").own("f", "ann", null, 0).attempt(() -> c.fs.access(c.p("f"), FsAction.ALL)));
+        add("access/superuser", c ->
+                c.make("f").own("f", "ann", null, 0).attempt(() -> c.fs.access(c.p("f"), FsAction.ALL)));
         for (String[] to : new String[][] {{"bob", null}, {"daemon", null}, {null, "daemon"}, {null, "staff"}}) {
             add("permissions/owner sets " + to[0] + ":" + to[1], c -> {
                 Case owner = c.make("f").own("f", "daemon", null, 0644).as("daemon");
@@ -84,7 +88,8 @@ final class PermissionCases extends Cases {
             });
         }
         add("permissions/another user sets the group", c ->
-                c.make("f").own("f", "ann", null, 0666).attempt(() -> c.as("daemon").fs.setOwner(c.p("f"), null, "daemon")));
+                c.make("f").own("f", "ann", null, 0666).attempt(() ->
+                        c.as("daemon").fs.setOwner(c.p("f"), null, "daemon")));
         add("permissions/owner sets a quota", c ->
                 c.own(".", "ann", null, 0755).attempt(() -> c.as("ann").dfs().setQuota(c.directory, 5, 5)));
         add("permissions/delete with a closed subdirectory", c -> {
@@ -102,7 +107,8 @@ final class PermissionCases extends Cases {
             calls.put("delete", c -> c.fs.delete(c.p("f"), false));
             calls.put("rename", c -> c.fs.rename(c.p("f"), c.p("g")));
             calls.put("rename2 over", c -> c.make("g").attempt(() -> c.rename2("g", "f", Rename.OVERWRITE)));
-            calls.put("setXAttr on the directory", c -> c.attempt(() -> c.fs.setXAttr(c.directory, "user.a", new byte[1])));
+            calls.put("setXAttr on the directory", c ->
+                    c.attempt(() -> c.fs.setXAttr(c.directory, "user.a", new byte[1])));
             calls.forEach((name, call) -> add("sticky/" + name + " by " + user, c ->
                     allowed(c.make("f").own(".", "ann", null, 01777).own("f", "bob", null, 0666).as(user), call)));
         }

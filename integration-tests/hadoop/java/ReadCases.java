@@ -72,7 +72,8 @@ final class ReadCases extends Cases {
             return parallel(4, reads).stream().distinct().toList();
         });
         add("pread/hedged", c -> {
-            Case hedging = c.client("dfs.client.hedged.read.threadpool.size=2", "dfs.client.hedged.read.threshold.millis=1");
+            Case hedging = c.client("dfs.client.hedged.read.threadpool.size=2",
+                    "dfs.client.hedged.read.threshold.millis=1");
             return readAt(hedging.reader(shared(c)), 77, 2 * BLOCK);
         });
         add("pread/open file", c -> {
@@ -128,7 +129,8 @@ final class ReadCases extends Cases {
                     consistent &= block.getTopologyPaths()[i].matches("/[^/]+/.+") && !block.getHosts()[i].isEmpty();
                 }
                 long replicas = Arrays.stream(names).distinct().count();
-                lines.add(block.getOffset() + "+" + block.getLength() + "x" + replicas + (consistent ? "" : " " + block));
+                lines.add(block.getOffset() + "+" + block.getLength() + "x" + replicas
+                        + (consistent ? "" : " " + block));
             } catch (IOException e) {
                 throw new IllegalStateException(e);
             }
@@ -167,11 +169,13 @@ final class ReadCases extends Cases {
                     crc.update(bytes(0, Math.min(length, LENGTH)));
                     var fs = c.client("dfs.checksum.combine.mode=COMPOSITE_CRC").dfs();
                     FileChecksum found = fs.getFileChecksum(c.p(shared(c)), length);
-                    return all(found.getAlgorithmName(), ByteBuffer.wrap(found.getBytes()).getInt() == (int) crc.getValue());
+                    return all(found.getAlgorithmName(),
+                            ByteBuffer.wrap(found.getBytes()).getInt() == (int) crc.getValue());
                 });
             }
         }
-        add("checksum/after an append", c -> show(c, c.write("f", 700).append("f", 69_300).fs.getFileChecksum(c.p("f"))));
+        add("checksum/after an append", c ->
+                show(c, c.write("f", 700).append("f", 69_300).fs.getFileChecksum(c.p("f"))));
         add("checksum/directory", c -> c.fs.getFileChecksum(c.directory));
         for (String setting : List.of("dfs.checksum.type=CRC32", "dfs.bytes-per-checksum=4096")) {
             add("checksum/" + setting.replace('=', ' '), c ->

@@ -60,7 +60,8 @@ final class ServiceCases extends Cases {
                 c.change(() -> c.dfs().createFile(c.p("f")).storagePolicyName("COLD").build().close()));
         add("unsupported/create with erasure coding", c ->
                 c.change(() -> c.dfs().createFile(c.p("f")).ecPolicyName("RS-6-3-1024k").build().close()));
-        add("unsupported/erasure coding", c -> c.attempt(() -> c.dfs().setErasureCodingPolicy(c.directory, "RS-6-3-1024k")));
+        add("unsupported/erasure coding", c ->
+                c.attempt(() -> c.dfs().setErasureCodingPolicy(c.directory, "RS-6-3-1024k")));
         add("unsupported/encryption zone", c -> c.attempt(() -> c.dfs().createEncryptionZone(c.directory, "key")));
         add("unsupported/quota by storage type", c ->
                 c.attempt(() -> c.dfs().setQuotaByStorageType(c.directory, StorageType.SSD, 100)));

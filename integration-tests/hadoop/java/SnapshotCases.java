@@ -48,7 +48,8 @@ final class SnapshotCases extends Cases {
         add("snapshot/default name", c ->
                 snapshot(c.make("d/"), "a").fs.createSnapshot(c.p("d")).getName().matches("s\\d{8}-\\d{6}\\.\\d{3}"));
         for (String name : List.of("a", "x/y", ".snapshot", "with space")) {
-            add("snapshot/second one named " + name, c -> snapshot(c.make("d/"), "a").fs.createSnapshot(c.p("d"), name));
+            add("snapshot/second one named " + name, c ->
+                    snapshot(c.make("d/"), "a").fs.createSnapshot(c.p("d"), name));
         }
         add("snapshot/without allowSnapshot", c -> c.make("d/").fs.createSnapshot(c.p("d"), "a"));
         add("snapshot/of a file", c -> all(
@@ -60,7 +61,8 @@ final class SnapshotCases extends Cases {
             snapshot(c.make("d/f"), "a").fs.deleteSnapshot(c.p("d"), "a");
             return all(names(c), c.fs.exists(c.p("d/.snapshot/a/f")), c.change(() -> c.fs.delete(c.p("d"), true)));
         });
-        add("snapshot/delete a missing one", c -> snapshot(c.make("d/"), "a").attempt(() -> c.fs.deleteSnapshot(c.p("d"), "b")));
+        add("snapshot/delete a missing one", c ->
+                snapshot(c.make("d/"), "a").attempt(() -> c.fs.deleteSnapshot(c.p("d"), "b")));
         for (String pair : List.of("a c", "a a", "a b", "missing c")) {
             add("snapshot/rename " + pair, c -> {
                 snapshot(snapshot(c.write("d/f", 5), "a").append("d/f", 5), "b");
@@ -68,14 +70,16 @@ final class SnapshotCases extends Cases {
                 return all(result, c.fs.globStatus(c.p("d/.snapshot/*/f")));
             });
         }
-        add("snapshot/delete its directory", c -> snapshot(c.make("d/f"), "a").change(() -> c.fs.delete(c.p("d"), true)));
+        add("snapshot/delete its directory", c ->
+                snapshot(c.make("d/f"), "a").change(() -> c.fs.delete(c.p("d"), true)));
         add("snapshot/rename its directory", c -> all(
                 snapshot(c.write("d/f", 5), "a").change(() -> c.fs.rename(c.p("d"), c.p("e"))),
                 c.fs.globStatus(c.p("*/.snapshot/a/f"))));
         for (String user : List.of("ann", "bob")) {
             add("snapshot/of ann's directory by " + user, c -> {
                 Case other = snapshot(c.make("d/").own("d", "ann", null, 0777), "a").as(user);
-                return all(c.attempt(() -> other.fs.createSnapshot(c.p("d"), "b")), c.attempt(() -> diff(other, "a", "")),
+                return all(c.attempt(() -> other.fs.createSnapshot(c.p("d"), "b")),
+                        c.attempt(() -> diff(other, "a", "")),
                         c.attempt(() -> other.fs.renameSnapshot(c.p("d"), "a", "c")),
                         c.attempt(() -> other.fs.deleteSnapshot(c.p("d"), "b")));
             });
@@ -84,10 +88,12 @@ final class SnapshotCases extends Cases {
             snapshot(c.write("d/f", BLOCK + 700), "a");
             var checksum = c.fs.getFileChecksum(c.p("d/f"));
             c.append("d/f", 100).fs.delete(c.p("d/f"), false);
-            return all(c.status("d/.snapshot/a/f"), c.read("d/.snapshot/a/f"), c.fs.getFileChecksum(c.p("d/.snapshot/a/f")).equals(checksum),
+            return all(c.status("d/.snapshot/a/f"), c.read("d/.snapshot/a/f"),
+                    c.fs.getFileChecksum(c.p("d/.snapshot/a/f")).equals(checksum),
                     drain(c.fs.listFiles(c.p("d/.snapshot/a"), true)), c.fs.exists(c.p("d/.snapshot/b")));
         });
-        add("snapshot/summary", c -> AttributeCases.summary(snapshot(c.write("d/f", 10), "a").make("d/g"), "d/.snapshot/a"));
+        add("snapshot/summary", c ->
+                AttributeCases.summary(snapshot(c.write("d/f", 10), "a").make("d/g"), "d/.snapshot/a"));
         add("snapshot/of an open file", c -> {
             var out = c.writer("d/f", 100);
             snapshot(c, "a");
@@ -120,7 +126,8 @@ final class SnapshotCases extends Cases {
         changes.put("rename into a subdirectory", c -> c.fs.rename(c.p("d/f"), c.p("d/sub/g")));
         changes.put("rename a directory", c -> c.fs.rename(c.p("d/sub"), c.p("d/moved")));
         changes.put("rename and append", c -> all(c.fs.rename(c.p("d/f"), c.p("d/g")), c.append("d/g", 1)));
-        changes.put("rename a directory and create in it", c -> all(c.fs.rename(c.p("d/sub"), c.p("d/m")), c.make("d/m/y")));
+        changes.put("rename a directory and create in it", c ->
+                all(c.fs.rename(c.p("d/sub"), c.p("d/m")), c.make("d/m/y")));
         changes.put("rename over a file", c -> c.attempt(() -> c.rename2("d/f", "d/sub/x", Rename.OVERWRITE)));
         changes.put("rename out", c -> c.fs.rename(c.p("d/f"), c.p("out")));
         changes.put("rename in", c -> c.make("in").fs.rename(c.p("in"), c.p("d/in")));

@@ -40,13 +40,15 @@ final class WriteCases extends Cases {
     }
 
     private static void creates() {
-        for (int length : new int[] {0, 1, 511, 512, 513, PACKET, 65_536, BLOCK - 1, BLOCK, BLOCK + 1, 3 * BLOCK + 77}) {
+        for (int length : new int[] {0, 1, 511, 512, 513, PACKET, 65_536, BLOCK - 1, BLOCK, BLOCK + 1,
+                3 * BLOCK + 77}) {
             add("create/" + length + " bytes", c -> c.write("f", length).file("f"));
         }
         for (String path : List.of("new", "a/b/new", "file", "dir", "file/a/b")) {
             for (boolean overwrite : List.of(false, true)) {
                 String suffix = path + (overwrite ? " with overwrite" : "");
-                add("create/" + suffix, c -> c.make("file", "dir/").change(() -> c.fs.create(c.p(path), overwrite).close()));
+                add("create/" + suffix, c ->
+                        c.make("file", "dir/").change(() -> c.fs.create(c.p(path), overwrite).close()));
                 add("createNonRecursive/" + suffix, c -> c.make("file", "dir/").change(() ->
                         c.fs.createNonRecursive(c.p(path), overwrite, 4096, (short) 3, BLOCK, null).close()));
             }
@@ -55,7 +57,8 @@ final class WriteCases extends Cases {
                 EnumSet.of(CREATE), EnumSet.of(OVERWRITE), EnumSet.of(CREATE, OVERWRITE), EnumSet.of(APPEND),
                 EnumSet.of(CREATE, APPEND), EnumSet.of(CREATE, SYNC_BLOCK), EnumSet.of(CREATE, LAZY_PERSIST),
                 EnumSet.of(CREATE, NEW_BLOCK), EnumSet.of(CREATE, NO_LOCAL_WRITE),
-                EnumSet.of(CREATE, CreateFlag.IGNORE_CLIENT_LOCALITY), EnumSet.of(CREATE, CreateFlag.SHOULD_REPLICATE))) {
+                EnumSet.of(CREATE, CreateFlag.IGNORE_CLIENT_LOCALITY),
+                        EnumSet.of(CREATE, CreateFlag.SHOULD_REPLICATE))) {
             for (String path : List.of("new", "old")) {
                 add("create/" + flags + " " + path, c -> {
                     c.write("old", 10).dfs();
@@ -133,7 +136,8 @@ final class WriteCases extends Cases {
                 return all(c.status("f").getReplication(), c.read("f"));
             });
         }
-        for (long size : new long[] {512, 65_536, BLOCK + 1, BLOCK + 512, 3 * BLOCK / 2, 2 * BLOCK, 1L << 30, 1L << 32}) {
+        for (long size : new long[] {512, 65_536, BLOCK + 1, BLOCK + 512, 3 * BLOCK / 2, 2 * BLOCK, 1L << 30,
+                1L << 32}) {
             add("create/block size " + size, c -> {
                 int length = size < BLOCK ? 150_000 : 2 * BLOCK + 600;
                 finish(c.fs.create(c.p("f"), false, 4096, (short) 3, size), 0, length);
@@ -266,7 +270,8 @@ final class WriteCases extends Cases {
     private static void leases() {
         add("lease/closed file", c -> all(c.make("f").dfs().recoverLease(c.p("f")), c.dfs().isFileClosed(c.p("f"))));
         add("lease/directory", c -> all(
-                c.attempt(() -> c.dfs().recoverLease(c.directory)), c.attempt(() -> c.dfs().isFileClosed(c.directory))));
+                c.attempt(() -> c.dfs().recoverLease(c.directory)),
+                        c.attempt(() -> c.dfs().isFileClosed(c.directory))));
         for (int length : new int[] {0, 700, BLOCK, BLOCK + 700}) {
             add("lease/recover " + length + " flushed bytes", c -> {
                 var out = c.client().writer("f", length);
@@ -357,10 +362,12 @@ final class WriteCases extends Cases {
                     sources[i - 1] = c.p("s" + i);
                     finish(c.fs.create(sources[i - 1]), offset, size[i]);
                 }
-                return all(c.write("f", size[0]).change(() -> c.fs.concat(c.p("f"), sources)), c.append("f", 9).read("f"));
+                return all(c.write("f", size[0]).change(() -> c.fs.concat(c.p("f"), sources)),
+                        c.append("f", 9).read("f"));
             });
         }
-        for (String paths : List.of("f", "f f", "f g g", "f missing", "f g missing", "missing g", "f d", "d g", "f d/x")) {
+        for (String paths : List.of("f", "f f", "f g g", "f missing", "f g missing", "missing g", "f d", "d g",
+                "f d/x")) {
             add("concat/" + paths, c -> {
                 Path[] all = Arrays.stream(paths.split(" ")).map(c::p).toArray(Path[]::new);
                 c.write("f", 10).write("g", 10).write("d/x", 10);
