@@ -1,5 +1,6 @@
 import java.io.BufferedReader;
 import java.io.File;
+import java.io.FileInputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.InputStreamReader;
@@ -94,6 +95,7 @@ public final class Agent {
             case "isFileClosed" -> fs.isFileClosed(new Path(a[1]));
             case "rename" -> fs.rename(new Path(a[1]), new Path(a[2]));
             case "delete" -> fs.delete(new Path(a[1]), true);
+            case "blake3" -> blake3(a[1], Integer.parseInt(a[2]));
             case "progress" -> progress();
             default -> throw new IllegalArgumentException("unknown command: " + a[0]);
         };
@@ -142,6 +144,14 @@ public final class Agent {
             total += n;
         }
         return total + " " + HexFormat.of().formatHex(sha.digest());
+    }
+
+    /** What b3sum prints for the start of a local file. The library is on the class path only at run time. */
+    private static String blake3(String local, int length) throws Exception {
+        try (InputStream in = new FileInputStream(local)) {
+            var hash = Class.forName("org.apache.commons.codec.digest.Blake3").getMethod("hash", byte[].class);
+            return HexFormat.of().formatHex((byte[]) hash.invoke(null, (Object) in.readNBytes(length)));
+        }
     }
 
     private static String rest(InputStream in) throws Exception {

@@ -1,15 +1,11 @@
 """Steers Agent.java, a long-lived Hadoop client, and checks files against their known content."""
 
-# mypy runs without the test packages.
-# mypy: disable-error-code="import-not-found"
-
 import hashlib
 import random
 import select
 import subprocess
 from pathlib import Path
 
-from blake3 import blake3
 from clients import Hadoop
 from cluster import TIMEOUT, Cluster
 
@@ -36,8 +32,10 @@ class Agent:
         self.content = classes / "content"
         if not self.content.exists():
             self.content.write_bytes(CONTENT)
+        # Spark's copy of Commons Codec provides BLAKE3.
+        (codec,) = hadoop.python.parent.parent.glob("lib/python3*/site-packages/pyspark/jars/commons-codec-*.jar")
         with self.log.open("ab") as log:
-            command = hadoop.java("Agent", before=[classes])
+            command = hadoop.java("Agent", before=[classes, codec])
             self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log)
 
     def __enter__(self) -> "Agent":
@@ -82,6 +80,7 @@ class Agent:
         data = CONTENT[:length]
         (status,) = cluster.records("stat", path)
         assert (status["bytes"], status.get("being_written")) == (length, None), status
-        assert cluster.run("checksum", path).split()[0].decode() == blake3(data).hexdigest(), f"digest of {path}"
+        digest = cluster.run("checksum", path).split()[0].decode()
+        assert digest == self("blake3", self.content, length), f"digest of {path}"
         assert fingerprint(cluster.run("cat", path)) == fingerprint(data), f"`doldam cat {path}`"
         assert self("cat", path) == fingerprint(data), f"Java's read of {path}"

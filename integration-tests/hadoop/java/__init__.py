@@ -1,0 +1,1 @@
+"""Java programs on the API of Hadoop, and the Python code that runs them."""
