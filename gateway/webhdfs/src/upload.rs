@@ -7,8 +7,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use axum::body::Body;
 use axum::response::Response;
-use doldam_client::{Client, ClientError, FileWriter, FsError, Permissions, WriteOptions};
-use doldam_hadoop::exception::class;
+use doldam_client::{Client, ClientError, FileWriter, FsError, FsPath, Permissions, WriteOptions};
+use doldam_hadoop::convert::inherited_by_parents;
+use doldam_hadoop::exception::{Exception, check_writable, class};
+use doldam_hadoop::wire;
 use doldam_proto::limits::{BLOCK_BYTES_MAX, BLOCK_BYTES_MIN};
 use doldam_runtime::http::RemoteAddress;
 use doldam_web::gateway::Upload;
@@ -72,12 +74,36 @@ pub(crate) async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response,
     if must_exist && !exists {
         return Err(Error::not_found(&call.path));
     }
+    if options.parents {
+        make_parents(call).await?;
+    }
     let mode = if appends && exists { Mode::Append } else { Mode::Create(options) };
     store(call, mode, body).await?;
     Ok(redirect::created(call))
 }
 
+/// Creates the missing parents with the permissions that Hadoop RPC would give them.
+async fn make_parents(call: &Call<'_>) -> Result<(), Error> {
+    // The upload reports an invalid path.
+    let Some(parent) = FsPath::parse(&call.path).ok().and_then(|path| path.parent()) else {
+        return Ok(());
+    };
+    for ancestor in std::iter::successors(Some(parent.clone()), FsPath::parent) {
+        let Some(status) = find(&call.client, ancestor.as_str()).await? else { continue };
+        if ancestor != parent {
+            let permission =
+                wire::Permission { bits: inherited_by_parents(status.permission.bits) };
+            let request =
+                wire::MkdirsRequest { path: parent.to_string(), permission, parents: true };
+            call.change::<wire::BoolResponse>("mkdirs", request).await?;
+        }
+        break;
+    }
+    Ok(())
+}
+
 pub(crate) async fn append(call: &Call<'_>, body: &mut Body) -> Result<Response, Error> {
+    check_writable(&call.path).map_err(|refusal| Exception::from(&refusal))?;
     if !redirect::is_followed(call.parameters)? {
         call.status().await?;
         return redirect::to_data(call);

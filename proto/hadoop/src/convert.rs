@@ -44,6 +44,19 @@ pub fn file_status(status: &FileStatus, name: &str) -> wire::FileStatus {
     }
 }
 
+/// The permissions of a directory that is created on the way to a path, from those that it takes after. Its owner can
+/// always add entries.
+pub fn implicit_directory(bits: u32) -> u32 {
+    bits & 0o777 | 0o300
+}
+
+/// The permissions of the parents that `create` makes below a directory with the permissions `ancestor`. A sticky
+/// directory is shared, and does not pass on its write access.
+pub fn inherited_by_parents(ancestor: u32) -> u32 {
+    let is_sticky = ancestor & 0o1000 != 0;
+    implicit_directory(if is_sticky { ancestor & 0o755 } else { ancestor })
+}
+
 /// The datanode `id` at `address`, which is `HOST:PORT`. Clients resolve a host name in place of the IP address.
 pub fn datanode(id: NodeId, address: &str, rack: &str) -> wire::Datanode {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));

@@ -78,6 +78,20 @@ pub fn class_of(error: &FsError) -> &'static str {
     }
 }
 
+/// Refuses to change the content of a file in a snapshot. Doldam's own calls report such a file as missing.
+///
+/// # Errors
+/// If `path` is in a snapshot.
+pub fn check_writable(path: &str) -> Result<(), FsError> {
+    if is_in_snapshot(path) {
+        return Err(FsError::NotAllowed {
+            path: path.to_owned(),
+            why: "snapshots are read-only".to_owned(),
+        });
+    }
+    Ok(())
+}
+
 fn is_in_snapshot(path: &str) -> bool {
     path.split('/').any(|name| name == doldam_proto::path::SNAPSHOT_DIR)
 }

@@ -5,6 +5,7 @@ mod blocks;
 #[cfg(test)]
 mod tests;
 
+use doldam_hadoop::convert::{implicit_directory, inherited_by_parents};
 use doldam_proto::FsError;
 use doldam_proto::id::{ClientId, ROOT_INODE};
 use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
@@ -29,9 +30,6 @@ use super::write::create::lease_held;
 use super::write::{create, flush};
 use super::{NamespaceError, write};
 use crate::engine::records::{children, inodes};
-
-/// The owner's write and search permissions, which implicitly created directories always get.
-const OWNER_MAY_ADD: u32 = 0o300;
 
 /// Checks the caller's rights and applies the change.
 pub(super) fn apply(
@@ -154,7 +152,7 @@ fn create(txn: &mut Transaction<'_>, command: &CreateCommand) -> Result<Kind, Na
     flush::flush(txn, &FlushCommand { inode_id: created.inode_id, ..FlushCommand::default() })
 }
 
-/// The permissions of the nearest existing ancestor. A sticky one is shared, and does not pass on its write access.
+/// The permissions that missing parents get from the nearest existing ancestor.
 fn inherited_permissions(txn: &Transaction<'_>, path: &FsPath) -> Result<u32, NamespaceError> {
     let mut nearest = ROOT_INODE;
     for name in path.components() {
@@ -163,14 +161,11 @@ fn inherited_permissions(txn: &Transaction<'_>, path: &FsPath) -> Result<u32, Na
             None => break,
         }
     }
-    let permissions = permissions_of(&inodes::require(&txn.set, nearest)?);
-    let mask = if permissions.is_sticky() { Permissions::DIRECTORY.bits() } else { 0o777 };
-    Ok(permissions.bits() & mask)
+    Ok(inherited_by_parents(permissions_of(&inodes::require(&txn.set, nearest)?).bits()))
 }
 
 fn make_parents(txn: &mut Transaction<'_>, path: &FsPath, bits: u32) -> Result<(), NamespaceError> {
-    let permissions =
-        Permissions::new(bits & 0o777 | OWNER_MAY_ADD).unwrap_or(Permissions::DIRECTORY);
+    let permissions = Permissions::new(implicit_directory(bits)).unwrap_or(Permissions::DIRECTORY);
     let mut names = path.components();
     names.next_back();
     mkdir::make_missing(txn, path, names, permissions).map(drop)

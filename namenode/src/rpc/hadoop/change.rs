@@ -1,6 +1,6 @@
 //! Calls that change the namespace, with HDFS's results and exception classes.
 
-use doldam_hadoop::exception::{class, class_of};
+use doldam_hadoop::exception::{check_writable, class, class_of};
 use doldam_hadoop::wire;
 use doldam_proto::FsError;
 use doldam_proto::permissions::Access;
@@ -229,6 +229,7 @@ impl Invocation<'_> {
     pub(super) async fn concat(&self, request: wire::ConcatRequest) -> Reply<wire::Empty> {
         let wire::ConcatRequest { target, sources } = &request;
         sources.iter().chain([target]).try_for_each(|path| parse_path(path).map(drop))?;
+        sources.iter().chain([target]).try_for_each(|path| check_writable(path))?;
         if sources.is_empty() {
             return Err(invalid("sources", "at least one file is required").into());
         }
@@ -241,6 +242,7 @@ impl Invocation<'_> {
         &self,
         request: wire::TruncateRequest,
     ) -> Reply<wire::BoolResponse> {
+        check_writable(&request.path)?;
         let status = self.existing_file(&request.path, &[Access::Write]).await?;
         if status.length != request.length || status.being_written {
             self.move_data(|mover| {

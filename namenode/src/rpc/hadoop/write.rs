@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use doldam_hadoop::exception::class;
+use doldam_hadoop::exception::{check_writable, class};
 use doldam_hadoop::{convert, wire};
 use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
@@ -84,10 +84,7 @@ impl Invocation<'_> {
 
     pub(super) async fn append(&self, request: wire::AppendRequest) -> Reply<wire::AppendResponse> {
         let (path, position) = (parse_path(&request.path)?, self.position());
-        if path.has_snapshot() {
-            let why = "snapshots are read-only".to_owned();
-            return Err(FsError::NotAllowed { path: request.path, why }.into());
-        }
+        check_writable(&request.path)?;
         check_text("client name", &request.client)?;
         let equivalent = doldam::AppendRequest {
             path: request.path.clone(),
