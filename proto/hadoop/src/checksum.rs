@@ -104,3 +104,6 @@ impl BlockChecksum {
         Bytes::copy_from_slice(&md5.finalize())
     }
 }
+
+#[cfg(test)]
+mod tests;

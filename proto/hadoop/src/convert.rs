@@ -87,3 +87,6 @@ pub fn token_of(header: &wire::BlockHeader) -> Result<BlockToken, ProtocolError>
     }
     Ok(token)
 }
+
+#[cfg(test)]
+mod tests;

@@ -254,3 +254,6 @@ impl From<ProtocolError> for Exception {
         )
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -187,3 +187,6 @@ fn put_replies(sequence: i64, replies: Vec<i32>, out: &mut BytesMut) {
     let flags = replies.iter().map(|reply: &i32| reply.cast_unsigned()).collect();
     put_delimited(&wire::PipelineAck { sequence, replies, downstream_nanos: Some(0), flags }, out);
 }
+
+#[cfg(test)]
+mod tests;
