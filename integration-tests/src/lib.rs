@@ -1,6 +1,7 @@
 //! Whole-cluster tests of Doldam: what they share. See `docs/testing.md` for what runs where.
 //!
 //! * [`cluster`]: real processes to start, kill and damage.
+//! * [`hadoop_client`]: an HDFS client that behaves like Hadoop's.
 //! * [`oracle`]: what clients were promised, and whether it held.
 //! * [`workload`]: clients that write, read, rename and delete, and tell the oracle.
 //! * `simulation`: a whole cluster in one process under one seed; `invariant`: what must hold in it (feature
@@ -11,6 +12,7 @@
 #![expect(clippy::unwrap_used, reason = "in tests a panic is a finding")]
 
 pub mod cluster;
+pub mod hadoop_client;
 #[cfg(feature = "simulation")]
 pub mod invariant;
 pub mod oracle;

@@ -1,0 +1,247 @@
+//! A small HDFS client that behaves like Hadoop's Java client on the wire, over any [`Net`].
+//!
+//! It starts no task, so a simulation can replay it. Unlike Java, it reports every response that violates the protocol
+//! as an [`Event::Violation`], even if a failover hides the damage.
+//!
+//! * [`Client`]: calls to the namenodes, with retries and failover.
+//! * [`Reader`]: verifies CRCs and fails over between replicas.
+//! * [`Writer`]: cuts a file into packets; its `streamer` sends them and recovers the pipeline.
+//! * [`connection`] and [`encode`]: single messages, for tests that send what no client would.
+
+pub mod connection;
+pub mod encode;
+mod reader;
+mod rpc;
+mod streamer;
+mod writer;
+
+use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use doldam_hadoop::exception::Exception;
+use doldam_hadoop::wire;
+use doldam_runtime::net::Net;
+use doldam_runtime::random::Random;
+use tokio::time::sleep;
+
+use self::connection::Connection;
+pub use self::reader::Reader;
+pub use self::writer::{CreateOptions, Writer};
+
+/// Why an operation failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// A namenode refused the call.
+    #[error(transparent)]
+    Remote(Exception),
+    /// A connection failed or timed out. The outcome of the request is unknown.
+    #[error("{0}")]
+    Network(String),
+    /// A server violated the protocol.
+    #[error("protocol violation: {0}")]
+    Protocol(String),
+    /// A datanode refused the request, or the client ran out of attempts.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl Error {
+    /// Whether a namenode threw an exception of this class.
+    pub fn is(&self, class: &str) -> bool {
+        matches!(self, Self::Remote(exception) if exception.class == class)
+    }
+}
+
+/// A path through the client that fault-free operation does not take, or takes rarely.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Event {
+    /// A call was repeated and then succeeded.
+    Retry,
+    /// A namenode responded with `StandbyException`.
+    Standby,
+    /// A new block was abandoned because its pipeline could not be set up.
+    AbandonedBlock,
+    /// A pipeline was set up to append to a block.
+    Append,
+    /// The same, after a failed attempt.
+    AppendRecovery,
+    /// A pipeline was recovered in the middle of a block.
+    StreamingRecovery,
+    /// A pipeline was recovered at the end of a block.
+    CloseRecovery,
+    /// A datanode was added to a pipeline.
+    Replacement,
+    /// A pipeline acknowledged a heartbeat.
+    Heartbeat,
+    /// A read succeeded after another replica had failed.
+    ReadFailover,
+    /// `recoverLease` closed a file that was open.
+    LeaseRecovery,
+    /// A server violated the protocol.
+    Violation,
+}
+
+/// Receives each event, with details for a log.
+pub type Observer = Rc<dyn Fn(Event, &str)>;
+
+/// The settings of a client.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// `HOST:PORT` of each namenode.
+    pub namenodes: Vec<String>,
+    /// The effective user.
+    pub user: String,
+    /// The longest silence of a server. Heartbeats and lease renewals come twice as often.
+    pub timeout: Duration,
+    /// Closes the connection during one in so many calls, which forces a retry.
+    pub interrupts_one_call_in: Option<u64>,
+    /// Whether a write continues if a failed datanode cannot be replaced. Java's default is to fail.
+    pub is_best_effort: bool,
+    /// Whether a failed datanode is also replaced at the end of a block, as in recent versions of Hadoop.
+    pub replaces_at_close: bool,
+}
+
+impl Config {
+    /// Java's defaults.
+    pub fn new(namenodes: Vec<String>, user: &str) -> Self {
+        Self {
+            namenodes,
+            user: user.to_owned(),
+            timeout: Duration::from_mins(1),
+            interrupts_one_call_in: None,
+            is_best_effort: false,
+            replaces_at_close: true,
+        }
+    }
+}
+
+/// One client id and one lease holder.
+pub struct Client {
+    net: Arc<dyn Net>,
+    random: Arc<dyn Random>,
+    config: Config,
+    observer: Observer,
+    id: Bytes,
+    name: String,
+    next_call: Cell<i32>,
+    /// The position of the namenode that is called first.
+    active: Cell<usize>,
+    /// Connections for reuse, by address.
+    idle: RefCell<Vec<(String, Connection)>>,
+}
+
+impl Client {
+    /// A client that connects on demand.
+    pub fn new(
+        net: Arc<dyn Net>,
+        random: Arc<dyn Random>,
+        config: Config,
+        observer: Observer,
+    ) -> Self {
+        Self {
+            id: Bytes::copy_from_slice(&random.next_id()),
+            name: format!("DFSClient_NONMAPREDUCE_{}_1", random.next_u64()),
+            net,
+            random,
+            config,
+            observer,
+            next_call: Cell::new(0),
+            active: Cell::new(0),
+            idle: RefCell::default(),
+        }
+    }
+
+    /// The name under which it holds leases.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The status of `path`, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    pub async fn status(&self, path: &str) -> Result<Option<wire::FileStatus>, Error> {
+        let request = wire::PathRequest { path: path.to_owned() };
+        Ok(self.call::<wire::StatusResponse>("getFileInfo", &request).await?.status)
+    }
+
+    /// Renews this client's leases for as long as it is polled.
+    pub async fn renew_leases(&self) -> Infallible {
+        let request = wire::RenewLeaseRequest { client: self.name.clone() };
+        loop {
+            sleep(self.config.timeout / 2).await;
+            // As in Java, a failure shows only when the lease is used.
+            let _ = self.call::<wire::Empty>("renewLease", &request).await;
+        }
+    }
+
+    /// Takes the lease on `path` from its writer, and waits until the file is closed.
+    ///
+    /// # Errors
+    /// If a call fails, or the file stays open for several timeouts.
+    pub async fn recover_lease(&self, path: &str) -> Result<(), Error> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(250);
+        let request = wire::PathRequest { path: path.to_owned() };
+        let polls = 4 * self.config.timeout.as_millis() / POLL_INTERVAL.as_millis();
+        for poll in 0..polls {
+            let method = if poll % 8 == 0 { "recoverLease" } else { "isFileClosed" };
+            if self.call::<wire::BoolResponse>(method, &request).await?.result {
+                if poll > 0 {
+                    self.report(Event::LeaseRecovery, path);
+                }
+                return Ok(());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Err(Error::Failed(format!("{path} is still open")))
+    }
+
+    fn report(&self, event: Event, details: &str) {
+        (self.observer)(event, details);
+    }
+
+    /// Passes `error` on, after reporting it if a server is to blame.
+    fn note(&self, error: Error) -> Error {
+        if let Error::Protocol(what) = &error {
+            self.report(Event::Violation, what);
+        }
+        error
+    }
+
+    async fn connect(&self, address: &str) -> Result<Connection, Error> {
+        Connection::open(self.net.as_ref(), address, self.config.timeout).await
+    }
+
+    fn take_idle(&self, address: &str) -> Option<Connection> {
+        let mut idle = self.idle.borrow_mut();
+        let position = idle.iter().position(|(to, _)| to == address)?;
+        Some(idle.remove(position).1)
+    }
+
+    fn keep_idle(&self, address: &str, connection: Connection) {
+        self.idle.borrow_mut().push((address.to_owned(), connection));
+    }
+
+    /// The start of an operation on `block`.
+    pub fn header(&self, block: &wire::Block, token: &wire::Token) -> wire::ClientHeader {
+        let base = wire::BlockHeader { block: block.clone(), token: Some(token.clone()) };
+        wire::ClientHeader { base, client: self.name.clone() }
+    }
+}
+
+/// `HOST:PORT` of a datanode's data transfer port.
+pub fn address_of(node: &wire::Datanode) -> String {
+    format!("{}:{}", node.id.ip, node.id.transfer_port)
+}
+
+/// Turns a datanode's refusal into an error.
+fn check_status(response: &wire::OperationResponse) -> Result<(), Error> {
+    match response.status() {
+        wire::Status::Success => Ok(()),
+        status => Err(Error::Failed(format!("{status:?}: {}", response.message()))),
+    }
+}

@@ -1,0 +1,138 @@
+//! A connection to a namenode or a datanode, on which every wait has a timeout.
+
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use doldam_hadoop::transfer::{Decoded, PacketHead, decode_message};
+use doldam_hadoop::wire;
+use doldam_runtime::net::{BoxStream, Net};
+use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+use super::Error;
+
+const READ_BYTES: usize = 16 << 10;
+
+/// A stream with its unread input. Receiving a message is cancel-safe.
+pub struct Connection {
+    stream: BoxStream,
+    input: BytesMut,
+    address: String,
+    timeout: Duration,
+}
+
+/// Waits for `work` for at most `limit`.
+async fn bounded<T>(
+    address: &str,
+    limit: Duration,
+    work: impl Future<Output = std::io::Result<T>>,
+) -> Result<T, Error> {
+    let result = timeout(limit, work).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    result.map_err(|error| Error::Network(format!("{address}: {error}")))
+}
+
+impl Connection {
+    /// Connects to `address`.
+    ///
+    /// # Errors
+    /// If that fails or takes longer than `timeout`.
+    pub async fn open(net: &dyn Net, address: &str, timeout: Duration) -> Result<Self, Error> {
+        let stream = bounded(address, timeout, net.connect(address)).await?;
+        Ok(Self { stream, input: BytesMut::new(), address: address.to_owned(), timeout })
+    }
+
+    /// Sends `bytes`.
+    ///
+    /// # Errors
+    /// If the connection fails.
+    pub async fn send(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        bounded(&self.address, self.timeout, self.stream.write_all(bytes)).await
+    }
+
+    /// Ends the output, and returns what the server sends until it closes or resets the connection.
+    ///
+    /// # Errors
+    /// If the server keeps the connection open.
+    pub async fn finish(mut self) -> Result<Bytes, Error> {
+        // This fails if the server has already reset the connection.
+        let _ = self.stream.shutdown().await;
+        self.until_closed().await
+    }
+
+    /// As [`finish`](Self::finish), but the server must close first.
+    ///
+    /// # Errors
+    /// If the server keeps the connection open.
+    pub async fn until_closed(mut self) -> Result<Bytes, Error> {
+        let drain = async {
+            while self.stream.read_buf(&mut self.input).await.is_ok_and(|count| count > 0) {}
+            Ok(())
+        };
+        bounded(&self.address, self.timeout, drain).await?;
+        Ok(self.input.freeze())
+    }
+
+    /// Receives a message of the data transfer protocol.
+    ///
+    /// # Errors
+    /// If the connection fails or the message is malformed.
+    pub async fn message<M: Message + Default>(&mut self) -> Result<M, Error> {
+        self.receive(decode_message).await
+    }
+
+    /// Receives a packet: its head, checksums and data.
+    ///
+    /// # Errors
+    /// If the connection fails or the packet is malformed.
+    pub async fn packet(&mut self) -> Result<(PacketHead, Bytes, Bytes), Error> {
+        let head = self.receive(PacketHead::decode).await?;
+        Ok((head, self.take(head.checksum_bytes).await?, self.take(head.data_bytes).await?))
+    }
+
+    /// Receives the response to a call: its header, and its body if it succeeded.
+    ///
+    /// # Errors
+    /// If the connection fails or the response is malformed.
+    pub async fn response(&mut self) -> Result<(wire::ResponseHeader, Bytes), Error> {
+        let length = self.take(4).await?.get_u32();
+        let mut frame = self.take(length as usize).await?;
+        let malformed = |error| Error::Protocol(format!("{}: {error}", self.address));
+        let header =
+            wire::ResponseHeader::decode_length_delimited(&mut frame).map_err(malformed)?;
+        if header.outcome() == wire::response_header::Outcome::Success
+            && prost::decode_length_delimiter(&mut frame).map_err(malformed)? != frame.len()
+        {
+            return Err(Error::Protocol(format!("{}: a response has two lengths", self.address)));
+        }
+        Ok((header, frame))
+    }
+
+    async fn receive<T>(&mut self, decode: fn(&[u8]) -> Decoded<T>) -> Result<T, Error> {
+        loop {
+            match decode(&self.input) {
+                Ok(Some((value, bytes))) => {
+                    self.input.advance(bytes);
+                    return Ok(value);
+                }
+                Ok(None) => self.fill().await?,
+                Err(error) => return Err(Error::Protocol(format!("{}: {error}", self.address))),
+            }
+        }
+    }
+
+    async fn take(&mut self, bytes: usize) -> Result<Bytes, Error> {
+        while self.input.len() < bytes {
+            self.fill().await?;
+        }
+        Ok(self.input.split_to(bytes).freeze())
+    }
+
+    async fn fill(&mut self) -> Result<(), Error> {
+        self.input.reserve(READ_BYTES);
+        match bounded(&self.address, self.timeout, self.stream.read_buf(&mut self.input)).await? {
+            0 => Err(Error::Network(format!("{}: the connection is closed", self.address))),
+            _ => Ok(()),
+        }
+    }
+}

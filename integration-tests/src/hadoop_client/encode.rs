@@ -1,0 +1,73 @@
+//! What a client sends, as bytes.
+
+use bytes::{BufMut, BytesMut};
+use doldam_hadoop::checksum::{CHUNK_BYTES, put_crcs};
+use doldam_hadoop::rpc::{self, CallId};
+use doldam_hadoop::transfer::{self, PacketHead};
+use doldam_hadoop::{put_delimited, wire};
+use prost::Message;
+
+/// The checksum of the packets that [`packet`] encodes.
+pub const CHECKSUM: wire::Checksum =
+    wire::Checksum { kind: wire::ChecksumType::Crc32c as i32, chunk_bytes: CHUNK_BYTES as u32 };
+
+/// A frame of Hadoop RPC with the header of `id`, followed by the encoded `messages`.
+pub fn frame(id: &CallId, messages: &[&[u8]]) -> Vec<u8> {
+    let header = wire::CallHeader {
+        kind: Some(2),
+        operation: Some(0),
+        call_id: id.number,
+        client_id: id.client.clone(),
+        retry_count: id.retries,
+    };
+    let mut body = header.encode_length_delimited_to_vec();
+    for message in messages {
+        prost::encoding::encode_varint(message.len() as u64, &mut body);
+        body.extend_from_slice(message);
+    }
+    [&(body.len() as u32).to_be_bytes()[..], &body].concat()
+}
+
+/// The first bytes of a connection to a namenode.
+pub fn preamble(uses_sasl: bool) -> Vec<u8> {
+    let authentication = if uses_sasl { rpc::SASL_CALL_ID.to_le_bytes()[0] } else { 0 };
+    [&rpc::MAGIC[..], &[rpc::VERSION, 0, authentication]].concat()
+}
+
+/// The frame that names the user.
+pub fn context(user: &str) -> Vec<u8> {
+    let user = wire::connection_context::User { effective: Some(user.to_owned()), real: None };
+    let protocol = Some(rpc::CLIENT_PROTOCOL.to_owned());
+    let context = wire::ConnectionContext { user: Some(user), protocol };
+    let id = CallId { number: rpc::CONTEXT_CALL_ID, retries: Some(-1), ..CallId::default() };
+    frame(&id, &[&context.encode_to_vec()])
+}
+
+/// All that precedes the first call of a connection without SASL.
+pub fn greeting(user: &str) -> Vec<u8> {
+    [preamble(false), context(user)].concat()
+}
+
+/// A call with an encoded request.
+pub fn call(id: &CallId, method: &str, request: &[u8]) -> Vec<u8> {
+    let (method, protocol) = (method.to_owned(), rpc::CLIENT_PROTOCOL.to_owned());
+    let header = wire::MethodHeader { method, protocol, protocol_version: 1 };
+    frame(id, &[&header.encode_to_vec(), request])
+}
+
+/// An operation of the data transfer protocol.
+pub fn operation(code: u8, message: &impl Message) -> Vec<u8> {
+    let mut out = BytesMut::new();
+    out.put_u16(transfer::VERSION);
+    out.put_u8(code);
+    put_delimited(message, &mut out);
+    out.into()
+}
+
+/// A packet with `data` and its CRCs. The lengths in `head` are ignored.
+pub fn packet(head: PacketHead, data: &[u8]) -> Vec<u8> {
+    let (mut out, mut crcs) = (BytesMut::new(), BytesMut::new());
+    put_crcs(data, &mut crcs);
+    PacketHead { checksum_bytes: crcs.len(), data_bytes: data.len(), ..head }.put(&mut out);
+    [&out[..], &crcs, data].concat()
+}

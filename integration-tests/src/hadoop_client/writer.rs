@@ -1,0 +1,221 @@
+//! Cuts a file into the packets that Java's `DFSOutputStream` sends, including its odd ones.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use doldam_hadoop::checksum::{CHUNK_BYTES, CRC_BYTES};
+use doldam_hadoop::transfer::PacketHead;
+use doldam_hadoop::wire;
+use tokio::time::{Instant, sleep};
+
+use super::streamer::{Goal, Streamer};
+use super::{Client, Error};
+
+/// The most that a packet takes on the wire.
+const PACKET_BYTES: u64 = 64 << 10;
+/// What Java reserves for the head of a packet.
+const HEAD_BYTES: u64 = 33;
+const FLAG_CREATE: u32 = 1;
+const FLAG_OVERWRITE: u32 = 2;
+const FLAG_APPEND: u32 = 4;
+const COMPLETE_ATTEMPTS: u32 = 6;
+
+/// The properties of a new file.
+#[derive(Debug, Clone, Copy)]
+pub struct CreateOptions {
+    /// Whether it replaces an existing file.
+    pub overwrite: bool,
+    /// The replication factor.
+    pub replication: u32,
+    /// The requested block size.
+    pub block_bytes: u64,
+}
+
+/// An open file. After an error it must be dropped, which leaves the file open like a writer that crashed.
+pub struct Writer<'a> {
+    streamer: Streamer<'a>,
+    block_bytes: u64,
+    /// Bytes that are not in a packet yet, and the partial chunk of the last flush, which is sent again.
+    pending: Vec<u8>,
+    /// Where `pending` starts in the block.
+    offset: u64,
+    /// Where the last flush ended in the block.
+    flushed: u64,
+    /// The data bytes of the next full packet.
+    capacity: usize,
+    sequence: i64,
+}
+
+/// The data of a packet that may take `bytes` on the wire: whole chunks, and at least one.
+fn capacity_for(bytes: u64) -> usize {
+    let body = bytes.min(PACKET_BYTES).saturating_sub(HEAD_BYTES) as usize;
+    (body / (CHUNK_BYTES + CRC_BYTES)).max(1) * CHUNK_BYTES
+}
+
+impl Client {
+    /// The request that [`create`](Self::create) sends.
+    pub fn create_request(&self, path: &str, options: CreateOptions) -> wire::CreateRequest {
+        wire::CreateRequest {
+            path: path.to_owned(),
+            permission: wire::Permission { bits: 0o644 },
+            client: self.name.clone(),
+            flags: FLAG_CREATE | if options.overwrite { FLAG_OVERWRITE } else { 0 },
+            parents: true,
+            replication: options.replication,
+            block_size: options.block_bytes,
+            ..wire::CreateRequest::default()
+        }
+    }
+
+    /// Creates `path` and its parents.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    pub async fn create(&self, path: &str, options: CreateOptions) -> Result<Writer<'_>, Error> {
+        let request = self.create_request(path, options);
+        let response: wire::StatusResponse = self.call("create", &request).await?;
+        Writer::new(self, path, response.status, None)
+    }
+
+    /// Opens `path` for appending.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    pub async fn append(&self, path: &str) -> Result<Writer<'_>, Error> {
+        let (client, flags) = (self.name.clone(), Some(FLAG_APPEND));
+        let request = wire::AppendRequest { path: path.to_owned(), client, flags };
+        let response: wire::AppendResponse = self.call("append", &request).await?;
+        Writer::new(self, path, response.status, response.last_block)
+    }
+}
+
+impl<'a> Writer<'a> {
+    fn new(
+        client: &'a Client,
+        path: &str,
+        status: Option<wire::FileStatus>,
+        last_block: Option<wire::LocatedBlock>,
+    ) -> Result<Self, Error> {
+        let offset = last_block.as_ref().map_or(0, |last| last.block.length());
+        let fits = |status: &wire::FileStatus| {
+            status.length.checked_rem(status.block_size()) == Some(offset)
+                && last_block.is_some() == (offset > 0)
+        };
+        let Some(status) = status.clone().filter(fits) else {
+            let what = format!("{path} was opened as {status:?} with {last_block:?}");
+            return Err(client.note(Error::Protocol(what)));
+        };
+        let block_bytes = status.block_size();
+        // The first packet of an append only completes the partial chunk.
+        let capacity = match offset as usize % CHUNK_BYTES {
+            0 => capacity_for(block_bytes - offset),
+            used => CHUNK_BYTES - used,
+        };
+        let streamer = Streamer::new(client, path, status, last_block);
+        let pending = Vec::new();
+        Ok(Self { streamer, block_bytes, pending, offset, flushed: 0, capacity, sequence: 0 })
+    }
+
+    /// The file's status when it was opened.
+    pub fn status(&self) -> &wire::FileStatus {
+        &self.streamer.status
+    }
+
+    /// Closes the connection to the pipeline once, at the given step from now, so that its first datanode seems to have
+    /// failed. Each packet has two steps: one before it is sent, and one after.
+    pub fn interrupt_at(&mut self, step: u64) {
+        self.streamer.steps_to_interruption = Some(step);
+    }
+
+    /// Writes `bytes`, and sends the packets that they fill.
+    ///
+    /// # Errors
+    /// If the pipeline cannot be set up or recovered.
+    pub async fn write(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
+        while !bytes.is_empty() {
+            let (part, rest) = bytes.split_at(bytes.len().min(self.capacity - self.pending.len()));
+            self.pending.extend_from_slice(part);
+            bytes = rest;
+            if self.pending.len() == self.capacity {
+                self.queue_pending();
+                // After a full block, Hadoop 3.3 finds no space and starts the next block with one chunk.
+                self.capacity = capacity_for(self.block_bytes - self.offset);
+                if self.offset == self.block_bytes {
+                    self.end_block();
+                }
+            }
+        }
+        self.streamer.run(Goal::Sent).await
+    }
+
+    /// Makes all written bytes visible to new readers: `hflush`, or `hsync` if `sync` is set.
+    ///
+    /// # Errors
+    /// If the pipeline cannot be recovered, or the namenode refuses.
+    pub async fn flush(&mut self, sync: bool) -> Result<(), Error> {
+        let end = self.offset + self.pending.len() as u64;
+        let has_data = !self.pending.is_empty();
+        if has_data && end != self.flushed {
+            self.queue(PacketHead { offset: self.offset, sync, ..PacketHead::default() }, true);
+        } else {
+            // Java numbers a packet for the partial chunk before it finds that there is nothing new to send.
+            self.sequence += i64::from(has_data);
+            if sync && end > 0 {
+                self.queue(PacketHead { offset: end, sync, ..PacketHead::default() }, false);
+            }
+        }
+        self.flushed = end;
+        let partial = self.pending.len().min(end as usize % CHUNK_BYTES);
+        self.pending.drain(..self.pending.len() - partial);
+        self.offset = end - partial as u64;
+        self.capacity = self.capacity.min(capacity_for(self.block_bytes - self.offset));
+        self.streamer.flush().await
+    }
+
+    /// Lets `time` pass, with heartbeats and any recovery that they call for.
+    ///
+    /// # Errors
+    /// If the pipeline cannot be recovered.
+    pub async fn idle(&mut self, time: Duration) -> Result<(), Error> {
+        self.streamer.run(Goal::Time(Instant::now() + time)).await
+    }
+
+    /// Ends the last block and completes the file.
+    ///
+    /// # Errors
+    /// If the pipeline cannot be recovered, or the namenode refuses.
+    pub async fn close(mut self) -> Result<(), Error> {
+        if !self.pending.is_empty() {
+            self.queue_pending();
+        }
+        if self.offset > 0 {
+            self.end_block();
+        }
+        self.streamer.run(Goal::Acknowledged).await?;
+        for attempt in 0..COMPLETE_ATTEMPTS {
+            if self.streamer.complete().await? {
+                return Ok(());
+            }
+            sleep(Duration::from_millis(400 << attempt)).await;
+        }
+        Err(Error::Failed("the namenode does not complete the file".to_owned()))
+    }
+
+    fn queue_pending(&mut self) {
+        self.queue(PacketHead { offset: self.offset, ..PacketHead::default() }, true);
+        self.offset += self.pending.len() as u64;
+        self.pending.clear();
+    }
+
+    fn end_block(&mut self) {
+        self.queue(PacketHead { offset: self.offset, last: true, ..PacketHead::default() }, false);
+        (self.offset, self.flushed) = (0, 0);
+    }
+
+    fn queue(&mut self, head: PacketHead, with_pending: bool) {
+        let data = if with_pending { Bytes::copy_from_slice(&self.pending) } else { Bytes::new() };
+        let head = PacketHead { sequence: self.sequence, data_bytes: data.len(), ..head };
+        self.sequence += 1;
+        self.streamer.queue(head, data);
+    }
+}
