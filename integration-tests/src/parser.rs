@@ -5,6 +5,7 @@
 //! one of its limits, or does not get back what it wrote.
 
 mod folder;
+mod hadoop;
 mod journal;
 mod log_segment;
 mod member;
@@ -18,6 +19,7 @@ mod tables;
 mod text;
 
 pub use folder::folder_file;
+pub use hadoop::{hadoop_operation, hadoop_packet, hadoop_request, hadoop_rpc, hadoop_token};
 pub use journal::journal_segment;
 pub use log_segment::log_segment;
 pub use member::raft_log;
@@ -63,4 +65,13 @@ pub const PARSERS: &[Parser] = &[
     Parser { name: "quantity", feed: quantity, seeds: text::quantity_seeds },
     Parser { name: "name_pattern", feed: name_pattern, seeds: text::name_pattern_seeds },
     Parser { name: "wire_message", feed: wire_message, seeds: message::wire_message_seeds },
+    Parser { name: "hadoop_rpc", feed: hadoop_rpc, seeds: hadoop::hadoop_rpc_seeds },
+    Parser { name: "hadoop_request", feed: hadoop_request, seeds: hadoop::hadoop_request_seeds },
+    Parser {
+        name: "hadoop_operation",
+        feed: hadoop_operation,
+        seeds: hadoop::hadoop_operation_seeds,
+    },
+    Parser { name: "hadoop_packet", feed: hadoop_packet, seeds: hadoop::hadoop_packet_seeds },
+    Parser { name: "hadoop_token", feed: hadoop_token, seeds: hadoop::hadoop_token_seeds },
 ];

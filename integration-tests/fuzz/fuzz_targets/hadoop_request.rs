@@ -1,0 +1,6 @@
+//! The requests of Hadoop's `ClientProtocol`.
+#![no_main]
+
+use doldam_integration_tests::parser;
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| parser::hadoop_request(bytes));
