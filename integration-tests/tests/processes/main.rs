@@ -15,6 +15,7 @@ mod drain;
 mod examples;
 mod flushed;
 mod full_disk;
+mod hadoop;
 mod high_availability;
 mod http;
 mod identity;
