@@ -8,6 +8,7 @@
 //! * [`world`]: the machines and the processes on them; [`process`], [`disk`], [`net`], [`clock`]: what they stand on.
 //! * [`schedule`]: which trouble comes when. [`workload`], `streaming`, [`features`]: what clients do meanwhile.
 //! * [`group`]: faults and membership changes of a group of namenodes. [`shared_paths`]: clients that compete.
+//! * [`hadoop`]: clients that use Hadoop's protocols.
 //! * [`scenario`]: one run from the start to the verdict; [`convergence`]: what must be true after all healed.
 //! * [`oracle`], [`invariant`](crate::invariant): what must hold for clients, and inside.
 //! * [`trace`], [`log`]: what happened.
@@ -18,6 +19,7 @@ pub mod convergence;
 pub mod disk;
 pub mod features;
 pub mod group;
+pub mod hadoop;
 pub mod log;
 pub mod metadata_rot;
 pub mod net;
@@ -37,7 +39,7 @@ pub mod trash;
 pub mod workload;
 pub mod world;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use doldam_namenode::member::probe;
@@ -49,6 +51,7 @@ use self::group::patterns::Pattern;
 use self::log::Panics;
 use self::trace::{Fault, Trace};
 use self::world::World;
+use crate::hadoop_client::Event;
 
 /// What to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +64,8 @@ pub struct Options {
     pub bug: Option<Bug>,
     /// The number of namenodes, one of [`settings::NAMENODE_COUNTS`]. By default the seed decides.
     pub namenodes: Option<usize>,
+    /// Whether Hadoop clients take part. By default the seed decides.
+    pub hadoop: Option<bool>,
     /// Injects only this pattern of faults into a group of namenodes.
     pub pattern: Option<Pattern>,
     /// Ends the run when the clients have finished, without the recovery and the final verification. That is several
@@ -76,6 +81,7 @@ impl Options {
             whole_trace: false,
             bug: None,
             namenodes: None,
+            hadoop: None,
             pattern: None,
             skips_recovery: false,
         }
@@ -111,6 +117,8 @@ pub struct Run {
     pub trace: String,
     /// The faults that processes met.
     pub faults: BTreeSet<Fault>,
+    /// How often Hadoop clients retried, recovered or failed over.
+    pub hadoop: BTreeMap<Event, u64>,
 }
 
 /// What a run without a violation did.
@@ -147,7 +155,7 @@ pub fn run(options: Options) -> Run {
     plant(options.bug);
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let entered = inline::enter(Rc::new(pace::DiskPace));
-    let (result, shared_history) = runtime.block_on(async {
+    let (result, shared_history, hadoop) = runtime.block_on(async {
         trace.start();
         let world = World::new(&options, &trace);
         pace::reset(world.settings.group.is_some());
@@ -159,7 +167,7 @@ pub fn run(options: Options) -> Run {
             None => result,
         };
         trace.line("end", format_args!("{result:?}"));
-        (result, world.shared_history.take())
+        (result, world.shared_history.take(), world.hadoop.events())
     });
     let (hash, text, faults) = (trace.hash(), trace.text(), trace.faults());
     drop(runtime);
@@ -170,5 +178,5 @@ pub fn run(options: Options) -> Run {
         shared_history.check()?;
         Ok(Summary { shared_operations: shared_history.operations() as u64, ..summary })
     });
-    Run { seed: options.seed, result, hash, trace: text, faults }
+    Run { seed: options.seed, result, hash, trace: text, faults, hadoop }
 }

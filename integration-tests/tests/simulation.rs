@@ -2,7 +2,8 @@
 //!
 //! `DOLDAM_SIM_SEEDS=N` has N fresh seeds run as well. A seed that fails is printed; replay it with
 //! `cargo run -p doldam-integration-tests --bin doldam-sim -- --seed N`, mend what it found, and add it to
-//! [`REGRESSIONS`], or to the list in `simulation/groups.rs` if it has several namenodes.
+//! [`REGRESSIONS`], or to the list in `simulation/hadoop.rs` if it has Hadoop clients, or else to the list in
+//! `simulation/groups.rs` if it has several namenodes.
 
 #![cfg(feature = "simulation")]
 
@@ -10,6 +11,8 @@
 mod checkers;
 #[path = "simulation/groups.rs"]
 mod groups;
+#[path = "simulation/hadoop.rs"]
+mod hadoop;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -62,7 +65,7 @@ const REGRESSIONS: &[(u64, &str)] = &[
 const BUG_SEEDS: Range<u64> = 100..220;
 
 fn lone(seed: u64) -> Options {
-    Options { namenodes: Some(1), ..Options::new(seed) }
+    Options { namenodes: Some(1), hadoop: Some(false), ..Options::new(seed) }
 }
 
 fn assert_keeps_promises(run: &Run) {
@@ -129,7 +132,7 @@ fn assert_replays(options: Options) -> Run {
 #[test]
 fn the_command_replays_a_seed_with_all_that_happened() {
     let command = env!("CARGO_BIN_EXE_doldam-sim");
-    let words = ["--seed", "1", "--namenodes", "1", "--trace"];
+    let words = ["--seed", "1", "--namenodes", "1", "--hadoop", "false", "--trace"];
     let replayed = Command::new(command).args(words).output().unwrap();
     let printed = String::from_utf8(replayed.stdout).unwrap();
     let run = run(Options { whole_trace: true, ..lone(1) });
@@ -146,6 +149,7 @@ fn the_command_passes_nothing_that_it_did_not_run_as_asked() {
         "--seed 1 --bug Typo",
         "--typo --seed 1",
         "--seed 1 --namenodes 2",
+        "--seed 1 --hadoop maybe",
         "--seed 1 --pattern Typo",
         "--seed 1 --pattern Freeze --namenodes 1",
     ] {

@@ -16,6 +16,7 @@ doldam-sim: a whole cluster under one seed
   --seeds A..B   run the seeds from A to B, B excluded, and print those that fail
   --trace        print the whole trace of --seed in any case
   --namenodes N  start with 1, 3 or 5 namenodes; by default the seed decides
+  --hadoop BOOL  run with (true) or without (false) Hadoop clients; by default the seed decides
   --pattern NAME inject only this pattern of faults into a group of namenodes
   --no-recovery  end each run with the faults, without the recovery and the final verification
   --bug NAME     plant a bug
@@ -44,6 +45,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Asked> {
             }
             "--trace" => asked.trace = true,
             "--no-recovery" => asked.options.skips_recovery = true,
+            "--hadoop" => asked.options.hadoop = Some(words.next()?.parse().ok()?),
             "--bug" => {
                 let name = words.next()?;
                 asked.options.bug = Some(*Bug::ALL.iter().find(|it| format!("{it:?}") == name)?);
@@ -94,7 +96,10 @@ fn now() -> Instant {
 fn report(run: &Run, secs: f64) {
     let (seed, hash) = (run.seed, &run.hash);
     match &run.result {
-        Ok(done) => println!("seed {seed} {hash} {secs:.2} s: {done:?}, met {:?}", run.faults),
+        Ok(done) => {
+            let (faults, hadoop) = (&run.faults, &run.hadoop);
+            println!("seed {seed} {hash} {secs:.2} s: {done:?}, met {faults:?}, Hadoop {hadoop:?}");
+        }
         Err(broken) => println!("seed {seed} {hash} {secs:.2} s: BROKEN {broken:?}"),
     }
 }

@@ -168,6 +168,13 @@ impl StreamFile {
         Ok(bytes)
     }
 
+    /// Whether the file may have had `length` bytes at some time since `since`.
+    pub fn allows_length(&self, since: usize, length: usize) -> bool {
+        self.sights[since..].iter().flat_map(|sights| sights.iter()).any(|sight| {
+            matches!(sight, Sight::File { bytes, least, .. } if (*least..=bytes.len()).contains(&length))
+        })
+    }
+
     /// A new file was opened, which nobody sees yet.
     pub fn opened_new(&mut self) -> Session {
         self.opened(Arc::default(), 0)
@@ -372,6 +379,8 @@ mod tests {
         assert!(file.saw(file.moment(), None).is_err());
         assert!(file.saw(file.moment(), Some(seen(b"ab"))).is_err());
         assert!(file.saw(file.moment(), Some(seen(b"abx"))).is_err());
+        let allowed = [2, 3, 6, 7].map(|length| file.allows_length(file.moment(), length));
+        assert_eq!(allowed, [false, true, true, false]);
         file.saw(before, None).unwrap();
         file.saw(file.moment(), Some(seen(b"abcd"))).unwrap();
         assert!(file.saw(file.moment(), Some(seen(b"abc"))).is_err(), "it was longer");

@@ -8,9 +8,9 @@ use doldam_client::{Client, Durability, FsckFile, NodeState};
 use futures::TryStreamExt;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Violation;
 use super::workload::Actor;
 use super::world::{World, chain, home};
+use super::{Violation, hadoop};
 use crate::invariant::{self, replicas_converge};
 use crate::simulation::oracle::content::ContentId;
 use crate::simulation::oracle::history::Answer;
@@ -47,12 +47,14 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
         actor.settle_stream(client, file, deadline).await?;
     }
     actors[0].0.settle_stream_snapshots(&actors[0].1, deadline).await?;
+    hadoop::settle(world, deadline).await?;
     until_healthy(world, &actors[0].1, deadline).await?;
     world.summary.borrow_mut().healing_secs = began.elapsed().as_secs();
     for (actor, client) in &actors {
         last_puts(world, actor, client).await?;
         actor.read_all(client).await?;
     }
+    hadoop::write_last(world).await?;
     actors[0].0.fill_space(&actors[0].1).await?;
     until_healthy(world, &actors[0].1, Instant::now() + HEALING_MAX).await?;
     // What only the trash and snapshots had goes with them.

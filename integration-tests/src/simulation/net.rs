@@ -411,6 +411,10 @@ impl Incoming for Arrived {
         self.peer.clone()
     }
 
+    fn first_byte(&mut self) -> BoxFuture<'_, Option<u8>> {
+        Box::pin(self.stream.peek())
+    }
+
     fn greet(&mut self, bytes: &[u8]) -> io::Result<()> {
         write_at_once(&mut self.stream, bytes)
     }

@@ -4,13 +4,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{LocalBoxFuture, select_all, try_join, try_join_all, try_join4};
+use futures::future::{LocalBoxFuture, select_all, try_join, try_join_all, try_join5};
 use tokio::time::{Instant, sleep};
 
 use super::group::{operator, patterns};
 use super::workload::Actor;
 use super::world::World;
-use super::{Summary, Violation, convergence, schedule, shared_paths};
+use super::{Summary, Violation, convergence, hadoop, schedule, shared_paths};
 use crate::invariant::deposed_leaders_are_fenced;
 
 /// Longest start of the whole cluster.
@@ -43,7 +43,7 @@ async fn story(world: &Rc<World>, skips_recovery: bool) -> Result<Summary, Viola
         Ok(())
     };
     let group = try_join(operator::run(world), deposed_leaders_are_fenced::probe(world));
-    try_join4(faults, working, shared_paths::run(world), group).await?;
+    try_join5(faults, working, shared_paths::run(world), hadoop::run(world), group).await?;
     if !skips_recovery {
         convergence::check(world).await?;
     }

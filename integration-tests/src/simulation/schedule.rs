@@ -11,7 +11,7 @@ use super::disk::Faults;
 use super::net::LinkFaults;
 use super::settings::pick;
 use super::world::World;
-use super::{Violation, group, metadata_rot, shared_paths};
+use super::{Violation, group, hadoop, metadata_rot, shared_paths};
 use crate::invariant::{Copy, replica_copies};
 
 /// How far a wall clock jumps at the most.
@@ -167,6 +167,7 @@ fn trouble_network(world: &World, trouble: Trouble, chance: &SeededRandom) {
     let clients = world.clients.borrow();
     machines.extend(clients.iter().map(|client| client.name()));
     machines.extend(shared_paths::MACHINES);
+    machines.extend(hadoop::MACHINES.into_iter().filter(|_| world.settings.has_hadoop));
     machines.extend(world.settings.group.map(|_| group::operator::MACHINE));
     let any = || machines[chance.below(machines.len() as u64) as usize];
     match trouble {

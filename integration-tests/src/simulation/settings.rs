@@ -37,6 +37,8 @@ pub struct Settings {
     pub trouble: Duration,
     /// Bytes after which datanodes write directly. The blocks are too small to reach the default.
     pub direct_io_after: ByteSize,
+    /// Whether Hadoop clients take part.
+    pub has_hadoop: bool,
     /// `None` for a lone namenode.
     pub group: Option<GroupSettings>,
 }
@@ -67,6 +69,7 @@ impl Settings {
             clients: 2 + chance.below(CLIENTS_MAX as u64 - 1) as usize,
             trouble: Duration::from_secs(20 + chance.below(30)),
             direct_io_after: ByteSize(pick(&chance, &[0, 64 << 10, 4 << 20])),
+            has_hadoop: options.hadoop.unwrap_or(chance.below(2) == 0),
             group: GroupSettings::new(options),
         };
         if settings.group.is_some_and(|group| group.pattern.is_some()) {

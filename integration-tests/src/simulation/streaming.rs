@@ -22,7 +22,7 @@ const BLOCK_BYTES: u64 = 64 << 10;
 /// Longest file that is written on.
 const LENGTH_MAX: u64 = 400_000;
 
-fn path_of(file: usize) -> String {
+pub(super) fn path_of(file: usize) -> String {
     format!("/s/f{file}")
 }
 

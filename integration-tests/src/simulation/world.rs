@@ -22,6 +22,7 @@ use super::clock::SimClock;
 use super::disk::Machine;
 use super::features::{Feature, Note};
 use super::group::Group;
+use super::hadoop::Hadoop;
 use super::metadata_rot::MetadataRot;
 use super::net::Network;
 use super::oracle::linearizability::SharedHistory;
@@ -172,6 +173,8 @@ pub struct World {
     pub group: Group,
     /// The operations on the paths that several clients share.
     pub shared_history: RefCell<SharedHistory>,
+    /// The files and events of Hadoop clients.
+    pub hadoop: Hadoop,
     /// Whether there is trouble.
     pub is_troubled: Cell<bool>,
     began: Instant,
@@ -232,6 +235,7 @@ impl World {
             metadata_rot: MetadataRot::default(),
             group: Group::default(),
             shared_history: RefCell::default(),
+            hadoop: Hadoop::default(),
             is_troubled: Cell::new(true),
             began: Instant::now(),
             allowed: Notify::new(),
@@ -446,6 +450,7 @@ impl World {
     pub fn lose_memory(&self) {
         self.memory_lost.set(true);
         self.streams.borrow_mut().iter_mut().for_each(StreamFile::memory_lost);
+        self.hadoop.lose_memory();
     }
 
     fn seams(

@@ -105,7 +105,13 @@ impl Pipe {
         }
     }
 
-    pub(super) fn read(&self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Next {
+    /// Copies what has arrived into `buffer`. With `peeks`, the next read gets the same bytes.
+    pub(super) fn read(
+        &self,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+        peeks: bool,
+    ) -> Next {
         if !self.to.is_alive() {
             return Next::Done(Err(ErrorKind::ConnectionReset.into()));
         }
@@ -126,6 +132,9 @@ impl Pipe {
             Some(piece) => {
                 let count = piece.bytes.len().min(buffer.remaining());
                 buffer.put_slice(&piece.bytes[..count]);
+                if peeks {
+                    return Next::Done(Ok(()));
+                }
                 piece.bytes.advance(count);
                 if piece.bytes.is_empty() {
                     state.pieces.pop_front();

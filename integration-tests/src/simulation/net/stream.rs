@@ -1,5 +1,6 @@
 //! A connection as a program has it.
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,6 +23,14 @@ impl SimStream {
     pub(super) fn new(incoming: Arc<Pipe>, outgoing: Arc<Pipe>) -> Self {
         Self { read: ReadHalf { pipe: incoming, sleep: None }, write: WriteHalf { pipe: outgoing } }
     }
+
+    /// Waits for the next byte without consuming it.
+    pub(super) async fn peek(&mut self) -> Option<u8> {
+        let mut byte = [0];
+        let mut buffer = ReadBuf::new(&mut byte);
+        poll_fn(|context| self.read.poll_fill(context, &mut buffer, true)).await.ok()?;
+        buffer.filled().first().copied()
+    }
 }
 
 impl ByteStream for SimStream {
@@ -41,14 +50,15 @@ struct WriteHalf {
     pipe: Arc<Pipe>,
 }
 
-impl AsyncRead for ReadHalf {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
+impl ReadHalf {
+    fn poll_fill(
+        &mut self,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
+        peeks: bool,
     ) -> Poll<io::Result<()>> {
         loop {
-            match self.pipe.read(context, buffer) {
+            match self.pipe.read(context, buffer, peeks) {
                 Next::Done(result) => return Poll::Ready(result),
                 Next::Wait => return Poll::Pending,
                 Next::Until(arrives) => {
@@ -62,6 +72,16 @@ impl AsyncRead for ReadHalf {
                 }
             }
         }
+    }
+}
+
+impl AsyncRead for ReadHalf {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.poll_fill(context, buffer, false)
     }
 }
 

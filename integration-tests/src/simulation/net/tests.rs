@@ -40,6 +40,22 @@ async fn read(half: &mut BoxReadHalf) -> Result<u8, ErrorKind> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_byte_is_awaited_and_not_consumed() {
+    let network = new_network(1);
+    let [net, far_net] = ["a", "b"].map(|name| network.net_of(&Incarnation::new(name, 1)));
+    let listener = far_net.bind("b:1").await.unwrap();
+    let (near, far) = tokio::join!(net.connect("b:1"), listener.accept());
+    let (mut near, mut far) = (near.unwrap(), far.unwrap());
+    assert!(timeout(TIMEOUT, far.first_byte()).await.is_err());
+    near.write_all(b"xy").await.unwrap();
+    assert_eq!([far.first_byte().await, far.first_byte().await], [Some(b'x'); 2]);
+    assert_eq!(read(&mut far.register().unwrap().into_halves().0).await, Ok(b'x'));
+
+    drop(net.connect("b:1").await.unwrap());
+    assert_eq!(listener.accept().await.unwrap().first_byte().await, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_link_that_is_cut_one_way_delivers_the_other_way() {
     let network = new_network(1);
     let mut link = connect(&network).await;

@@ -1,0 +1,207 @@
+//! Hadoop clients that work beside the native ones, in some of the runs.
+//!
+//! Their files are judged by the same oracle as native streams ([`StreamFile`]): `hflush` is `flush`, and `hsync` is
+//! `sync`. The difference is that a file is visible from its creation, and may grow with any write.
+//!
+//! * `writing`: creates, flushes, appends, lease recovery, and calls that must apply once.
+//! * `reading`: Hadoop and native readers of these files, and Hadoop readers of native files.
+
+mod reading;
+mod writing;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_runtime::random::{Random, SeededRandom};
+use futures::future::try_join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Violation;
+use super::process::Incarnation;
+use super::settings::namenode_address;
+use super::world::World;
+use crate::hadoop_client::{Client, Config, Event};
+use crate::oracle::stream::StreamFile;
+
+/// The clients' machines. The first only reads.
+pub const MACHINES: [&str; 3] = ["j0", "j1", "j2"];
+/// The promise that fails if a client reports an [`Event::Violation`].
+pub const PROTOCOL: &str = "servers follow Hadoop's protocols";
+
+/// Java's timeout, shortened like the servers' timeouts.
+const TIMEOUT: Duration = Duration::from_secs(8);
+/// The longest operation: every wait in it has a timeout.
+const OPERATION_MAX: Duration = Duration::from_mins(15);
+/// A superuser in every run.
+const USER: &str = "c0";
+
+/// What the Hadoop clients of a run share.
+#[derive(Debug, Default)]
+pub struct Hadoop {
+    /// What may be seen of each file. Its position determines its path.
+    files: RefCell<Vec<StreamFile>>,
+    events: Rc<RefCell<BTreeMap<Event, u64>>>,
+    violation: Rc<RefCell<Option<String>>>,
+    /// Numbers the processes of clients, and the paths that they use once.
+    counter: Cell<u64>,
+}
+
+impl Hadoop {
+    /// How often each event occurred.
+    pub fn events(&self) -> BTreeMap<Event, u64> {
+        self.events.borrow().clone()
+    }
+
+    /// Data that was not synced may be lost.
+    pub(super) fn lose_memory(&self) {
+        self.files.borrow_mut().iter_mut().for_each(StreamFile::memory_lost);
+    }
+
+    fn next_number(&self) -> u64 {
+        self.counter.set(self.counter.get() + 1);
+        self.counter.get()
+    }
+}
+
+fn path_of(file: usize) -> String {
+    format!("/hadoop/f{file}")
+}
+
+fn broken(promise: &'static str, path: &str, what: impl std::fmt::Display) -> Violation {
+    Violation::new(promise, format!("{path}: {what}"))
+}
+
+/// Runs all Hadoop clients until the faults end.
+///
+/// # Errors
+/// The first promise that is broken.
+pub async fn run(world: &World) -> Result<(), Violation> {
+    let machines = MACHINES.into_iter().filter(|_| world.settings.has_hadoop);
+    try_join_all(machines.map(|machine| Actor::new(world, machine).work())).await.map(drop)
+}
+
+/// After the faults: every file is closed, and can be read over both protocols.
+pub(super) async fn settle(world: &World, deadline: Instant) -> Result<(), Violation> {
+    let actor = Actor::new(world, MACHINES[0]);
+    let files = world.hadoop.files.borrow().len();
+    for file in 0..files {
+        actor.bounded(actor.settle(&actor.client(false), file, deadline)).await?;
+    }
+    Ok(())
+}
+
+/// In a healthy cluster: a write survives the failure of a datanode.
+pub(super) async fn write_last(world: &World) -> Result<(), Violation> {
+    if !world.settings.has_hadoop {
+        return Ok(());
+    }
+    let actor = Actor::new(world, MACHINES[1]);
+    actor.bounded(actor.write_last()).await
+}
+
+/// A machine that runs one Hadoop client after another.
+struct Actor<'a> {
+    world: &'a World,
+    machine: &'static str,
+    chance: SeededRandom,
+    native: RefCell<Option<doldam_client::Client>>,
+}
+
+impl<'a> Actor<'a> {
+    fn new(world: &'a World, machine: &'static str) -> Self {
+        let chance = world.chance(&format!("{machine} {}", world.hadoop.next_number()));
+        Self { world, machine, chance, native: RefCell::default() }
+    }
+
+    async fn work(self) -> Result<(), Violation> {
+        while self.world.is_troubled.get() {
+            sleep(Duration::from_millis(self.chance.below(1000))).await;
+            let client = self.client(true);
+            let operation = async {
+                match self.chance.below(5) {
+                    _ if self.machine == MACHINES[0] => self.read_any(&client).await,
+                    0 => self.change_names(&client).await,
+                    _ => self.write_file(&client).await,
+                }
+            };
+            self.bounded(with_leases(&client, operation)).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs an operation, which must end, and during which the servers must follow the protocols.
+    async fn bounded(
+        &self,
+        operation: impl Future<Output = Result<(), Violation>>,
+    ) -> Result<(), Violation> {
+        let ended = timeout(OPERATION_MAX, Box::pin(operation)).await;
+        if let Some(what) = self.world.hadoop.violation.take() {
+            return Err(Violation::new(PROTOCOL, what));
+        }
+        ended.map_err(|_| Violation::new("every operation ends", self.machine))?
+    }
+
+    /// A new process with a client. One that `varies` interrupts calls and may depart from Java's defaults.
+    fn client(&self, varies: bool) -> Client {
+        let (world, machine) = (self.world, self.machine);
+        let mut namenodes: Vec<String> =
+            world.enabled_namenodes().into_iter().map(namenode_address).collect();
+        let first = self.chance.below(namenodes.len() as u64) as usize;
+        namenodes.rotate_left(first);
+        let mut config = Config { timeout: TIMEOUT, ..Config::new(namenodes, USER) };
+        if varies {
+            config.interrupts_one_call_in = self.one_in(2).then_some(4);
+            config.is_best_effort = self.one_in(2);
+            config.replaces_at_close = self.one_in(2);
+        }
+        let (events, violation) =
+            (Rc::clone(&world.hadoop.events), Rc::clone(&world.hadoop.violation));
+        let trace = Arc::clone(&world.trace);
+        let observer = Rc::new(move |event: Event, details: &str| {
+            trace.line(machine, format_args!("{event:?}: {details}"));
+            *events.borrow_mut().entry(event).or_default() += 1;
+            if event == Event::Violation {
+                violation.borrow_mut().get_or_insert_with(|| details.to_owned());
+            }
+        });
+        let net = world.network.net_of(&Incarnation::new(machine, world.hadoop.next_number()));
+        let random = SeededRandom::new(self.chance.next_u64());
+        Client::new(Arc::new(net), Arc::new(random), config, observer)
+    }
+
+    fn one_in(&self, count: u64) -> bool {
+        self.chance.below(count) == 0
+    }
+
+    fn tell(&self, path: &str, what: impl std::fmt::Display) {
+        self.world.trace.line(self.machine, format_args!("{path}: {what}"));
+    }
+
+    /// Traces the error of a step. During faults, any step may fail.
+    fn tolerate<T, E: std::error::Error>(
+        &self,
+        path: &str,
+        step: &str,
+        result: Result<T, E>,
+    ) -> Option<T> {
+        let tell = |error: E| self.tell(path, format!("{step}: {}", super::world::chain(&error)));
+        result.map_err(tell).ok()
+    }
+
+    /// Calls the oracle of `file`.
+    fn oracle<T>(&self, file: usize, call: impl FnOnce(&mut StreamFile) -> T) -> T {
+        call(&mut self.world.hadoop.files.borrow_mut()[file])
+    }
+}
+
+/// Runs `work` while `client` renews its leases.
+async fn with_leases<T>(client: &Client, work: impl Future<Output = T>) -> T {
+    tokio::select! {
+        biased;
+        output = Box::pin(work) => output,
+        never = client.renew_leases() => match never {},
+    }
+}
