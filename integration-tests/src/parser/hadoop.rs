@@ -79,7 +79,7 @@ fn survives<M: Message + Default + PartialEq + Debug>(bytes: &[u8]) {
 }
 
 /// Every request of `ClientProtocol`.
-const REQUESTS: [fn(&[u8]); 32] = [
+const REQUESTS: [fn(&[u8]); 33] = [
     survives::<wire::AbandonBlockRequest>,
     survives::<wire::AddBlockRequest>,
     survives::<wire::AdditionalDatanodeRequest>,
@@ -99,6 +99,7 @@ const REQUESTS: [fn(&[u8]); 32] = [
     survives::<wire::RenameRequest>,
     survives::<wire::RenewLeaseRequest>,
     survives::<wire::SafeModeRequest>,
+    survives::<wire::SetAclRequest>,
     survives::<wire::SetOwnerRequest>,
     survives::<wire::SetPermissionRequest>,
     survives::<wire::SetQuotaRequest>,
