@@ -121,10 +121,12 @@ mod tests {
 
     use super::*;
 
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
     #[tokio::test(start_paused = true)]
     async fn who_takes_nothing_is_given_up_and_who_is_only_slow_is_not() {
         let (ours, mut theirs) = tokio::io::duplex(1024);
-        let mut paced = WriteTimeout::new(ours);
+        let mut paced = WriteTimeout::new(ours, Arc::default());
         let read = async {
             // Half the timeout for each piece: an hour in all.
             for _ in 0..240 {
