@@ -29,6 +29,12 @@ need_test_tools() {
     need mkfs.ext4 e2fsprogs
 }
 
+# Builds target/debug/doldam with the features of the tests, so that nothing is compiled twice.
+debug_binary() {
+    cargo build --workspace --locked --bin doldam --examples
+    export DOLDAM_BIN=$PWD/target/debug/doldam
+}
+
 # run_steps "ALL STEPS" [STEP...]: runs the named steps, or all of them, and prints the time of each.
 run_steps() {
     local all=$1 name started times=''

@@ -466,7 +466,7 @@ fn the_code_of_the_readmes_is_that_of_an_example() {
     }
 }
 
-/// `Dockerfile` needs a registry, so that `.ci/run` does not build it.
+/// `Dockerfile` needs a registry, so CI does not build it.
 #[test]
 fn the_image_is_built_from_all_packages_as_the_binary_is() {
     let read = |name| fs::read_to_string(root().join(name)).unwrap();
@@ -475,7 +475,7 @@ fn the_image_is_built_from_all_packages_as_the_binary_is() {
     let version = toolchain["toolchain"]["channel"].as_str().unwrap();
     assert!(image.contains(&format!("RUSTUP_TOOLCHAIN={version}\n")), "{version}");
     let build = "cargo build --release --locked --config .cargo/static.toml";
-    assert!(image.contains(build) && read(".ci/run").contains(build), "{build}");
+    assert!(image.contains(build) && read(".ci/full").contains(build), "{build}");
     let after_binary = |text: &str| text.rsplit_once(" /doldam\n").unwrap().1.to_owned();
     assert_eq!(after_binary(&image), after_binary(&read("Dockerfile.local")));
     for (folder, ..) in PACKAGES {

@@ -574,7 +574,7 @@ fn the_commands_for_systemd_install_servers_that_work() {
         let (_, section) = operations.split_once("\n### Under systemd\n").unwrap();
         let blocks = code(section.split("\n### ").next().unwrap(), "sh");
         let [build, install, namenode, datanode] = &blocks[..] else { panic!("{blocks:#?}") };
-        assert!(document(".ci/run").contains(build.trim_end()), "the binary is built there");
+        assert!(document(".ci/full").contains(build.trim_end()), "the binary is built there");
         let log = || in_other_system("cat /var/log/doldam-*.log");
         // On one machine both write their settings to the same file: the namenode has read it before it is replaced.
         for (script, datanodes) in [(&format!("{install}{namenode}"), 0), (datanode, 1)] {
