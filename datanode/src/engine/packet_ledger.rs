@@ -217,7 +217,7 @@ impl PacketLedger {
         self.stored.received
     }
 
-    /// The checkpoint to report next. It supersedes those before it, except that a plain one cannot replace a synced one.
+    /// The checkpoint to report next. It supersedes earlier ones, but a plain one cannot replace a synced one.
     pub(crate) fn next_report(&self) -> Option<Checkpoint> {
         let reached = |it: &&Checkpoint| {
             it.length <= if it.synced { self.stored.synced } else { self.stored.received }

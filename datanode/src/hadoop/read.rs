@@ -1,8 +1,8 @@
 //! Reads and block checksums for Hadoop clients.
 //!
 //! They cannot check BLAKE3, so this datanode verifies each group against the hash in the token, which comes from the
-//! namenode. Java requests the rest of a block and may then pause for minutes. A stalled read keeps only the rest of one
-//! packet: no slot, frame buffer or open replica.
+//! namenode. Java requests the rest of a block and may then pause for minutes. A stalled read keeps only the rest of
+//! one packet: no slot, frame buffer or open replica.
 
 use std::ops::Range;
 use std::sync::Arc;
