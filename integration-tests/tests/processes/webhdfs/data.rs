@@ -50,6 +50,20 @@ async fn files_round_trip_under_any_name_with_the_checksums_of_hdfs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn concat_with_an_open_source_reports_when_its_lease_expires() {
+    let server = Server::start("").await;
+    let client = server.cluster.client().await;
+    client.write("/target", "a").await.unwrap();
+    client.write("/source", "b").await.unwrap();
+    let writer = client.append("/source").open().await.unwrap();
+    let refused = server.call("POST /target?op=CONCAT&sources=/source", b"").await.json();
+    let message = refused["RemoteException"]["message"].as_str().unwrap();
+    let (_, rest) = message.split_once("lease expires in ").unwrap();
+    assert!(!rest.starts_with("0 s"), "{message}");
+    drop(writer);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_transfer_never_looks_complete() {
     let server = Server::start("").await;
     let (client, content) = (server.cluster.client().await, bytes(1, 3 * MIB));

@@ -19,7 +19,10 @@ impl Context {
         self.check_commits(inode_id, &commits).await?;
         let told = commits.clone();
         let command = wire::ConcatCommand { inode_id, target, sources, length, commits: told };
-        let outcome = self.driver.propose(Some(asked), Change::Concat(command)).await?;
+        let outcome = match self.driver.propose(Some(asked), Change::Concat(command)).await {
+            Ok(outcome) => outcome,
+            Err(error) => return Err(self.with_lease_time(error).await),
+        };
         let Some(outcome::Kind::Complete(joined)) = outcome.kind else {
             return Err(wrong_outcome());
         };

@@ -18,6 +18,10 @@ const RECOVERY_SECS: u64 = 1;
 /// Writes of one path that are in the way at the most: of the file that is there, and one that waits for its name.
 const IN_THE_WAY_MAX: usize = 2;
 
+fn seconds_rounded_up(time: Duration) -> u64 {
+    time.as_secs() + u64::from(time.subsec_nanos() > 0)
+}
+
 impl Context {
     /// Proposes a change that takes a path's lease. If another client's write is in the way and that client has been
     /// silent for long enough, an invisible one is given up for it, and a visible file is recovered first: then the
@@ -59,7 +63,7 @@ impl Context {
                 self.cluster_state.leases().soft_left(writer.client, self.cluster_state.now())
             };
             if !left.is_zero() {
-                return refuse(left.as_secs() + u64::from(left.subsec_nanos() > 0));
+                return refuse(seconds_rounded_up(left));
             }
             if !writer.visible {
                 take_over = true;
@@ -68,6 +72,20 @@ impl Context {
             }
         }
         Err(FsError::Unavailable { why: "other writers keep reopening this path".to_owned() })
+    }
+
+    /// Adds the remaining time of the lease to a refusal by the engine, which has no clock.
+    pub(super) async fn with_lease_time(&self, mut error: FsError) -> FsError {
+        if let FsError::LeaseHeld { path, ends_in_secs, .. } = &mut error
+            && let Ok(path) = view::parse_path(path)
+            && let Ok(Some(writer)) =
+                self.driver.read(|tables| view::writer_of_path(tables, &path)).await
+        {
+            let now = self.cluster_state.now();
+            let left = self.cluster_state.leases().soft_left(writer.client, now);
+            *ends_in_secs = seconds_rounded_up(left);
+        }
+        error
     }
 
     /// Takes a visible file from its writer; whether it has to be waited for.
