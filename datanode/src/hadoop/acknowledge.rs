@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use doldam_hadoop::transfer::{self, HEARTBEAT};
+use doldam_proto::digest::FileDigest;
 use doldam_proto::digest::block::BlockDigest;
 use doldam_proto::id::NodeId;
 use doldam_proto::wire::{BlockCommit, BlockToken, ReportBlockRequest};
@@ -116,7 +117,7 @@ impl SharedWrite {
             generation: self.token.generation,
             length,
             chaining_value: digest.chaining_value.to_bytes(),
-            root_value: digest.root_value.map(|root| root.to_bytes()).unwrap_or_default(),
+            root_value: digest.root_value.map(FileDigest::to_bytes).unwrap_or_default(),
             node_ids: self.pipeline.iter().map(|node| node.0).collect(),
         };
         ReportBlockRequest {

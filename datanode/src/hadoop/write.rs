@@ -10,6 +10,7 @@ use doldam_hadoop::wire::write_block::Stage;
 use doldam_hadoop::wire::{self, Status};
 use doldam_hadoop::{ProtocolError, convert};
 use doldam_proto::convert::block_stream::WriteBlock;
+use doldam_proto::digest::ChainingValue;
 use doldam_proto::digest::block::subtree_value;
 use doldam_proto::file::Durability;
 use doldam_proto::id::{BlockId, Generation, NodeId};
@@ -209,7 +210,7 @@ async fn resume_of(
         let groups = run_blocking(move || store.open_to_read(key, length)?.groups(length)).await;
         let groups = groups
             .map_err(|_panicked| Failure::here(Code::Disk, "reading an open block failed"))??;
-        chaining_value = subtree_value(&groups).map(|value| value.to_bytes()).unwrap_or_default();
+        chaining_value = subtree_value(&groups).map(ChainingValue::to_bytes).unwrap_or_default();
     }
     Ok(Some(doldam::Resume { length, chaining_value, holders: start.holders.clone() }))
 }
@@ -272,20 +273,17 @@ async fn discard_rest(
     checksum: PacketChecksum,
 ) -> Result<(), Failure> {
     while !shared.read(PacketLedger::has_ended) {
-        match whole_packet(&input.bytes, checksum)? {
-            Ok((head, start)) => {
-                input.bytes.advance(start + head.body_bytes());
-                if head.sequence == HEARTBEAT {
-                    shared.note_heartbeat();
-                } else {
-                    shared.until(|ledger| ledger.has_room().then_some(())).await;
-                    shared.update(|ledger| ledger.accept(&head))?;
-                }
-            }
-            Err(_) => {
-                let limit = node.config.client_timeout.0.max(CLIENT_SILENCE_MIN);
-                timeout(limit, input.fill(0)).await.map_err(client_gone)??;
-            }
+        let Ok((head, start)) = whole_packet(&input.bytes, checksum)? else {
+            let limit = node.config.client_timeout.0.max(CLIENT_SILENCE_MIN);
+            timeout(limit, input.fill(0)).await.map_err(client_gone)??;
+            continue;
+        };
+        input.bytes.advance(start + head.body_bytes());
+        if head.sequence == HEARTBEAT {
+            shared.note_heartbeat();
+        } else {
+            shared.until(|ledger| ledger.has_room().then_some(())).await;
+            shared.update(|ledger| ledger.accept(&head))?;
         }
     }
     Ok(())

@@ -116,7 +116,7 @@ impl Server {
                 result => Ok(result),
             }
         };
-        match self.web.unless_leaderless(effect != Effect::None, request).await {
+        match Box::pin(self.web.unless_leaderless(effect != Effect::None, request)).await {
             Ok(result) => result,
             Err(error) => Err(Error::without_leader(&error, may_have_applied)),
         }

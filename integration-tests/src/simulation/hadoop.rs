@@ -124,10 +124,10 @@ impl<'a> Actor<'a> {
                 match self.chance.below(5) {
                     _ if self.machine == MACHINES[0] => self.read_any(&client).await,
                     0 => self.change_names(&client).await,
-                    _ => self.write_file(&client).await,
+                    _ => Box::pin(self.write_file(&client)).await,
                 }
             };
-            self.bounded(with_leases(&client, operation)).await?;
+            Box::pin(self.bounded(with_leases(&client, operation))).await?;
         }
         Ok(())
     }

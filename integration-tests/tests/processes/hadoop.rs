@@ -76,18 +76,18 @@ async fn hdfs_native_writes_appends_reads_and_manages_ordinary_files() {
 
     let options = WriteOptions::default().block_size(BLOCK_BYTES);
     let mut writer = hdfs.create("/d/f", options).await.unwrap();
-    writer.write_bytes(content[..closed].to_vec().into()).await.unwrap();
-    writer.close().await.unwrap();
+    Box::pin(writer.write_bytes(content[..closed].to_vec().into())).await.unwrap();
+    Box::pin(writer.close()).await.unwrap();
     assert_stored(&cluster, "/d/f", &content[..closed]).await;
     assert!(read("/d/f").await == content[..closed]);
 
     let mut writer = hdfs.append("/d/f").await.unwrap();
-    writer.write_bytes(content[closed..synced].to_vec().into()).await.unwrap();
+    Box::pin(writer.write_bytes(content[closed..synced].to_vec().into())).await.unwrap();
     writer.hsync().await.unwrap();
     assert_stored(&cluster, "/d/f", &content[..synced]).await;
     assert!(read("/d/f").await == content[..synced]);
-    writer.write_bytes(content[synced..].to_vec().into()).await.unwrap();
-    writer.close().await.unwrap();
+    Box::pin(writer.write_bytes(content[synced..].to_vec().into())).await.unwrap();
+    Box::pin(writer.close()).await.unwrap();
     assert_stored(&cluster, "/d/f", &content).await;
     assert_eq!(cluster.wait_until_healed("/d/f").await[0].blocks.len(), 6);
 

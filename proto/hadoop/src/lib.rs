@@ -61,6 +61,9 @@ fn check_size(what: &'static str, found: u64, max: usize) -> Result<usize, Proto
 }
 
 /// Appends `message` after its length as a varint.
+///
+/// # Panics
+/// Never: a `BytesMut` grows as needed.
 pub fn put_delimited(message: &impl prost::Message, out: &mut bytes::BytesMut) {
     let encoded = message.encode_length_delimited(out);
     assert!(encoded.is_ok(), "a BytesMut grows as needed");

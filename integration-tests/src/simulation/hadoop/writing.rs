@@ -38,7 +38,7 @@ impl Actor<'_> {
         let file = self.new_file();
         let mut opened = self.create(client, file, false).await?;
         while let Some(open) = opened.take() {
-            let is_closed = self.write_and_end(client, open).await?;
+            let is_closed = Box::pin(self.write_and_end(client, open)).await?;
             opened = match self.chance.below(6) {
                 _ if !self.world.is_troubled.get() => None,
                 0 | 1 => None,
@@ -144,7 +144,7 @@ impl Actor<'_> {
                 self.tell(&path, "its writer is killed");
                 Ok(false)
             }
-            2 => self.fence(client, open).await,
+            2 => Box::pin(self.fence(client, open)).await,
             roll => {
                 if roll == 3 {
                     open.writer.interrupt_at(self.chance.below(4));

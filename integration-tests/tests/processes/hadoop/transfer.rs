@@ -175,7 +175,7 @@ async fn an_invalid_packet_ends_the_write_and_the_flushed_bytes_are_kept() {
         client.recover_lease(&path).await.unwrap();
         assert_stored(&cluster, &path, &content).await;
     };
-    join_all(invalid_packets(&content[512..]).into_iter().map(|case| refuse(case))).await;
+    join_all(invalid_packets(&content[512..]).into_iter().map(refuse)).await;
     assert_working(&mut cluster).await;
 }
 

@@ -97,7 +97,7 @@ impl Diff<'_> {
                 };
                 match pair {
                     (Some(old), Some(new)) if old.inode == new.inode => {
-                        Box::pin(self.compare(&old, &new)).await?
+                        Box::pin(self.compare(&old, &new)).await?;
                     }
                     (gone, added) => {
                         is_modified = true;
@@ -146,7 +146,7 @@ impl Diff<'_> {
             match listing.pop() {
                 Some(status) if self.deleted.contains_key(&status.inode) => found.push(status),
                 Some(status) if status.is_dir() => {
-                    Box::pin(self.search(&status.path, found)).await?
+                    Box::pin(self.search(&status.path, found)).await?;
                 }
                 _ => {}
             }

@@ -22,8 +22,12 @@ pub(super) async fn set_ownership(
     for (owner, group) in owner.or(group).map(|_| (owner, group)).into_iter().chain(group_only) {
         match client.set_owner(path, owner.map(String::as_str), group.map(String::as_str)).await {
             Ok(()) => {
-                now.owner = owner.unwrap_or(&now.owner).clone();
-                now.group = group.unwrap_or(&now.group).clone();
+                if let Some(owner) = owner {
+                    now.owner.clone_from(owner);
+                }
+                if let Some(group) = group {
+                    now.group.clone_from(group);
+                }
                 break;
             }
             Err(error) if error.kind() == ErrorKind::Denied => refusal = refusal.or(Some(error)),
