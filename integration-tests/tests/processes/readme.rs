@@ -276,6 +276,8 @@ async fn every_command_that_is_shown_for_a_running_cluster_does_what_it_should()
         stage.prepare(command, was_changed);
         was_changed = !leaves_files(command);
         let line = command.replace("10.0.0.11:8030", &stage.cluster.datanodes[3].address);
+        // The cluster also stands in for the old HDFS.
+        let line = line.replace("old:8020/logs", &format!("{}/projects", stage.cluster.address()));
         if line.contains("fsck") {
             stage.cluster.wait_until_healed("/").await;
         }
