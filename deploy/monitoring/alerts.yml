@@ -221,3 +221,20 @@ groups:
         annotations:
           summary: "Clients are waiting because {{ $labels.instance }} or a datanode downstream of it is at a limit."
           action: Raise `streams_max`, `connections_max` or the limit on open files, or add datanodes.
+      - alert: DoldamCertificateExpiring
+        # 0 means no certificate. One of 90 days is renewed with 60 days left. If `certificate_lifetime` is less than
+        # 30 days, lower the threshold to a third of it.
+        expr: (doldam_namenode_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 24 * 3600
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of the namenode {{ $labels.instance }} expires within 14 days or has expired."
+          action: Its log says why the renewal fails. Check its clock and its disk, and run `doldam admin security status`.
+      - alert: DoldamAuthenticationFailures
+        # A few mistyped or expired keys stay below this rate.
+        expr: rate(doldam_namenode_authentication_failures_total[5m]) > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The namenode {{ $labels.instance }} refuses {{ $value | humanize }} calls per second for missing or invalid credentials."
+          action: Find the clients' addresses in the audit log, under the result UNAUTHENTICATED. Give them valid credentials, or block them.

@@ -329,3 +329,46 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 80m
         exp_samples: []
+
+  - name: certificates that are absent, current, renewed late, expiring and expired
+    interval: 1m
+    input_series:
+      - { series: 'doldam_namenode_nodes_live{instance="open"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_certificate_expiry_timestamp_seconds{instance="open"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_certificate_expiry_timestamp_seconds{instance="current"}', values: "5184000+0x60" }
+      - { series: 'doldam_namenode_certificate_expiry_timestamp_seconds{instance="renewed"}', values: "1+0x5 7776000+0x55" }
+      # 14 days and 20 minutes.
+      - { series: 'doldam_namenode_certificate_expiry_timestamp_seconds{instance="expiring"}', values: "1210800+0x60" }
+      - { series: 'doldam_namenode_certificate_expiry_timestamp_seconds{instance="expired"}', values: "1+0x60" }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - { labels: '{alertname="DoldamCertificateExpiring", instance="expired"}', value: 1 }
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - { labels: '{alertname="DoldamCertificateExpiring", instance="expired"}', value: 1 }
+          - { labels: '{alertname="DoldamCertificateExpiring", instance="expiring"}', value: 1 }
+
+  - name: occasional, brief and sustained authentication failures
+    interval: 1m
+    input_series:
+      - { series: 'doldam_namenode_nodes_live{instance="occasional"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_authentication_failures_total{instance="occasional"}', values: "0+2x60" }
+      - { series: 'doldam_namenode_authentication_failures_total{instance="brief"}', values: "0+0x8 500+0x52" }
+      - { series: 'doldam_namenode_authentication_failures_total{instance="sustained"}', values: "0+30x30 900+0x30" }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="DoldamAuthenticationFailures", instance="sustained"}', value: 1 }
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
