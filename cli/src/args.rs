@@ -42,7 +42,17 @@ pub(crate) struct GlobalArgs {
     #[arg(skip)]
     pub(crate) namenode_is_flag: bool,
 
-    /// Act as this user; the name is not authenticated [default: the current user].
+    /// Authenticate to a secured cluster with this credentials file. It also supplies the default namenodes.
+    #[arg(
+        long,
+        global = true,
+        env = "DOLDAM_CREDENTIALS",
+        value_name = "FILE",
+        hide_env_values = true
+    )]
+    pub(crate) credentials: Option<PathBuf>,
+
+    /// Act as this user on an open cluster, which does not authenticate the name [default: the current user].
     #[arg(long, global = true, env = "DOLDAM_USER", value_name = "NAME", value_parser = parse_account)]
     pub(crate) user: Option<String>,
 

@@ -56,6 +56,7 @@ pub(crate) mod touch;
 pub(crate) mod trash;
 pub(crate) mod truncate;
 pub(crate) mod web;
+pub(crate) mod whoami;
 
 /// A subcommand and its arguments.
 #[derive(Debug, Subcommand)]
@@ -102,6 +103,7 @@ pub(crate) enum Command {
     Dfs(dfs::DfsArgs),
     Fsck(fsck::FsckArgs),
     Explain(explain::ExplainArgs),
+    Whoami(whoami::WhoamiArgs),
     Doctor(doctor::DoctorArgs),
     Top(top::TopArgs),
     #[command(subcommand)]
@@ -158,6 +160,7 @@ impl Command {
             Self::Dfs(_) => "dfs",
             Self::Fsck(_) => "fsck",
             Self::Explain(_) => "explain",
+            Self::Whoami(_) => "whoami",
             Self::Doctor(_) => "doctor",
             Self::Top(_) => "top",
             Self::Admin(_) => "admin",
@@ -174,6 +177,19 @@ impl Command {
     /// Whether this is a server, which writes a log and handles signals itself.
     pub(crate) fn is_server(&self) -> bool {
         self.log_format().is_some()
+    }
+
+    /// Whether it acts as a user. The others ignore the credentials file, which may not exist yet.
+    fn is_client(&self) -> bool {
+        use admin::AdminCommand::{Restore, Verify};
+        let is_offline = matches!(
+            self,
+            Self::Namenode(_)
+                | Self::Completions(_)
+                | Self::Man(_)
+                | Self::Admin(Restore(_) | Verify(_))
+        );
+        !is_offline && !self.is_server()
     }
 
     /// Whether it runs a whole cluster.
@@ -215,6 +231,9 @@ impl Command {
         session: &mut Session,
         syntax: fn() -> clap::Command,
     ) -> CommandResult {
+        if self.is_client() {
+            session.authenticate()?;
+        }
         let home = Box::pin(paths::resolve(session, &mut self)).await?;
         let result = Box::pin(self.dispatch(session, syntax)).await;
         if let Some(home) = home {
@@ -263,9 +282,10 @@ impl Command {
             Self::Dfs(args) => Ok(Box::pin(dfs::run(session, args, syntax)).await),
             Self::Fsck(args) => fsck::run(session, args).await,
             Self::Explain(args) => explain::run(session, args).await,
+            Self::Whoami(args) => whoami::run(session, args).await,
             Self::Doctor(args) => doctor::run(session, args).await,
             Self::Top(args) => top::run(session, args).await,
-            Self::Admin(command) => admin::run(session, command).await,
+            Self::Admin(command) => Box::pin(admin::run(session, command)).await,
             Self::Local(args) => Box::pin(local::run(session, args)).await,
             Self::Namenode(args) => Box::pin(namenode::run(session, args)).await,
             Self::Datanode(args) => datanode::run(session, args).await,

@@ -13,7 +13,7 @@
 
 mod normalize;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use doldam_client::Durability;
@@ -51,6 +51,8 @@ pub(crate) struct ConfigFile {
 pub(crate) struct ClientSection {
     /// `HOST[:PORT]` of each namenode, as a list or a string. `namenode` is an alias. Default: `127.0.0.1:8020`.
     pub(crate) namenodes: Vec<String>,
+    /// Credentials file for a secured cluster.
+    pub(crate) credentials: Option<PathBuf>,
     /// User to act as. Default: the current user.
     pub(crate) user: Option<String>,
     /// Permission bits to clear on new files and directories, as an octal string. Default: `"022"`.

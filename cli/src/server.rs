@@ -1,7 +1,9 @@
 //! What all server commands share: options, readiness, and stopping on a signal.
 
 pub(crate) mod data_mover;
+pub(crate) mod gateway;
 pub(crate) mod ready;
+pub(crate) mod security;
 
 use std::error::Error;
 use std::io;
@@ -9,7 +11,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use doldam_namenode::{GroupError, NamenodeError};
+use doldam_namenode::{GroupError, NamenodeConfig, NamenodeError};
+use doldam_proto::security::is_host_name;
 use doldam_runtime::http::Router;
 use doldam_runtime::tasks::{BackgroundTasks, TaskFailure, with_causes};
 use doldam_web::Web;
@@ -21,6 +24,8 @@ use crate::signals::Signals;
 
 /// How long a server may take to finish what is in flight and to write down what it knows.
 pub(crate) const STOP_GRACE: Duration = Duration::from_secs(10);
+/// Leaves room for the names that a server adds itself.
+const CERTIFICATE_NAMES_MAX: usize = 24;
 /// The next step after an unclean stop.
 const RECOVERS: &str = "start it again; it recovers automatically, as after a crash";
 
@@ -32,14 +37,15 @@ pub(crate) struct ServerArgs {
     pub(crate) log_format: LogFormatChoice,
 }
 
-/// The host names that the web UI and the HTTP file API accept.
+/// The host names and the certificate of an HTTP address.
 #[derive(Debug, Clone, Default, clap::Args)]
-pub(crate) struct HttpNames {
+pub(crate) struct HttpArgs {
     /// Also accept HTTP requests that address this server by these host names, such as files.example.com; separate
     /// several with commas.
     ///
     /// IP addresses, names without a dot, and names that end in .localhost, .local, .internal or .home.arpa are always
-    /// accepted. Other names are rejected with status 421, to prevent DNS rebinding.
+    /// accepted. Other names are rejected with status 421, to prevent DNS rebinding. On a secured cluster, the
+    /// built-in HTTPS certificate includes these names.
     #[arg(
         long = "http-name",
         env = "DOLDAM_HTTP_NAMES",
@@ -47,6 +53,35 @@ pub(crate) struct HttpNames {
         value_delimiter = ','
     )]
     pub(crate) http_names: Vec<String>,
+
+    /// Serve HTTPS with the certificate chain in this PEM file, instead of the cluster's built-in certificate. The file
+    /// is reloaded when it changes.
+    #[arg(long, env = "DOLDAM_HTTPS_CERTIFICATE", value_name = "FILE", requires = "https_key")]
+    pub(crate) https_certificate: Option<PathBuf>,
+
+    /// Read the private key of --https-certificate from this PEM file.
+    #[arg(long, env = "DOLDAM_HTTPS_KEY", value_name = "FILE", requires = "https_certificate")]
+    pub(crate) https_key: Option<PathBuf>,
+}
+
+impl HttpArgs {
+    /// Adds these options to a namenode's `config`, and returns its web server.
+    pub(crate) fn web_of(&self, config: &mut NamenodeConfig, session: &Session) -> Web {
+        let names = self.http_names.iter().chain(&config.http_names).cloned().collect();
+        config.http_names.extend(self.certificate_names());
+        config.http_names.truncate(CERTIFICATE_NAMES_MAX);
+        if self.https_certificate.is_some() {
+            config.https_certificate.clone_from(&self.https_certificate);
+            config.https_key.clone_from(&self.https_key);
+        }
+        Web::new(names, session.client_config())
+    }
+
+    /// The names that a certificate can have. An open cluster accepts any.
+    pub(crate) fn certificate_names(&self) -> Vec<String> {
+        let names = self.http_names.iter().filter(|name| is_host_name(name));
+        names.take(CERTIFICATE_NAMES_MAX).cloned().collect()
+    }
 }
 
 /// The format of log lines.
@@ -183,7 +218,14 @@ pub(crate) fn not_started<E: Error + Send + Sync + 'static>(name: &str, error: E
 /// As [`not_started`], for a namenode.
 pub(crate) fn namenode_not_started(name: &str, error: NamenodeError) -> CommandError {
     let text = with_causes(&error);
-    match split_next_step(&text).filter(|_| matches!(error, NamenodeError::Group(_))) {
+    let parts = match error {
+        NamenodeError::Group(_) => split_next_step(&text),
+        NamenodeError::Security(_) => {
+            text.split_once("; ").map(|(cause, step)| (cause, step.to_owned()))
+        }
+        _ => None,
+    };
+    match parts {
         Some((cause, next_step)) => CommandError::Server {
             what: format!("cannot start {name}: {cause}"),
             next_step,

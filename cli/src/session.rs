@@ -5,9 +5,10 @@ use std::io::{self, IsTerminal};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use doldam_client::{Client, ClientConfig};
+use doldam_client::{Client, ClientConfig, Credentials};
 use doldam_runtime::Seams;
 use doldam_runtime::clock::Uptime;
+use doldam_runtime::tasks::with_causes;
 use serde::Serialize;
 
 use crate::args::{ColorChoice, GlobalArgs};
@@ -40,6 +41,8 @@ pub(crate) struct Session {
     pub(crate) shortfalls: Shortfalls,
     /// The clock, randomness, disk and network.
     pub(crate) seams: Seams,
+    /// Set by [`authenticate`](Self::authenticate).
+    pub(crate) credentials: Option<Credentials>,
     client: OnceLock<Client>,
     /// The cluster that earlier paths in this session referred to.
     selected: Option<Cluster>,
@@ -78,9 +81,43 @@ impl Session {
             progress: progress.clone(),
             seams: Seams::system(),
             shortfalls: Shortfalls::default(),
+            credentials: None,
             client: OnceLock::new(),
             selected: None,
         })
+    }
+
+    /// Reads the credentials file, if one is configured. It decides the user, and adds namenodes unless they were given
+    /// by a flag or a variable.
+    ///
+    /// # Errors
+    /// If the file is unreadable or invalid, or another user is configured.
+    pub(crate) fn authenticate(&mut self) -> Result<(), CommandError> {
+        let Some(path) = self.global.credentials.as_ref().or(self.file.client.credentials.as_ref())
+        else {
+            return Ok(());
+        };
+        let credentials = Credentials::read(path).map_err(|error| {
+            let next_step = "pass the path of a file from `doldam admin key create` with --credentials or DOLDAM_CREDENTIALS";
+            CommandError::request(with_causes(&error), next_step)
+        })?;
+        let user = &credentials.key.user;
+        if let Some(other) = self.settings.user.as_ref().filter(|other| *other != user) {
+            return Err(CommandError::request(
+                format!("the user is set to {other}, but the credentials are those of {user}"),
+                format!(
+                    "remove --user, DOLDAM_USER and the setting `user`, or use the credentials of {other}"
+                ),
+            ));
+        }
+        self.settings.user = Some(user.clone());
+        let configured = &self.file.client.namenodes;
+        if self.global.namenode.is_empty() && !credentials.namenodes.is_empty() {
+            let further = credentials.namenodes.iter().filter(|it| !configured.contains(it));
+            self.settings.namenodes = configured.iter().chain(further).cloned().collect();
+        }
+        self.credentials = Some(credentials);
+        Ok(())
     }
 
     /// Selects the cluster of the path `typed`, whose URI names `namenode`. Other paths are in the configured one.
@@ -173,6 +210,7 @@ impl Session {
             hedge.apply(&mut config);
         }
         config.user.clone_from(&self.settings.user);
+        config.credentials.clone_from(&self.credentials);
         config.umask = self.settings.umask.unwrap_or(config.umask);
         config.min_replication = self.settings.min_replication.unwrap_or(config.min_replication);
         config.client_host.clone_from(&self.settings.host);

@@ -12,13 +12,15 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_proto::id::NodeId;
+use bytes::Bytes;
+use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::wire::{self, block_failure::Code};
 use doldam_runtime::connection::StreamError;
 use doldam_runtime::pool::ConnectionPool;
 use tokio::time::Instant;
 
 use crate::engine::slow_node::SlowNodeLimits;
+use crate::metadata::Metadata;
 
 /// First and longest pause before a request to a busy datanode is repeated.
 const BUSY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -27,6 +29,8 @@ const BUSY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::f
 #[derive(Debug, Clone)]
 pub(crate) struct Streams {
     pub(crate) pool: ConnectionPool,
+    /// Has the block tokens.
+    pub(crate) metadata: Arc<Metadata>,
     /// How long a datanode may be silent while it owes bytes.
     pub(crate) read_timeout: Duration,
     /// How long each datanode of a pipeline may be silent while it owes an acknowledgement.
@@ -41,6 +45,22 @@ pub(crate) struct Streams {
     pub(crate) stall_timeout: Duration,
     /// Who writes, for people.
     pub(crate) writer: Arc<str>,
+}
+
+impl Streams {
+    /// The token to read `block`, or to write it under `generation`.
+    async fn token(
+        &self,
+        block: BlockId,
+        generation: Option<Generation>,
+    ) -> Result<Bytes, StreamFailure> {
+        self.metadata.block_token((block, generation)).await.map_err(|error| {
+            StreamFailure::protocol(format!(
+                "cannot renew the block token: {}",
+                with_causes(&error)
+            ))
+        })
+    }
 }
 
 /// Why an exchange failed.
@@ -103,6 +123,7 @@ impl From<wire::BlockFailure> for StreamFailure {
             | Code::Downstream
             | Code::Busy
             | Code::Stopping
+            | Code::Unauthorized
             | Code::Exists => false,
         };
         let node = (failure.node_id != 0).then_some(NodeId(failure.node_id));

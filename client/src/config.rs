@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use doldam_proto::account::check_account;
 use doldam_proto::limits::{BLOCK_BYTES_MIN, REPLICATION_MAX, TEXT_BYTES_MAX, WRITE_WINDOW_BYTES};
+use doldam_runtime::security::Credentials;
 use doldam_runtime::user::system_user;
 use tonic::metadata::AsciiMetadataValue;
 
@@ -53,8 +54,11 @@ pub struct ClientConfig {
     pub block_attempts_max: u32,
     /// The number of ranges that one [`read_ranges`](crate::FileReader::read_ranges) fetches concurrently. Default 4.
     pub read_parallel: usize,
-    /// The user for permission checks. The name is not authenticated. Defaults to the user that runs this process.
+    /// The user for permission checks. Defaults to the user of the credentials, or else to the user that runs this
+    /// process. An open cluster does not authenticate the name.
     pub user: Option<String>,
+    /// The credentials for a secured cluster. With them every connection uses TLS. Default none.
+    pub credentials: Option<Credentials>,
     /// The permission bits to clear from 0666 for new files, and from 0777 for new directories. Default 022.
     pub umask: u32,
     /// The lease holder's name, shown to other writers. Defaults to the host name and the process id.
@@ -101,6 +105,7 @@ impl Default for ClientConfig {
             block_attempts_max: 8,
             read_parallel: 4,
             user: None,
+            credentials: None,
             umask: 0o022,
             holder: None,
             hedged_reads: true,
@@ -130,6 +135,14 @@ impl ClientConfig {
             return refuse(
                 "metadata_channels",
                 format!("{} is not in 1..=64", self.metadata_channels),
+            );
+        }
+        if let (Some(user), Some(Credentials { key, .. })) = (&self.user, &self.credentials)
+            && *user != key.user
+        {
+            return refuse(
+                "user",
+                format!("is {user}, but the credentials are those of {}", key.user),
             );
         }
         if self.read_parallel == 0 || self.read_parallel > 256 {

@@ -2,6 +2,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
+pub(crate) mod block_tokens;
 pub(crate) mod hedge;
 pub(crate) mod latency;
 pub(crate) mod namenodes;

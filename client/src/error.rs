@@ -93,6 +93,12 @@ pub enum ClientError {
         /// How long.
         waited: Duration,
     },
+    /// The cluster is secured, and the credentials are missing, expired, revoked or unknown.
+    #[error("authentication failed: {why}")]
+    Unauthenticated {
+        /// The namenode's reason.
+        why: String,
+    },
     /// A peer answered with something the protocol does not allow.
     #[error("{peer} violated the protocol: {what}")]
     BadAnswer {
@@ -188,6 +194,7 @@ impl ClientError {
                 let all_bad = !tried.is_empty() && tried.iter().all(|failure| failure.bad_data);
                 if all_bad { ErrorKind::Damaged } else { ErrorKind::Unavailable }
             }
+            Self::Unauthenticated { .. } => ErrorKind::Denied,
             Self::BadAnswer { .. } => ErrorKind::Mismatch,
             Self::DigestMismatch { .. } => ErrorKind::Damaged,
             Self::Earlier(cause) => cause.kind(),
@@ -198,6 +205,11 @@ impl ClientError {
     pub fn next_step(&self) -> Option<String> {
         match self {
             Self::Refused(refusal) => refusal_next_step(refusal),
+            Self::Unauthenticated { .. } => Some(
+                "pass valid credentials with --credentials or DOLDAM_CREDENTIALS; a superuser creates them with \
+                 `doldam admin key create USER`"
+                    .to_owned(),
+            ),
             Self::Unreachable { tried, .. } if lacks_quorum(tried) => Some(RESTORE_QUORUM.to_owned()),
             Self::Unreachable { tried, .. } => {
                 let addresses: Vec<&str> =
@@ -344,7 +356,8 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
             format!("ask {who}a superuser to change the permissions (`doldam chmod`, `doldam chown`)")
         }
         FsError::SuperuserOnly { .. } => {
-            "run it as a superuser (see `superusers` in the namenode's configuration)"
+            "run it as a superuser (see `superusers` in the namenode's configuration, or `doldam admin user ls` on a \
+             secured cluster)"
                 .to_owned()
         }
         FsError::WrongCluster { .. } => "check that the namenode address is that of the right cluster".to_owned(),

@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use doldam_proto::security::AccessKey;
 
+use crate::block_stream::Streams;
 use crate::client::{Client, Inner};
 use crate::config::ClientConfig;
 use crate::error::ClientError;
@@ -46,17 +48,36 @@ impl Client {
         self.with_metadata(self.inner.metadata.forwarding_for(caller))
     }
 
-    /// Returns a client whose calls are checked and audited as those of `user`. The name is not authenticated.
+    /// Returns a client whose calls are checked and audited as those of `user`. An open cluster believes the name.
+    /// A secured one accepts it only from a namenode: see [`with_access_key`](Self::with_access_key).
     ///
     /// The new client shares its connections, lease and request ids with this one, so it is cheap to create one per
     /// request. Combine it with [`with_own_lease`](Self::with_own_lease) if several callers may write the same path.
     ///
     /// # Errors
-    /// If `user` is not a valid user name.
+    /// If `user` is not a valid user name, or this client has the access key of another user.
     pub fn acting_as(&self, user: &str) -> Result<Self, ClientError> {
+        if let Some(own) = self.inner.config.user.as_ref().filter(|own| *own != user)
+            && self.inner.metadata.has_access_key()
+        {
+            let why = format!("is {user}, but the access key is that of {own}");
+            return Err(ClientError::InvalidOption { option: "user", why });
+        }
         let config = ClientConfig { user: Some(user.to_owned()), ..self.inner.config.clone() };
-        let metadata = Arc::new(self.inner.metadata.acting_as(config.user_name()?));
-        Ok(Self { inner: Arc::new(Inner { config, metadata, ..Inner::clone(&self.inner) }) })
+        Ok(self.with(self.inner.metadata.acting_as(config.user_name()?), config))
+    }
+
+    /// Returns a client that authenticates each call with `key`. It shares its connections with this one, and has its
+    /// [own lease](Self::with_own_lease), so reuse it for the same key.
+    ///
+    /// This client must use TLS, through its credentials or a server's network. Otherwise the key is sent in clear.
+    ///
+    /// # Errors
+    /// If the key's user name is invalid.
+    pub fn with_access_key(&self, key: &AccessKey) -> Result<Self, ClientError> {
+        let (user, credentials) = (Some(key.user.clone()), None);
+        let config = ClientConfig { user, credentials, ..self.inner.config.clone() };
+        Ok(self.with(self.inner.metadata.with_access_key(key, config.user_name()?), config))
     }
 
     /// Returns a client that shares its connections with this one, but is another writer to the namenode.
@@ -84,7 +105,12 @@ impl Client {
     }
 
     fn with_metadata(&self, metadata: Metadata) -> Self {
+        self.with(metadata, self.inner.config.clone())
+    }
+
+    fn with(&self, metadata: Metadata, config: ClientConfig) -> Self {
         let metadata = Arc::new(metadata);
-        Self { inner: Arc::new(Inner { metadata, ..Inner::clone(&self.inner) }) }
+        let streams = Streams { metadata: Arc::clone(&metadata), ..self.inner.streams.clone() };
+        Self { inner: Arc::new(Inner { config, metadata, streams, ..Inner::clone(&self.inner) }) }
     }
 }

@@ -69,6 +69,7 @@
 
 pub mod admin;
 mod block_stream;
+mod builder;
 mod client;
 mod compose;
 mod config;
@@ -79,6 +80,7 @@ mod metadata;
 mod namespace;
 mod read;
 mod resume;
+pub mod security;
 mod whole;
 mod write;
 
@@ -89,7 +91,8 @@ pub use admin::{
     NodeReason, Probe, ProbeFailure, ProbeStep, RefusalCause, RefusedDatanode, RemovedMember,
     RepairReport, ReplacedDatanode, RunningCopy, StuckFile, VolumeReport, WaitingBlock,
 };
-pub use client::{Client, ClientBuilder};
+pub use builder::ClientBuilder;
+pub use client::Client;
 pub use compose::concat::ConcatOptions;
 pub use compose::copy::CopyOptions;
 pub use config::ClientConfig;
@@ -101,6 +104,8 @@ pub use doldam_proto::id::{BlockId, ClusterId, Generation, InodeId, NodeId};
 pub use doldam_proto::node::{NodeAddress, NodeState};
 pub use doldam_proto::path::{FsPath, PathError};
 pub use doldam_proto::permissions::{Access, Permissions};
+pub use doldam_proto::security::AccessKey;
+pub use doldam_runtime::security::{Credentials, CredentialsError};
 pub use error::{ClientError, NamenodeFailure, NodeFailure};
 pub use forwarded::{HadoopCallKind, HadoopResponse};
 pub use namespace::listing::{ListPage, ListStream};

@@ -21,6 +21,7 @@ mod lease;
 mod member_calls;
 mod requests;
 mod retry;
+mod security_calls;
 mod write_calls;
 
 use std::future::Future;
@@ -37,6 +38,7 @@ use doldam_proto::group::{EPOCH_KEY, MEMBERSHIP_KEY};
 use doldam_proto::id::ClusterId;
 use doldam_proto::limits::{GRPC_MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
 use doldam_proto::node::{Locality, NodeAddress};
+use doldam_proto::security::{ACTING_AS_KEY, AUTHORIZATION_KEY, AccessKey};
 use doldam_proto::wire::{self, client_service_client::ClientServiceClient};
 use doldam_runtime::Seams;
 use doldam_runtime::external_address::ExternalAddresses;
@@ -57,6 +59,7 @@ use retry::{Attempt, Retry};
 pub(crate) use write_calls::{Appended, Recovered};
 
 use crate::config::ClientConfig;
+use crate::engine::block_tokens::BlockTokens;
 use crate::engine::namenodes::Foreign;
 use crate::error::ClientError;
 
@@ -83,6 +86,12 @@ pub(crate) struct Metadata {
     holder: String,
     /// On whose behalf calls are made.
     user: AsciiMetadataValue,
+    /// Whether `user` is another than this process's own, which only a namenode may claim on a secured cluster.
+    is_acting: bool,
+    /// The `authorization` metadata.
+    bearer: Option<AsciiMetadataValue>,
+    /// Filled from every response that names blocks to read or write.
+    tokens: Arc<Mutex<BlockTokens>>,
     /// The address of the remote caller for whom a gateway makes the calls.
     forwarded_for: Option<AsciiMetadataValue>,
     endpoints: Arc<Endpoints>,
@@ -131,6 +140,9 @@ impl Metadata {
         Ok(Self {
             holder: config.holder.clone().unwrap_or_else(default_holder),
             user,
+            is_acting: false,
+            bearer: config.credentials.as_ref().map(|credentials| bearer(&credentials.key)),
+            tokens: Arc::default(),
             config,
             forwarded_for: None,
             endpoints: Arc::new(endpoints),
@@ -152,7 +164,17 @@ impl Metadata {
 
     /// A clone whose calls are made for `user`.
     pub(crate) fn acting_as(&self, user: AsciiMetadataValue) -> Self {
-        Self { user, ..self.clone() }
+        Self { user, is_acting: true, ..self.clone() }
+    }
+
+    /// A clone that authenticates as `user` with `key`, and shares no lease or block token with this one.
+    pub(crate) fn with_access_key(&self, key: &AccessKey, user: AsciiMetadataValue) -> Self {
+        let (bearer, tokens) = (Some(bearer(key)), Arc::default());
+        Self { user, is_acting: false, bearer, tokens, ..self.with_own_lease() }
+    }
+
+    pub(crate) fn has_access_key(&self) -> bool {
+        self.bearer.is_some()
     }
 
     /// A clone with a new client id, which identifies both its lease and its requests.
@@ -305,6 +327,11 @@ impl Metadata {
     /// use for it, and tonic's own would be a second timer.
     fn signed<Q>(&self, message: Q, trace: &TraceId) -> tonic::Request<Q> {
         let mut request = tonic::Request::new(message);
+        if let Some(bearer) = &self.bearer {
+            request.metadata_mut().insert(AUTHORIZATION_KEY, bearer.clone());
+        } else if self.is_acting {
+            request.metadata_mut().insert(ACTING_AS_KEY, self.user.clone());
+        }
         request.metadata_mut().insert(USER_KEY, self.user.clone());
         if let Some(caller) = &self.forwarded_for {
             request.metadata_mut().insert(FORWARDED_FOR_KEY, caller.clone());
@@ -361,6 +388,14 @@ impl Metadata {
             default_block_bytes: answer.default_block_bytes,
         })
     }
+}
+
+/// The `authorization` metadata for `key`. `Debug` does not show it.
+pub(crate) fn bearer(key: &AccessKey) -> AsciiMetadataValue {
+    let mut value: AsciiMetadataValue =
+        format!("Bearer {}", key.expose()).parse().expect("an access key is ASCII");
+    value.set_sensitive(true);
+    value
 }
 
 fn wrong_cluster(cluster: ClusterId, foreign: Foreign) -> FsError {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use doldam_proto::node::host_of;
+use doldam_proto::security::JoinToken;
 use doldam_runtime::config::{ByteSize, HumanDuration};
 use doldam_runtime::connection::Deadlines;
 use serde::{Deserialize, Serialize};
@@ -96,6 +97,11 @@ pub struct DatanodeConfig {
     pub sync_timeout: HumanDuration,
     /// Close a connection after this long without a request.
     pub idle_timeout: HumanDuration,
+    /// File with the join token for a secured cluster. It is needed only until this datanode has its certificate.
+    pub join_token_file: Option<PathBuf>,
+    /// The join token itself. `doldam` reads it from `join_token_file` or the environment.
+    #[serde(skip)]
+    pub join_token: Option<JoinToken>,
 }
 
 impl Default for DatanodeConfig {
@@ -104,6 +110,8 @@ impl Default for DatanodeConfig {
         Self {
             dirs: Vec::new(),
             auto_format: true,
+            join_token_file: None,
+            join_token: None,
             listen: LISTEN_DEFAULT.to_owned(),
             advertise: None,
             advertise_external: None,

@@ -41,6 +41,11 @@ pub(crate) async fn serve(node: &Arc<Node>, stream: BoxStream, peer: &str, admit
     let mut socket = Socket::new(stream, node.config.client_timeout.0);
     let mut after = After::Next;
     while after == After::Next && socket.input.await_more(node, admitted).await {
+        if let Err(failure) = node.check_plain() {
+            node.metrics.request(metrics::Operation::Unknown, Some(failure.code));
+            after = refuse(&mut socket, Status::Error, &failure, None).await;
+            break;
+        }
         let received = socket.input.receive(transfer::decode_operation, OPERATION_TIMEOUT).await;
         after = match received {
             Ok(Operation::Read(request)) => read::read(node, &mut socket, request, admitted).await,

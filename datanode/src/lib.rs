@@ -39,6 +39,7 @@ mod node;
 mod pages;
 mod quarantine_checker;
 mod scrubber;
+mod security;
 mod start;
 mod stream;
 mod sync_worker;

@@ -28,6 +28,7 @@ use doldam_runtime::clock::Uptime;
 use doldam_runtime::grpc::{self, Channel};
 use doldam_runtime::leader::{Leader, NoNamenode};
 use doldam_runtime::retry::Backoff;
+use doldam_runtime::security::EnrollError;
 use doldam_runtime::tasks::run_blocking;
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Status};
@@ -39,6 +40,7 @@ use crate::blocks::volume::FolderError;
 use crate::driver::LinkEvent;
 use crate::engine::namenode_choice::{Leave, NamenodeChoice};
 use crate::node::Node;
+use crate::security::keep_current;
 use crate::stream::failure::chain;
 
 /// How long a registration may take.
@@ -85,6 +87,9 @@ pub enum LinkError {
         #[source]
         source: FolderError,
     },
+    /// It has no certificate for its secured cluster, and cannot get one.
+    #[error("the datanode cannot enroll")]
+    Enroll(#[source] EnrollError),
     /// No namenode was named.
     #[error(transparent)]
     NoNamenode(#[from] NoNamenode),
@@ -155,11 +160,19 @@ pub(crate) async fn keep_link(
         refusals: BTreeMap::new(),
         disconnected_at: node.seams.clock.now(),
     };
+    let linked = async {
+        node.security.enrolled().await;
+        tokio::select! {
+            biased;
+            never = watch_all(&node, &namenodes) => match never {},
+            ended = link.run() => ended,
+        }
+    };
     let ended = tokio::select! {
         biased;
         () = node.stopping.cancelled() => Ok(()),
-        never = watch_all(&node, &namenodes) => match never {},
-        ended = link.run() => ended,
+        cause = Box::pin(keep_current(&node)) => Err(LinkError::Enroll(cause)),
+        ended = linked => ended,
     };
     mark_disconnected(&node);
     ended
@@ -244,7 +257,7 @@ impl Link<'_> {
         let (node, driver, namenodes) = (self.node, self.driver, self.namenodes);
         // Configured addresses were checked at the start. An invalid one from a namenode is not fatal.
         let connect_timeout = node.config.connect_timeout.0;
-        let channel = grpc::channel(Arc::clone(&node.seams.net), namenode, connect_timeout)
+        let channel = grpc::channel(node.namenode_net(), namenode, connect_timeout)
             .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
         let mut client = DatanodeServiceClient::new(channel.clone())
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
@@ -386,7 +399,7 @@ async fn join(node: &Arc<Node>, namenode: &str, cluster: ClusterId) -> Result<()
         Err(_panicked) => return Err(Status::internal("joining the cluster panicked").into()),
     }
     info!(%cluster, "joined a cluster");
-    node.membership.join(cluster, &node.seams, node.config.forwarding_deadlines());
+    node.membership.join(cluster, &node.seams, &node.security, node.config.forwarding_deadlines());
     Ok(())
 }
 

@@ -17,6 +17,7 @@ use crate::blocks::store::BlockStore;
 use crate::config::DatanodeConfig;
 use crate::descriptor_limits::{DescriptorLimits, pool_limits};
 use crate::metrics::Metrics;
+use crate::security::Security;
 use crate::stream::buffers::BufferPool;
 use crate::stream::slots::StreamSlots;
 
@@ -46,6 +47,8 @@ pub(crate) struct Node {
     pub(crate) clients_until_ms: AtomicU64,
     /// Who it is, as far as it knows.
     pub(crate) membership: Membership,
+    /// Its certificate and block keys.
+    pub(crate) security: Security,
     /// Cancelled when it is to stop.
     pub(crate) stopping: CancellationToken,
 }
@@ -143,7 +146,8 @@ pub(crate) struct Membership {
 
 struct Joined {
     cluster: ClusterId,
-    pool: ConnectionPool,
+    plain: ConnectionPool,
+    secure: ConnectionPool,
 }
 
 impl Membership {
@@ -161,10 +165,18 @@ impl Membership {
     }
 
     /// The node belongs to `cluster`, once and for ever.
-    pub(crate) fn join(&self, cluster: ClusterId, seams: &Seams, deadlines: Deadlines) {
+    pub(crate) fn join(
+        &self,
+        cluster: ClusterId,
+        seams: &Seams,
+        security: &Security,
+        deadlines: Deadlines,
+    ) {
         self.joined.get_or_init(|| {
-            let (net, limits) = (Arc::clone(&seams.net), pool_limits(Budget::of_server()));
-            Joined { cluster, pool: ConnectionPool::new(net, cluster, deadlines, limits) }
+            let limits = pool_limits(Budget::of_server());
+            let [plain, secure] = [&seams.net, &security.secure_net]
+                .map(|net| ConnectionPool::new(Arc::clone(net), cluster, deadlines, limits));
+            Joined { cluster, plain, secure }
         });
         self.changed.notify_waiters();
     }
@@ -213,8 +225,8 @@ impl Membership {
     }
 
     /// Connections to other datanodes, if it ever joined a cluster.
-    pub(crate) fn pool(&self) -> Option<&ConnectionPool> {
-        self.joined.get().map(|joined| &joined.pool)
+    pub(crate) fn pool(&self, is_secure: bool) -> Option<&ConnectionPool> {
+        self.joined.get().map(|joined| if is_secure { &joined.secure } else { &joined.plain })
     }
 
     /// Its short id, if it has registered since its start.

@@ -11,6 +11,7 @@ use doldam_runtime::descriptors::{self, Budget};
 use doldam_runtime::http;
 use doldam_runtime::net::Listener;
 use doldam_runtime::planted::{Bug, is_planted};
+use doldam_runtime::security::secret_file::FileError;
 use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes, run_blocking};
 use tracing::{info, warn};
 
@@ -33,6 +34,7 @@ use crate::node::{Membership, Node, Repairs};
 use crate::pages::{Started, pages};
 use crate::quarantine_checker::check_quarantine;
 use crate::scrubber::scrub_folders;
+use crate::security::Security;
 use crate::stream::buffers::BufferPool;
 use crate::stream::failure::chain;
 use crate::stream::listener::listen;
@@ -65,6 +67,11 @@ pub enum DatanodeError {
         /// What the system says.
         source: io::Error,
     },
+    /// The file with its key and certificate is damaged.
+    #[error(
+        "the datanode's identity cannot be used; remove the file, revoke the datanode, and restart it with a join token"
+    )]
+    Identity(#[source] FileError),
     /// The system gives no threads.
     #[error("cannot start the threads of the datanode")]
     Threads {
@@ -153,14 +160,18 @@ pub async fn run(
     let (monitoring, metrics_addr) = bind_if(&seams, config.metrics_listen.as_deref()).await?;
     let (metrics, registry) = Metrics::new();
     let address = config.advertise.clone().unwrap_or_else(|| reachable(&local_addr));
-    let (started, listeners) = (Started::default(), http::Listeners { http, metrics: monitoring });
+    let (started, listeners) =
+        (Started::default(), http::Listeners { http, metrics: monitoring, https: None });
     let (pages, readiness) = pages(&address, &started, registry);
     // If the start fails, dropping the guard frees the ports.
     let http_guard = http::serve_on(listeners, pages, None, Some(readiness), tasks).drop_guard();
     let (store, identity) = open_store(&config, &seams).await?;
+    let working = store.volumes().iter().filter(|volume| !volume.has_failed());
+    let dirs: Vec<PathBuf> = working.map(|volume| volume.layout().root().to_owned()).collect();
+    let security = Security::open(&config, &seams, &dirs).map_err(DatanodeError::Identity)?;
     let membership = Membership::new(identity.node, address);
     if let Some(cluster) = identity.cluster {
-        membership.join(cluster, &seams, config.forwarding_deadlines());
+        membership.join(cluster, &seams, &security, config.forwarding_deadlines());
     }
     let limits = DescriptorLimits::new(&config, Budget::of_server());
     store.limit_handle_cache(limits.cached_replicas);
@@ -184,6 +195,7 @@ pub async fn run(
         repairs: Repairs::default(),
         clients_until_ms: 0.into(),
         membership,
+        security,
         stopping: tasks.stopping(),
     });
     let failure = Arc::new(OnceLock::new());

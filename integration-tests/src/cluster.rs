@@ -5,6 +5,7 @@
 //!
 //! * [`layout`]: what a cluster is like before it starts.
 //! * [`group`]: several namenodes.
+//! * [`security`]: credentials and join tokens.
 //! * [`fixture`]: data directories written by released versions.
 //! * [`process`]: one server: start, stop, `kill -9`, its log.
 //! * [`port`]: ports that no other test takes.
@@ -28,6 +29,7 @@ pub mod port;
 pub mod process;
 pub mod relay;
 pub mod sandbox;
+pub mod security;
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -75,6 +77,8 @@ pub struct Cluster {
     pub datanodes: Vec<Datanode>,
     /// The network they are in, if they are not all on loopback.
     pub network: Option<Network>,
+    /// The credentials file with which clients and commands authenticate, once the cluster is secured.
+    pub credentials: Option<PathBuf>,
     /// The processes of all namenodes after the first.
     added: Vec<Server>,
     address: String,
@@ -102,7 +106,8 @@ impl Cluster {
         let network = layout.network;
         let namenode_dir = layout.namenode_dir.unwrap_or_else(|| dir.path().join("namenode"));
         let first = Namenode::new(network.as_ref(), 0, namenode_dir, layout.namenodes.is_some());
-        let command = first.command(network.as_ref(), &settings);
+        let mut command = first.command(network.as_ref(), &settings);
+        command.args(layout.is_secure.then_some("--secure"));
         let namenode = Server::start("namenode", command, &dir.path().join("namenode.log"));
         let (datanodes, datanode_dirs) = (Vec::new(), layout.datanode_dirs);
         let mut cluster = Self {
@@ -112,10 +117,14 @@ impl Cluster {
             added: Vec::new(),
             datanodes,
             network,
+            credentials: None,
             settings,
             datanode_dirs,
             dir,
         };
+        if layout.is_secure {
+            cluster.log_in_as_admin().await;
+        }
         let namenodes = layout.namenodes.unwrap_or(1);
         for _ in 1..namenodes {
             cluster.add_namenode();
@@ -159,6 +168,7 @@ impl Cluster {
         }
         command.args(["--listen", &listen, "--advertise", &address, "--rack", rack]);
         command.args(["--namenode", namenode]);
+        self.invite(&mut command, "datanode");
         let log = self.dir.path().join(format!("{name}.log"));
         let server = Server::start(&name, command, &log);
         let dir = dirs[0].clone();
@@ -177,15 +187,16 @@ impl Cluster {
 
     /// A client of its own; panics if the namenode does not answer.
     pub async fn client(&self) -> Client {
-        self.until("the namenode answers", || async { Client::connect(&self.address).await.ok() })
-            .await
+        self.until("the namenode answers", || async { self.connect().await.ok() }).await
     }
 
     /// Runs `doldam` with `arguments` against this cluster, to its end.
     pub fn doldam<S: AsRef<std::ffi::OsStr>>(&self, arguments: &[S]) -> Output {
         let mut command = Command::new(process::binary());
         command.args(["--namenode", &self.address]).args(arguments);
-        process::clean_environment(&mut command).output().unwrap()
+        process::clean_environment(&mut command);
+        command.envs(self.credentials.iter().map(|file| ("DOLDAM_CREDENTIALS", file)));
+        command.output().unwrap()
     }
 
     /// As [`doldam`](Self::doldam); panics unless it exits with 0, and returns what it printed.
@@ -202,7 +213,7 @@ impl Cluster {
 
     /// What the namenode reports, or `None` while it does not answer.
     pub async fn report(&self) -> Option<ClusterReport> {
-        let client = Client::connect(&self.address).await.ok()?;
+        let client = self.connect().await.ok()?;
         client.report().await.ok()
     }
 
@@ -217,7 +228,7 @@ impl Cluster {
 
     /// What `fsck` finds under `path`, each file with all its blocks.
     pub async fn fsck(&self, path: &str) -> Option<Vec<FsckFile>> {
-        let client = Client::connect(&self.address).await.ok()?;
+        let client = self.connect().await.ok()?;
         client.fsck(path, false).try_collect().await.ok()
     }
 

@@ -12,6 +12,7 @@ mod member;
 mod memory_folder;
 mod message;
 mod namespace;
+mod security;
 mod settings;
 mod sidecar;
 mod stream;
@@ -25,6 +26,7 @@ pub use log_segment::log_segment;
 pub use member::raft_log;
 pub use message::{error_status, wire_message};
 pub use namespace::path;
+pub use security::{block_token, credentials, secret};
 pub use settings::config;
 pub use sidecar::sidecar;
 pub use stream::{frame_header, handshake, proof, stream_message};
@@ -74,4 +76,7 @@ pub const PARSERS: &[Parser] = &[
     },
     Parser { name: "hadoop_packet", feed: hadoop_packet, seeds: hadoop::hadoop_packet_seeds },
     Parser { name: "hadoop_token", feed: hadoop_token, seeds: hadoop::hadoop_token_seeds },
+    Parser { name: "secret", feed: secret, seeds: security::secret_seeds },
+    Parser { name: "credentials", feed: credentials, seeds: security::credentials_seeds },
+    Parser { name: "block_token", feed: block_token, seeds: security::block_token_seeds },
 ];

@@ -3,6 +3,7 @@
 //! No call ever waits for it. Lines are handed to a task that writes them in batches; what comes while too many wait,
 //! or cannot be written, is dropped and counted. Nothing is synced: a power loss may take the last lines.
 
+use std::borrow::Cow;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,11 +13,12 @@ use std::time::Duration;
 use doldam_proto::FsError;
 use doldam_proto::account::{FORWARDED_FOR_KEY, NOBODY, USER_KEY, check_account};
 use doldam_proto::limits::PATH_BYTES_MAX;
-use doldam_proto::wire::ConcatFile;
+use doldam_proto::wire::{Caller, ConcatFile};
 use doldam_runtime::Seams;
 use doldam_runtime::clock::{Clock, Uptime};
 use doldam_runtime::disk::{Disk, DiskFile, OpenMode};
 use doldam_runtime::grpc::Peer;
+use doldam_runtime::security::Session;
 use doldam_runtime::tasks::{BackgroundTasks, inline};
 use doldam_runtime::telemetry::extract_trace;
 use prometheus_client::metrics::counter::Counter;
@@ -27,6 +29,7 @@ use tracing::warn;
 
 use crate::config::NamenodeConfig;
 use crate::metrics::Method;
+use crate::rpc::User;
 
 /// Lines that may wait to be written.
 const LINES_WAITING_MAX: usize = 4096;
@@ -42,13 +45,16 @@ struct Line {
     time_ms: u64,
     /// On whose behalf.
     user: String,
+    /// Whether the user has proved that name. Absent if not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    authenticated: bool,
     /// From which address.
     client: String,
     /// The address of the HTTP caller, as reported by the gateway at `client`. The namenode cannot verify it.
     #[serde(skip_serializing_if = "Option::is_none")]
     forwarded_for: Option<SocketAddr>,
     /// Which, as in the `.proto` files.
-    call: &'static str,
+    call: Cow<'static, str>,
     /// What it is about: paths, or the inode of a write.
     paths: Vec<String>,
     /// How many more.
@@ -107,6 +113,8 @@ impl Named for Vec<ConcatFile> {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Origin {
     pub(crate) user: String,
+    /// Set if the user is authenticated.
+    pub(crate) caller: Option<Caller>,
     pub(crate) client: String,
     pub(crate) forwarded_for: Option<SocketAddr>,
     pub(crate) trace: String,
@@ -118,8 +126,12 @@ impl Origin {
         let user = metadata.get(USER_KEY).map_or(Ok(NOBODY), |value| value.to_str());
         let user = user.ok().filter(|user| check_account(user).is_ok()).unwrap_or_default();
         let forwarded = metadata.get(FORWARDED_FOR_KEY);
+        let caller = extensions.get::<User>().map(|user| user.caller.clone());
+        // Over TLS, only a proven name counts.
+        let claimed = if extensions.get::<Arc<Session>>().is_some() { "" } else { user };
         Self {
-            user: user.to_owned(),
+            user: caller.as_ref().map_or(claimed, |caller| &caller.user).to_owned(),
+            caller,
             client: extensions.get::<Peer>().map(|peer| peer.0.to_string()).unwrap_or_default(),
             forwarded_for: forwarded.and_then(|value| value.to_str().ok()?.parse().ok()),
             trace: extract_trace(metadata).to_string(),
@@ -184,9 +196,14 @@ impl AuditLog {
     }
 
     /// Notes a call that came from `origin`, about `paths`.
-    pub(crate) fn begin_for(
+    pub(crate) fn begin_for(&self, method: Method, origin: Origin, paths: Vec<String>) -> Begun {
+        self.begin_named(method.name().into(), origin, paths)
+    }
+
+    /// As [`begin_for`](Self::begin_for), for any call.
+    pub(crate) fn begin_named(
         &self,
-        method: Method,
+        call: Cow<'static, str>,
         origin: Origin,
         mut paths: Vec<String>,
     ) -> Begun {
@@ -196,13 +213,14 @@ impl AuditLog {
             // None is checked yet, and a wrong one may be as long as a message.
             path.truncate(path.floor_char_boundary(PATH_BYTES_MAX));
         }
-        let Origin { user, client, forwarded_for, trace } = origin;
+        let Origin { user, caller, client, forwarded_for, trace } = origin;
         let line = Line {
             time_ms: self.clock.wall_ms(),
             user,
+            authenticated: caller.is_some(),
             client,
             forwarded_for,
-            call: method.name(),
+            call,
             paths,
             more_paths,
             result: String::new(),
@@ -216,6 +234,9 @@ impl AuditLog {
     pub(crate) fn end(&self, begun: Begun, refusal: Option<&Status>) {
         let result = match refusal {
             None => "ok".to_owned(),
+            Some(status) if status.code() == tonic::Code::Unauthenticated => {
+                "UNAUTHENTICATED".to_owned()
+            }
             Some(status) => FsError::reason_of(status).unwrap_or_else(|| status.code().to_string()),
         };
         let took: Duration = self.clock.now().saturating_sub(begun.started);

@@ -1,15 +1,18 @@
-//! Who calls: the name that comes with a call, and what the configuration says of it.
+//! Decides who makes a call: the authenticated user, or else the name that the call claims.
 //!
-//! Nobody is authenticated: a name is believed as it comes. Rights protect from mistakes, not from who means harm.
+//! Only an open or a permissive cluster lets a call without credentials get here. Its groups are the configured ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::account::{NOBODY, USER_KEY, check_account};
 use doldam_proto::wire::Caller;
 use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Request};
 
 use crate::config::NamenodeConfig;
+use crate::rpc::User;
 
 /// The users and groups that the configuration names.
 #[derive(Debug)]
@@ -40,6 +43,7 @@ impl Callers {
             user: own_user.to_owned(),
             groups: vec![config.superuser_group.clone()],
             superuser: true,
+            authenticated: false,
         };
         Self { founder, are_checked: config.permissions, superusers, groups }
     }
@@ -48,7 +52,14 @@ impl Callers {
     ///
     /// # Errors
     /// If the name is none.
-    pub(crate) fn of_call(&self, metadata: &MetadataMap) -> Result<Caller, FsError> {
+    pub(crate) fn of_call(
+        &self,
+        metadata: &MetadataMap,
+        extensions: &Extensions,
+    ) -> Result<Caller, FsError> {
+        if let Some(user) = extensions.get::<User>() {
+            return Ok(user.caller.clone());
+        }
         let Some(value) = metadata.get(USER_KEY) else { return Ok(self.named(NOBODY)) };
         let refuse = |why| FsError::InvalidArgument { field: USER_KEY.to_owned(), why };
         let user = value.to_str().map_err(|_| refuse("is not valid text".to_owned()))?;
@@ -62,6 +73,7 @@ impl Callers {
             user: user.to_owned(),
             groups: self.groups.get(user).cloned().unwrap_or_default(),
             superuser: !self.are_checked || self.superusers.contains(user),
+            authenticated: false,
         }
     }
 
@@ -74,17 +86,31 @@ impl Callers {
     ///
     /// # Errors
     /// `SuperuserOnly`, or the name is none.
-    pub(crate) fn check_superuser(
+    pub(crate) fn check_superuser<Q>(
         &self,
-        metadata: &MetadataMap,
+        request: &Request<Q>,
         what: &str,
     ) -> Result<(), FsError> {
-        let caller = self.of_call(metadata)?;
+        let caller = self.of_call(request.metadata(), request.extensions())?;
         if caller.superuser {
             return Ok(());
         }
         Err(FsError::SuperuserOnly { user: caller.user, what: what.to_owned() })
     }
+}
+
+/// The id under which the namenode knows a client of `caller`.
+///
+/// That of an authenticated user's client is derived from the user's name. No other user can therefore use its leases
+/// or read its stored outcomes.
+pub(crate) fn own_client_id(caller: &Caller, chosen: &Bytes) -> Bytes {
+    if !caller.authenticated || chosen.len() != 16 {
+        return chosen.clone();
+    }
+    let mut hasher = blake3::Hasher::new_derive_key("doldam client id 1");
+    Bytes::copy_from_slice(
+        &hasher.update(chosen).update(caller.user.as_bytes()).finalize().as_bytes()[..16],
+    )
 }
 
 #[cfg(test)]
@@ -126,12 +152,12 @@ mod tests {
     fn a_call_without_a_name_is_nobodys_and_a_bad_name_is_refused() {
         let callers = callers();
         let mut metadata = MetadataMap::new();
-        assert_eq!(callers.of_call(&metadata).unwrap(), callers.named(NOBODY));
+        assert_eq!(callers.of_call(&metadata, &Extensions::new()).unwrap(), callers.named(NOBODY));
         metadata.insert(USER_KEY, "ann".parse().unwrap());
-        assert_eq!(callers.of_call(&metadata).unwrap().user, "ann");
+        assert_eq!(callers.of_call(&metadata, &Extensions::new()).unwrap().user, "ann");
         for bad in ["", "a b", &"a".repeat(65)] {
             metadata.insert(USER_KEY, bad.parse().unwrap());
-            let refusal = callers.of_call(&metadata).unwrap_err();
+            let refusal = callers.of_call(&metadata, &Extensions::new()).unwrap_err();
             assert!(matches!(refusal, FsError::InvalidArgument { field, .. } if field == USER_KEY));
         }
     }

@@ -11,6 +11,7 @@ use doldam_proto::limits::{
     BLOCK_BYTES_DEFAULT, BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, LEASE_HARD, LEASE_SOFT,
     REPLICATION_DEFAULT, REPLICATION_MAX,
 };
+use doldam_proto::security::{JoinToken, check_host_names};
 use doldam_runtime::address::namenode_address;
 use doldam_runtime::config::{ByteSize, HumanDuration};
 use serde::{Deserialize, Serialize};
@@ -35,6 +36,7 @@ const ELECTION_TIMEOUT: RangeInclusive<Duration> =
 /// Settings of a namenode. Omitted settings take their value from [`default`](Self::default).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct NamenodeConfig {
     /// Directory for the journal and the metadata store. It is created if missing, and only one namenode can use it at
     /// a time.
@@ -57,9 +59,9 @@ pub struct NamenodeConfig {
     /// Most disk space that a member uses for old log entries that another member still lacks. A member that is further
     /// behind catches up from a snapshot.
     pub raft_log_bytes: ByteSize,
-    /// `HOST:PORT` of the web UI, HTTP file access, metrics and health checks; disabled by default. There is no
-    /// authentication: every caller acts as the namenode's user, who is a superuser. Allow only administrators to reach
-    /// it, and see `http_read_only` and `metrics_listen`.
+    /// `HOST:PORT` of the web UI, HTTP file access, metrics and health checks; disabled by default. On an open
+    /// cluster every caller acts as the namenode's user, who is a superuser: allow only administrators to reach it,
+    /// and see `http_read_only` and `metrics_listen`.
     pub http: Option<String>,
     /// Whether `doldam namenode` and `doldam local` reject every change through the web UI and the HTTP file API.
     pub http_read_only: bool,
@@ -148,6 +150,38 @@ pub struct NamenodeConfig {
     pub superuser_group: String,
     /// The members of each group. Operating system groups are not used.
     pub groups: BTreeMap<String, Vec<String>>,
+    /// Secures the cluster: `required`, or `permissive` while a running cluster is converted. A cluster stays secured
+    /// without this setting. It then ignores `permissions`, `superusers`, `superuser_group` and `groups`, which are
+    /// imported once.
+    pub secure: Option<SecureMode>,
+    /// File with the join token for a secured cluster. It is needed only until this namenode has its certificate.
+    pub join_token_file: Option<PathBuf>,
+    /// Lifetime of server certificates, at least 10s. They are renewed after a third of it.
+    pub certificate_lifetime: HumanDuration,
+    /// Lifetime of block tokens, from 1s to 12h. Clients renew them after half of it.
+    pub block_token_lifetime: HumanDuration,
+    /// Further host names of the `http` address. The built-in HTTPS certificate includes them.
+    pub http_names: Vec<String>,
+    /// PEM file with a certificate chain for HTTPS, instead of the built-in certificate.
+    pub https_certificate: Option<PathBuf>,
+    /// PEM file with the private key of `https_certificate`.
+    pub https_key: Option<PathBuf>,
+    /// The join token itself. `doldam` reads it from `join_token_file` or the environment.
+    #[serde(skip)]
+    pub join_token: Option<JoinToken>,
+    /// Whether a lone namenode without its cluster key replaces the CA and revokes all credentials.
+    #[serde(skip)]
+    pub reset_security: bool,
+}
+
+/// Whether a secured cluster still accepts plain connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SecureMode {
+    /// It does, so nothing is protected yet.
+    Permissive,
+    /// It does not.
+    Required,
 }
 
 impl Default for NamenodeConfig {
@@ -203,6 +237,15 @@ impl Default for NamenodeConfig {
             superusers: Vec::new(),
             superuser_group: "supergroup".to_owned(),
             groups: BTreeMap::new(),
+            secure: None,
+            join_token_file: None,
+            certificate_lifetime: HumanDuration(Duration::from_hours(90 * 24)),
+            block_token_lifetime: HumanDuration(Duration::from_mins(10)),
+            http_names: Vec::new(),
+            https_certificate: None,
+            https_key: None,
+            join_token: None,
+            reset_security: false,
         }
     }
 }
@@ -293,7 +336,29 @@ impl NamenodeConfig {
         }
         self.check_backups()?;
         self.check_group()?;
+        self.check_security()?;
         self.check_accounts()
+    }
+
+    fn check_security(&self) -> Result<(), BadSetting> {
+        let refuse = |setting, why: &str| Err(BadSetting { setting, why: why.to_owned() });
+        if self.secure.is_some() && !self.permissions {
+            return refuse("permissions", "a secured cluster always checks permissions");
+        }
+        if !(Duration::from_secs(10)..=Duration::from_hours(3650 * 24))
+            .contains(&self.certificate_lifetime.0)
+        {
+            return refuse("certificate_lifetime", "must be between 10s and 3650d");
+        }
+        if !(Duration::from_secs(1)..=Duration::from_hours(12))
+            .contains(&self.block_token_lifetime.0)
+        {
+            return refuse("block_token_lifetime", "must be between 1s and 12h");
+        }
+        if self.https_certificate.is_some() != self.https_key.is_some() {
+            return refuse("https_certificate", "it and https_key must be given together");
+        }
+        check_host_names(&self.http_names).map_err(|why| BadSetting { setting: "http_names", why })
     }
 
     fn check_group(&self) -> Result<(), BadSetting> {

@@ -17,6 +17,7 @@ pub mod journal;
 pub mod member;
 pub mod metrics;
 pub mod rpc;
+mod security;
 mod server;
 pub mod store;
 
@@ -29,17 +30,18 @@ use doldam_proto::wire::GroupView;
 use doldam_runtime::Seams;
 use doldam_runtime::http::{self, Listeners, Router};
 use doldam_runtime::net::Listener;
+use doldam_runtime::security::Identity;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_runtime::user::system_user;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use tokio::sync::oneshot;
+use tokio::sync::{OnceCell, oneshot};
 use tracing::info;
 
 use self::audit::AuditLog;
 use self::backup::schedule::BackupMetrics;
 use self::callers::Callers;
-pub use self::config::{BadSetting, NamenodeConfig};
+pub use self::config::{BadSetting, NamenodeConfig, SecureMode};
 pub use self::driver::StartError;
 use self::driver::{DriverOptions, ScrubMetrics};
 pub use self::member::GroupError;
@@ -47,6 +49,8 @@ use self::member::metrics::GroupMetrics;
 use self::metrics::Metrics;
 pub use self::rpc::DataMover;
 use self::rpc::{CallerContext, Gate};
+pub use self::security::{ADMIN_CREDENTIALS, SecurityError};
+use self::security::{PeerNet, Security};
 use self::server::Server;
 
 /// A namenode that is up. It runs until the tasks it was started with are stopped.
@@ -83,6 +87,11 @@ impl NamenodeHandle {
     /// What it currently knows about its group. A lone namenode lists itself as the leader.
     pub fn group(&self) -> GroupView {
         self.gate.view()
+    }
+
+    /// Its certificate and mode, for the gateways that run in its process. On an open cluster it has no certificate.
+    pub fn identity(&self) -> &Arc<Identity> {
+        &self.gate.security.identity
     }
 
     /// Enables `concat` and `truncate` for Hadoop clients. Only the first call has an effect.
@@ -126,6 +135,9 @@ pub enum NamenodeError {
     /// It cannot join its group, or cannot stay in it.
     #[error(transparent)]
     Group(#[from] GroupError),
+    /// It cannot start securely.
+    #[error(transparent)]
+    Security(#[from] SecurityError),
 }
 
 /// Starts a namenode, and returns when it serves or, as a member, takes part in its group. It then works in `tasks`,
@@ -160,11 +172,14 @@ pub async fn run_with(
     let scrub_metrics = ScrubMetrics::register(&mut registry);
     let group_metrics = GroupMetrics::register(&mut registry);
     let rpc = tasks.child();
-    let gate = Arc::new(Gate::new(group_metrics.clone(), rpc.stopping()));
+    let security = Security::open(&config, &seams, &mut registry)?;
+    let gate = Arc::new(Gate::new(group_metrics.clone(), security, rpc.stopping()));
+    let seams = Seams { net: Arc::new(PeerNet::new(Arc::clone(&gate))), ..seams };
     let (http, http_addr) = listen_if(&seams, config.http.as_deref()).await?;
     let (monitoring, metrics_addr) = listen_if(&seams, config.metrics_listen.as_deref()).await?;
     let pages = health::pages(Arc::new(registry), Arc::clone(&gate));
-    http::serve_on(Listeners { http, metrics: monitoring }, pages, routes, None, tasks);
+    let https = Some(security::https(&gate, tasks)?);
+    http::serve_on(Listeners { http, metrics: monitoring, https }, pages, routes, None, tasks);
     let callers = Arc::new(Callers::new(&config, &system_user()));
     let options = DriverOptions {
         founder: Some(callers.founder().clone()),
@@ -187,6 +202,7 @@ pub async fn run_with(
         gate: Arc::clone(&gate),
         tasks: tasks.clone(),
         ready: Mutex::new(Some(ready)),
+        keeper: OnceCell::new(),
         config,
         options,
         seams,

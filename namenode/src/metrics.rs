@@ -48,6 +48,7 @@ methods! {
     SetAttributes, SetXattr, RemoveXattr, GetXattrs, SetPolicy, CreateSnapshot, DeleteSnapshot,
     ReportBadReplica, Register, Heartbeat, Report, Fsck, Repair, Explain, SetNodeMode, Balance,
     DiscardUnknown, Backup, ForgetNode, ResumeRepair, Handover, RemoveMember, RenameSnapshot, RecoverLease,
+    Enroll, Sync, WhoAmI, RenewToken, SecurityStatus, ListUsers, Manage,
 }
 
 /// How a call ended.
@@ -243,7 +244,9 @@ impl Metrics {
 
     /// Calls that ended so far, but for the heartbeats of datanodes.
     pub(crate) fn calls_of_clients(&self) -> u64 {
-        let of_client = |method: &&Method| !matches!(method, Method::Register | Method::Heartbeat);
+        let of_client = |method: &&Method| {
+            !matches!(method, Method::Register | Method::Heartbeat | Method::Sync)
+        };
         let methods = Method::ALL.iter().filter(of_client);
         let counters = methods.flat_map(|method| &self.calls[*method as usize].by_outcome);
         counters.map(Counter::get).sum()

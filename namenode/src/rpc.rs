@@ -13,6 +13,7 @@ mod datanode_service;
 mod explain;
 mod fsck;
 mod gate;
+mod guard;
 mod hadoop;
 mod heartbeat;
 mod locate;
@@ -23,11 +24,13 @@ mod policy;
 mod repair;
 mod restore_guard;
 mod retirement;
+mod security_service;
 mod services;
 mod snapshot;
 mod subtree;
 #[cfg(test)]
 mod tests;
+mod tokens;
 mod trash;
 mod write;
 
@@ -45,7 +48,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 
 use crate::audit::AuditLog;
-use crate::callers::Callers;
+use crate::callers::{Callers, own_client_id};
 use crate::config::NamenodeConfig;
 use crate::control::shared_state::ClusterState;
 use crate::driver::{Driver, RequestContext, Ticket};
@@ -55,6 +58,7 @@ use crate::engine::repair::policy::rack_repair;
 use crate::metrics::{CallOutcome, Method, Metrics};
 use crate::server::Server;
 pub(crate) use gate::{Gate, Serving};
+pub(crate) use guard::{Entry, User};
 pub use hadoop::DataMover;
 pub(crate) use hadoop::HadoopRpc;
 pub(crate) use services::Services;
@@ -205,7 +209,8 @@ fn request_of(
     request: Option<wire::RequestId>,
 ) -> Result<(RequestContext, ClientId), FsError> {
     let refuse = |why: &str| FsError::InvalidArgument { field: "request".into(), why: why.into() };
-    let request = request.ok_or_else(|| refuse("every change requires a request id"))?;
+    let mut request = request.ok_or_else(|| refuse("every change requires a request id"))?;
+    request.client_id = own_client_id(&caller, &request.client_id);
     let client = ClientId::from_slice(&request.client_id)
         .ok_or_else(|| refuse("the client id must have 16 bytes"))?;
     if client == ClientId([0; 16]) {

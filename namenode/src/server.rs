@@ -10,7 +10,7 @@ use doldam_runtime::net::Listener;
 use doldam_runtime::tasks::{BackgroundTasks, run_blocking, with_causes};
 use doldam_runtime::{Seams, grpc};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{OnceCell, oneshot};
 use tracing::error;
 
 use crate::backup::schedule::{BackupMetrics, Schedule};
@@ -21,7 +21,9 @@ use crate::engine::records::meta;
 use crate::member::metrics::GroupMetrics;
 use crate::member::{self, GroupError, address};
 use crate::metrics::Metrics;
-use crate::rpc::{CallerContext, Context, Gate, HadoopRpc, Services, Serving};
+use crate::rpc::{CallerContext, Context, Entry, Gate, HadoopRpc, Services, Serving};
+use crate::security::Port;
+use crate::security::keeper::Keeper;
 use crate::{NamenodeError, control};
 
 /// Time that requests in progress have to end when the server stops.
@@ -44,6 +46,7 @@ pub(crate) struct Server {
     /// The listener and its connections. A leader keeps them while it hands over.
     pub(crate) rpc: BackgroundTasks,
     pub(crate) ready: Mutex<Option<Ready>>,
+    pub(crate) keeper: OnceCell<Arc<Keeper>>,
 }
 
 impl Drop for Server {
@@ -56,10 +59,13 @@ impl Drop for Server {
 impl Server {
     /// Runs until the server stops. A failure before it is ready goes to the caller, and a later one stops the server.
     pub(crate) async fn run(self, listener: Box<dyn Listener>) -> Result<(), String> {
-        let (services, connections) = (Services::new(&self.gate, &self.tasks), self.rpc.clone());
-        let hadoop = Arc::new(HadoopRpc(Arc::clone(&self.gate)));
+        let entry = Arc::new(Entry::new(Arc::clone(&self.gate), self.who.audit.clone()));
+        let (services, connections) =
+            (Services::new(Arc::clone(&entry), &self.tasks), self.rpc.clone());
+        let (hadoop, port) =
+            (Arc::new(HadoopRpc(entry)), Arc::new(Port::new(Arc::clone(&self.gate))));
         self.rpc.spawn_critical("rpc", async move {
-            grpc::serve_shared(services, hadoop, listener, STOP_GRACE, &connections).await;
+            grpc::serve_shared(services, hadoop, port, listener, STOP_GRACE, &connections).await;
             Ok::<_, Infallible>(())
         });
         let ended = Box::pin(self.run_directory()).await;
@@ -84,6 +90,11 @@ impl Server {
 
     async fn run_directory(&self) -> Result<(), NamenodeError> {
         let dir = &self.config.dir;
+        if self.gate.security.is_secured() {
+            let prepared = async { self.keeper().await.prepare().await };
+            let prepared = self.tasks.stopping().run_until_cancelled(Box::pin(prepared)).await;
+            prepared.ok_or(GroupError::Stopped)??;
+        }
         while !self.tasks.stopping().is_cancelled() {
             let found = identity::read(self.seams.disk.as_ref(), dir)
                 .map_err(|source| StartError::Identity { dir: dir.clone(), source })?;
@@ -103,6 +114,19 @@ impl Server {
             }
         }
         Ok(())
+    }
+
+    /// Starts the keeper when it is first needed. An open cluster has none.
+    async fn keeper(&self) -> &Keeper {
+        let start = async {
+            let keeper = Arc::new(Keeper::new(Arc::clone(&self.gate), &self.local_addr).await);
+            let (running, stopping) = (Arc::clone(&keeper), self.tasks.stopping());
+            self.tasks.spawn("security", async move {
+                _ = stopping.run_until_cancelled(Box::pin(running.run())).await;
+            });
+            keeper
+        };
+        self.keeper.get_or_init(|| start).await
     }
 
     /// Serves as a lone namenode until the server stops or another namenode joins.
@@ -151,6 +175,10 @@ impl Server {
         self.gate.conversion.send_replace(None);
         let mut conversion = self.gate.conversion.subscribe();
         self.gate.publish(self.lone_view(driver.cluster_id(), former.as_ref()).await, None);
+        self.gate.security.load(&driver).await.map_err(NamenodeError::State)?;
+        if self.gate.security.is_secured() {
+            Box::pin(self.keeper().await.start_alone(&driver)).await?;
+        }
         self.serve(driver.clone(), tasks).await?;
         self.ready(driver.cluster_id());
         let requested = async { conversion.wait_for(Option::is_some).await.ok()?.clone() };
@@ -185,6 +213,8 @@ impl Server {
         driver: Driver,
         tasks: &BackgroundTasks,
     ) -> Result<(), NamenodeError> {
+        // A member may have become the leader of a cluster that was secured while it ran.
+        self.gate.security.load(&driver).await.map_err(NamenodeError::State)?;
         if let Some(schedule) =
             Schedule::new(&self.config, &driver, &self.seams, self.backup_metrics.clone())
         {

@@ -19,6 +19,7 @@ pub mod moment;
 pub mod node;
 pub mod path;
 pub mod permissions;
+pub mod security;
 pub mod trash;
 pub mod wire;
 

@@ -5,9 +5,13 @@ pub(crate) mod balance;
 pub(crate) mod decommission;
 pub(crate) mod discard_unknown;
 pub(crate) mod forget;
+pub(crate) mod group;
 pub(crate) mod hadoop_conf;
+pub(crate) mod hadoop_token;
 pub(crate) mod handover;
 pub(crate) mod health;
+pub(crate) mod join_token;
+pub(crate) mod key;
 pub(crate) mod leaving;
 pub(crate) mod maintenance;
 pub(crate) mod members;
@@ -17,6 +21,8 @@ pub(crate) mod repair;
 pub(crate) mod report;
 pub(crate) mod restore;
 pub(crate) mod resume_repair;
+pub(crate) mod security;
+pub(crate) mod user;
 pub(crate) mod verify;
 
 use clap::Subcommand;
@@ -24,7 +30,7 @@ use clap::Subcommand;
 use crate::error::CommandResult;
 use crate::session::Session;
 
-/// Inspect the cluster, manage namenodes and datanodes, and back up the metadata.
+/// Inspect the cluster, manage servers, users and keys, and back up the metadata.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AdminCommand {
     Report(report::ReportArgs),
@@ -41,6 +47,16 @@ pub(crate) enum AdminCommand {
     Handover(handover::HandoverArgs),
     RemoveMember(remove_member::RemoveMemberArgs),
     HadoopConf(hadoop_conf::HadoopConfArgs),
+    HadoopToken(hadoop_token::HadoopTokenArgs),
+    JoinToken(join_token::JoinTokenArgs),
+    #[command(subcommand)]
+    Key(key::KeyCommand),
+    #[command(subcommand)]
+    User(user::UserCommand),
+    #[command(subcommand)]
+    Group(group::GroupCommand),
+    #[command(subcommand)]
+    Security(security::SecurityCommand),
     Backup(backup::BackupArgs),
     Verify(verify::VerifyArgs),
     Restore(restore::RestoreArgs),
@@ -66,6 +82,12 @@ pub(crate) async fn run(session: &mut Session, command: AdminCommand) -> Command
         AdminCommand::Handover(args) => handover::run(session, args).await,
         AdminCommand::RemoveMember(args) => remove_member::run(session, args).await,
         AdminCommand::HadoopConf(args) => Box::pin(hadoop_conf::run(session, args)).await,
+        AdminCommand::HadoopToken(args) => hadoop_token::run(session, args).await,
+        AdminCommand::JoinToken(args) => join_token::run(session, args).await,
+        AdminCommand::Key(args) => key::run(session, args).await,
+        AdminCommand::User(args) => user::run(session, args).await,
+        AdminCommand::Group(args) => group::run(session, args).await,
+        AdminCommand::Security(args) => security::run(session, args).await,
         AdminCommand::Backup(args) => backup::run(session, args).await,
         AdminCommand::Verify(args) => verify::run(session, args).await,
         AdminCommand::Restore(args) => restore::run(session, args).await,

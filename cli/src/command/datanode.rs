@@ -9,6 +9,7 @@ use crate::args::parse_address;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::server::ready::ReadyRecord;
+use crate::server::security::JoinTokenArgs;
 use crate::server::{self, ServerArgs};
 use crate::session::Session;
 use crate::signals::Signals;
@@ -65,6 +66,9 @@ pub(crate) struct DatanodeArgs {
     metrics_listen: Option<String>,
 
     #[command(flatten)]
+    join_token: JoinTokenArgs,
+
+    #[command(flatten)]
     pub(crate) server: ServerArgs,
 }
 
@@ -88,6 +92,7 @@ pub(crate) async fn run(session: &mut Session, args: DatanodeArgs) -> CommandRes
         }
     };
     session.output.record(&ReadyRecord {
+        https: false,
         ready: "datanode",
         address: datanode.local_addr().to_owned(),
         http: datanode.http_addr().map(ToOwned::to_owned),
@@ -133,6 +138,7 @@ fn configured(session: &Session, args: &DatanodeArgs) -> Result<DatanodeConfig, 
     config.advertise_external = args.advertise_external.clone().or(config.advertise_external);
     config.http = args.http.clone().or(config.http);
     config.metrics_listen = args.metrics_listen.clone().or(config.metrics_listen);
+    config.join_token = args.join_token.read(config.join_token_file.as_deref(), &config.dirs)?;
     match config.check() {
         Ok(()) => Ok(config),
         Err(bad) if bad.setting == "dirs" => Err(CommandError::request(

@@ -12,7 +12,8 @@ use crate::session::Session;
 
 /// Show the capacity and free space of the cluster and each datanode.
 ///
-/// Sizes are raw disk space: a file uses its length times its replication factor.
+/// Sizes are raw disk space: a file uses its length times its replication factor. On a secured cluster, only
+/// superusers see the datanodes.
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
@@ -77,7 +78,7 @@ impl fmt::Display for RoomRecord {
 /// If the cluster cannot be reached or standard output fails.
 pub(crate) async fn run(session: &mut Session, args: DfArgs) -> CommandResult {
     let client = session.connect().await?;
-    let report = client.report().await;
+    let report = client.cluster_totals().await;
     let report = report.map_err(CommandError::cluster("query", session.cluster_name()))?;
     if !session.output.is_json() {
         let width = if args.bytes { 16 } else { 10 };

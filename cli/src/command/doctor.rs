@@ -2,12 +2,13 @@
 
 mod findings;
 pub(super) mod members;
+mod security;
 
 use std::fmt;
 use std::time::Duration;
 
 use doldam_client::{
-    Client, ClusterStatus, Group, NodeMode, NodeState, Probe, RepairReport, VolumeReport,
+    Client, ClusterStatus, FsError, Group, NodeMode, NodeState, Probe, RepairReport, VolumeReport,
 };
 use doldam_proto::limits::PROTOCOL_VERSION;
 use doldam_web::{Alarm, Severity};
@@ -29,11 +30,11 @@ const PARALLEL: usize = 64;
 /// Diagnose the cluster from this machine and suggest fixes.
 ///
 /// Resolves, connects to and queries every namenode and every datanode. Compares their clocks and versions, and checks
-/// the namenodes' quorum and lag, free space, failed and slow disks, refused datanodes and re-replication. Changes
-/// nothing. Problems are listed last, in order of urgency.
+/// the namenodes' quorum and lag, free space, failed and slow disks, refused datanodes, re-replication and
+/// certificates. Changes nothing. Problems are listed last, in order of urgency.
 ///
 /// The exit code is 0 if nothing needs attention, 1 if something does, and 3 if no namenode responds or the namenodes
-/// have no leader.
+/// have no leader. The warning that an open cluster listens beyond loopback does not affect it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -59,6 +60,8 @@ struct Examination {
     report: Option<ClusterStatus>,
     /// Problems, the most urgent first.
     findings: Vec<Alarm>,
+    #[serde(skip)]
+    is_restricted: bool,
 }
 
 /// Does it.
@@ -67,9 +70,8 @@ struct Examination {
 /// If standard output fails.
 pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResult {
     let within = session.settings.timeout.unwrap_or(STEP_TIMEOUT);
-    let seams = session.seams.clone();
     let namenodes = session.settings.namenodes.clone();
-    let probes = namenodes.iter().map(|address| Probe::namenode(address, within, &seams));
+    let probes = namenodes.iter().map(|address| members::probe_namenode(session, address, within));
     let mut examined = Examination {
         version: env!("CARGO_PKG_VERSION"),
         protocol_version: PROTOCOL_VERSION,
@@ -86,6 +88,21 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
                 findings.extend(findings::of_cluster(&status, &repair, &examined.datanodes));
                 examined.group = Some(status.group.clone()).filter(|it| it.group_id.is_some());
                 examined.report = Some(status);
+                if session.credentials.is_some() {
+                    match client.security_status().await {
+                        Ok(status) => findings.extend(security::of_status(&status)),
+                        Err(error) => findings.extend(findings::without_report(
+                            &CommandError::cluster("query", "the cluster's security")(error),
+                            None,
+                        )),
+                    }
+                }
+            }
+            Err(CommandError::Cluster { source, .. })
+                if matches!(source.refusal(), Some(FsError::SuperuserOnly { .. })) =>
+            {
+                examined.is_restricted = true;
+                findings.push(security::not_a_superuser());
             }
             Err(error) => {
                 examined.group = members::view(session, &Group::default(), within).await;
@@ -94,16 +111,23 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
         }
     }
     if let Some(group) = &examined.group {
-        let (probes, missed) = members::probe(group, &examined.namenodes, within, &seams).await;
+        let (probes, missed) = members::probe(session, group, &examined.namenodes, within).await;
         findings.extend(missed);
         findings.extend(probes.iter().filter_map(findings::namenode_clock));
         examined.namenodes.extend(probes);
     }
-    findings.sort_by_key(|finding| finding.severity);
     examined.findings = findings;
+    let code = examined.exit_code();
+    // An open cluster is a choice, so this warning does not change the exit code.
+    examined.findings.extend(security::exposure(
+        &examined.namenodes,
+        examined.report.as_ref(),
+        session.credentials.is_some(),
+    ));
+    examined.findings.sort_by_key(|finding| finding.severity);
     session.output.outlive_reader();
     session.output.record(&examined)?;
-    Ok(examined.exit_code())
+    Ok(code)
 }
 
 /// What the namenode knows of the cluster.
@@ -125,7 +149,7 @@ async fn ask(
 impl Examination {
     fn exit_code(&self) -> ExitCode {
         let needs_somebody = |finding: &Alarm| finding.severity < Severity::Notice;
-        if self.report.is_none() {
+        if self.report.is_none() && !self.is_restricted {
             ExitCode::ClusterFailed
         } else if self.findings.iter().any(needs_somebody) {
             ExitCode::AnswerIsNo

@@ -9,16 +9,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
-use doldam_client::{Client, NodeState};
+use doldam_client::NodeState;
+use doldam_namenode::{ADMIN_CREDENTIALS, SecureMode};
 use doldam_proto::group::MEMBERS_MAX;
 use doldam_runtime::tasks::BackgroundTasks;
-use doldam_web::Web;
 use serde::Serialize;
 
 use crate::args::{parse_address, parse_duration};
 use crate::config::NAMENODE_DEFAULT;
 use crate::error::{CommandError, CommandResult};
-use crate::server::{self, HttpNames, ServerArgs};
+use crate::server::security::{has_identity, operator_client};
+use crate::server::{self, HttpArgs, ServerArgs};
 use crate::session::Session;
 use crate::signals::Signals;
 use cluster::{Cluster, Counts};
@@ -41,6 +42,7 @@ Examples:
   doldam local --dir ~/doldam-data
   doldam local --dir data --datanodes 5 --listen 127.0.0.1:0
   doldam local --dir data --namenodes 3           a group of namenodes, to try `admin handover`
+  doldam local --dir data --secure                with TLS and access keys
   doldam local --quiet --dir data > address &     print only the namenode's address, when it is ready")]
 pub(crate) struct LocalArgs {
     /// Store all data in this directory, and create it if it is missing.
@@ -77,8 +79,13 @@ pub(crate) struct LocalArgs {
     #[arg(long, env = "DOLDAM_LOCAL_HTTP_READ_ONLY", value_parser = FalseyValueParser::new())]
     http_read_only: bool,
 
+    /// Secure the cluster with TLS and access keys, permanently. The administrator's credentials are written to
+    /// DIR/namenode/admin.credentials.
+    #[arg(long, env = "DOLDAM_LOCAL_SECURE", value_parser = FalseyValueParser::new())]
+    secure: bool,
+
     #[command(flatten)]
-    names: HttpNames,
+    names: HttpArgs,
 
     /// Declare a datanode dead and re-replicate its blocks after this long without a heartbeat.
     #[arg(long, env = "DOLDAM_DEAD_AFTER", value_name = "DURATION")]
@@ -103,6 +110,9 @@ struct ClusterRecord {
     http: Option<String>,
     /// The directory that stores all data.
     dir: String,
+    /// The administrator's credentials file, if the cluster is secured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    credentials: Option<String>,
     #[serde(skip)]
     address_only: bool,
 }
@@ -124,10 +134,18 @@ impl fmt::Display for ClusterRecord {
         }
         writeln!(formatter, "  datanodes  {}", self.datanodes.join(" "))?;
         if let Some(http) = &self.http {
-            writeln!(formatter, "  web UI     http://{http}/")?;
+            let scheme = if self.credentials.is_some() { "https" } else { "http" };
+            writeln!(formatter, "  web UI     {scheme}://{http}/")?;
         }
         writeln!(formatter, "  directory  {}", self.dir)?;
         writeln!(formatter, "Try in another terminal:")?;
+        if let Some(credentials) = &self.credentials {
+            writeln!(
+                formatter,
+                "  export DOLDAM_CREDENTIALS='{}'",
+                credentials.replace('\'', r"'\''")
+            )?;
+        }
         writeln!(formatter, "  doldam {option}put FILE /")?;
         writeln!(formatter, "  doldam {option}ls -l /")?;
         writeln!(formatter, "  doldam {option}get /FILE copy")?;
@@ -162,7 +180,12 @@ pub(crate) async fn run(session: &mut Session, args: LocalArgs) -> CommandResult
             return Err(error);
         }
     };
+    let credentials =
+        cluster.identity.cluster().map(|_| cluster.folder.namenode(0).join(ADMIN_CREDENTIALS));
+    let credentials =
+        credentials.map(|path| std::path::absolute(&path).unwrap_or(path).display().to_string());
     session.output.record(&ClusterRecord {
+        credentials,
         namenode: cluster.namenodes[0].clone(),
         namenodes: cluster.namenodes.clone(),
         datanodes: cluster.datanodes.clone(),
@@ -200,11 +223,23 @@ async fn start(
     let mut namenode = session.file.namenode.clone();
     namenode.listen = listen;
     namenode.http = args.http.clone().or(namenode.http);
+    if args.secure {
+        if folder.has_member(0) && !has_identity(&folder.namenode(0)) {
+            return Err(CommandError::request(
+                format!(
+                    "{} has an open group of namenodes, which --secure cannot convert",
+                    args.dir.display()
+                ),
+                "choose another --dir, or run the servers one by one and follow docs/security.md",
+            ));
+        }
+        namenode.secure = Some(SecureMode::Required);
+    }
     namenode.http_read_only |= args.http_read_only;
     if let Some(dead_after) = args.dead_after {
         namenode.dead_after = doldam_runtime::config::HumanDuration(dead_after);
     }
-    let web = Web::new(args.names.http_names.clone(), session.client_config());
+    let web = args.names.web_of(&mut namenode, session);
     let started = Cluster::start(session, folder, known, namenode, counts, &web, tasks);
     let cluster = started.await?;
     wait_until_live(session, &cluster).await?;
@@ -247,8 +282,9 @@ fn namenode_count(
 async fn wait_until_live(session: &Session, cluster: &Cluster) -> Result<(), CommandError> {
     let addresses = cluster.namenodes.join(",");
     let error = || CommandError::cluster("reach", format!("the namenode at {addresses}"));
-    let builder = Client::builder().namenodes(cluster.namenodes.iter().cloned());
-    let client = builder.connect().await.map_err(error())?;
+    let client = operator_client(&cluster.identity, &session.seams, &cluster.namenodes)
+        .await
+        .map_err(error())?;
     let deadline = session.now() + LIVE_WITHIN;
     loop {
         let report = client.report().await.map_err(error())?;

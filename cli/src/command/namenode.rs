@@ -1,24 +1,25 @@
 //! `namenode`: runs the metadata server.
 
 mod recover;
+mod recover_admin;
 
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
-use doldam_namenode::NamenodeConfig;
 use doldam_namenode::driver::identity;
+use doldam_namenode::{NamenodeConfig, SecureMode};
 use doldam_runtime::config::HumanDuration;
 use doldam_runtime::tasks::BackgroundTasks;
-use doldam_web::Web;
 use serde::Serialize;
 
 use crate::args::{parse_address, parse_duration, parse_namenode};
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::server::ready::ReadyRecord;
-use crate::server::{self, HttpNames, ServerArgs};
+use crate::server::security::JoinTokenArgs;
+use crate::server::{self, HttpArgs, ServerArgs};
 use crate::session::Session;
 use crate::signals::Signals;
 
@@ -36,6 +37,7 @@ Examples:
   doldam namenode --dir /srv/doldam/namenode --format
   doldam namenode --dir /srv/doldam/namenode --listen 0.0.0.0:8020
   doldam namenode --dir /srv/doldam/namenode --listen 10.0.0.2:8020 --join 10.0.0.1:8020
+  doldam namenode --dir /srv/doldam/namenode --listen 0.0.0.0:8020 --secure
   doldam namenode --dir nn --listen 127.0.0.1:8020 --http 127.0.0.1:8021
   doldam namenode --dir nn --http 10.0.0.1:8021 --http-read-only --metrics-listen 10.0.0.1:8022")]
 pub(crate) struct NamenodeArgs {
@@ -73,7 +75,7 @@ pub(crate) struct NamenodeArgs {
 
     /// Serve the web UI, HTTP file access, metrics and health checks on this address [default: disabled].
     ///
-    /// There is no authentication. Without --http-read-only, anyone who can reach this address can delete files.
+    /// On an open cluster, anyone who can reach this address can delete files, unless you pass --http-read-only.
     #[arg(long, env = "DOLDAM_NAMENODE_HTTP", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_address)]
     http: Option<String>,
@@ -91,8 +93,23 @@ pub(crate) struct NamenodeArgs {
     #[arg(long)]
     format: bool,
 
+    /// Secure the cluster with TLS and access keys. The first start writes DIR/admin.credentials.
+    ///
+    /// A cluster stays secured permanently. Use --secure=permissive to convert a running cluster: it also accepts
+    /// connections without credentials, until `doldam admin security require`.
+    #[arg(long, env = "DOLDAM_NAMENODE_SECURE", value_name = "MODE")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "required")]
+    secure: Option<SecureChoice>,
+
     #[command(flatten)]
-    names: HttpNames,
+    join_token: JoinTokenArgs,
+
+    /// Replace the CA and revoke all credentials if this lone namenode has lost its cluster key. Files and users stay.
+    #[arg(long)]
+    reset_security: bool,
+
+    #[command(flatten)]
+    names: HttpArgs,
 
     /// Stop placing new blocks on a datanode after this long without a heartbeat.
     #[arg(long, env = "DOLDAM_SUSPECT_AFTER", value_name = "DURATION")]
@@ -108,10 +125,21 @@ pub(crate) struct NamenodeArgs {
     pub(crate) server: ServerArgs,
 }
 
-/// An offline operation on a namenode's directory.
+/// Whether a secured cluster still accepts plain connections.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum SecureChoice {
+    /// Refuse connections without credentials.
+    #[value(alias = "true", alias = "1")]
+    Required,
+    /// Accept them while the cluster is converted. This protects nothing.
+    Permissive,
+}
+
+/// An operation that needs a namenode's directory.
 #[derive(Debug, clap::Subcommand)]
 enum NamenodeCommand {
     Recover(recover::RecoverArgs),
+    RecoverAdmin(recover_admin::RecoverAdminArgs),
 }
 
 impl NamenodeArgs {
@@ -126,11 +154,15 @@ impl NamenodeArgs {
 /// # Errors
 /// If it cannot start or had to stop.
 pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandResult {
-    if let Some(NamenodeCommand::Recover(args)) = args.command {
-        return recover::run(session, args).await;
+    match args.command {
+        Some(NamenodeCommand::Recover(args)) => return recover::run(session, args).await,
+        Some(NamenodeCommand::RecoverAdmin(args)) => {
+            return recover_admin::run(session, args).await;
+        }
+        None => {}
     }
     let mut signals = Signals::listen()?;
-    let config = configured(session.file.namenode.clone(), &args)?;
+    let mut config = configured(session.file.namenode.clone(), &args)?;
     let tasks = BackgroundTasks::default();
     if args.format {
         let formatted = format(session, config, &tasks).await;
@@ -138,7 +170,8 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
         session.output.record(&formatted?)?;
         return Ok(ExitCode::Done);
     }
-    let web = Web::new(args.names.http_names, session.client_config());
+    let web = args.names.web_of(&mut config, session);
+    let has_certificate = config.https_certificate.is_some();
     let routes = Some(server::http_routes(&web, config.http_read_only));
     // Joining a large cluster takes minutes. The next start resumes an interrupted join.
     let started = tokio::select! {
@@ -162,6 +195,7 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
         ready: "namenode",
         address: namenode.local_addr().to_owned(),
         http: namenode.http_addr().map(ToOwned::to_owned),
+        https: has_certificate || namenode.identity().cluster().is_some(),
         metrics: namenode.metrics_addr().map(ToOwned::to_owned),
     })?;
     session.output.flush()?;
@@ -203,12 +237,13 @@ async fn format(
             "start the namenode without --format",
         ));
     }
+    // The administrator's credentials name the address at which the namenode is going to serve.
+    let advertise = config.advertise.clone().or_else(|| future_address(&config.listen));
     let listen = "127.0.0.1:0".to_owned();
     let config = NamenodeConfig {
         auto_format: true,
         listen,
-        advertise: None,
-        advertise_external: None,
+        advertise,
         http: None,
         metrics_listen: None,
         backup_dir: None,
@@ -218,6 +253,15 @@ async fn format(
     let started = doldam_namenode::run(config, session.seams.clone(), tasks).await;
     let namenode = started.map_err(|error| server::not_started("the namenode", error))?;
     Ok(FormattedRecord { dir, cluster_id: namenode.cluster_id().to_string() })
+}
+
+fn future_address(listen: &str) -> Option<String> {
+    let (host, port) = listen.rsplit_once(':').filter(|(_, port)| *port != "0")?;
+    let own_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+    Some(format!(
+        "{}:{port}",
+        if matches!(host, "0.0.0.0" | "[::]") { own_name() } else { host.to_owned() }
+    ))
 }
 
 fn configured(
@@ -242,6 +286,15 @@ fn configured(
     config.advertise = args.advertise.clone().or(config.advertise);
     config.advertise_external = args.advertise_external.clone().or(config.advertise_external);
     config.http = args.http.clone().or(config.http);
+    config.secure = match args.secure {
+        Some(SecureChoice::Required) => Some(SecureMode::Required),
+        Some(SecureChoice::Permissive) => Some(SecureMode::Permissive),
+        None => config.secure,
+    };
+    config.reset_security = args.reset_security;
+    config.join_token = args
+        .join_token
+        .read(config.join_token_file.as_deref(), std::slice::from_ref(&config.dir))?;
     config.http_read_only |= args.http_read_only;
     config.metrics_listen = args.metrics_listen.clone().or(config.metrics_listen);
     if let Some(suspect_after) = args.suspect_after {

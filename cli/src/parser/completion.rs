@@ -12,6 +12,7 @@ use clap_complete::engine::{
     ArgValueCompleter, CompletionCandidate, PathCompleter, ValueCompleter,
 };
 use clap_complete::env::CompleteEnv;
+use doldam_client::Credentials;
 use doldam_client::{Client, ClientConfig, is_partial};
 use doldam_runtime::address::strip_cluster_scheme;
 use futures::StreamExt;
@@ -205,13 +206,19 @@ async fn list(current: &str, timeout: Duration) -> Option<Vec<String>> {
     let directory = ClusterPath::parse(&directory).ok()?;
     let file = option("--config", "DOLDAM_CONFIG");
     let file = ConfigFile::load(file.as_deref().map(Path::new)).unwrap_or_default().client;
-    let user = option("--user", "DOLDAM_USER").or_else(|| file.user.clone());
+    let credentials =
+        option("--credentials", "DOLDAM_CREDENTIALS").map(Into::into).or(file.credentials.clone());
+    let credentials = credentials.map(Credentials::read).transpose().ok()?;
+    let user = credentials.as_ref().map(|credentials| credentials.key.user.clone());
+    let user = user.or_else(|| option("--user", "DOLDAM_USER")).or_else(|| file.user.clone());
     let path = directory.resolve(|| home_directory(user.as_deref())).ok()?;
-    let namenodes = match directory.namenode() {
+    let mut namenodes = match directory.namenode() {
         Some(namenode) => vec![namenode.to_owned()],
         None => namenodes(file)?,
     };
-    let config = ClientConfig { connect_timeout: timeout, user, ..ClientConfig::default() };
+    namenodes.extend(credentials.iter().flat_map(|credentials| credentials.namenodes.clone()));
+    let config =
+        ClientConfig { connect_timeout: timeout, user, credentials, ..ClientConfig::default() };
     let client = Client::builder().namenodes(namenodes).config(config).connect().await.ok()?;
     let mut entries = client.list(path.as_str());
     let mut found = Vec::new();

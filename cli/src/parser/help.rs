@@ -24,7 +24,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         ],
     ),
     ("Run a cluster", &["local", "namenode", "datanode", "web"]),
-    ("Administer a cluster", &["fsck", "admin", "doctor", "explain", "top", "bench"]),
+    ("Administer a cluster", &["fsck", "admin", "doctor", "explain", "whoami", "top", "bench"]),
     ("Help and shell integration", &["help", "completions", "man"]),
 ];
 

@@ -146,10 +146,14 @@ fn section(page: &mut String, name: &str, file: &str, of: &str, defaults: &toml:
     });
     let (body, _) = body.split_once("\n}").unwrap();
     let mut words = String::new();
-    let mut count = 0;
+    let (mut count, mut is_setting) = (0, true);
     for line in body.lines().map(str::trim) {
         if let Some(more) = line.strip_prefix("///") {
             words.push_str(more);
+        } else if line == "#[serde(skip)]" {
+            is_setting = false;
+        } else if !std::mem::replace(&mut is_setting, true) {
+            words.clear();
         } else if let Some((field, _)) = line.split_once(':') {
             let field = field.trim_start_matches("pub(crate) ").trim_start_matches("pub ");
             let default = defaults.get(field).map(|value| format!("`{value}`")).unwrap_or_default();

@@ -8,10 +8,14 @@ use doldam_client::{
     Client, ClientConfig, ClientError, ConcatOptions, ErrorKind, FsError, WriteReport,
 };
 use doldam_namenode::{DataMover, NamenodeHandle};
+use doldam_runtime::Seams;
 use doldam_runtime::net::BoxFuture;
+use doldam_runtime::security::Identity;
 use doldam_runtime::tasks::with_causes;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::timeout;
+
+use super::security::seams_of;
 
 /// The operations that run concurrently.
 const OPERATIONS_MAX: usize = 8;
@@ -24,7 +28,10 @@ const RETAINED_BYTES_MAX: u64 = 16 << 20;
 struct ClientMover {
     namenode: String,
     config: ClientConfig,
-    client: OnceCell<Client>,
+    identity: Arc<Identity>,
+    plain: OnceCell<Client>,
+    /// Presents the namenode's certificate, once the cluster requires TLS.
+    secure: OnceCell<Client>,
     permits: Semaphore,
 }
 
@@ -33,7 +40,9 @@ pub(crate) fn attach(namenode: &NamenodeHandle, config: ClientConfig) {
     namenode.set_data_mover(Arc::new(ClientMover {
         namenode: namenode.local_addr().to_owned(),
         config: ClientConfig { retained_bytes_max: RETAINED_BYTES_MAX, ..config },
-        client: OnceCell::new(),
+        identity: Arc::clone(namenode.identity()),
+        plain: OnceCell::new(),
+        secure: OnceCell::new(),
         permits: Semaphore::new(OPERATIONS_MAX),
     }));
 }
@@ -48,11 +57,16 @@ impl ClientMover {
             let why = format!("{OPERATIONS_MAX} concat or truncate operations are in progress");
             return Err(FsError::Unavailable { why });
         };
+        let (client, seams) = if self.identity.is_required() {
+            (&self.secure, seams_of(&self.identity, &Seams::system()))
+        } else {
+            (&self.plain, Seams::system())
+        };
         let connect = || {
-            let builder = Client::builder().namenodes([self.namenode.as_str()]);
+            let builder = Client::builder().namenodes([self.namenode.as_str()]).seams(seams);
             Box::pin(builder.config(self.config.clone()).connect())
         };
-        let client = self.client.get_or_try_init(connect).await;
+        let client = client.get_or_try_init(connect).await;
         let client = client.map_err(|error| FsError::Unavailable { why: with_causes(&error) })?;
         // With a shared lease, two operations on one file would abort each other.
         let client = client.with_own_lease().acting_as(user).map_err(|error| refusal(&error))?;

@@ -14,6 +14,9 @@ pub(crate) struct ReadyRecord {
     /// `HOST:PORT` of its web UI or status page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) http: Option<String>,
+    /// Whether the web UI is served over HTTPS; absent if not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) https: bool,
     /// `HOST:PORT` of its metrics-only listener.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) metrics: Option<String>,
@@ -23,7 +26,8 @@ impl fmt::Display for ReadyRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} ready at {}", self.ready, self.address)?;
         if let Some(http) = &self.http {
-            write!(formatter, ", page at http://{http}/")?;
+            let scheme = if self.https { "https" } else { "http" };
+            write!(formatter, ", page at {scheme}://{http}/")?;
         }
         if let Some(metrics) = &self.metrics {
             write!(formatter, ", metrics at http://{metrics}/metrics")?;
@@ -38,8 +42,13 @@ mod tests {
 
     #[test]
     fn the_line_is_easy_to_parse() {
-        let mut ready =
-            ReadyRecord { ready: "namenode", address: "a:1".into(), http: None, metrics: None };
+        let mut ready = ReadyRecord {
+            ready: "namenode",
+            address: "a:1".into(),
+            http: None,
+            https: false,
+            metrics: None,
+        };
         assert_eq!(ready.to_string(), "namenode ready at a:1");
         ready.http = Some("a:2".into());
         assert!(ready.to_string().ends_with("http://a:2/"));

@@ -19,6 +19,9 @@ pub(crate) fn of_reading(location: &Path, error: ClientError) -> Error {
 pub(crate) fn of_writing(location: &Path, error: ClientError) -> Error {
     let path = location.to_string();
     match error.refusal() {
+        None if matches!(error, ClientError::Unauthenticated { .. }) => {
+            Error::Unauthenticated { path, source: error.into() }
+        }
         Some(FsError::NotFound { .. }) => Error::NotFound { path, source: error.into() },
         Some(FsError::AlreadyExists { .. }) => Error::AlreadyExists { path, source: error.into() },
         Some(FsError::AccessDenied { .. } | FsError::SuperuserOnly { .. }) => {

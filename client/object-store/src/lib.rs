@@ -77,7 +77,8 @@ pub struct DoldamStore {
 }
 
 impl DoldamStore {
-    /// All files that `client` reaches.
+    /// All files that `client` reaches. For a secured cluster, connect it with
+    /// [credentials](doldam_client::ClientBuilder::credentials).
     pub fn new(client: Client) -> Self {
         let options = WriteOptions { parents: true, shared: true, ..WriteOptions::default() };
         Self { client, options }

@@ -9,6 +9,7 @@ use doldam_proto::convert::block_stream::{BlockOperation, BlockRequest, ReadBloc
 use doldam_proto::id::{BlockId, ClusterId, Generation, NodeId};
 use doldam_proto::limits::PROTOCOL_VERSION;
 use doldam_proto::node::NodeAddress;
+use doldam_proto::security::{AUTHORIZATION_KEY, AccessKey};
 use doldam_proto::wire;
 use doldam_proto::wire::member_service_client::MemberServiceClient;
 use doldam_runtime::Seams;
@@ -16,13 +17,15 @@ use doldam_runtime::clock::Uptime;
 use doldam_runtime::connection::{BlockConnection, Deadlines, StreamError};
 use doldam_runtime::external_address::{BothFailed, verify_identity};
 use doldam_runtime::grpc;
+use doldam_runtime::security::Credentials;
 use serde::Serialize;
 use tokio::time::timeout;
 use tonic::Code;
 
 use crate::block_stream::with_causes;
+use crate::builder::secured;
 use crate::client::Client;
-use crate::metadata::{cause_of, service, within_deadline};
+use crate::metadata::{bearer, cause_of, service, within_deadline};
 
 /// No block has this id: the answer is that there is none.
 const NO_BLOCK: BlockId = BlockId(u64::MAX);
@@ -42,6 +45,8 @@ pub struct Probe {
     pub version: Option<String>,
     /// For a namenode, the approximate offset of its wall clock ahead of this machine's.
     pub clock_ahead_ms: Option<i64>,
+    /// For the leader, whether it listens beyond loopback without requiring credentials.
+    pub exposed: bool,
     /// Which step failed, if one did.
     pub failure: Option<ProbeFailure>,
 }
@@ -70,6 +75,31 @@ pub enum ProbeStep {
 impl Probe {
     /// Tries to reach the namenode at `address`. No step takes longer than `within`. Cancel-safe.
     pub async fn namenode(address: &str, within: Duration, seams: &Seams) -> Self {
+        Self::namenode_with_key(address, None, within, seams).await
+    }
+
+    /// As [`namenode`](Self::namenode), over TLS.
+    pub async fn secured_namenode(
+        address: &str,
+        credentials: &Credentials,
+        within: Duration,
+        seams: &Seams,
+    ) -> Self {
+        match secured(seams.clone(), credentials) {
+            Ok(seams) => {
+                Self::namenode_with_key(address, Some(&credentials.key), within, &seams).await
+            }
+            Err(error) => Self { address: address.to_owned(), ..Self::default() }
+                .failed(ProbeStep::Connect, error.to_string()),
+        }
+    }
+
+    async fn namenode_with_key(
+        address: &str,
+        key: Option<&AccessKey>,
+        within: Duration,
+        seams: &Seams,
+    ) -> Self {
         let mut probe = Self::resolved(address, within, seams).await;
         if probe.failure.is_some() {
             return probe;
@@ -79,7 +109,7 @@ impl Probe {
             Ok(_closed) => probe.connect_us = Some(micros_since(started, seams)),
             Err(cause) => return probe.failed(ProbeStep::Connect, cause),
         }
-        match probe.greet(within, seams).await {
+        match probe.greet(key, within, seams).await {
             Ok(()) => probe,
             Err(cause) => probe.failed(ProbeStep::Handshake, cause),
         }
@@ -153,14 +183,23 @@ impl Probe {
     }
 
     /// Greets a namenode twice: the first time may include a connection, the second is measured.
-    async fn greet(&mut self, within: Duration, seams: &Seams) -> Result<(), String> {
+    async fn greet(
+        &mut self,
+        key: Option<&AccessKey>,
+        within: Duration,
+        seams: &Seams,
+    ) -> Result<(), String> {
         let channel = grpc::channel(Arc::clone(&seams.net), &self.address, within);
         let channel = channel.map_err(|bad| bad.to_string())?;
         // Only a leader accepts the greeting, so any other member of a group is probed through its view.
         let mut members = MemberServiceClient::new(channel.clone());
         for round in 0..2 {
             let started = seams.clock.now();
-            let view = match within_deadline(within, members.members(wire::MembersRequest {})).await
+            let view = match within_deadline(
+                within,
+                members.members(signed(wire::MembersRequest {}, key)),
+            )
+            .await
             {
                 Ok(view) => view.into_inner(),
                 Err(status) if status.code() == Code::DeadlineExceeded => {
@@ -185,7 +224,7 @@ impl Probe {
         for _ in 0..2 {
             let (started, asked_ms) = (seams.clock.now(), seams.clock.wall_ms());
             let request = wire::HelloRequest { protocol_version: PROTOCOL_VERSION };
-            let answer = within_deadline(within, service.hello(request)).await;
+            let answer = within_deadline(within, service.hello(signed(request, key))).await;
             let answer = answer.map_err(|status| match FsError::from_status(&status) {
                 Some(refusal) => refusal.to_string(),
                 None => cause_of(&status),
@@ -193,7 +232,7 @@ impl Probe {
             let answer = answer?.into_inner();
             self.answer_us = Some(micros_since(started, seams));
             self.clock_ahead_ms = clock_ahead(answer.wall_ms, asked_ms, seams.clock.wall_ms());
-            self.version = Some(answer.version);
+            (self.version, self.exposed) = (Some(answer.version), answer.exposed);
         }
         Ok(())
     }
@@ -232,6 +271,14 @@ impl Client {
             }
         }
     }
+}
+
+fn signed<Q>(message: Q, key: Option<&AccessKey>) -> tonic::Request<Q> {
+    let mut request = tonic::Request::new(message);
+    if let Some(key) = key {
+        request.metadata_mut().insert(AUTHORIZATION_KEY, bearer(key));
+    }
+    request
 }
 
 /// Any answer will do.

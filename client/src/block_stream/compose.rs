@@ -7,6 +7,7 @@ use doldam_proto::digest::{ChainingValue, FileDigest};
 use doldam_proto::id::{BlockId, Generation};
 use doldam_proto::limits::BLOCK_PIECES_MAX;
 use doldam_proto::node::NodeAddress;
+use doldam_proto::wire::block_request::Operation;
 use doldam_proto::wire::{self, block_response::Kind};
 
 use super::{StreamFailure, Streams, retry_while_busy};
@@ -40,7 +41,10 @@ async fn try_compose(
     pieces: &[BlockPiece],
 ) -> Result<BlockCommit, StreamFailure> {
     let length: u64 = pieces.iter().map(|piece| piece.length).sum();
-    let mut batches = pieces.chunks(BLOCK_PIECES_MAX).peekable();
+    let token = streams.token(block.id, Some(block.generation)).await?;
+    // With their tokens, fewer pieces fit into a message.
+    let per_message = if token.is_empty() { BLOCK_PIECES_MAX } else { BLOCK_PIECES_MAX / 8 };
+    let mut batches = pieces.chunks(per_message).peekable();
     let mut told = 0;
     let mut next = || {
         let pieces = batches.next()?.to_vec();
@@ -60,9 +64,17 @@ async fn try_compose(
         pieces: first,
     });
     let request = BlockRequest { trace: write.trace.as_str().to_owned(), operation };
-    let request = wire::BlockRequest::from(request);
-    let (mut connection, mut response) =
-        streams.pool.request::<wire::BlockResponse>(&node.address, &request).await?;
+    let mut request = wire::BlockRequest { token, ..request.into() };
+    if let Some(Operation::Compose(wire::ComposeBlock { pieces: Some(pieces), .. })) =
+        &mut request.operation
+    {
+        add_tokens(streams, pieces).await?;
+    }
+    let (mut connection, mut response) = streams
+        .pool
+        .expecting(node.id)
+        .request::<wire::BlockResponse>(&node.address, &request)
+        .await?;
     // It tells how far it is; at the end it may be busy with its disk.
     connection.halves().0.set_progress_deadline(streams.sync_timeout);
     loop {
@@ -70,7 +82,9 @@ async fn try_compose(
             Some(Kind::Progress(progress)) if progress.received >= due => {
                 if let Some((then_due, pieces)) = next() {
                     due = then_due;
-                    connection.send_message(&wire::BlockPieces::from(pieces)).await?;
+                    let mut pieces = pieces.into();
+                    add_tokens(streams, &mut pieces).await?;
+                    connection.send_message(&pieces).await?;
                 }
             }
             Some(Kind::Progress(_)) => {}
@@ -85,6 +99,18 @@ async fn try_compose(
         }
         response = connection.recv_message().await?;
     }
+}
+
+async fn add_tokens(
+    streams: &Streams,
+    pieces: &mut wire::BlockPieces,
+) -> Result<(), StreamFailure> {
+    for piece in &mut pieces.pieces {
+        if let Some(source) = &mut piece.source {
+            source.token = streams.token(BlockId(source.block_id), None).await?;
+        }
+    }
+    Ok(())
 }
 
 fn commit_of(

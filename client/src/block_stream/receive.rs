@@ -15,6 +15,7 @@ use doldam_proto::digest::proof::verify_proof;
 use doldam_proto::frame::codec::decode_message;
 use doldam_proto::frame::header::{FrameHeader, FrameKind};
 use doldam_proto::limits::GROUP_BYTES;
+use doldam_proto::node::NodeAddress;
 use doldam_proto::wire::{self, block_response::Kind};
 use doldam_runtime::pool::PooledConnection;
 
@@ -50,18 +51,17 @@ pub(crate) struct VerifiedStream {
 }
 
 impl VerifiedStream {
-    /// Asks the datanode at `address` for `range` of `block`, and checks what it announces.
+    /// Asks `node` for `range` of `block`, and checks what it announces.
     pub(crate) async fn open(
         streams: &Streams,
-        address: &str,
+        node: &NodeAddress,
         block: &LocatedBlock,
         range: Range<u64>,
         trace: &str,
     ) -> Result<Self, StreamFailure> {
         let start = range.start - range.start % GROUP_BYTES;
         let end = range.end.next_multiple_of(GROUP_BYTES).min(block.length);
-        let (mut connection, foreign) =
-            request(streams, address, block, range, false, trace).await?;
+        let (mut connection, foreign) = request(streams, node, block, range, false, trace).await?;
         let values = receive_proof(&mut connection, block, start..end).await;
         let values = values.map_err(|failure| failure.unless(foreign))?;
         let file_offset = block.offset;
@@ -142,7 +142,7 @@ impl VerifiedStream {
 /// another generation than the block: then it proves itself or not, and if not that says nothing against it.
 async fn request(
     streams: &Streams,
-    address: &str,
+    node: &NodeAddress,
     block: &LocatedBlock,
     range: Range<u64>,
     values_only: bool,
@@ -159,8 +159,10 @@ async fn request(
         values_only,
     });
     let request: wire::BlockRequest = BlockRequest { trace: trace.to_owned(), operation }.into();
+    let pool = streams.pool.expecting(node.id);
     let send = || async {
-        match streams.pool.request(address, &request).await? {
+        let token = streams.token(block.id, None).await?;
+        match pool.request(&node.address, &wire::BlockRequest { token, ..request.clone() }).await? {
             (connection, wire::BlockResponse { kind: Some(Kind::Failure(failure)) }) => {
                 connection.put_back();
                 Err(failure.into())
@@ -187,13 +189,13 @@ async fn request(
 /// The verified values of the groups of `range`, which is at group bounds, without their bytes.
 pub(crate) async fn receive_values(
     streams: &Streams,
-    address: &str,
+    node: &NodeAddress,
     block: &LocatedBlock,
     range: Range<u64>,
     trace: &str,
 ) -> Result<Vec<ChainingValue>, StreamFailure> {
     let (mut connection, foreign) =
-        request(streams, address, block, range.clone(), true, trace).await?;
+        request(streams, node, block, range.clone(), true, trace).await?;
     let values = receive_proof(&mut connection, block, range).await;
     let values = values.map_err(|failure| failure.unless(foreign))?;
     connection.put_back();

@@ -138,12 +138,13 @@ pub(crate) async fn send_block(
     let Some(first) = targets.first() else {
         return Err(pipeline(StreamFailure::protocol("a pipeline without datanodes")));
     };
-    let mut connection = connect(streams, outgoing, streams.pool.get(&first.address)).await?;
+    let pool = streams.pool.expecting(first.id);
+    let mut connection = connect(streams, outgoing, pool.get(&first.address)).await?;
     let done = match send_over(streams, &mut connection, outgoing, source, sent, watch).await {
         Err(Failure::Stream(error))
             if connection.is_reused() && is_disconnect(&error) && sent.acknowledged == start =>
         {
-            let connecting = streams.pool.get_fresh(&first.address);
+            let connecting = pool.get_fresh(&first.address);
             connection = connect(streams, outgoing, connecting).await?;
             send_over(streams, &mut connection, outgoing, source, sent, watch).await
         }
@@ -191,7 +192,11 @@ async fn send_over(
     let (reader, writer) = connection.halves();
     let nodes = outgoing.block.targets.len() as u32;
     writer.set_progress_deadline(streams.write_timeout * nodes);
-    let request = write_request(streams, outgoing, value);
+    let token = streams.token(outgoing.block.id, Some(outgoing.block.generation)).await;
+    let request = wire::BlockRequest {
+        token: token.map_err(pipeline)?,
+        ..write_request(streams, outgoing, value)
+    };
     let window = Window::new(start);
     writer.queue_message(&request).map_err(Failure::Stream)?;
 

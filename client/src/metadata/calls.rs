@@ -129,6 +129,7 @@ impl Metadata {
             .ok_or_else(|| bad_answer(format!("block size {}", answer.block_bytes)))?;
         let durability = answer.durability().into();
         self.external.learn(answer.first.iter().flat_map(|block| &block.targets));
+        self.learn_tokens(answer.first.iter().map(|block| &block.token));
         let first: Option<AllocatedBlock> = answer.first.map(TryInto::try_into).transpose()?;
         if first.as_ref().is_some_and(|block| block.index != 0) {
             return Err(bad_answer("the index of the first block is not 0"));
@@ -171,6 +172,7 @@ impl Metadata {
         let answer = change!(self.allocate_block("allocate", timeouts, trace, request)).await?;
         let block = answer.block.ok_or_else(|| bad_answer("an allocation without a block"))?;
         self.external.learn(&block.targets);
+        self.learn_tokens([&block.token]);
         let block: AllocatedBlock = block.try_into()?;
         if block.index != allocation.index {
             let what =
@@ -240,6 +242,7 @@ impl Metadata {
             self.rack.lock().clone_from(&answer.client_rack);
         }
         self.external.learn(answer.blocks.iter().flat_map(|block| &block.replicas));
+        self.learn_tokens(answer.blocks.iter().map(|block| &block.token));
         let blocks = answer.blocks.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
         Ok(Located { status: status(answer.status)?, blocks, cuts: answer.cuts })
     }

@@ -32,9 +32,13 @@ impl Metadata {
             if let Some(view) = self.survey(left, &mut causes).await {
                 return Ok(view);
             }
+            if let Some(refusal) = causes.values().find(|it| it.code() == Code::Unauthenticated) {
+                return Err(ClientError::Unauthenticated { why: refusal.message().to_owned() });
+            }
             if started.elapsed() + SURVEY_PAUSE >= within {
-                let tried =
-                    causes.into_iter().map(|(address, cause)| NamenodeFailure { address, cause });
+                let tried = causes
+                    .into_iter()
+                    .map(|(address, status)| NamenodeFailure { address, cause: cause_of(&status) });
                 let (tried, waited) = (tried.collect(), started.elapsed());
                 return Err(ClientError::Unreachable { operation: "members", tried, waited });
             }
@@ -46,7 +50,7 @@ impl Metadata {
     async fn survey(
         &self,
         within: Duration,
-        causes: &mut BTreeMap<String, String>,
+        causes: &mut BTreeMap<String, Status>,
     ) -> Option<wire::GroupView> {
         let (mut asked, mut requests) = (Vec::new(), FuturesUnordered::new());
         let mut newest: Option<(wire::GroupView, Instant)> = None;
@@ -65,7 +69,7 @@ impl Metadata {
             let view = match response {
                 Ok(view) => view,
                 Err(status) => {
-                    causes.insert(endpoint.address.clone(), cause_of(&status));
+                    causes.insert(endpoint.address.clone(), status);
                     continue;
                 }
             };

@@ -55,6 +55,9 @@ enum Verdict {
 
 fn judge(address: &str, status: &Status) -> Verdict {
     let lost = |failure| Verdict::Lost { failure, cause: cause_of(status) };
+    if status.code() == Code::Unauthenticated {
+        return Verdict::Final(ClientError::Unauthenticated { why: status.message().to_owned() });
+    }
     match FsError::from_status(status) {
         Some(FsError::NotLeader { leader }) => {
             Verdict::Redirect { leader: leader.clone(), refusal: FsError::NotLeader { leader } }

@@ -60,6 +60,7 @@ impl Metadata {
         let answer = change!(self.recover_block("recover block", timeouts, trace, request)).await?;
         let block = answer.block.ok_or_else(|| bad_answer("a recovery without a block"))?;
         self.external.learn(&block.targets);
+        self.learn_tokens([&block.token]);
         let block: AllocatedBlock = block.try_into()?;
         let holders: Vec<NodeId> = answer.holders.into_iter().map(NodeId).collect();
         if (block.id, block.index) != (recovery.block, recovery.index) {
@@ -160,6 +161,8 @@ impl Metadata {
         if let Some(tail) = &answer.tail {
             self.external.learn(tail.before.iter().flat_map(|block| &block.replicas));
             self.external.learn(tail.block.iter().flat_map(|block| &block.targets));
+            self.learn_tokens(tail.before.iter().map(|block| &block.token));
+            self.learn_tokens(tail.block.iter().map(|block| &block.token));
         }
         let tail = answer.tail.map(|tail| check_tail(tail, length, block_bytes)).transpose()?;
         let inside = !length.is_multiple_of(block_bytes.get());

@@ -29,6 +29,7 @@ use crate::engine::packet_ledger::PacketLedger;
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Operation;
 use crate::node::Node;
+use crate::security::access::Relay;
 use crate::stream::failure::{Code, Failure};
 use crate::stream::serve::After;
 use crate::stream::write::ack::AckTracker;
@@ -162,7 +163,8 @@ async fn set_up(node: &Arc<Node>, request: &wire::WriteBlock) -> Result<Setup, F
     }
     let (begun, durability) = (begin(node, &write, here, key, None).await?, write.durability);
     let (fenced, trace) = (begun.partial.fenced(), TraceId::new(&*node.seams.random));
-    let next = fenced.run_until_cancelled(open_next(node, write, &trace)).await;
+    let relay = Relay { trace, ..Relay::default() };
+    let next = fenced.run_until_cancelled(open_next(node, write, &relay)).await;
     let pipeline =
         Some(Pipeline { next: next.ok_or_else(|| fenced_error(key))??, begun, durability });
     Ok(Setup { shared: SharedWrite::new(token, nodes, ledger), checksum, pipeline })

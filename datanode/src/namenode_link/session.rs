@@ -112,7 +112,8 @@ impl Session<'_> {
         message: wire::NamenodeMessage,
     ) -> Result<(), mpsc::error::SendError<LinkEvent>> {
         let mut orders = Vec::with_capacity(message.orders.len());
-        for order in message.orders {
+        for mut order in message.orders {
+            self.node.security.keep_copy_token(&mut order);
             let id = order.order_id;
             match Order::try_from(order) {
                 Ok(order) => orders.push(order),

@@ -334,6 +334,7 @@ async fn a_copy_order_reaches_its_target() {
     let mut stream = namenode.next_conversation().await;
     let target = TestNode::start(8).await;
     let copy = wire::CopyOrder {
+        token: bytes::Bytes::new(),
         block_id: 1,
         generation: 1,
         length: 1001,
@@ -447,6 +448,7 @@ async fn a_copy_that_runs_is_cut_when_it_is_cancelled() {
         ..wire::NodeAddress::default()
     };
     let copy = wire::CopyOrder {
+        token: bytes::Bytes::new(),
         block_id: 1,
         generation: 1,
         length: 1001,

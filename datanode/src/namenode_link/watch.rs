@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::wire::MembersRequest;
@@ -115,7 +114,7 @@ async fn read_views(
     backoff: &mut Backoff,
 ) -> Result<Infallible, Status> {
     let timed_out = |_elapsed| Status::deadline_exceeded("the namenode sent no view");
-    let channel = grpc::channel(Arc::clone(&node.seams.net), address, VIEW_TIMEOUT)
+    let channel = grpc::channel(node.namenode_net(), address, VIEW_TIMEOUT)
         .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
     let mut client = MemberServiceClient::new(channel).max_decoding_message_size(VIEW_BYTES_MAX);
     let opened = timeout(VIEW_TIMEOUT, client.watch(MembersRequest {})).await;

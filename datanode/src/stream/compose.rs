@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use doldam_proto::convert::compose::{BlockPieces, ComposeBlock};
 use doldam_proto::digest::FileDigest;
 use doldam_proto::wire::{self, block_response::Kind};
 use doldam_runtime::connection::{BlockConnection, StreamError};
 use doldam_runtime::tasks::run_blocking;
-use doldam_runtime::telemetry::TraceId;
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{debug, info};
 
@@ -28,6 +28,7 @@ use crate::blocks::write::clone::CloneRequest;
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Operation;
 use crate::node::Node;
+use crate::security::access::{PieceAccess, Relay, piece_tokens};
 
 /// How often who asks is told how far this is, if it moved.
 const TELL_INTERVAL: Duration = Duration::from_millis(500);
@@ -50,13 +51,13 @@ impl<F: Into<Failure>> From<F> for Stop {
 pub(crate) async fn serve_compose(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
-    request: ComposeBlock,
-    trace: &TraceId,
+    (request, tokens): (ComposeBlock, Vec<Bytes>),
+    relay: &Relay,
 ) -> After {
     let key = ReplicaKey { block: request.id, generation: request.generation };
     let started = node.seams.clock.now();
     // Large, and others are kept waiting in one as small as a read.
-    let made = Box::pin(compose(node, connection, request, key, trace)).await;
+    let made = Box::pin(compose(node, connection, (request, tokens), key, relay)).await;
     let took = node.seams.clock.now().saturating_sub(started);
     match made {
         Ok(length) => {
@@ -86,18 +87,22 @@ pub(crate) async fn serve_compose(
 async fn compose(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
-    request: ComposeBlock,
+    (mut request, tokens): (ComposeBlock, Vec<Bytes>),
     key: ReplicaKey,
-    trace: &TraceId,
+    relay: &Relay,
 ) -> Result<u64, Stop> {
+    let access = node.authorize_pieces(relay, &mut request.pieces.pieces, tokens).await?;
     let Some(here) = node.membership.node_id() else {
         return Err(Failure::here(Code::Busy, "not registered with a namenode yet").into());
     };
     let _slot = node.streams.for_compose().await?;
     tell(connection, 0).await?;
-    let made = match clone_replica(node, connection, &request, key).await? {
+    let is_local = access.iter().all(|access| access.is_local);
+    let cloned =
+        if is_local { clone_replica(node, connection, &request, key).await? } else { None };
+    let made = match cloned {
         Some(made) => made,
-        None => assemble(node, connection, request, key, trace).await?,
+        None => assemble(node, connection, (request, access), key, relay).await?,
     };
     let done = wire::WriteDone {
         length: made.length,
@@ -153,21 +158,21 @@ async fn clone_replica(
 async fn assemble(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
-    request: ComposeBlock,
+    (request, mut access): (ComposeBlock, Vec<PieceAccess>),
     key: ReplicaKey,
-    trace: &TraceId,
+    relay: &Relay,
 ) -> Result<Assembled, Stop> {
     let (length_max, sync) = (request.block_bytes.get(), request.sync);
     let mut assembly = Assembly::begin(&node.store, key, request.file_offset, length_max)?;
     let (fenced, progress) = (assembly.fenced(), AtomicU64::new(0));
     let mut pieces = request.pieces;
     loop {
-        for piece in &pieces.pieces {
+        for (piece, access) in pieces.pieces.iter().zip(&access) {
             if assembly.length() + piece.length > length_max {
                 let message = format!("the pieces have more than {length_max} bytes");
                 return Err(Failure::here(Code::BadRequest, message).into());
             }
-            let reading = read_piece(node, piece, trace, |bytes| {
+            let reading = read_piece(node, piece, access, |bytes| {
                 assembly.push(bytes)?;
                 progress.fetch_add(bytes.len() as u64, Ordering::Relaxed);
                 Ok(())
@@ -186,7 +191,9 @@ async fn assemble(
         }
         tell(connection, assembly.length()).await?;
         let next: wire::BlockPieces = connection.recv_message().await.map_err(Stop::AskerGone)?;
+        let tokens = piece_tokens(Some(&next));
         pieces = next.try_into()?;
+        access = node.authorize_pieces(relay, &mut pieces.pieces, tokens).await?;
     }
     let publishing = run_blocking(move || assembly.publish(sync));
     let published = telling(connection, &progress, publishing).await?;

@@ -30,6 +30,7 @@ use crate::engine::replica::ReplicaKey;
 use crate::engine::write_route::LARGE_FRAME_BYTES;
 use crate::metrics::Operation;
 use crate::node::Node;
+use crate::security::access::Relay;
 
 /// Copies a replica as ordered. Cancel-safe: a target whose source leaves keeps what came for the next attempt, for a
 /// while.
@@ -88,7 +89,9 @@ async fn send_copy(
         repair: Some(expected),
         resume: None,
     };
-    let mut connection = forward::open(node, &next, request, trace).await?;
+    let relay =
+        Relay { trace: trace.clone(), token: node.security.copy_token(order.block, next.id) };
+    let mut connection = forward::open(node, &next, request, &relay).await?;
     let done = {
         let here = forward::what_is_there(&mut connection, &next, order.length, timeouts).await?;
         let exchange = AckTracker::new(here, Some(here));

@@ -1,10 +1,11 @@
-//! Accepts connections, tells block streams from Hadoop clients by their first byte, and spreads them over the data
-//! runtimes.
+//! Accepts connections, tells TLS, plain block streams and Hadoop clients apart by their first byte, and spreads them
+//! over the data runtimes.
 //!
 //! The greeting is sent from here, since a disk may hold up a thread of those for seconds: a client that wants to know
 //! who of a silent pipeline is stuck takes it as a sign of life.
 
 use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,15 +15,17 @@ use doldam_proto::frame::{codec, handshake};
 use doldam_proto::id::ClusterId;
 use doldam_runtime::admission::{Admitted, ConnectionLimit};
 use doldam_runtime::connection::BlockConnection;
-use doldam_runtime::net::{Incoming, Listener};
+use doldam_runtime::net::{BoxStream, Incoming, Listener};
+use doldam_runtime::security::{HANDSHAKE_TIMEOUT, Session, TLS_FIRST_BYTE};
 use doldam_runtime::tasks::DataRuntimes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
 use super::failure::{Code, chain};
-use super::serve::{evict, serve, too_many_connections};
+use super::serve::{Peer, evict, serve, too_many_connections};
 use crate::hadoop;
 use crate::metrics::Operation;
 use crate::node::Node;
@@ -51,15 +54,17 @@ pub(crate) async fn listen(
     let greeting = handshake::encode(cluster);
     let limit = ConnectionLimit::new(node.limits.connections);
     let mut warned_at: Option<Instant> = None;
-    let hand_over = |(mut incoming, admitted, is_hadoop): (Box<dyn Incoming>, Admitted, bool)| {
+    let hand_over = |(mut incoming, admitted, first): (Box<dyn Incoming>, Admitted, Option<u8>)| {
         let node = Arc::clone(&node);
-        if is_hadoop {
+        let is_tls = first == Some(TLS_FIRST_BYTE);
+        if first.is_some_and(transfer::starts_with) {
             runtimes.spawn_on_next("data transfer", move || start_hadoop(node, incoming, admitted));
-        } else if let Err(cause) = incoming.greet(&greeting) {
+        } else if !is_tls && let Err(cause) = incoming.greet(&greeting) {
             debug!(peer = incoming.peer(), %cause, "the peer disconnected");
         } else {
-            runtimes
-                .spawn_on_next("block stream", move || start(node, cluster, incoming, admitted));
+            runtimes.spawn_on_next("block stream", move || {
+                start(node, cluster, incoming, admitted, is_tls)
+            });
         }
     };
     let mut arrivals = FuturesUnordered::new();
@@ -94,7 +99,7 @@ pub(crate) async fn listen(
         };
         arrivals.push(async move {
             let first = timeout(FIRST_BYTE_TIMEOUT, incoming.first_byte()).await.ok().flatten();
-            (incoming, admitted, first.is_some_and(transfer::starts_with))
+            (incoming, admitted, first)
         });
     }
 }
@@ -122,6 +127,7 @@ async fn start(
     cluster: ClusterId,
     incoming: Box<dyn Incoming>,
     admitted: Admitted,
+    is_tls: bool,
 ) {
     let peer = incoming.peer();
     let stream = match incoming.register() {
@@ -129,6 +135,21 @@ async fn start(
         Err(cause) => return warn!(peer, %cause, "cannot serve a connection"),
     };
     let deadlines = node.config.serving_deadlines();
+    let stranger_until = Instant::now() + deadlines.progress;
+    let (stream, session) = if is_tls {
+        let accepted = tokio::select! {
+            biased;
+            () = node.stopping.cancelled() => return,
+            accepted = accept_tls(&node, cluster, stream) => accepted,
+            () = admitted.evicted() => return,
+        };
+        match accepted {
+            Ok((stream, session)) => (stream, Some(session)),
+            Err(cause) => return debug!(peer, %cause, "a TLS handshake failed"),
+        }
+    } else {
+        (stream, None)
+    };
     let mut connection = BlockConnection::greeted(stream, &peer, cluster, deadlines);
     // A writer sends its handshake with its first frame, so a shorter timeout would close slow writers.
     let greeted = tokio::select! {
@@ -138,13 +159,28 @@ async fn start(
         () = admitted.evicted() => return evict(&node, connection).await,
     };
     match greeted {
-        Ok(Ok(())) => serve(&node, connection, &admitted).await,
+        Ok(Ok(())) => serve(&node, connection, Peer::new(&admitted, session, stranger_until)).await,
         Ok(Err(refusal)) => {
             debug!(peer, refusal = chain(&refusal), "the connection is not a block stream");
             connection.reject(&refusal).await;
         }
         Err(_elapsed) => debug!(peer, "closed a connection that sent no handshake"),
     }
+}
+
+/// Over TLS, the greeting follows the handshake.
+async fn accept_tls(
+    node: &Node,
+    cluster: ClusterId,
+    stream: BoxStream,
+) -> io::Result<(BoxStream, Session)> {
+    let (mut stream, session) = node.security.identity.tls().accept_blocks(stream).await?;
+    let greet = async {
+        stream.write_all(&handshake::encode(cluster)).await?;
+        stream.flush().await
+    };
+    timeout(HANDSHAKE_TIMEOUT, greet).await??;
+    Ok((stream, session))
 }
 
 #[cfg(test)]

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use doldam_proto::convert::block_stream::{BlockOperation, BlockRequest};
 use doldam_proto::wire;
 use doldam_runtime::admission::Admitted;
 use doldam_runtime::connection::BlockConnection;
+use doldam_runtime::security::Session;
 use doldam_runtime::telemetry::{TraceId, request_span};
+use tokio::time::{Instant, sleep_until};
 use tracing::{Instrument, debug};
 
 use super::compose::serve_compose;
@@ -15,6 +18,7 @@ use super::read::serve_read;
 use super::write::serve_write;
 use crate::metrics::Operation;
 use crate::node::Node;
+use crate::security::access::{Relay, piece_tokens};
 
 /// What became of a connection after a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,17 +31,49 @@ pub(crate) enum After {
     Close,
 }
 
+/// The other side of a block stream.
+pub(crate) struct Peer<'a> {
+    admitted: &'a Admitted,
+    /// `None` on a plain connection.
+    session: Option<Session>,
+    /// Whether it has presented a valid block token.
+    is_trusted: bool,
+    /// A stranger is closed then.
+    deadline: Instant,
+}
+
+impl<'a> Peer<'a> {
+    pub(crate) fn new(admitted: &'a Admitted, session: Option<Session>, deadline: Instant) -> Self {
+        Self { admitted, session, is_trusted: false, deadline }
+    }
+
+    /// A stranger's requests never count as activity, so it is the first to be evicted.
+    fn is_stranger(&self, node: &Node) -> bool {
+        !self.is_trusted && (self.session.is_some() || node.security.identity.is_required())
+    }
+
+    async fn overstayed(&self, node: &Node) {
+        if self.is_stranger(node) {
+            sleep_until(self.deadline).await;
+        } else {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
 /// Serves the requests of one connection. Between two of them it ends at once when the server
 /// stops; one that was begun is finished.
-pub(crate) async fn serve(node: &Arc<Node>, mut connection: BlockConnection, admitted: &Admitted) {
+pub(crate) async fn serve(node: &Arc<Node>, mut connection: BlockConnection, mut peer: Peer<'_>) {
+    let admitted = peer.admitted;
     loop {
         let received = tokio::select! {
             biased;
             () = node.stopping.cancelled() => return,
+            () = peer.overstayed(node) => return,
             received = connection.recv_request::<wire::BlockRequest>() => received,
             () = admitted.evicted() => return evict(node, connection).await,
         };
-        let _request = admitted.activity().begin_request();
+        let _request = (!peer.is_stranger(node)).then(|| admitted.activity().begin_request());
         let request = match received {
             Ok(Some(request)) => request,
             Ok(None) => return,
@@ -52,7 +88,7 @@ pub(crate) async fn serve(node: &Arc<Node>, mut connection: BlockConnection, adm
         };
         let trace = TraceId::from_peer(&request.trace);
         let span = request_span(&trace, what(&request));
-        let served = serve_request(node, &mut connection, request, &trace);
+        let served = serve_request(node, &mut connection, &mut peer, request, trace);
         match served.instrument(span).await {
             After::Next if connection.is_reusable() => {}
             After::Next | After::Close => return,
@@ -88,9 +124,22 @@ fn what(request: &wire::BlockRequest) -> &'static str {
 async fn serve_request(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
-    request: wire::BlockRequest,
-    trace: &TraceId,
+    peer: &mut Peer<'_>,
+    mut request: wire::BlockRequest,
+    trace: TraceId,
 ) -> After {
+    if let Err(failure) = peer.session.as_ref().map_or_else(|| node.check_plain(), |_| Ok(())) {
+        node.metrics.request(Operation::Unknown, Some(failure.code));
+        return refuse(node, connection, &failure).await;
+    }
+    let token = std::mem::take(&mut request.token);
+    let relay = Relay { trace, token: if peer.session.is_some() { token } else { Bytes::new() } };
+    let tokens = match &request.operation {
+        Some(wire::block_request::Operation::Compose(compose)) => {
+            piece_tokens(compose.pieces.as_ref())
+        }
+        _ => Vec::new(),
+    };
     if request.identify {
         return crate::identify::identify(node, connection).await;
     }
@@ -106,6 +155,16 @@ async fn serve_request(
         BlockOperation::Read(_) => Operation::Read,
         BlockOperation::Compose(_) => Operation::Compose,
     };
+    if let Some(session) = &peer.session {
+        if let Err(failure) =
+            Box::pin(node.authorize(session, &request.operation, &relay.token)).await
+        {
+            node.metrics.request(operation, Some(failure.code));
+            return refuse(node, connection, &failure).await;
+        }
+        peer.is_trusted = true;
+    }
+    let _request = peer.is_trusted.then(|| peer.admitted.activity().begin_request());
     if node.stopping.is_cancelled() {
         let failure = Failure::here(Code::Stopping, "the datanode is stopping");
         node.metrics.request(operation, Some(failure.code));
@@ -120,9 +179,11 @@ async fn serve_request(
         _ => None,
     };
     let after = match request.operation {
-        BlockOperation::Write(write) => serve_write(node, connection, write, trace).await,
+        BlockOperation::Write(write) => serve_write(node, connection, write, &relay).await,
         BlockOperation::Read(read) => serve_read(node, connection, read).await,
-        BlockOperation::Compose(compose) => serve_compose(node, connection, compose, trace).await,
+        BlockOperation::Compose(compose) => {
+            serve_compose(node, connection, (compose, tokens), &relay).await
+        }
     };
     if repair.is_none() {
         node.served_client();

@@ -31,7 +31,6 @@ use doldam_runtime::connection::{
 use doldam_runtime::planted::{Bug, is_planted};
 use doldam_runtime::pool::PooledConnection;
 use doldam_runtime::tasks::run_blocking;
-use doldam_runtime::telemetry::TraceId;
 use futures::future::try_join;
 use tokio::time::Instant;
 use tracing::{debug, info};
@@ -52,6 +51,7 @@ use crate::engine::receive::{BlockReceiver, Ordered};
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Operation;
 use crate::node::Node;
+use crate::security::access::Relay;
 
 /// How a write ended badly.
 enum Stop {
@@ -88,12 +88,12 @@ pub(crate) async fn serve_write(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
     request: WriteBlock,
-    trace: &TraceId,
+    relay: &Relay,
 ) -> After {
     let key = ReplicaKey { block: request.id, generation: request.generation };
     let started = node.seams.clock.now();
     // Large, and others are kept waiting in one as small as a read.
-    let received = Box::pin(receive_block(node, connection, request, key, trace)).await;
+    let received = Box::pin(receive_block(node, connection, request, key, relay)).await;
     let took = node.seams.clock.now().saturating_sub(started);
     match received {
         Ok(length) => {
@@ -125,7 +125,7 @@ async fn receive_block(
     connection: &mut BlockConnection,
     request: WriteBlock,
     key: ReplicaKey,
-    trace: &TraceId,
+    relay: &Relay,
 ) -> Result<u64, Stop> {
     let Some(here) = node.membership.node_id() else {
         return Err(Failure::here(Code::Busy, "not registered with a namenode yet").into());
@@ -152,7 +152,7 @@ async fn receive_block(
     let mut next = tokio::select! {
         biased;
         () = fenced.cancelled() => return Err(fenced_error(key).into()),
-        next = open_next(node, request, trace) => next?,
+        next = open_next(node, request, relay) => next?,
     };
 
     let begun = Begun { partial, receiver };

@@ -35,6 +35,7 @@ use crate::descriptor_limits::DescriptorLimits;
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Metrics;
 use crate::node::{Membership, Node, Repairs};
+use crate::security::Security;
 use crate::stream::buffers::BufferPool;
 use crate::stream::listener::listen;
 use crate::stream::slots::StreamSlots;
@@ -83,7 +84,8 @@ impl TestNode {
         let version = std::fs::read(dir.path().join("VERSION")).unwrap();
         let uuid = FolderIdentity::decode(&version).unwrap().node;
         let membership = Membership::new(uuid, address);
-        membership.join(CLUSTER, &seams, config.forwarding_deadlines());
+        let security = Security::open(&config, &seams, &config.dirs).unwrap();
+        membership.join(CLUSTER, &seams, &security, config.forwarding_deadlines());
         membership.register(NodeId(id));
         let node = Arc::new(Node {
             limits: DescriptorLimits::new(&config, Budget::of_server()),
@@ -96,6 +98,7 @@ impl TestNode {
             repairs: Repairs::default(),
             clients_until_ms: 0.into(),
             membership,
+            security,
             stopping: tasks.stopping(),
         });
         Self { node, store, disk, dir, tasks }

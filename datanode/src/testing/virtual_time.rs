@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::cluster::{CLUSTER, TestNode};
 use crate::config::DatanodeConfig;
-use crate::stream::serve::serve;
+use crate::stream::serve::{Peer, serve};
 
 /// The time of the runtime, and a little more with each look: as if work took time.
 struct VirtualClock {
@@ -66,7 +66,7 @@ impl VirtualNet {
                     (incoming.register().unwrap(), node.config.serving_deadlines());
                 let accepted = BlockConnection::accept(stream, "memory", CLUSTER, deadlines).await;
                 let admitted = ConnectionLimit::new(1).admit().await;
-                serve(&node, accepted.unwrap(), &admitted).await;
+                serve(&node, accepted.unwrap(), Peer::new(&admitted, None, Instant::now())).await;
             }
         });
         started

@@ -35,6 +35,7 @@ async function request(url, { timeout = true, ...options }) {
   } catch {
     throw response ? new Refusal(0, "the response was interrupted", "try again, and check the server's log") : Refusal.of(0, "");
   }
+  if (response.status === 401 && url !== "/api/login") dispatchEvent(new Event("unauthenticated"));
   if (!response.ok) throw Refusal.of(response.status, new TextDecoder().decode(bytes));
   return { headers: response.headers, bytes };
 }
@@ -61,8 +62,13 @@ export const statusOf = (path) =>
 /** What the server allows. `writable` is undefined until `load` has succeeded. */
 export const server = {
   writable: undefined,
+  /** Both are undefined without a login. */
+  user: undefined,
+  superuser: undefined,
   async load() {
-    this.writable ??= await ask("/api/server").then((settings) => !settings.read_only, () => undefined);
+    if (this.writable !== undefined) return;
+    const settings = await ask("/api/server").catch(() => null);
+    if (settings) Object.assign(this, { writable: !settings.read_only, user: settings.user, superuser: settings.superuser });
   },
 };
 

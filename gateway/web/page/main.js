@@ -4,6 +4,7 @@ import { server } from "./api.js";
 import { showCluster } from "./cluster.js";
 import { showDetails } from "./details.js";
 import { showDirectory } from "./files.js";
+import { logOut, showLogin } from "./login.js";
 import { lastName, parent } from "./paths.js";
 import { showSnapshots } from "./snapshots.js";
 import { showTrash } from "./trash.js";
@@ -12,6 +13,7 @@ import { visible } from "./words.js";
 const main = document.getElementById("main");
 let leave = () => {};
 let shown = null;
+let needsLogin = false;
 
 /** The title, the navigation link and the function that draws the view. */
 function view() {
@@ -25,6 +27,7 @@ function view() {
   const snapshots = (directory) => [`${directory} · Snapshots`, "#/snapshots/", (target) => showSnapshots(target, directory)];
   if (section === "trash") return ["Trash", "#/trash", showTrash];
   if (section === "snapshots") return snapshots(path);
+  if (section !== "files" && server.superuser === false) return ["/ · Files", "#/files/", (target) => showDirectory(target, "/")];
   if (section !== "files") return ["Cluster", "#/", showCluster];
   if (lastName(path) === ".snapshot") return snapshots(parent(path));
   return [`${path} · Files`, "#/files/", (target) => (path.endsWith("/") ? showDirectory : showDetails)(target, path)];
@@ -32,6 +35,10 @@ function view() {
 
 async function route() {
   await server.load();
+  if (needsLogin) return;
+  document.getElementById("account").hidden = !server.user;
+  document.getElementById("user").textContent = visible(server.user ?? "");
+  document.querySelector('.top nav a[href="#/"]').hidden = server.superuser === false;
   document.getElementById("read-only").hidden = server.writable !== false;
   if (location.hash === "#main") {
     main.focus();
@@ -56,5 +63,15 @@ async function route() {
 
 // Where a view takes no uploads, the browser would leave the page to open a dropped file.
 for (const name of ["dragover", "drop"]) addEventListener(name, (event) => event.dataTransfer.types.includes("Files") && event.preventDefault());
+addEventListener("unauthenticated", () => {
+  if (needsLogin) return;
+  needsLogin = true;
+  leave();
+  document.title = "Log in · Doldam";
+  for (const element of document.querySelectorAll(".top nav, #account")) element.hidden = true;
+  main.replaceChildren();
+  showLogin(main);
+});
+document.getElementById("log-out").addEventListener("click", logOut);
 addEventListener("hashchange", route);
 route();

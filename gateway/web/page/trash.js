@@ -24,7 +24,7 @@ export function showTrash(main) {
   const columns = server.writable ? [...COLUMNS, { label: "Actions", kind: "actions" }] : COLUMNS;
   main.append(
     h("header", { class: "title" }, h("h1", {}, "Trash")),
-    h("p", { class: "intro" }, "Files deleted by the user that runs this server, most recent first. Other users' trash is in ", h("a", { href: viewUrl("/.trash/") }, "/.trash"), "."),
+    h("p", { class: "intro" }, `Files deleted by ${server.user ?? "the user that runs this server"}, most recent first. Other users' trash is in `, h("a", { href: viewUrl("/.trash/") }, "/.trash"), "."),
     messages.element,
     h("div", { class: "fields" }, filterField("Filter by original path", (filter) => list.select({ filter }))),
     scrollingTable("Deleted files", "files", tableHead(columns), list.body),

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use crate::authentication::Caller;
 use axum::extract::State;
+use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -38,21 +40,26 @@ pub(crate) struct Snapshot {
 }
 
 /// Answers `GET /api/cluster`.
-pub(crate) async fn answer(State(web): State<Web>) -> Result<Response, HttpError> {
+pub(crate) async fn answer(State(web): State<Web>, request: Parts) -> Result<Response, HttpError> {
+    // The namenode would refuse too, but the response may come from the snapshot.
+    if request.extensions.get::<Caller>().is_some_and(|caller| !caller.is_superuser) {
+        let error = "only a superuser may see the state of the cluster";
+        return Err(HttpError::new(StatusCode::FORBIDDEN, error, "ask an administrator"));
+    }
     let mut snapshot = web.shared.snapshot.lock().await;
     let fresh = snapshot.as_ref().filter(|last| last.taken.elapsed() < FRESH_FOR);
     let json = if let Some(last) = fresh {
         last.json.clone()
     } else {
-        let json = web.shared.outage.read(&web, Box::pin(state(&web))).await;
+        let json = web.shared.outage.read(&web, Box::pin(state(&web, &request))).await;
         *snapshot = Some(Snapshot { taken: Instant::now(), json: json.clone() });
         json
     }?;
     Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
 }
 
-async fn state(web: &Web) -> Result<Bytes, HttpError> {
-    let client = web.client().await?;
+async fn state(web: &Web, request: &Parts) -> Result<Bytes, HttpError> {
+    let client = web.client_for(request).await?;
     let (report, repair) =
         tokio::try_join!(client.cluster_status(), client.repair(ITEMS_MAX, ITEMS_MAX))?;
     web.shared.outage.remember(&report.group);

@@ -84,6 +84,10 @@ pub(crate) fn bad_request(error: impl fmt::Display) -> HttpError {
 
 impl From<ClientError> for HttpError {
     fn from(error: ClientError) -> Self {
+        if let ClientError::Unauthenticated { why } = &error {
+            let next_step = "ask an administrator for a new access key; `doldam web` needs a join token on a secured cluster";
+            return Self::new(StatusCode::UNAUTHORIZED, why, next_step);
+        }
         let (status, next_step) = match error.refusal() {
             Some(refusal) => of_refusal(refusal),
             None => (None, None),
@@ -144,6 +148,10 @@ impl IntoResponse for HttpError {
         let mut response = (status, Json(self)).into_response();
         if status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER);
+        }
+        if status == StatusCode::UNAUTHORIZED {
+            let challenge = HeaderValue::from_static("Bearer");
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
         }
         response
     }

@@ -17,6 +17,7 @@ use doldam_client::{Client, FileStatus, FsPath};
 use doldam_runtime::http::keep_place;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
+use tokio::sync::OwnedSemaphorePermit;
 
 use self::conditions::{Conditions, Validators};
 use crate::error::{HttpError, bad_request};
@@ -34,23 +35,37 @@ struct Target<'a> {
 
 /// Responds to any request below `/files`.
 pub(crate) async fn answer(State(web): State<Web>, request: Request) -> Response {
-    let (parts, mut body) = request.into_parts();
-    let mut response = match web.file_request() {
+    let (mut parts, mut body) = request.into_parts();
+    let mut response = match admit(&web, &mut parts).await {
         Ok(place) => {
             let answered = answer_parts(&web, &parts, &mut body).await;
             discard_body(&parts, body).await;
             keep_place(answered.unwrap_or_else(IntoResponse::into_response), place)
         }
-        Err(busy) => busy.into_response(),
+        Err(refusal) => {
+            if refusal.status != StatusCode::SERVICE_UNAVAILABLE {
+                discard_body(&parts, body).await;
+            }
+            refusal.into_response()
+        }
     };
     web.finish_response(&parts, &mut response);
     response
 }
 
+fn reads(parts: &Parts) -> bool {
+    parts.method == Method::GET || parts.method == Method::HEAD
+}
+
+/// Strangers take none of the places for file requests.
+async fn admit(web: &Web, parts: &mut Parts) -> Result<OwnedSemaphorePermit, HttpError> {
+    web.check_origin(parts, !reads(parts))?;
+    web.authenticate(parts, None).await?;
+    web.file_request()
+}
+
 async fn answer_parts(web: &Web, parts: &Parts, body: &mut Body) -> Result<Response, HttpError> {
-    let reads = parts.method == Method::GET || parts.method == Method::HEAD;
-    web.check_origin(parts, !reads)?;
-    if web.read_only && !reads {
+    if web.read_only && !reads(parts) {
         return Err(HttpError::new(
             StatusCode::FORBIDDEN,
             format!("{} is not allowed: this server is read-only", parts.method),

@@ -1,5 +1,5 @@
 //! What the file API shares with other protocols on the same HTTP address, such as WebHDFS: the connection to the
-//! cluster, the browser protections, the limits and the metrics.
+//! cluster, authentication, the browser protections, the limits and the metrics.
 
 mod download;
 mod upload;
@@ -19,7 +19,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 pub use self::upload::Upload;
+pub use crate::authentication::Caller;
+use crate::authentication::{is_open, transport, unauthorized};
 pub use crate::error::HttpError;
+use crate::guard::check_site;
 use crate::{FILE_REQUESTS_MAX, TRANSFERS_MAX, Web};
 
 /// How long the unread rest of a request body is discarded. Most clients read the response only after they have sent
@@ -55,17 +58,27 @@ impl Web {
     /// # Errors
     /// 421 for an unknown host name, 403 for a cross-site change.
     pub fn check_origin(&self, request: &Parts, changes: bool) -> Result<(), HttpError> {
-        self.shared.names.check(&request.headers, changes)
+        // Another site cannot take this server's name, because the browser checks the certificate.
+        if !transport(request).is_encrypted {
+            self.shared.names.check(&request.headers)?;
+        }
+        if changes { check_site(&request.headers) } else { Ok(()) }
     }
 
-    /// A client whose calls appear in the audit log with the address that `request` came from.
+    /// The client of the [`Caller`] of `request`, or the server's own on an open cluster. Its calls appear in the audit
+    /// log with the address that `request` came from.
     ///
     /// # Errors
     /// If the cluster cannot be reached.
     pub async fn client_for(&self, request: &Parts) -> Result<Client, HttpError> {
-        let client = self.client().await?;
-        let remote = request.extensions.get::<RemoteAddress>();
-        Ok(remote.map_or_else(|| client.clone(), |remote| client.forwarding_for(remote.0)))
+        if let Some(Caller { client, .. }) = request.extensions.get() {
+            return Ok(forwarding(client, request));
+        }
+        if !is_open(request) {
+            return Err(unauthorized("the request is not authenticated"));
+        }
+        let connect = || async { Ok::<_, HttpError>(self.builder()?.connect().await?) };
+        Ok(forwarding(self.shared.client.get_or_try_init(connect).await?, request))
     }
 
     /// Runs `request`, but fails promptly while the namenodes have no leader. A request that `changes` something is
@@ -117,6 +130,11 @@ impl Web {
         in_progress.inc();
         Transfer { in_progress, _permit: permit }
     }
+}
+
+pub(crate) fn forwarding(client: &Client, request: &Parts) -> Client {
+    let remote = request.extensions.get::<RemoteAddress>();
+    remote.map_or_else(|| client.clone(), |remote| client.forwarding_for(remote.0))
 }
 
 pub(crate) async fn acquire(

@@ -1,5 +1,5 @@
-//! Whom to answer. There are no logins: whoever reaches the port may do anything, and a browser within the network
-//! reaches it for every site that its user visits. So:
+//! Protections against other web sites. A browser reaches this server, with its user's session, on behalf of every
+//! site that the user visits. So:
 //!
 //! * **Another site cannot change anything.** Browsers name the page that sends a changing request (`Origin`,
 //!   `Sec-Fetch-Site`); it must be one of this server's own. What is not a browser sends neither and is answered.
@@ -24,13 +24,12 @@ impl OwnNames {
         Self(names.into_iter().map(|name| name.to_ascii_lowercase()).collect())
     }
 
-    /// Checks who is meant and, if the request `changes` something, who sent it.
+    /// Checks the name by which a request addresses this server.
     ///
     /// # Errors
-    /// 421 if this server is not known by that name, 403 if another site's page sent it.
-    pub(crate) fn check(&self, headers: &HeaderMap, changes: bool) -> Result<(), HttpError> {
-        let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
-        let called = text(header::HOST.as_str()).unwrap_or_default();
+    /// 421 if this server is not known by that name.
+    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), HttpError> {
+        let called = text(headers, header::HOST.as_str()).unwrap_or_default();
         if !self.contains(called) {
             return Err(HttpError::new(
                 StatusCode::MISDIRECTED_REQUEST,
@@ -39,19 +38,6 @@ impl OwnNames {
                     "use the server's IP address, or start the server with --http-name {}",
                     host(called)
                 ),
-            ));
-        }
-        let other_site =
-            text("sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none");
-        let other_page = text(header::ORIGIN.as_str()).is_some_and(|origin| {
-            let page = origin.split_once("://").map_or("", |(_, page)| page);
-            !page.eq_ignore_ascii_case(called)
-        });
-        if changes && (other_site || other_page) {
-            return Err(HttpError::new(
-                StatusCode::FORBIDDEN,
-                "cross-site changes are not allowed",
-                "use this server's web UI, or a client such as curl",
             ));
         }
         Ok(())
@@ -64,6 +50,32 @@ impl OwnNames {
             !name.contains('.') || PRIVATE_ENDS.iter().any(|end| name.ends_with(end));
         nobody_elses || name.parse::<std::net::Ipv4Addr>().is_ok() || self.0.contains(&name)
     }
+}
+
+/// Checks that no other site's page sent a request that changes something.
+///
+/// # Errors
+/// 403 if one did.
+pub(crate) fn check_site(headers: &HeaderMap) -> Result<(), HttpError> {
+    let called = text(headers, header::HOST.as_str()).unwrap_or_default();
+    let other_site =
+        text(headers, "sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none");
+    let other_page = text(headers, header::ORIGIN.as_str()).is_some_and(|origin| {
+        let page = origin.split_once("://").map_or("", |(_, page)| page);
+        !page.eq_ignore_ascii_case(called)
+    });
+    if other_site || other_page {
+        return Err(HttpError::new(
+            StatusCode::FORBIDDEN,
+            "cross-site changes are not allowed",
+            "use this server's web UI, or a client such as curl",
+        ));
+    }
+    Ok(())
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
 /// `HOST:PORT` without the port, and without the dot that may end a name. An IPv6 address has no dot, or is in
@@ -84,7 +96,9 @@ mod tests {
             (header::HeaderName::from_static(name), HeaderValue::from_static(value))
         });
         let names = OwnNames::new(vec!["Files.example.com".to_owned()]);
-        names.check(&pairs.collect(), changes).map_or_else(|error| error.status.as_u16(), |()| 200)
+        let headers = pairs.collect();
+        let site = if changes { check_site(&headers) } else { Ok(()) };
+        names.check(&headers).and(site).map_or_else(|error| error.status.as_u16(), |()| 200)
     }
 
     #[test]

@@ -11,11 +11,13 @@
 //!
 //! While a group of namenodes has no leader, these routes respond with 503 and the members: [`outage`].
 //!
-//! Nobody logs in, so a browser must not be made to act for another site: [`guard`].
+//! On a secured cluster, each request acts as its user: [`authentication`] and [`sessions`]. On any cluster, a browser
+//! must not be made to act for another site: [`guard`].
 //!
 //! Other protocols on the same address build on [`gateway`].
 
 mod alarms;
+mod authentication;
 mod cluster;
 mod entry;
 mod error;
@@ -26,21 +28,25 @@ mod metrics;
 mod outage;
 mod page;
 mod selection;
+mod sessions;
 mod trash;
 mod upload_timeout;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use crate::authentication::{Caller, Clients};
+use crate::sessions::Sessions;
 use axum::Json;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, header};
 use axum::middleware::{self, Next};
 use axum::response::Response;
-use axum::routing::{any, get};
-use doldam_client::{Client, ClientConfig};
+use axum::routing::{any, get, post};
+use doldam_client::{Client, ClientBuilder, ClientConfig};
 use doldam_runtime::http::{CONNECTIONS_MAX, Router};
+use doldam_runtime::security::Identity;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::sync::{Mutex, OnceCell, OwnedSemaphorePermit, Semaphore};
@@ -77,7 +83,12 @@ struct Shared {
     names: OwnNames,
     config: ClientConfig,
     namenodes: OnceLock<Vec<String>>,
+    /// For requests without credentials.
     client: OnceCell<Client>,
+    clients: Clients,
+    sessions: Sessions,
+    /// The server's, once a request has presented an access key.
+    identity: OnceLock<Arc<Identity>>,
     file_requests: Arc<Semaphore>,
     transfers: Arc<Semaphore>,
     scans: Arc<Semaphore>,
@@ -92,11 +103,16 @@ impl Web {
     /// Browsers may call this server by an address, a name that cannot be anybody else's, or by one of `names`.
     pub fn new(names: Vec<String>, mut config: ClientConfig) -> Self {
         config.retained_bytes_max = config.retained_bytes_max.min(RETAINED_BYTES_MAX);
+        // Every visitor would act with them.
+        config.credentials = None;
         let shared = Shared {
             names: OwnNames::new(names),
             config,
             namenodes: OnceLock::new(),
             client: OnceCell::new(),
+            clients: Clients::default(),
+            sessions: Sessions::default(),
+            identity: OnceLock::new(),
             file_requests: Arc::new(Semaphore::new(FILE_REQUESTS_MAX)),
             transfers: Arc::new(Semaphore::new(TRANSFERS_MAX)),
             scans: Arc::new(Semaphore::new(SCANS_MAX)),
@@ -115,12 +131,13 @@ impl Web {
 
     /// The paths, to be mounted at the root of a server, and what is counted there.
     pub fn router(&self) -> Router {
-        let server = json!({ "read_only": self.read_only });
         let paths = axum::Router::new()
             .route("/api/cluster", get(cluster::answer))
             .route("/api/trash", get(trash::answer))
-            .route("/api/server", get(move || std::future::ready(Json(server.clone()))))
+            .route("/api/server", get(describe))
+            .route("/api/login", post(sessions::login))
             .route_layer(middleware::from_fn_with_state(self.clone(), guard_api))
+            .route("/api/logout", post(sessions::logout))
             .merge(page::routes())
             .route_layer(middleware::from_fn(conditions::without_validators))
             .route("/files", any(files::answer))
@@ -139,18 +156,17 @@ impl Web {
     /// Tells the cluster of what was given up half-way; see [`Client::wait_for_cleanup`]. For a server that is about to
     /// end.
     pub async fn settle(&self, within: Duration) {
-        if let Some(client) = self.shared.client.get() {
+        for client in self.shared.client.get().cloned().into_iter().chain(self.shared.clients.any())
+        {
             client.wait_for_cleanup(within).await;
         }
     }
 
-    async fn client(&self) -> Result<&Client, HttpError> {
+    fn builder(&self) -> Result<ClientBuilder, HttpError> {
         let namenodes = self.shared.namenodes.get().ok_or_else(HttpError::starting)?;
-        let connect = || {
-            let builder = Client::builder().namenodes(namenodes.iter().cloned());
-            builder.config(self.shared.config.clone()).connect()
-        };
-        Ok(self.shared.client.get_or_try_init(connect).await?)
+        Ok(Client::builder()
+            .namenodes(namenodes.iter().cloned())
+            .config(self.shared.config.clone()))
     }
 
     /// A place among the requests for files. Nobody waits for one: that would take a connection.
@@ -172,14 +188,25 @@ impl Web {
     }
 }
 
-/// Middleware for `/api`: checks the host name, and forbids caching.
+/// Responds to `GET /api/server`.
+async fn describe(State(web): State<Web>, request: Parts) -> Json<serde_json::Value> {
+    let mut server = json!({ "read_only": web.read_only });
+    if let Some(Caller { key, is_superuser, .. }) = request.extensions.get() {
+        (server["user"], server["superuser"]) = (json!(key.user), json!(is_superuser));
+    }
+    Json(server)
+}
+
+/// Middleware for `/api`: checks the origin and the credentials, and forbids caching.
 async fn guard_api(
     State(web): State<Web>,
     request: Request,
     next: Next,
 ) -> Result<Response, HttpError> {
-    web.shared.names.check(request.headers(), false)?;
-    let mut response = next.run(request).await;
+    let (mut parts, body) = request.into_parts();
+    web.check_origin(&parts, parts.uri.path() == "/api/login")?;
+    web.authenticate(&mut parts, None).await?;
+    let mut response = next.run(Request::from_parts(parts, body)).await;
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
 }

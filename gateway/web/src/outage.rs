@@ -11,6 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use doldam_client::{Client, ClientConfig, Group};
+use doldam_runtime::Seams;
 use tokio::time::{Instant, sleep};
 
 use crate::Web;
@@ -45,7 +46,11 @@ impl Members for Web {
         let configured = self.shared.namenodes.get()?.clone();
         let mut config: ClientConfig = self.shared.config.clone();
         config.connect_timeout = config.connect_timeout.min(QUERY_TIMEOUT);
-        let builder = Client::builder().namenodes(configured).namenodes(known).config(config);
+        let mut builder = Client::builder().namenodes(configured).namenodes(known).config(config);
+        if let Some(identity) = self.shared.identity.get() {
+            let seams = Seams::system();
+            builder = builder.seams(Seams { net: identity.tls().secure(seams.net), ..seams });
+        }
         Box::pin(builder.members()).await.ok()
     }
 }

@@ -2,10 +2,14 @@
 //!
 //! The page takes nothing from elsewhere and runs nothing but its own files, which the browser is told to see to.
 
+use crate::authentication::transport;
 use axum::Router;
+use axum::http::request::Parts;
+use axum::http::uri::Authority;
 use axum::http::{HeaderName, HeaderValue, header};
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Redirect};
 use axum::routing::get;
+use doldam_runtime::http::{Mode, Transport};
 
 use crate::Web;
 
@@ -41,6 +45,7 @@ const FILES: &[(&str, &str, &str)] = files![
     ("/page/icon.svg", SVG, "icon.svg"),
     ("/page/main.js", SCRIPT, "main.js"),
     ("/page/api.js", SCRIPT, "api.js"),
+    ("/page/login.js", SCRIPT, "login.js"),
     ("/page/dom.js", SCRIPT, "dom.js"),
     ("/page/words.js", SCRIPT, "words.js"),
     ("/page/paths.js", SCRIPT, "paths.js"),
@@ -63,10 +68,21 @@ const FILES: &[(&str, &str, &str)] = files![
 /// A route for each file.
 pub(crate) fn routes() -> Router<Web> {
     FILES.iter().fold(Router::new(), |routes, (path, kind, content)| {
-        let answer =
-            || async { (PROTECTION, [(header::CONTENT_TYPE, *kind)], *content).into_response() };
+        let answer = move |request: Parts| async move {
+            let page = || (PROTECTION, [(header::CONTENT_TYPE, *kind)], *content).into_response();
+            to_https(&request).map_or_else(page, IntoResponse::into_response)
+        };
         routes.route(path, get(answer))
     })
+}
+
+/// Nobody must be asked for an access key on a page that came unencrypted.
+fn to_https(request: &Parts) -> Option<Redirect> {
+    let Transport { is_encrypted: false, mode: Mode::Required, .. } = transport(request) else {
+        return None;
+    };
+    let host = request.headers.get(header::HOST)?.to_str().ok()?.parse::<Authority>().ok()?;
+    Some(Redirect::temporary(&format!("https://{host}{}", request.uri.path())))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `/api/trash`: the trash of the server's user, most recent deletion first.
+//! `/api/trash`: the trash of the request's user, most recent deletion first.
 
 use axum::Json;
 use axum::extract::State;

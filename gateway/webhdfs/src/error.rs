@@ -82,6 +82,7 @@ impl From<ClientError> for Error {
         }
         let message = with_causes(cause);
         match cause {
+            ClientError::Unauthenticated { .. } => Self::new(class::ACCESS_CONTROL, message),
             ClientError::InvalidPath { .. } => Self::new(class::INVALID_PATH, message),
             ClientError::InvalidOption { .. } => Self::new(INVALID_PARAMETER, message),
             ClientError::Unreachable { .. } => {
@@ -98,7 +99,9 @@ impl From<ClientError> for Error {
 impl From<HttpError> for Error {
     fn from(error: HttpError) -> Self {
         let class = match error.status {
-            StatusCode::FORBIDDEN | StatusCode::MISDIRECTED_REQUEST => class::ACCESS_CONTROL,
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::MISDIRECTED_REQUEST => {
+                class::ACCESS_CONTROL
+            }
             StatusCode::SERVICE_UNAVAILABLE => class::RETRIABLE,
             _ => class::IO,
         };
@@ -117,6 +120,10 @@ impl IntoResponse for Error {
         let mut response = (self.status, Json(body)).into_response();
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("2"));
+        }
+        if self.status == StatusCode::UNAUTHORIZED {
+            let challenge = HeaderValue::from_static("Bearer");
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
         }
         response
     }

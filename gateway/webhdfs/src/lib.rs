@@ -4,6 +4,7 @@
 //! those of Hadoop RPC. File data goes through the client library, after a [`redirect`] to this same server. The
 //! connection to the cluster, the browser protections, the limits and the metrics come from [`doldam_web::gateway`].
 
+mod authentication;
 mod change;
 mod checksum;
 mod download;
@@ -33,7 +34,7 @@ use doldam_hadoop::exception::class;
 use doldam_web::Web;
 use doldam_web::gateway::{HttpError, discard_body};
 
-use crate::error::{Error, INVALID_TOKEN};
+use crate::error::Error;
 use crate::operation::Effect;
 use crate::parameters::Parameters;
 use crate::upload::Writers;
@@ -76,8 +77,8 @@ pub fn routes(web: Web, read_only: bool) -> axum::Router {
 }
 
 async fn respond(State(server): State<Arc<Server>>, request: Request) -> Response {
-    let (parts, mut body) = request.into_parts();
-    let result = Box::pin(server.handle(&parts, &mut body)).await;
+    let (mut parts, mut body) = request.into_parts();
+    let result = Box::pin(server.handle(&mut parts, &mut body)).await;
     discard_body(&parts, body).await;
     let mut response = result.unwrap_or_else(IntoResponse::into_response);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
@@ -93,9 +94,11 @@ async fn respond(State(server): State<Arc<Server>>, request: Request) -> Respons
 }
 
 impl Server {
-    async fn handle(&self, parts: &Parts, body: &mut Body) -> Result<Response, Error> {
+    async fn handle(&self, parts: &mut Parts, body: &mut Body) -> Result<Response, Error> {
         let changes = parts.method != Method::GET && parts.method != Method::HEAD;
         self.web.check_origin(parts, changes)?;
+        authentication::authenticate(&self.web, parts).await?;
+        let parts = &*parts;
         if changes && self.read_only {
             let message = "Permission denied: this server is read-only; use one that is not";
             return Err(Error::new(class::ACCESS_CONTROL, message));
@@ -130,21 +133,7 @@ impl Server {
         op: &str,
         body: &mut Body,
     ) -> Result<Response, Error> {
-        let user = match parameters.text("doas").or_else(|| parameters.text("user.name")) {
-            Some(user) => user.to_owned(),
-            // The caller relies on the token to name its user, and must not become the server's user instead.
-            None if parameters.text("delegation").is_some() => {
-                let message = "this cluster issues no delegation tokens; pass user.name instead";
-                return Err(Error::new(INVALID_TOKEN, message));
-            }
-            None => client.config().user.clone().unwrap_or_else(doldam_runtime::user::system_user),
-        };
-        if let Some(only) = client.config().user.as_ref().filter(|only| **only != user) {
-            let message =
-                format!("this server was started with --user, so user.name must be {only}");
-            return Err(Error::new(class::ACCESS_CONTROL, message));
-        }
-        let client = client.acting_as(&user)?;
+        let (user, client) = authentication::act_as(&client, parts, parameters)?;
         let path = parameters::decode_path(parts.uri.path())?;
         operation::run(&Call { server: self, parts, parameters, path, user, client }, op, body)
             .await

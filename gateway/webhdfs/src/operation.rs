@@ -117,7 +117,7 @@ async fn put(call: &Call<'_>, op: &str) -> Result<Response, Error> {
             return Err(Error::unsupported(op, ONE_STORAGE_TYPE));
         }
         "RENEWDELEGATIONTOKEN" | "CANCELDELEGATIONTOKEN" => {
-            return Err(Error::unsupported(op, "this cluster issues no delegation tokens"));
+            return Err(Error::unsupported(op, "a token lasts as long as its access key"));
         }
         _ => return Err(unknown(call, op)),
     };

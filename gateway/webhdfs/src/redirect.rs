@@ -5,6 +5,7 @@ use axum::http::uri::Authority;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use doldam_hadoop::exception::class;
+use doldam_runtime::http::Transport;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::json;
 
@@ -28,7 +29,8 @@ pub(crate) fn to_data(call: &Call<'_>) -> Result<Response, Error> {
     let host = header("host").and_then(|host| host.parse::<Authority>().ok()).ok_or_else(|| {
         Error::new(class::ILLEGAL_ARGUMENT, "cannot redirect: send a valid Host header")
     })?;
-    let scheme = if header("x-forwarded-proto") == Some("https") { "https" } else { "http" };
+    let is_https = is_encrypted(call) || header("x-forwarded-proto") == Some("https");
+    let scheme = if is_https { "https" } else { "http" };
     let pairs = call.parts.uri.query().unwrap_or_default().split('&').filter(|pair| {
         let name = pair.split('=').next().unwrap_or_default();
         !name.eq_ignore_ascii_case("noredirect") && !name.eq_ignore_ascii_case("data")
@@ -42,11 +44,16 @@ pub(crate) fn to_data(call: &Call<'_>) -> Result<Response, Error> {
     Ok((StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response())
 }
 
+fn is_encrypted(call: &Call<'_>) -> bool {
+    call.parts.extensions.get::<Transport>().is_some_and(|transport| transport.is_encrypted)
+}
+
 /// The response to an upload that created the file.
 pub(crate) fn created(call: &Call<'_>) -> Response {
     let host = call.parts.headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let path = call.parts.uri.path().strip_prefix(crate::PREFIX).unwrap_or_default();
+    let scheme = if is_encrypted(call) { "swebhdfs" } else { "webhdfs" };
     let location =
-        format!("webhdfs://{}{}", host.unwrap_or_default(), utf8_percent_encode(path, UNSAFE));
+        format!("{scheme}://{}{}", host.unwrap_or_default(), utf8_percent_encode(path, UNSAFE));
     (StatusCode::CREATED, [(header::LOCATION, location)]).into_response()
 }

@@ -3,6 +3,9 @@
 //! An upload takes a transfer permit and opens its file only once it has sent [`SMALL_BYTES_MAX`]. Small files and
 //! streams that are open but still idle, as Parquet writers are, therefore never wait for large uploads or delay them.
 
+use doldam_proto::security::AccessKey;
+use doldam_web::gateway::Caller;
+use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use axum::body::Body;
@@ -21,6 +24,7 @@ use crate::{Call, IDLE_TIMEOUT, QUEUE_TIMEOUT, redirect};
 
 /// The most bytes that are buffered without a transfer permit, apart from the last piece received.
 const SMALL_BYTES_MAX: usize = 1 << 20;
+const IDLE_WRITERS_MAX: usize = 1024;
 /// The values of `createflag`. The last four ask for what Doldam does anyway, or are hints.
 const CREATE_FLAGS: [&str; 7] = [
     "CREATE",
@@ -35,11 +39,29 @@ const CREATE_FLAGS: [&str; 7] = [
 /// Idle clients with a lease of their own. Uploads that shared a lease would abort each other's writes of a path, and
 /// the namenode would have to remember a new client for every upload if they were not reused.
 #[derive(Default)]
-pub(crate) struct Writers(Mutex<Vec<Client>>);
+pub(crate) struct Writers(Mutex<VecDeque<Writer>>);
+
+/// A client, and the access key with which it authenticates.
+type Writer = (Option<AccessKey>, Client);
 
 impl Writers {
-    fn idle(&self) -> MutexGuard<'_, Vec<Client>> {
+    fn idle(&self) -> MutexGuard<'_, VecDeque<Writer>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take(&self, call: &Call<'_>) -> Writer {
+        let key = call.parts.extensions.get::<Caller>().map(|caller| caller.key.clone());
+        let mut idle = self.idle();
+        let found = idle.iter().position(|(other, _)| *other == key);
+        found
+            .and_then(|index| idle.remove(index))
+            .unwrap_or_else(|| (key, call.client.with_own_lease()))
+    }
+
+    fn put_back(&self, writer: Writer) {
+        let mut idle = self.idle();
+        idle.truncate(IDLE_WRITERS_MAX - 1);
+        idle.push_front(writer);
     }
 }
 
@@ -124,16 +146,16 @@ async fn store(call: &Call<'_>, mode: Mode, body: &mut Body) -> Result<(), Error
         }
     };
     let rest = permit.is_some().then_some(upload);
-    let idle = call.server.writers.idle().pop();
-    let writer = idle.unwrap_or_else(|| call.client.with_own_lease());
-    let mut client = writer.acting_as(&call.user)?;
+    let writer = call.server.writers.take(call);
+    let mut client =
+        if writer.0.is_some() { writer.1.clone() } else { writer.1.acting_as(&call.user)? };
     if let Some(RemoteAddress(caller)) = call.parts.extensions.get() {
         client = client.forwarding_for(*caller);
     }
     let written = Box::pin(write(&client, &call.path, mode, start, rest)).await;
     // Without a response the namenode may still have the write, whose lease must be left to expire.
     if !written.as_ref().is_err_and(|error| error.is_unanswered) {
-        call.server.writers.idle().push(writer);
+        call.server.writers.put_back(writer);
     }
     written
 }

@@ -18,7 +18,7 @@ use super::process::Server;
 use super::{Cluster, place, server_command};
 
 /// The longest wait for a namenode's view. A frozen namenode never responds.
-const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The directory and the addresses of a namenode, whether it runs or not.
 #[derive(Debug)]
@@ -81,7 +81,9 @@ impl Cluster {
         self.namenodes.push(Namenode::new(self.network.as_ref(), index, dir, true));
         self.address = format!("{},{}", self.address, self.namenodes[index].address);
         let log = self.folder().join(format!("{name}.log"));
-        self.added.push(Server::start(&name, self.join_command(index), &log));
+        let mut command = self.join_command(index);
+        self.invite(&mut command, "namenode");
+        self.added.push(Server::start(&name, command, &log));
         index
     }
 
@@ -136,7 +138,7 @@ impl Cluster {
         // a goal that followers might never be seen to reach.
         let goal = Mutex::new(None);
         self.until(&format!("the namenodes {members:?} agree and have caught up"), || async {
-            let views = join_all(members.iter().map(|index| self.namenodes[*index].view())).await;
+            let views = join_all(members.iter().map(|index| self.view_of(*index))).await;
             let views: Vec<Group> = views.into_iter().collect::<Option<_>>()?;
             let (term, address) = (views[0].term, &views[0].leader()?.address);
             let leader = members.iter().position(|it| self.namenodes[*it].address == *address)?;
@@ -163,7 +165,8 @@ impl Cluster {
         if self.added.is_empty() {
             return String::new();
         }
-        let views = join_all(self.namenodes.iter().map(Namenode::view)).await.into_iter();
+        let views =
+            join_all((0..self.namenodes.len()).map(|index| self.view_of(index))).await.into_iter();
         views.enumerate().map(|(index, view)| format!("\nnamenode {index}: {view:?}")).collect()
     }
 }

@@ -31,6 +31,7 @@ pub struct Layout {
     pub(super) namenode_dir: Option<PathBuf>,
     pub(super) datanode_dirs: Vec<Vec<PathBuf>>,
     pub(super) network: Option<Network>,
+    pub(super) is_secure: bool,
 }
 
 impl Layout {
@@ -48,6 +49,7 @@ impl Layout {
             namenode_dir: None,
             datanode_dirs: Vec::new(),
             network: None,
+            is_secure: false,
         }
     }
 
@@ -73,6 +75,12 @@ impl Layout {
     /// Starts `count` namenodes as one group, each with an HTTP address.
     pub fn namenodes(mut self, count: usize) -> Self {
         self.namenodes = Some(count);
+        self
+    }
+
+    /// Secures the cluster. Clients and commands act as `admin`.
+    pub fn secure(mut self) -> Self {
+        self.is_secure = true;
         self
     }
 

@@ -49,6 +49,11 @@ impl Server {
         self.restart();
     }
 
+    /// The command of the next start.
+    pub fn command(&mut self) -> &mut Command {
+        &mut self.command
+    }
+
     /// Sends SIGTERM, and does not wait.
     pub fn terminate(&self) {
         self.signal_to(self.id(), "TERM");

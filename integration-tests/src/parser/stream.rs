@@ -103,6 +103,7 @@ fn write_request() -> BlockRequest {
         resume: None,
     };
     BlockRequest {
+        token: bytes::Bytes::new(),
         trace: "4bf92f35".into(),
         identify: false,
         operation: Some(block_request::Operation::Write(write)),
@@ -129,6 +130,7 @@ pub(super) fn stream_message_seeds() -> Vec<Vec<u8>> {
         values_only: true,
     };
     let read = BlockRequest {
+        token: bytes::Bytes::new(),
         trace: "4bf92f35".into(),
         identify: false,
         operation: Some(block_request::Operation::Read(read)),

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use doldam_runtime::disk::{Disk, create_dir_durably};
+use doldam_runtime::security::secret_file;
 use tracing::warn;
 
 use super::format::BackupRecord;
@@ -60,10 +61,9 @@ pub fn restore(
 
 fn require_empty(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
     let entries = disk.list(dir).map_err(BackupError::io("list", dir))?;
-    match entries
-        .into_iter()
-        .find(|entry| ![LOCK_FILE, "lost+found"].contains(&entry.name.as_str()))
-    {
+    match entries.into_iter().find(|entry| {
+        ![LOCK_FILE, "lost+found", secret_file::DIRECTORY].contains(&entry.name.as_str())
+    }) {
         Some(entry) => Err(BackupError::NotEmpty { dir: dir.to_owned(), found: entry.name }),
         None => Ok(()),
     }

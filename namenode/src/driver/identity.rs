@@ -15,6 +15,7 @@ use std::path::Path;
 
 use doldam_proto::id::ClusterId;
 use doldam_runtime::disk::{Disk, read_file_bounded, write_file_durably};
+use doldam_runtime::security::secret_file;
 
 use crate::engine::tables::RECOVERY;
 
@@ -120,8 +121,10 @@ pub(crate) fn require_empty(
     dir: &Path,
     known: &[&str],
 ) -> Result<(), IdentityError> {
-    let is_known =
-        |name: &str| [UNFINISHED_NAME, LOST_AND_FOUND].contains(&name) || known.contains(&name);
+    let is_known = |name: &str| {
+        [UNFINISHED_NAME, LOST_AND_FOUND, secret_file::DIRECTORY].contains(&name)
+            || known.contains(&name)
+    };
     if let Some(entry) = disk.list(dir)?.into_iter().find(|entry| !is_known(&entry.name)) {
         return Err(IdentityError::Foreign { found: entry.name });
     }

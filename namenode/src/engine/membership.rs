@@ -12,9 +12,11 @@ use doldam_proto::wire::{JoinRequest, MemberRecord, Membership};
 ///
 /// Members must apply every entry identically. A release that adds a command, or changes what one writes, raises this
 /// number and does so only once the stored [`Membership::feature_level`] has reached it.
-pub(crate) const FEATURE_LEVEL: u32 = HADOOP_FEATURE_LEVEL;
+pub(crate) const FEATURE_LEVEL: u32 = SECURITY_FEATURE_LEVEL;
 /// The level from which members apply the changes of Hadoop clients.
 pub(crate) const HADOOP_FEATURE_LEVEL: u32 = 2;
+/// The level from which members store security records, and apply the rules for authenticated callers.
+pub(crate) const SECURITY_FEATURE_LEVEL: u32 = 3;
 
 /// The first membership of a group whose founder's state was last written by `former`.
 pub(crate) fn found(

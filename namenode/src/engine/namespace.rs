@@ -40,6 +40,7 @@ mod garbage;
 mod hadoop;
 mod resolve;
 mod retry_cache;
+mod security;
 pub(crate) mod snapshot;
 mod transaction;
 mod tree;

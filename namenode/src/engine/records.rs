@@ -2,7 +2,7 @@
 //!
 //! | table | file | key | value |
 //! |---|---|---|---|
-//! | `Meta` | [`meta`] | name | see there |
+//! | `Meta` | [`meta`], [`security`] | name | see there |
 //! | `Inodes` | [`inodes`] | inode u64 | `InodeRecord` |
 //! | `Children` | [`children`] | parent inode u64, name (UTF-8) | inode u64 |
 //! | `Pending` | [`pending`] | parent inode u64, name (UTF-8) | inode u64 |
@@ -44,6 +44,7 @@ pub(crate) mod nodes;
 pub(crate) mod pending;
 pub(crate) mod replicas;
 pub(crate) mod retry_cache;
+pub(crate) mod security;
 pub(crate) mod snapshot_refs;
 pub(crate) mod snapshots;
 pub(crate) mod totals;

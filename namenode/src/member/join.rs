@@ -106,6 +106,14 @@ impl<'a> Search<'a> {
             Err(status) if status.code() == Code::Unimplemented => {
                 return Err(GroupError::OldRelease { address });
             }
+            Err(status) if status.code() == Code::Unauthenticated => {
+                let why = format!(
+                    "{}; a namenode joins with a token from `doldam admin join-token --role namenode`, in \
+                     DOLDAM_JOIN_TOKEN",
+                    status.message()
+                );
+                return Err(GroupError::Refused(FsError::NotAllowed { path: address, why }));
+            }
             Err(status) => {
                 self.why = format!("no namenode responds at {address}: {}", cause_of(&status));
                 return Ok(None);

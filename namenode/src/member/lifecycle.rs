@@ -22,6 +22,7 @@ use crate::NamenodeError;
 use crate::driver::identity::{FILE_NAME, require_empty};
 use crate::driver::{LOCK_FILE, STORE_DIR, StartError, lock_dir};
 use crate::engine::membership::successor;
+use crate::engine::records::security;
 use crate::engine::tables::RECOVERY;
 use crate::server::Server;
 
@@ -230,6 +231,9 @@ async fn serve(
     let Running { member, mut leading, mut ended } =
         runner::start(server, identity, opened, tasks).await?;
     server.gate.enter(Arc::clone(&member));
+    if let Some(Some(record)) = server.gate.peek(security::get) {
+        server.gate.security.observe(&record);
+    }
     if server.ready(identity.cluster) {
         warn_of_foreign_join(server, identity, tasks);
     }

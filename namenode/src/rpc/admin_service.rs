@@ -4,12 +4,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use doldam_proto::FsError;
+use doldam_proto::permissions::Access;
 use doldam_proto::wire;
 use doldam_proto::wire::admin_service_server::AdminService;
 use futures::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
-use super::{Context, fsck};
+use super::{Context, User, fsck};
 use crate::engine::namespace::view;
 use crate::engine::repair::assess::unsure_blocks;
 use crate::metrics::{CallOutcome, Method};
@@ -32,13 +33,20 @@ impl AdminService for AdminApi {
         &self,
         request: Request<wire::FsckRequest>,
     ) -> Result<Response<Self::FsckStream>, Status> {
+        let caller = restricted_user(&request).cloned();
         let wire::FsckRequest { path, only_findings, check_placement } = request.into_inner();
         let started = self.0.seams.clock.now();
         let path = view::parse_path(&path)?;
         self.0.confirmed(Method::Fsck, self.0.driver.ticket(), Ok(())).await?;
+        if let Some(caller) = &caller {
+            self.0
+                .driver
+                .read(|tables| view::check_read(tables, caller, &path, Some(Access::Read)))
+                .await?;
+        }
         let metrics = Arc::clone(&self.0.metrics);
         let clock = Arc::clone(&self.0.seams.clock);
-        let files = fsck::files(Arc::clone(&self.0), path, only_findings, check_placement);
+        let files = fsck::files(Arc::clone(&self.0), caller, path, only_findings, check_placement);
         let files = files.map(|file| file.map_err(Status::from));
         let counted = files.chain(futures::stream::poll_fn(move |_| {
             let took = clock.now().saturating_sub(started);
@@ -59,8 +67,10 @@ impl AdminService for AdminApi {
         &self,
         request: Request<wire::ExplainRequest>,
     ) -> Result<Response<wire::ExplainResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let answer = async { self.0.explain(self.0.callers.of_call(&metadata)?, request).await };
+        let (metadata, extensions, request) = request.into_parts();
+        let answer = async {
+            self.0.explain(self.0.callers.of_call(&metadata, &extensions)?, request).await
+        };
         self.0.answer(Method::Explain, answer).await
     }
 
@@ -68,10 +78,9 @@ impl AdminService for AdminApi {
         &self,
         request: Request<wire::SetNodeModeRequest>,
     ) -> Result<Response<wire::SetNodeModeResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
         let answer = async {
-            self.0.callers.check_superuser(&metadata, "change the service state of datanodes")?;
-            self.0.set_node_mode(request).await
+            self.0.callers.check_superuser(&request, "change the service state of datanodes")?;
+            self.0.set_node_mode(request.into_inner()).await
         };
         self.0.answer(Method::SetNodeMode, answer).await
     }
@@ -80,12 +89,11 @@ impl AdminService for AdminApi {
         &self,
         request: Request<wire::BalanceRequest>,
     ) -> Result<Response<wire::BalanceResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
         let answer = async {
-            if request.action() != wire::balance_request::Action::Unspecified {
-                self.0.callers.check_superuser(&metadata, "start or stop balancing")?;
+            if request.get_ref().action() != wire::balance_request::Action::Unspecified {
+                self.0.callers.check_superuser(&request, "start or stop balancing")?;
             }
-            self.0.balance(request).await
+            self.0.balance(request.into_inner()).await
         };
         self.0.answer(Method::Balance, answer).await
     }
@@ -94,10 +102,9 @@ impl AdminService for AdminApi {
         &self,
         request: Request<wire::DiscardUnknownRequest>,
     ) -> Result<Response<wire::DiscardUnknownResponse>, Status> {
-        let (metadata, ..) = request.into_parts();
         let answer = async {
             let what = "discard unknown replicas";
-            self.0.callers.check_superuser(&metadata, what)?;
+            self.0.callers.check_superuser(&request, what)?;
             self.0.discard_unknown().await
         };
         self.0.answer(Method::DiscardUnknown, answer).await
@@ -107,10 +114,9 @@ impl AdminService for AdminApi {
         &self,
         request: Request<wire::ForgetNodeRequest>,
     ) -> Result<Response<wire::ForgetNodeResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
         let answer = async {
-            self.0.callers.check_superuser(&metadata, "forget datanodes")?;
-            self.0.forget_node(request).await
+            self.0.callers.check_superuser(&request, "forget datanodes")?;
+            self.0.forget_node(request.into_inner()).await
         };
         self.0.answer(Method::ForgetNode, answer).await
     }
@@ -119,9 +125,8 @@ impl AdminService for AdminApi {
         &self,
         request: Request<wire::ResumeRepairRequest>,
     ) -> Result<Response<wire::ResumeRepairResponse>, Status> {
-        let (metadata, ..) = request.into_parts();
         let answer = async {
-            self.0.callers.check_superuser(&metadata, "end a repair pause")?;
+            self.0.callers.check_superuser(&request, "end a repair pause")?;
             self.0.resume_repair().await
         };
         self.0.answer(Method::ResumeRepair, answer).await
@@ -176,6 +181,11 @@ impl Context {
             datanodes,
         })
     }
+}
+
+/// The caller, if that is an authenticated user but not a superuser.
+fn restricted_user<Q>(request: &Request<Q>) -> Option<&wire::Caller> {
+    request.extensions().get::<User>().map(|user| &user.caller).filter(|caller| !caller.superuser)
 }
 
 fn is_dead(node: &wire::DatanodeReport) -> bool {

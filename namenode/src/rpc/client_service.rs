@@ -17,6 +17,7 @@ use super::{Context, check_text, request_of, wrong_outcome};
 use crate::audit::Named;
 use crate::engine::namespace::view;
 use crate::engine::repair::Event;
+use crate::member::address::is_loopback;
 use crate::metrics::Method;
 
 /// Paths looked up under one lock.
@@ -36,6 +37,11 @@ impl Context {
             default_block_bytes: self.config.default_block_bytes.0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             wall_ms: self.seams.clock.wall_ms(),
+            exposed: !self.gate.security.is_required()
+                && [&self.local_addr]
+                    .into_iter()
+                    .chain(&self.config.http)
+                    .any(|it| !is_loopback(it)),
             group: Some(self.gate.view()).filter(|view| !view.group_id.is_empty()),
         })
     }
@@ -227,7 +233,7 @@ macro_rules! calls {
                         (!about.is_empty()).then(|| (audit, begin()))
                     });
                     let answer = async {
-                        self.0.$name(self.0.callers.of_call(&metadata)?, message).await
+                        self.0.$name(self.0.callers.of_call(&metadata, &extensions)?, message).await
                     };
                     let answered = self.0.answer(Method::$method, answer).await;
                     if let Some((audit, begun)) = begun {

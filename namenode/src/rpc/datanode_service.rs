@@ -21,12 +21,14 @@ use futures::{Stream, stream};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
 
+use super::guard::Server;
 use super::{Context, check_text, heartbeat, wrong_outcome};
 use crate::control::links::LinkEnd;
 use crate::control::shared_state::{ClusterState, NodeMessage};
 use crate::engine::cluster::admission::Claim;
 use crate::engine::cluster::topology::{host_of, normal_rack};
 use crate::engine::cluster::{NodeIdentity, Session};
+use crate::engine::records::{node_uuids, security};
 use crate::metrics::{CallOutcome, Method};
 
 /// The service.
@@ -40,8 +42,11 @@ impl DatanodeService for DatanodeApi {
     ) -> Result<Response<wire::RegisterResponse>, Status> {
         let peer =
             request.extensions().get().and_then(|Peer(peer)| peer.parse::<SocketAddr>().ok());
-        let response =
-            self.0.answer(Method::Register, self.0.register(request.into_inner())).await?;
+        let register = async {
+            self.0.check_identity(enrolled_node(&request), &request.get_ref().node_uuid).await?;
+            self.0.register(request.into_inner()).await
+        };
+        let response = self.0.answer(Method::Register, register).await?;
         if let Some(peer) = peer {
             self.0.hadoop.hosts.write().note(NodeId(response.get_ref().node_id), peer.ip());
         }
@@ -54,11 +59,20 @@ impl DatanodeService for DatanodeApi {
         &self,
         request: Request<Streaming<DatanodeMessage>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
-        let link = Link { context: Arc::clone(&self.0), inbound: request.into_inner(), open: None };
+        let enrolled = enrolled_node(&request);
+        let link = Link {
+            context: Arc::clone(&self.0),
+            enrolled,
+            inbound: request.into_inner(),
+            open: None,
+        };
         let orders = stream::unfold(Some(link), |link| async {
             let mut link = link?;
             match link.next_orders().await {
-                Ok(Some(orders)) => Some((Ok(orders), Some(link))),
+                Ok(Some(mut orders)) => {
+                    link.context.allow_copies(&mut orders);
+                    Some((Ok(orders), Some(link)))
+                }
                 Ok(None) => None,
                 Err(refusal) => Some((Err(link.refuse(refusal)), None)),
             }
@@ -67,7 +81,33 @@ impl DatanodeService for DatanodeApi {
     }
 }
 
+/// The datanode whose certificate the caller presented.
+fn enrolled_node<Q>(request: &Request<Q>) -> Option<NodeId> {
+    request.extensions().get().map(|Server(server)| NodeId(server.node_id))
+}
+
 impl Context {
+    /// An enrolled datanode registers only with its own certificate, also in permissive mode.
+    async fn check_identity(&self, enrolled: Option<NodeId>, uuid: &[u8]) -> Result<(), FsError> {
+        let Some(uuid) = NodeUuid::from_slice(uuid).filter(|_| self.gate.security.is_secured())
+        else {
+            return Ok(());
+        };
+        let is_allowed = self.driver.read(|tables| {
+            let node = node_uuids::get(tables, uuid)?;
+            if enrolled.is_some() {
+                return Ok(node == enrolled);
+            }
+            Ok(security::servers(tables)?.iter().all(|server| Some(NodeId(server.node_id)) != node))
+        });
+        if is_allowed.await? {
+            return Ok(());
+        }
+        let why = "it did not present the certificate of the datanode that its data directories belong to; restore its \
+                   `security` directory, or revoke it and restart it with a new join token";
+        Err(FsError::NotAllowed { path: "datanode".to_owned(), why: why.to_owned() })
+    }
+
     async fn register(
         &self,
         request: wire::RegisterRequest,
@@ -142,6 +182,8 @@ fn parse_cluster(bytes: &[u8]) -> Result<Option<ClusterId>, BadMessage> {
 /// One call of `Heartbeat`.
 struct Link {
     context: Arc<Context>,
+    /// The only datanode that may speak on this stream, if the caller has a certificate.
+    enrolled: Option<NodeId>,
     inbound: Streaming<DatanodeMessage>,
     /// From the first message on.
     open: Option<OpenLink>,
@@ -220,7 +262,7 @@ impl Link {
     /// The session of this stream, which its first message opens.
     fn session(&mut self, node: NodeId, epoch: u64) -> Result<Session, FsError> {
         let refused = FsError::NotRegistered { node: node.0 };
-        if epoch != self.context.driver.epoch().0 {
+        if epoch != self.context.driver.epoch().0 || self.enrolled.is_some_and(|it| it != node) {
             return Err(refused);
         }
         if let Some(open) = &self.open {

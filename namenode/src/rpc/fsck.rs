@@ -7,6 +7,7 @@ use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
 use doldam_proto::id::NodeId;
 use doldam_proto::path::FsPath;
+use doldam_proto::permissions::Access;
 use doldam_proto::wire;
 use doldam_proto::wire::BlockHealth;
 use futures::{Stream, stream};
@@ -27,6 +28,10 @@ const BLOCKS_LISTED_MAX: usize = 10_000;
 /// A walk that is under way.
 struct Walk {
     context: Arc<Context>,
+    /// Who must be allowed to list each directory; `None` if nothing is checked.
+    caller: Option<wire::Caller>,
+    /// The directory of the last file that passed that check.
+    listed: String,
     path: FsPath,
     only_findings: bool,
     check_placement: bool,
@@ -43,12 +48,22 @@ enum Next {
 /// Every file below `path`, or only those with a finding.
 pub(super) fn files(
     context: Arc<Context>,
+    caller: Option<wire::Caller>,
     path: FsPath,
     only_findings: bool,
     check_placement: bool,
 ) -> impl Stream<Item = Result<wire::FsckFile, FsError>> + Send {
     let (ahead, next) = (VecDeque::new(), Next::Start);
-    let walk = Walk { context, path, only_findings, check_placement, ahead, next };
+    let walk = Walk {
+        context,
+        caller,
+        listed: "-".to_owned(),
+        path,
+        only_findings,
+        check_placement,
+        ahead,
+        next,
+    };
     stream::try_unfold(walk, |mut walk| async {
         let file = walk.next_file().await?;
         Ok(file.map(|file| (file, walk)))
@@ -59,6 +74,7 @@ impl Walk {
     async fn next_file(&mut self) -> Result<Option<wire::FsckFile>, FsError> {
         loop {
             while let Some(status) = self.ahead.pop_front() {
+                self.check_listing(&status.path).await?;
                 let file = self.check(status).await?;
                 let has_finding = file.health() != BlockHealth::Healthy || file.misreplicated > 0;
                 if !self.only_findings || has_finding {
@@ -81,6 +97,32 @@ impl Walk {
                 self.next = Next::From(cursor);
             }
         }
+    }
+
+    /// Fails at the topmost directory between the start and `file` that the caller may not list.
+    async fn check_listing(&mut self, file: &str) -> Result<(), FsError> {
+        let directory = file.rsplit_once('/').map_or("", |(directory, _name)| directory);
+        let Some(caller) = self.caller.as_ref().filter(|_| directory != self.listed) else {
+            return Ok(());
+        };
+        let ends = file
+            .match_indices('/')
+            .map(|(end, _)| end)
+            .filter(|end| *end > self.path.as_str().len());
+        let checked = self.context.driver.read(|tables| {
+            for end in ends {
+                view::check_read(
+                    tables,
+                    caller,
+                    &view::parse_path(&file[..end])?,
+                    Some(Access::Read),
+                )?;
+            }
+            view::check_read(tables, caller, &view::parse_path(file)?, None)
+        });
+        checked.await?;
+        directory.clone_into(&mut self.listed);
+        Ok(())
     }
 
     async fn check(&self, status: FileStatus) -> Result<wire::FsckFile, FsError> {

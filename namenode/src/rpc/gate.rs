@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::group::MEMBERS_MAX;
-use doldam_proto::wire::{GroupView, PeerStatus};
+use doldam_proto::wire::{GroupView, MemberRole, PeerStatus};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -15,8 +15,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::services::LeaderServices;
 use super::{Context, DataMover};
+use crate::engine::tables::{StoreError, Tables};
 use crate::member::metrics::GroupMetrics;
 use crate::member::{Member, MemberIdentity};
+use crate::security::Security;
 
 /// How long a call waits for an election or a handover.
 const HOLD: Duration = Duration::from_secs(1);
@@ -56,6 +58,7 @@ pub(crate) struct Gate {
     /// The address under which a lone namenode is to found a group.
     pub(crate) conversion: watch::Sender<Option<String>>,
     pub(crate) data_mover: OnceLock<Arc<dyn DataMover>>,
+    pub(crate) security: Security,
     pub(super) stopping: CancellationToken,
 }
 
@@ -66,7 +69,11 @@ impl std::fmt::Debug for Gate {
 }
 
 impl Gate {
-    pub(crate) fn new(metrics: GroupMetrics, stopping: CancellationToken) -> Self {
+    pub(crate) fn new(
+        metrics: GroupMetrics,
+        security: Security,
+        stopping: CancellationToken,
+    ) -> Self {
         Self {
             state: RwLock::default(),
             changes: AtomicU64::new(0),
@@ -78,6 +85,7 @@ impl Gate {
             lost_datanodes: Mutex::default(),
             conversion: watch::Sender::new(None),
             data_mover: OnceLock::new(),
+            security,
             stopping,
         }
     }
@@ -192,7 +200,27 @@ impl Gate {
         }
     }
 
-    pub(super) fn own_address(&self) -> String {
+    /// Reads this namenode's copy of the state. That of a follower may lag, and that of a leader may not be committed
+    /// yet. Returns `None` if it has none, or the store fails.
+    pub(crate) fn peek<T>(
+        &self,
+        read: impl FnOnce(&dyn Tables) -> Result<T, StoreError>,
+    ) -> Option<T> {
+        match self.serving() {
+            Some(serving) => serving.context.driver.peek(|tables| Ok(read(tables)?)).0.ok(),
+            None => read(&*self.member()?.parts.store.read()).ok(),
+        }
+    }
+
+    /// The addresses of all members, the leader's first, and then their external addresses.
+    pub(crate) fn namenodes(&self) -> Vec<String> {
+        let mut members = self.view.lock().members.clone();
+        members.sort_by_key(|member| member.role() != MemberRole::Leader);
+        let external = members.iter().map(|it| &it.external_address).filter(|it| !it.is_empty());
+        members.iter().map(|member| &member.address).chain(external).cloned().collect()
+    }
+
+    pub(crate) fn own_address(&self) -> String {
         let view = self.view.lock();
         let own = view.members.iter().find(|member| member.id == view.responder_id);
         own.map(|own| own.address.clone()).unwrap_or_default()

@@ -7,6 +7,7 @@ use doldam_proto::node::NodeAddress;
 use doldam_proto::permissions::Access;
 use doldam_proto::wire;
 
+use super::tokens::token_user;
 use super::{Context, check_text};
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::normal_rack;
@@ -43,8 +44,13 @@ impl Context {
             let replicas = best_first(&cluster, &block, (hosts, rack), &mut rng);
             self::located(&cluster, &block, replicas)
         });
-        let blocks = blocks.collect();
+        let mut blocks: Vec<_> = blocks.collect();
         let (status, client_rack) = (Some(located.status.into()), rack.to_owned());
+        drop(cluster);
+        let user = token_user(&caller);
+        for block in &mut blocks {
+            self.allow_reading(user.as_deref(), block);
+        }
         Ok(wire::LocateResponse { status, blocks, client_rack, cuts: located.cuts })
     }
 }

@@ -95,7 +95,7 @@ impl MemberService for MemberApi {
         request: Request<HandoverRequest>,
     ) -> Result<Response<HandoverResponse>, Status> {
         let context = Arc::clone(&self.0.leader().await?.context);
-        context.callers.check_superuser(request.metadata(), "hand the leadership over")?;
+        context.callers.check_superuser(&request, "hand the leadership over")?;
         // The leadership is confirmed first, because afterwards it is gone.
         context.answer(Method::Handover, async { Ok(()) }).await?;
         match self.hand_over(&request.get_ref().to).await {
@@ -110,7 +110,7 @@ impl MemberService for MemberApi {
     ) -> Result<Response<RemoveMemberResponse>, Status> {
         let context = Arc::clone(&self.0.leader().await?.context);
         let remove = async {
-            context.callers.check_superuser(request.metadata(), "remove members")?;
+            context.callers.check_superuser(&request, "remove members")?;
             self.remove(&request.get_ref().address).await
         };
         context.answer(Method::RemoveMember, remove).await

@@ -178,6 +178,7 @@ impl PeerApi {
 
 /// One stream of batches from a peer.
 struct Exchange {
+    gate: Arc<Gate>,
     member: Arc<Member>,
     batches: Streaming<PeerBatch>,
     /// Read, but not yet delivered.
@@ -202,6 +203,9 @@ impl Exchange {
             if let Some(status) = &batch.status {
                 check_status(status).ok().filter(|()| status.from == self.from)?;
                 let verdict = self.member.judge(status);
+                if verdict == Verdict::Unspecified {
+                    self.gate.security.note_peer(&status.address, status.has_certificate);
+                }
                 if verdict != Verdict::Unspecified {
                     return Some(verdict);
                 }
@@ -239,8 +243,14 @@ impl PeerService for PeerApi {
         let Some(member) = self.gate.member() else {
             return Ok(Response::new(stream::iter([ack(self.turn_away(status))]).boxed()));
         };
-        let exchange =
-            Exchange { member, batches, first, from: status.from, incarnation: status.incarnation };
+        let exchange = Exchange {
+            gate: Arc::clone(&self.gate),
+            member,
+            batches,
+            first,
+            from: status.from,
+            incarnation: status.incarnation,
+        };
         let acks = stream::unfold(Some(exchange), move |exchange| async move {
             let mut exchange = exchange?;
             let verdict = exchange.next_verdict().await?;

@@ -18,11 +18,14 @@ use doldam_proto::wire::datanode_service_server::{
 use doldam_proto::wire::hadoop_service_server::{HadoopServiceServer, SERVICE_NAME as HADOOP};
 use doldam_proto::wire::member_service_server::{MemberServiceServer, SERVICE_NAME as MEMBER};
 use doldam_proto::wire::peer_service_server::{PeerServiceServer, SERVICE_NAME as PEER};
+use doldam_proto::wire::security_service_server::{
+    SERVICE_NAME as SECURITY, SecurityServiceServer,
+};
 use doldam_runtime::grpc::Incoming;
 use doldam_runtime::tasks::BackgroundTasks;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http::{Request, Response};
+use tonic::codegen::http::{Request, Response, Uri};
 use tonic::codegen::{BoxFuture, Service};
 
 use super::Context;
@@ -30,12 +33,14 @@ use super::admin_service::AdminApi;
 use super::backup_service::BackupApi;
 use super::client_service::ClientApi;
 use super::datanode_service::DatanodeApi;
-use super::gate::{Gate, Serving};
+use super::gate::Serving;
+use super::guard::Entry;
 use super::hadoop::HadoopApi;
 use super::member_service::MemberApi;
 use super::peer_service::PeerApi;
+use super::security_service::SecurityApi;
 
-type Answer = BoxFuture<Response<Body>, Infallible>;
+pub(super) type Answer = BoxFuture<Response<Body>, Infallible>;
 
 macro_rules! limited {
     ($server:expr) => {
@@ -52,6 +57,7 @@ pub(super) struct LeaderServices {
     admin: AdminServiceServer<AdminApi>,
     backup: BackupServiceServer<BackupApi>,
     hadoop: HadoopServiceServer<HadoopApi>,
+    security: SecurityServiceServer<SecurityApi>,
 }
 
 impl Serving {
@@ -61,6 +67,8 @@ impl Serving {
             datanode: limited!(DatanodeServiceServer::new(DatanodeApi(Arc::clone(&context)))),
             admin: limited!(AdminServiceServer::new(AdminApi(Arc::clone(&context)))),
             hadoop: limited!(HadoopServiceServer::new(HadoopApi(Arc::clone(&context)))),
+            security: SecurityServiceServer::new(SecurityApi(Arc::clone(&context)))
+                .max_decoding_message_size(64 << 10),
             backup: BackupServiceServer::new(BackupApi::new(Arc::clone(&context), tasks.clone())),
         };
         Self { context, services }
@@ -89,10 +97,11 @@ impl Serving {
 
 impl LeaderServices {
     fn call(&self, request: Request<Incoming>) -> Answer {
-        match service_of(&request) {
+        match method_of(request.uri()).0 {
             CLIENT => self.client.clone().call(request),
             DATANODE => self.datanode.clone().call(request),
             HADOOP => self.hadoop.clone().call(request),
+            SECURITY => self.security.clone().call(request),
             BACKUP => self.backup.clone().call(request),
             _ => {
                 let answer = self.admin.clone().call(request);
@@ -112,18 +121,17 @@ impl LeaderServices {
 pub(crate) struct Services(Arc<AllServices>);
 
 struct AllServices {
-    gate: Arc<Gate>,
+    entry: Arc<Entry>,
     member: MemberServiceServer<MemberApi>,
     peer: PeerServiceServer<PeerApi>,
 }
 
 impl Services {
-    pub(crate) fn new(gate: &Arc<Gate>, tasks: &BackgroundTasks) -> Self {
-        Self(Arc::new(AllServices {
-            gate: Arc::clone(gate),
-            member: MemberServiceServer::new(MemberApi(Arc::clone(gate))),
-            peer: limited!(PeerServiceServer::new(PeerApi::new(Arc::clone(gate), tasks.clone()))),
-        }))
+    pub(crate) fn new(entry: Arc<Entry>, tasks: &BackgroundTasks) -> Self {
+        let gate = &entry.gate;
+        let member = MemberServiceServer::new(MemberApi(Arc::clone(gate)));
+        let peer = limited!(PeerServiceServer::new(PeerApi::new(Arc::clone(gate), tasks.clone())));
+        Self(Arc::new(AllServices { entry, member, peer }))
     }
 }
 
@@ -137,32 +145,35 @@ impl Service<Request<Incoming>> for Services {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> Answer {
-        match service_of(&request) {
-            CLIENT | DATANODE | BACKUP | ADMIN | HADOOP => {}
-            MEMBER => return self.0.member.clone().call(request),
-            PEER => return self.0.peer.clone().call(request),
+        let AllServices { entry, member, peer } = &*self.0;
+        match method_of(request.uri()).0 {
+            CLIENT | DATANODE | BACKUP | ADMIN | HADOOP | SECURITY => {}
+            MEMBER => return entry.call(request, |request| member.clone().call(request)),
+            PEER => return entry.call(request, |request| peer.clone().call(request)),
             _ => return refuse(Status::unimplemented("")),
         }
-        if let Some(serving) = self.0.gate.serving() {
-            return serving.call(request);
+        if let Some(serving) = entry.gate.serving() {
+            return entry.call(request, |request| serving.call(request));
         }
-        let gate = Arc::clone(&self.0.gate);
-        Box::pin(async move {
-            let answer = gate
-                .leader()
-                .await
-                .map_or_else(|refusal| refuse(refusal.into()), |it| it.call(request));
-            answer.await
+        let later = Arc::clone(entry);
+        entry.screen(request, move |request| {
+            Box::pin(async move {
+                let answer = match later.gate.leader().await {
+                    Err(refusal) => refuse(refusal.into()),
+                    // Checked again, against the leader's state.
+                    Ok(serving) => later.call(request, |request| serving.call(request)),
+                };
+                answer.await
+            })
         })
     }
 }
 
-/// The service in a path such as `/doldam.v1.ClientService/Stat`.
-fn service_of(request: &Request<Incoming>) -> &str {
-    let path = request.uri().path().trim_start_matches('/');
-    path.split_once('/').map_or("", |(service, _method)| service)
+/// The service and the method in a path such as `/doldam.v1.ClientService/Stat`.
+pub(super) fn method_of(uri: &Uri) -> (&str, &str) {
+    uri.path().strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default()
 }
 
-fn refuse(status: Status) -> Answer {
+pub(super) fn refuse(status: Status) -> Answer {
     Box::pin(async { Ok(status.into_http()) })
 }

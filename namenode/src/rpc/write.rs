@@ -17,7 +17,9 @@ use doldam_proto::wire::outcome;
 use doldam_proto::wire::{self, Caller, Outcome};
 
 use self::placement::{BlockToPlace, check_placement_fields};
+use super::tokens::token_user;
 use super::{Context, check_text, request_of, wrong_outcome};
+use crate::callers::own_client_id;
 use crate::driver::RequestContext;
 use crate::engine::namespace::view;
 
@@ -27,7 +29,7 @@ impl Context {
         caller: Caller,
         request: wire::CreateRequest,
     ) -> Result<wire::CreateResponse, FsError> {
-        let path = view::parse_path(&request.path)?;
+        let (path, user) = (view::parse_path(&request.path)?, token_user(&caller));
         let (asked, client) = request_of(caller, request.request.clone())?;
         let mut command = self.create_command(&path, &request)?;
         let wish = BlockToPlace {
@@ -59,7 +61,7 @@ impl Context {
         let inode = InodeId(created.inode_id);
         let first = (created.block_id != 0).then(|| {
             let block = (BlockId(created.block_id), created.generation);
-            self.allocated(inode, block, 0, &created.targets, wish.block_bytes)
+            self.allocated(user.as_deref(), inode, block, 0, &created.targets, wish.block_bytes)
         });
         Ok(wire::CreateResponse {
             inode_id: created.inode_id,
@@ -131,6 +133,7 @@ impl Context {
         caller: Caller,
         request: wire::AllocateBlockRequest,
     ) -> Result<wire::AllocateBlockResponse, FsError> {
+        let user = token_user(&caller);
         let (asked, client) = request_of(caller, request.request)?;
         check_placement_fields(&request.client_host, &request.excluded_nodes)?;
         self.check_commits(request.inode_id, &request.commits).await?;
@@ -174,7 +177,8 @@ impl Context {
         }
         let block = (BlockId(allocated.block_id), allocated.generation);
         let (index, targets) = (request.index, &allocated.targets);
-        let block = self.allocated(inode, block, index, targets, write.block_bytes);
+        let block =
+            self.allocated(user.as_deref(), inode, block, index, targets, write.block_bytes);
         Ok(wire::AllocateBlockResponse { block: Some(block) })
     }
 
@@ -254,14 +258,15 @@ impl Context {
 
     pub(super) async fn renew_lease(
         &self,
-        _caller: Caller,
+        caller: Caller,
         request: wire::RenewLeaseRequest,
     ) -> Result<wire::RenewLeaseResponse, FsError> {
         let bad = || FsError::InvalidArgument {
             field: "client_id".to_owned(),
             why: format!("{} bytes, expected 16", request.client_id.len()),
         };
-        let client = ClientId::from_slice(&request.client_id).ok_or_else(bad)?;
+        let client =
+            ClientId::from_slice(&own_client_id(&caller, &request.client_id)).ok_or_else(bad)?;
         // Only writers are remembered, whoever may ask.
         let is_known = self.cluster_state.leases().renew_known(client, self.cluster_state.now());
         let writes =
@@ -280,6 +285,7 @@ impl Context {
 
     fn allocated(
         &self,
+        user: Option<&str>,
         inode: InodeId,
         (block, generation): (BlockId, u64),
         index: u32,
@@ -289,6 +295,14 @@ impl Context {
         let nodes: Vec<NodeId> = targets.iter().copied().map(NodeId).collect();
         self.cluster_state.reserve(inode, block, &nodes, bytes);
         let targets = self.addresses(targets);
-        wire::AllocatedBlock { block_id: block.0, generation, index, targets }
+        let mut block = wire::AllocatedBlock {
+            block_id: block.0,
+            generation,
+            index,
+            targets,
+            ..Default::default()
+        };
+        self.allow_writing(user, &mut block, bytes);
+        block
     }
 }

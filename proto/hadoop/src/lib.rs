@@ -5,9 +5,11 @@
 //! * [`checksum`]: the CRCs of packets, and HDFS's block checksums.
 //! * [`exception`]: the Java exception for each error.
 //! * [`convert`]: files, datanodes and block tokens in Hadoop's messages.
+//! * [`delegation`]: the token with which Hadoop's client authenticates to WebHDFS.
 
 pub mod checksum;
 pub mod convert;
+pub mod delegation;
 pub mod exception;
 pub mod rpc;
 pub mod transfer;

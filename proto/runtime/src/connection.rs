@@ -32,7 +32,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use doldam_proto::frame::header::FrameHeader;
 use doldam_proto::frame::{FrameError, handshake};
-use doldam_proto::id::ClusterId;
+use doldam_proto::id::{ClusterId, NodeId};
 use prost::Message;
 
 pub use error::StreamError;
@@ -87,19 +87,19 @@ impl BlockConnection {
         cluster: ClusterId,
         deadlines: Deadlines,
     ) -> Result<Self, StreamError> {
-        Self::connect_as(net, address, address, cluster, deadlines).await
+        Self::connect_as(net, address, (address, None), cluster, deadlines).await
     }
 
-    /// As [`connect`](Self::connect), to a datanode that is known by another address: `peer`.
+    /// As [`connect`](Self::connect), to the datanode `node`, which is known by the address `peer`.
     pub(crate) async fn connect_as(
         net: &dyn Net,
         address: &str,
-        peer: &str,
+        (peer, node): (&str, Option<NodeId>),
         cluster: ClusterId,
         deadlines: Deadlines,
     ) -> Result<Self, StreamError> {
         let peer: Arc<str> = peer.into();
-        match tokio::time::timeout(deadlines.connect, net.connect(address)).await {
+        match tokio::time::timeout(deadlines.connect, net.connect_datanode(address, node)).await {
             Ok(Ok(stream)) => Ok(Self::over(stream, peer, cluster, deadlines)),
             Ok(Err(source)) => Err(StreamError::Connect { peer, source }),
             Err(_elapsed) => {

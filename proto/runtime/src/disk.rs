@@ -16,7 +16,7 @@ pub mod unreliable;
 use std::io;
 use std::path::Path;
 
-pub use publish::{create_dir_durably, read_file_bounded, write_file_durably};
+pub use publish::{create_dir_durably, read_file_bounded, write_file_durably, write_private_file};
 pub use real::RealDisk;
 
 /// How to open a file.
@@ -82,6 +82,11 @@ pub type DirLock = Box<dyn Send + Sync>;
 pub trait Disk: Send + Sync + 'static {
     /// Opens or creates the file at `path`.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>>;
+
+    /// As [`OpenMode::CreateNew`], for a file that only its owner can ever read.
+    fn create_private(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        self.open(path, OpenMode::CreateNew)
+    }
 
     /// Gives a file or folder another name on the same file system; replaces a file of that name atomically.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;

@@ -23,7 +23,8 @@ pub use self::body::Answer;
 pub use self::channel::Channel;
 #[cfg(feature = "server")]
 pub use self::server::{
-    CONNECTIONS_MAX, OtherProtocol, Peer, STREAMS_PER_CONNECTION_MAX, Service, serve, serve_shared,
+    CONNECTIONS_MAX, Guarded, OtherProtocol, Peer, PortGuard, STREAMS_PER_CONNECTION_MAX, Service,
+    serve, serve_shared,
 };
 use crate::net::Net;
 #[cfg(feature = "server")]

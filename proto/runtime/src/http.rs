@@ -4,6 +4,7 @@
 //! client must read the response at a minimum rate. Routes added with [`serve_with`] set their own body timeouts.
 
 mod connection;
+mod https;
 mod permit;
 mod process;
 mod write_timeout;
@@ -22,6 +23,7 @@ use tracing::warn;
 
 pub use self::connection::RemoteAddress;
 use self::connection::listen;
+pub use self::https::{Https, Mode, OperatorCertificate, Transport};
 pub use self::permit::keep_place;
 pub use self::write_timeout::SendTimeout;
 use crate::descriptors::{Budget, HTTP_CONNECTIONS_MAX};
@@ -87,6 +89,8 @@ pub struct Listeners {
     pub http: Option<Box<dyn Listener>>,
     /// Serves only `/metrics` and the health checks, and has its own connection limit.
     pub metrics: Option<Box<dyn Listener>>,
+    /// Lets `http` also accept TLS.
+    pub https: Option<Https>,
 }
 
 /// The check behind `/readyz`. It is called for each request and must be quick.
@@ -105,7 +109,13 @@ pub fn serve_with(
     routes: Option<Router>,
     tasks: &BackgroundTasks,
 ) {
-    serve_on(Listeners { http: Some(listener), metrics: None }, pages, routes, None, tasks);
+    serve_on(
+        Listeners { http: Some(listener), ..Listeners::default() },
+        pages,
+        routes,
+        None,
+        tasks,
+    );
 }
 
 /// As [`serve`], for a server whose readiness differs from its health. Cancel the returned token to stop serving early.
@@ -115,7 +125,13 @@ pub fn serve_with_readiness(
     readiness: Readiness,
     tasks: &BackgroundTasks,
 ) -> CancellationToken {
-    serve_on(Listeners { http: Some(listener), metrics: None }, pages, None, Some(readiness), tasks)
+    serve_on(
+        Listeners { http: Some(listener), ..Listeners::default() },
+        pages,
+        None,
+        Some(readiness),
+        tasks,
+    )
 }
 
 /// Serves on all `listeners`, with the options of [`serve_with`] and [`serve_with_readiness`]. Cancel the returned
@@ -135,14 +151,22 @@ pub fn serve_on(
     registries.extend(routes.as_ref().map(|routes| Arc::clone(&routes.registry)));
     let monitoring = monitoring_routes(&pages, registries, readiness);
     if let Some(listener) = listeners.metrics {
-        listen(listener, monitoring.clone(), METRICS_CONNECTIONS_MAX, stopping.clone(), tasks);
+        listen(
+            listener,
+            monitoring.clone(),
+            None,
+            METRICS_CONNECTIONS_MAX,
+            stopping.clone(),
+            tasks,
+        );
     }
     if let Some(listener) = listeners.http {
         let router = match routes {
             Some(routes) => monitoring.merge(routes.paths),
             None => monitoring.route("/", get(front).with_state(pages)),
         };
-        listen(listener, router, Budget::of_server().http_connections(), stopping.clone(), tasks);
+        let connections = Budget::of_server().http_connections();
+        listen(listener, router, listeners.https, connections, stopping.clone(), tasks);
     }
     stopping
 }

@@ -8,6 +8,7 @@
 //! * [`descriptors`], `admission`: the file descriptor budget, and the connection limit of a server.
 //! * [`leader`], [`retry`]: which namenode leads; budget and backoff. Pure.
 //! * [`tasks`], [`config`], [`telemetry`]: life cycle, settings, logs and traces; [`user`]: who runs this.
+//! * [`security`]: credentials, TLS and the identity of a server.
 //! * [`address`]: default ports and cluster URIs.
 //! * [`recent`]: how long something took of late.
 //! * [`planted`]: bugs by which a simulator is tested; not in a production build.
@@ -35,6 +36,7 @@ pub mod recent;
 pub mod replacement;
 pub mod retry;
 pub mod seams;
+pub mod security;
 pub mod tasks;
 pub mod telemetry;
 pub mod user;

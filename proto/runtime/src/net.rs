@@ -17,6 +17,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use doldam_proto::id::NodeId;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -61,6 +62,16 @@ pub fn split_with_lock<S: AsyncRead + AsyncWrite + Send + 'static>(
 pub trait Net: Send + Sync + 'static {
     /// Connects to `address` (`HOST:PORT`), from and for the current runtime. The caller sets a deadline.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<BoxStream>>;
+
+    /// As [`connect`](Self::connect), to a datanode. A secured network verifies that the peer is one, and that it is
+    /// `node` if that is given.
+    fn connect_datanode<'a>(
+        &'a self,
+        address: &'a str,
+        _node: Option<NodeId>,
+    ) -> BoxFuture<'a, io::Result<BoxStream>> {
+        self.connect(address)
+    }
 
     /// Listens at `address`; port 0 takes any free one.
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;

@@ -46,6 +46,8 @@ impl Default for PoolLimits {
 pub struct ConnectionPool {
     shared: Arc<Shared>,
     external: Arc<ExternalAddresses>,
+    /// The datanode whose certificate a secured network verifies.
+    node: Option<NodeId>,
 }
 
 struct Shared {
@@ -66,6 +68,7 @@ enum Check {
 
 struct Idle {
     connection: BlockConnection,
+    node: Option<NodeId>,
     runtime: Id,
     since: Instant,
 }
@@ -80,7 +83,13 @@ impl ConnectionPool {
     ) -> Self {
         let idle = Mutex::new(VecDeque::new());
         let shared = Arc::new(Shared { net, cluster, deadlines, limits, idle });
-        Self { shared, external: Arc::default() }
+        Self { shared, external: Arc::default(), node: None }
+    }
+
+    /// The same pool, for exchanges with `node`. On a secured network, its connections lead to no other datanode.
+    #[must_use]
+    pub fn expecting(&self, node: NodeId) -> Self {
+        Self { node: Some(node), ..self.clone() }
     }
 
     /// Also tries the external address of each datanode that has one in `external`. Callers and errors still name a
@@ -112,7 +121,16 @@ impl ConnectionPool {
     pub async fn get_fresh(&self, address: &str) -> Result<PooledConnection, StreamError> {
         let Shared { net, cluster, deadlines, .. } = &*self.shared;
         let connection = match self.external.get(address) {
-            None => BlockConnection::connect(&**net, address, *cluster, *deadlines).await?,
+            None => {
+                BlockConnection::connect_as(
+                    &**net,
+                    address,
+                    (address, self.node),
+                    *cluster,
+                    *deadlines,
+                )
+                .await?
+            }
             Some(external) => Box::pin(self.race(address, &external, Check::Identity)).await?,
         };
         Ok(self.lend(connection, false))
@@ -151,8 +169,14 @@ impl ConnectionPool {
         check: Check,
     ) -> Result<BlockConnection, StreamError> {
         let Shared { net, cluster, deadlines, .. } = &*self.shared;
-        let mut connection =
-            BlockConnection::connect_as(&**net, &address, advertised, *cluster, *deadlines).await?;
+        let mut connection = BlockConnection::connect_as(
+            &**net,
+            &address,
+            (advertised, self.node),
+            *cluster,
+            *deadlines,
+        )
+        .await?;
         match check {
             Check::Identity => verify_identity(&mut connection, node).await?,
             Check::Greeting => connection.recv_greeting().await?,
@@ -189,7 +213,7 @@ impl ConnectionPool {
     /// [`PooledConnection::put_back`] does.
     pub fn put_back(&self, connection: BlockConnection) {
         if connection.is_reusable() {
-            self.shared.put_back(connection);
+            self.shared.put_back(connection, self.node);
         }
     }
 
@@ -204,7 +228,7 @@ impl ConnectionPool {
     }
 
     fn lend(&self, connection: BlockConnection, reused: bool) -> PooledConnection {
-        PooledConnection { connection, reused, pool: Arc::clone(&self.shared) }
+        PooledConnection { connection, reused, node: self.node, pool: Arc::clone(&self.shared) }
     }
 
     /// The connection to `address` that became idle last: the likeliest to be alive, and the others may age.
@@ -213,7 +237,10 @@ impl ConnectionPool {
         let mut idle = self.shared.idle.lock();
         self.shared.drop_aged(&mut idle);
         loop {
-            let fits = |idle: &Idle| idle.runtime == runtime && idle.connection.peer() == address;
+            let fits = |idle: &Idle| {
+                (idle.runtime, idle.node) == (runtime, self.node)
+                    && idle.connection.peer() == address
+            };
             let last = idle.iter().rposition(fits)?;
             let mut found = idle.remove(last)?;
             if !found.connection.is_stale() {
@@ -230,7 +257,7 @@ impl Shared {
         }
     }
 
-    fn put_back(&self, connection: BlockConnection) {
+    fn put_back(&self, connection: BlockConnection, node: Option<NodeId>) {
         let (runtime, since) = (Handle::current().id(), Instant::now());
         let mut idle = self.idle.lock();
         self.drop_aged(&mut idle);
@@ -239,7 +266,7 @@ impl Shared {
         if idle.iter().filter(same).count() >= self.limits.idle_per_peer_max {
             return;
         }
-        idle.push_back(Idle { connection, runtime, since });
+        idle.push_back(Idle { connection, node, runtime, since });
         if idle.len() > self.limits.idle_max {
             idle.pop_front();
         }
@@ -264,6 +291,7 @@ async fn exchange<M: Message + Default>(
 pub struct PooledConnection {
     connection: BlockConnection,
     reused: bool,
+    node: Option<NodeId>,
     pool: Arc<Shared>,
 }
 
@@ -280,7 +308,7 @@ impl PooledConnection {
     /// Must be called on the runtime it was got on.
     pub fn put_back(self) {
         if self.connection.is_reusable() {
-            self.pool.put_back(self.connection);
+            self.pool.put_back(self.connection, self.node);
         }
     }
 

@@ -254,7 +254,7 @@ impl From<BlockRequest> for wire::BlockRequest {
                 wire::block_request::Operation::Compose(compose.into())
             }
         };
-        Self { trace: request.trace, operation: Some(operation), identify: false }
+        Self { trace: request.trace, operation: Some(operation), ..Self::default() }
     }
 }
 

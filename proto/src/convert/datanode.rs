@@ -251,6 +251,7 @@ mod tests {
 
     fn copy() -> wire::CopyOrder {
         wire::CopyOrder {
+            token: bytes::Bytes::new(),
             block_id: 1,
             generation: 1,
             length: 10,

@@ -110,7 +110,13 @@ pub(crate) fn nodes(nodes: Vec<wire::NodeAddress>) -> Result<Vec<NodeAddress>, B
 impl From<AllocatedBlock> for wire::AllocatedBlock {
     fn from(block: AllocatedBlock) -> Self {
         let targets = block.targets.into_iter().map(Into::into).collect();
-        Self { block_id: block.id.0, generation: block.generation.0, index: block.index, targets }
+        Self {
+            block_id: block.id.0,
+            generation: block.generation.0,
+            index: block.index,
+            targets,
+            token: bytes::Bytes::new(),
+        }
     }
 }
 
@@ -185,6 +191,7 @@ impl From<LocatedBlock> for wire::LocatedBlock {
             length: block.length,
             chaining_value: block.chaining_value.to_bytes(),
             replicas: block.replicas.into_iter().map(Into::into).collect(),
+            token: bytes::Bytes::new(),
         }
     }
 }

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use prost::Message;
 use serde_json::{Map, Value};
 use tonic::{Code, Status};
-use tonic_types::StatusExt;
 
 use super::FsError;
 
@@ -55,13 +54,12 @@ impl FsError {
 
     /// Which variant a status carries, such as `NOT_FOUND`; `None` if it does not carry one of ours.
     pub fn reason_of(status: &Status) -> Option<String> {
-        let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN)?;
-        Some(info.reason)
+        Some(error_info(status)?.reason)
     }
 
     /// Reads the error back from a status; `None` if the status does not carry one of ours.
     pub fn from_status(status: &Status) -> Option<Self> {
-        let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN)?;
+        let info = error_info(status)?;
         let mut fields = Map::new();
         for (key, value) in info.metadata {
             fields.insert(key, serde_json::from_str(&value).ok()?);
@@ -92,6 +90,23 @@ impl From<FsError> for Status {
         };
         Self::with_details(code, message, details.encode_to_vec().into())
     }
+}
+
+fn error_info(status: &Status) -> Option<ErrorInfo> {
+    let details = RichStatus::decode(status.details()).ok()?.details;
+    let detail = details.into_iter().find(|detail| detail.type_url == ERROR_INFO)?;
+    ErrorInfo::decode(&detail.value[..]).ok().filter(|info| info.domain == DOMAIN)
+}
+
+/// The refusal of a caller that did not prove its identity.
+///
+/// It also carries a `NotAllowed`, so that clients that do not know this code show the reason.
+pub fn unauthenticated(why: &str) -> Status {
+    let refusal = FsError::NotAllowed { path: "authentication failed".into(), why: why.into() };
+    let details = Status::from(refusal).details().to_vec();
+    let mut details = RichStatus::decode(&details[..]).unwrap_or_default();
+    details.code = Code::Unauthenticated as i32;
+    Status::with_details(Code::Unauthenticated, why, details.encode_to_vec().into())
 }
 
 /// Type of the detail that carries an error.

@@ -205,7 +205,7 @@ fn replace(directory: &Path, path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Java parses a nameservice as the host of a URI.
-fn parse_nameservice(text: &str) -> Result<String, String> {
+pub(super) fn parse_nameservice(text: &str) -> Result<String, String> {
     let is_valid = text.starts_with(|first: char| first.is_ascii_alphabetic())
         && !text.ends_with('-')
         && text.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '-');

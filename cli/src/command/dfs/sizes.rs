@@ -72,7 +72,7 @@ pub(super) async fn count(shell: &mut Shell<'_>, call: &Call) -> Outcome {
 /// Prints the capacity and free space of the cluster, once for each match.
 pub(super) async fn df(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let paths = shell.locate(&call.operands_or("/")).await?;
-    let report = paths.client.report().await.map_err(Failure::of(&shell.uri()))?;
+    let report = paths.client.cluster_totals().await.map_err(Failure::of(&shell.uri()))?;
     let mut row = vec![shell.uri()];
     let sizes = [report.capacity, report.used, report.available];
     row.extend(sizes.map(|bytes| size(bytes.into(), call.has("h"))));

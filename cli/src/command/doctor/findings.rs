@@ -38,6 +38,9 @@ pub(super) fn of_namenodes(probes: &[Probe], our_version: &str) -> Vec<Alarm> {
         if let Some(ProbeFailure { step: failed, cause }) = &probe.failure {
             let next_step = match failed {
                 ProbeStep::Resolve => "correct --namenode, or add the name to DNS or /etc/hosts",
+                _ if cause.starts_with("authentication failed") => {
+                    "pass valid credentials with --credentials or DOLDAM_CREDENTIALS"
+                }
                 ProbeStep::Connect => {
                     "start it, or check the address in --namenode and any firewall in between"
                 }

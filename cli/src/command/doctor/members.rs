@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use doldam_client::{Client, Group, Member, Probe};
-use doldam_runtime::Seams;
 use doldam_web::{Alarm, Severity};
 use futures::future::{join, join_all};
 
@@ -19,18 +18,28 @@ pub(crate) async fn view(session: &Session, known: &Group, within: Duration) -> 
     view.ok().filter(|group| group.group_id.is_some())
 }
 
+/// Probes a namenode with the session's credentials, if it has any.
+pub(super) async fn probe_namenode(session: &Session, address: &str, within: Duration) -> Probe {
+    match &session.credentials {
+        Some(credentials) => {
+            Probe::secured_namenode(address, credentials, within, &session.seams).await
+        }
+        None => Probe::namenode(address, within, &session.seams).await,
+    }
+}
+
 /// Probes the members that `probed` does not cover. Also returns findings for those that only this machine misses.
 pub(super) async fn probe(
+    session: &Session,
     group: &Group,
     probed: &[Probe],
     within: Duration,
-    seams: &Seams,
 ) -> (Vec<Probe>, Vec<Alarm>) {
     let others = group.members.iter().map(|member| async move {
         if addresses(member).any(|address| covers(probed, address)) {
             return None;
         }
-        let probe = probe_member(member, within, seams).await;
+        let probe = probe_member(session, member, within).await;
         // A configured address may be another name of this member.
         let is_alias = probe.resolved.iter().any(|socket| covers(probed, socket));
         (!is_alias).then(|| (finding(member, &probe), probe))
@@ -48,10 +57,10 @@ fn covers(probed: &[Probe], address: &String) -> bool {
 }
 
 /// Like a client, falls back to the member's external address.
-async fn probe_member(member: &Member, within: Duration, seams: &Seams) -> Probe {
-    let advertised = Probe::namenode(&member.address, within, seams);
+async fn probe_member(session: &Session, member: &Member, within: Duration) -> Probe {
+    let advertised = probe_namenode(session, &member.address, within);
     let Some(external) = &member.external_address else { return advertised.await };
-    let (advertised, external) = join(advertised, Probe::namenode(external, within, seams)).await;
+    let (advertised, external) = join(advertised, probe_namenode(session, external, within)).await;
     if advertised.is_reached() { advertised } else { external }
 }
 

@@ -1,15 +1,18 @@
 //! The parts of a local cluster, started one after another under one set of tasks.
 
 use std::io;
+use std::sync::Arc;
 
+use doldam_client::security::ServerRole;
 use doldam_datanode::{DatanodeConfig, DatanodeHandle};
 use doldam_namenode::NamenodeConfig;
 use doldam_runtime::descriptors;
+use doldam_runtime::security::Identity;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
 
 use super::folder::{Addresses, Folder};
-use super::namenodes::{Launcher, Namenode, tasks_that_outlive};
+use super::namenodes::{Launcher, Namenode, invite, tasks_that_outlive};
 use crate::config::NAMENODE_DEFAULT;
 use crate::error::CommandError;
 use crate::server::{self, io_kind};
@@ -37,7 +40,9 @@ pub(crate) struct Cluster {
     pub(crate) datanodes: Vec<String>,
     _namenodes: Vec<Namenode>,
     _datanodes: Vec<DatanodeHandle>,
-    _folder: Folder,
+    pub(crate) folder: Folder,
+    /// That of the first namenode.
+    pub(crate) identity: Arc<Identity>,
 }
 
 impl Cluster {
@@ -67,6 +72,10 @@ impl Cluster {
             namenodes.iter().map(|node| node.handle.local_addr().to_owned()).collect();
         web.serve(addresses.clone());
         let tasks = &tasks_that_outlive(&namenodes, tasks);
+        let identity = Arc::clone(namenodes[0].handle.identity());
+        // A datanode uses it only if it has no valid identity.
+        let join_token =
+            invite(session, &identity, &addresses, ServerRole::Datanode, count).await?;
         let mut handles = Vec::with_capacity(count);
         for index in 0..count {
             let config = DatanodeConfig {
@@ -74,6 +83,7 @@ impl Cluster {
                 namenodes: addresses.clone(),
                 data_threads: data_threads(session.file.datanode.data_threads, count),
                 auto_format: true,
+                join_token: join_token.clone(),
                 advertise: None,
                 advertise_external: None,
                 http: None,
@@ -96,7 +106,8 @@ impl Cluster {
             datanodes,
             _namenodes: namenodes,
             _datanodes: handles,
-            _folder: folder,
+            folder,
+            identity,
         })
     }
 }

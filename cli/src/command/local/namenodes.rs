@@ -4,15 +4,17 @@
 
 use std::time::Duration;
 
-use doldam_client::Client;
+use doldam_client::security::{JoinToken, ServerRole};
 use doldam_namenode::{NamenodeConfig, NamenodeError, NamenodeHandle};
 use doldam_proto::wire::{GroupView, MemberRole};
+use doldam_runtime::security::Identity;
 use doldam_runtime::tasks::{BackgroundTasks, with_causes};
 use doldam_web::Web;
 use futures::future::{join_all, try_join_all};
 
 use super::folder::{Addresses, Folder};
 use crate::error::CommandError;
+use crate::server::security::operator_client;
 use crate::server::{self, STOP_GRACE};
 use crate::session::Session;
 
@@ -68,7 +70,7 @@ impl Launcher<'_> {
                 .filter(|_| self.folder.has_member(*index))
                 .filter_map(|other| self.address(known, *other));
             let listen = self.address(known, *index).unwrap_or_else(|| self.with_port(0));
-            self.start_one(*index, count, listen, others.collect())
+            self.start_one(*index, count, listen, others.collect(), None)
         });
         let mut started: Vec<(usize, Namenode)> =
             existing.iter().copied().zip(try_join_all(starts).await?).collect();
@@ -86,7 +88,15 @@ impl Launcher<'_> {
             self.remove_former(&started, former, &seeds).await?;
             known.set_namenode(index, &listen);
             self.folder.keep(known)?;
-            let namenode = self.start_one(index, count, listen, seeds).await?;
+            let token = invite(
+                self.session,
+                started[0].1.handle.identity(),
+                &seeds,
+                ServerRole::Namenode,
+                1,
+            )
+            .await?;
+            let namenode = self.start_one(index, count, listen, seeds, token).await?;
             known.set_namenode(index, namenode.handle.local_addr());
             started.push((index, namenode));
         }
@@ -141,7 +151,8 @@ impl Launcher<'_> {
             return Ok(());
         }
         let removal = async {
-            let client = Client::builder().namenodes(seeds.iter().cloned()).connect().await?;
+            let client =
+                operator_client(started[0].1.handle.identity(), &self.session.seams, seeds).await?;
             // A member's view may be out of date until there is a leader.
             if client.members().await?.members.iter().any(|member| member.address == address) {
                 client.remove_member(address).await?;
@@ -161,9 +172,15 @@ impl Launcher<'_> {
         count: usize,
         listen: String,
         join: Vec<String>,
+        join_token: Option<JoinToken>,
     ) -> Result<Namenode, CommandError> {
-        let mut config =
-            NamenodeConfig { dir: self.folder.namenode(index), listen, join, ..self.first.clone() };
+        let mut config = NamenodeConfig {
+            dir: self.folder.namenode(index),
+            listen,
+            join,
+            join_token,
+            ..self.first.clone()
+        };
         if index > 0 {
             (config.http, config.metrics_listen) = (None, None);
             (config.advertise, config.advertise_external) = (None, None);
@@ -248,6 +265,24 @@ impl Launcher<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// A join token for `uses` servers, if the namenode with `identity` is secured.
+pub(super) async fn invite(
+    session: &Session,
+    identity: &Identity,
+    namenodes: &[String],
+    role: ServerRole,
+    uses: usize,
+) -> Result<Option<JoinToken>, CommandError> {
+    if identity.cluster().is_none() {
+        return Ok(None);
+    }
+    let token = async {
+        let client = operator_client(identity, &session.seams, namenodes).await?;
+        client.create_join_token(role, FORMED_WITHIN, uses as u32).await
+    };
+    token.await.map(Some).map_err(CommandError::cluster("create", "a join token"))
 }
 
 /// Tasks that stop with `cluster`, but only after `namenodes`. A leader needs a moment to stop, and would otherwise

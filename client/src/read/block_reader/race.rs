@@ -94,7 +94,7 @@ impl BlockReader {
     fn ask(&self, node: &NodeAddress, stream: Option<VerifiedStream>, buffer: BytesMut) -> Attempt {
         let (file, block) = (Arc::clone(&self.file), Arc::clone(&self.block));
         let range = self.position..self.end;
-        Box::pin(ask(file, block, node.address.clone(), range, stream, buffer))
+        Box::pin(ask(file, block, node.clone(), range, stream, buffer))
     }
 
     /// Goes on with the replica that delivered first.
@@ -178,7 +178,7 @@ impl BlockReader {
 async fn ask(
     file: Arc<OpenFile>,
     block: Arc<LocatedBlock>,
-    address: String,
+    node: NodeAddress,
     range: Range<u64>,
     stream: Option<VerifiedStream>,
     mut buffer: BytesMut,
@@ -190,7 +190,7 @@ async fn ask(
         (stream, None)
     } else {
         let (streams, trace) = (&file.inner.streams, file.trace.as_str());
-        let stream = VerifiedStream::open(streams, &address, &block, range, trace).await?;
+        let stream = VerifiedStream::open(streams, &node, &block, range, trace).await?;
         (stream, Some(since(started)))
     };
     let Some(bytes) = stream.next(&mut buffer).await? else {

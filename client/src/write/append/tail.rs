@@ -92,10 +92,9 @@ async fn read_from(
     let last = (length - 1) - (length - 1) % GROUP_BYTES;
     let values = match last {
         0 => Vec::new(),
-        last => receive_values(streams, &node.address, block, 0..last, trace).await?,
+        last => receive_values(streams, node, block, 0..last, trace).await?,
     };
-    let mut stream =
-        VerifiedStream::open(streams, &node.address, block, last..length, trace).await?;
+    let mut stream = VerifiedStream::open(streams, node, block, last..length, trace).await?;
     let (mut group, mut buffer) = (BytesMut::new(), BytesMut::new());
     while let Some(bytes) = stream.next(&mut buffer).await? {
         group.extend_from_slice(&bytes);

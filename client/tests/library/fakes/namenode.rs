@@ -88,6 +88,7 @@ pub(crate) struct Shared {
 }
 
 #[derive(Clone)]
+#[expect(clippy::large_enum_variant, reason = "a test keeps few of them")]
 enum Outcome {
     Create(wire::CreateResponse),
     Allocate(wire::AllocateBlockResponse),
@@ -196,6 +197,7 @@ impl Drop for FakeNamenode {
 impl Shared {
     pub(super) fn new(state: Arc<State>) -> Arc<Self> {
         let hello = wire::HelloResponse {
+            exposed: false,
             protocol_version: doldam_proto::limits::PROTOCOL_VERSION,
             cluster_id: CLUSTER.to_bytes(),
             lease_soft_ms: 60_000,

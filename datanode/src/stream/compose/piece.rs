@@ -13,10 +13,10 @@ use doldam_proto::frame::codec::decode_message;
 use doldam_proto::frame::header::{FrameHeader, FrameKind};
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use doldam_proto::node::NodeAddress;
+use doldam_proto::security::block_token::TokenError;
 use doldam_proto::wire::{self, block_response::Kind};
 use doldam_runtime::connection::StreamError;
 use doldam_runtime::pool::PooledConnection;
-use doldam_runtime::telemetry::TraceId;
 use tracing::debug;
 
 use crate::blocks::StoreError;
@@ -24,7 +24,8 @@ use crate::blocks::format::sidecar::groups_of;
 use crate::blocks::write::open::lead_to;
 use crate::engine::replica::ReplicaKey;
 use crate::node::Node;
-use crate::stream::failure::{Code, Failure, chain};
+use crate::security::access::{PieceAccess, Relay};
+use crate::stream::failure::{Failure, chain};
 
 /// Why reading ended early.
 enum Trouble {
@@ -54,19 +55,24 @@ struct Wanted<'a> {
 pub(crate) async fn read_piece(
     node: &Node,
     piece: &BlockPiece,
-    trace: &TraceId,
+    access: &PieceAccess,
     mut take: impl FnMut(&[u8]) -> Result<(), StoreError>,
 ) -> Result<(), Failure> {
     let (at, end) = (piece.start, piece.start + piece.length);
     let mut wanted = Wanted { source: &piece.source, at, end };
-    let mut refusal = match read_here(node, &mut wanted, &mut take).await {
+    let local = if access.is_local {
+        read_here(node, &mut wanted, &mut take).await
+    } else {
+        Err(TokenError::OtherNode.into())
+    };
+    let mut refusal = match local {
         Ok(()) => return Ok(()),
         Err(Trouble::Storing(failure)) => return Err(failure.into()),
         Err(Trouble::Source(failure)) => failure,
     };
     let here = node.membership.node_id();
     for replica in piece.source.replicas.iter().filter(|replica| Some(replica.id) != here) {
-        match read_there(node, replica, &mut wanted, trace, &mut take).await {
+        match read_there(node, replica, &mut wanted, &access.relay, &mut take).await {
             Ok(()) => return Ok(()),
             Err(Trouble::Storing(failure)) => return Err(failure.into()),
             Err(Trouble::Source(failure)) => {
@@ -122,15 +128,13 @@ async fn read_there(
     node: &Node,
     replica: &NodeAddress,
     wanted: &mut Wanted<'_>,
-    trace: &TraceId,
+    relay: &Relay,
     take: &mut impl FnMut(&[u8]) -> Result<(), StoreError>,
 ) -> Result<(), Trouble> {
     let gone = |cause: StreamError| Failure::downstream(replica, chain(&cause));
     let wrong = |what: &str| Trouble::Source(Failure::downstream(replica, what));
-    let Some(pool) = node.membership.pool() else {
-        return Err(Failure::here(Code::Busy, "not registered with a namenode yet").into());
-    };
-    let request = wire::BlockRequest::from(wanted.request(trace));
+    let pool = node.pool_to(replica.id, relay)?;
+    let request = wire::BlockRequest { token: relay.token.clone(), ..wanted.request(relay).into() };
     let asked = pool.request::<wire::BlockResponse>(&replica.address, &request).await;
     let (mut connection, response) = asked.map_err(gone)?;
     let (start, end) = wanted.in_groups();
@@ -205,7 +209,7 @@ impl Wanted<'_> {
         (self.at / GROUP_BYTES * GROUP_BYTES, end)
     }
 
-    fn request(&self, trace: &TraceId) -> BlockRequest {
+    fn request(&self, relay: &Relay) -> BlockRequest {
         let operation = BlockOperation::Read(ReadBlock {
             id: self.source.id,
             generation: self.source.generation,
@@ -214,7 +218,7 @@ impl Wanted<'_> {
             block_length: Some(self.source.length),
             values_only: false,
         });
-        BlockRequest { trace: trace.as_str().to_owned(), operation }
+        BlockRequest { trace: relay.trace.as_str().to_owned(), operation }
     }
 
     /// What is wanted of the whole groups `bytes`, which start at `start` of the block, if these have the first of

@@ -92,7 +92,8 @@ async fn connected() -> (TestNode, BlockConnection) {
     let limit = |config: &mut DatanodeConfig| config.client_timeout = short(TIMEOUT);
     let node = TestNode::over(1, Seams::system(), ADDRESS.to_owned(), limit);
     let admitted = ConnectionLimit::new(1).admit().await;
-    node.tasks.spawn("block stream", start(Arc::clone(&node.node), CLUSTER, incoming, admitted));
+    node.tasks
+        .spawn("block stream", start(Arc::clone(&node.node), CLUSTER, incoming, admitted, false));
     (node, client)
 }
 

@@ -12,13 +12,13 @@ use doldam_proto::node::NodeAddress;
 use doldam_proto::wire;
 use doldam_runtime::connection::{ConnectionReader, StreamError};
 use doldam_runtime::pool::PooledConnection;
-use doldam_runtime::telemetry::TraceId;
 use tokio::time::Instant;
 
 use super::ack::AckTracker;
 use crate::config::DatanodeConfig;
 use crate::node::Node;
-use crate::stream::failure::{Code, Failure, chain};
+use crate::security::access::Relay;
+use crate::stream::failure::{Failure, chain};
 
 /// After a frame could not be forwarded: how long to wait for the reason that the next node gives.
 const REASON_WAIT: Duration = Duration::from_secs(1);
@@ -35,22 +35,21 @@ pub(crate) async fn open(
     node: &Node,
     next: &NodeAddress,
     request: WriteBlock,
-    trace: &TraceId,
+    relay: &Relay,
 ) -> Result<PooledConnection, Failure> {
     let failed = |cause: &StreamError| Failure::downstream(next, chain(cause));
-    let Some(pool) = node.membership.pool() else {
-        return Err(Failure::here(Code::Busy, "not registered with a namenode yet"));
-    };
+    let pool = node.pool_to(next.id, relay)?;
     let timeout = Timeouts::of(&node.config, request.downstream.len()).acknowledge;
     let connection = pool.get(&next.address).await;
     let mut connection = connection.map_err(|cause| Failure::cannot_connect(next, &cause))?;
     let operation = BlockOperation::Write(request);
-    let request = BlockRequest { trace: trace.as_str().to_owned(), operation };
+    let request = BlockRequest { trace: relay.trace.as_str().to_owned(), operation };
     let (reader, writer) = connection.halves();
     writer.set_progress_deadline(timeout);
     // Silence is judged by `watch`, which knows whether an answer is owed.
     reader.set_progress_deadline(NO_DEADLINE);
-    writer.queue_message(&wire::BlockRequest::from(request)).map_err(|cause| failed(&cause))?;
+    let request = wire::BlockRequest { token: relay.token.clone(), ..request.into() };
+    writer.queue_message(&request).map_err(|cause| failed(&cause))?;
     Ok(connection)
 }
 

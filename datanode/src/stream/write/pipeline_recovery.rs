@@ -8,7 +8,6 @@ use doldam_proto::convert::block_stream::{Resume, WriteBlock};
 use doldam_proto::digest::BlockTree;
 use doldam_proto::id::NodeId;
 use doldam_proto::node::NodeAddress;
-use doldam_runtime::telemetry::TraceId;
 
 use super::Next;
 use super::forward::{self, Timeouts};
@@ -17,6 +16,7 @@ use crate::blocks::write::takeover::Start;
 use crate::engine::receive::{BlockReceiver, Ordered};
 use crate::engine::replica::ReplicaKey;
 use crate::node::Node;
+use crate::security::access::Relay;
 use crate::stream::failure::{Code, Failure};
 use doldam_runtime::tasks::run_blocking;
 
@@ -94,7 +94,7 @@ async fn resume_here(
 pub(crate) async fn open_next(
     node: &Node,
     request: WriteBlock,
-    trace: &TraceId,
+    relay: &Relay,
 ) -> Result<Option<Next>, Failure> {
     let mut downstream = request.downstream.into_iter();
     let Some(address) = downstream.next() else { return Ok(None) };
@@ -103,7 +103,7 @@ pub(crate) async fn open_next(
     let resume = request.resume.filter(|resume| resume.holders.contains(&address.id));
     let has = resume.as_ref().map_or(0, |resume| resume.length);
     let request = WriteBlock { downstream, position: request.position + 1, resume, ..request };
-    let connection = forward::open(node, &address, request, trace).await?;
+    let connection = forward::open(node, &address, request, relay).await?;
     Ok(Some(Next { address, connection, timeouts, has }))
 }
 

@@ -15,7 +15,7 @@ use super::tree::{delete, mkdir, rename, trash};
 use super::write::{
     append, block, complete, concat, create, flush, lease, lease_recovery, pipeline_recovery,
 };
-use super::{Applied, NamespaceError, format, garbage, hadoop, retry_cache};
+use super::{Applied, NamespaceError, format, garbage, hadoop, retry_cache, security};
 use crate::engine::tables::{Changes, StoreError, Tables};
 
 /// Decides `command` in the state `tables`.
@@ -130,6 +130,7 @@ pub(super) fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kin
         Change::SkipBlocks(command) => restore_guard::skip(txn, *command),
         Change::DiscardUnknown(_) => restore_guard::discard(txn),
         Change::Hadoop(command) => hadoop::apply(txn, command),
+        Change::Security(command) => security::apply(txn, command),
         Change::Format(_) => {
             Err(FsError::Internal { what: "format commands are handled earlier".to_owned() }.into())
         }

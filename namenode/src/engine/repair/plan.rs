@@ -157,6 +157,7 @@ impl RepairPlanner {
         let timeout = self.timeout_for(block.length);
         let order = self.order(
             order::Kind::Copy(CopyOrder {
+                token: bytes::Bytes::new(),
                 block_id: block.id.0,
                 generation: block.generation.0,
                 length: block.length,

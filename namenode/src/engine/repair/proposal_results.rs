@@ -57,6 +57,7 @@ impl RepairPlanner {
             | Change::SkipBlocks(_)
             | Change::DiscardUnknown(_)
             | Change::Hadoop(_)
+            | Change::Security(_)
             | Change::SetAttributes(_)
             | Change::SetXattr(_)
             | Change::RemoveXattr(_)

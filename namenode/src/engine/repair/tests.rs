@@ -78,6 +78,7 @@ fn a_copy_order_says_all_the_source_needs() {
     let [Action::Order(NodeId(1), order)] = actions.as_slice() else { panic!("{actions:?}") };
     let target = world.cluster.address(NodeId(2)).unwrap();
     let expected = wire::CopyOrder {
+        token: bytes::Bytes::new(),
         block_id: block.0,
         generation: 1,
         length: LENGTH,

@@ -128,6 +128,7 @@ impl Runner {
             external_address: config.advertise_external.clone().unwrap_or_default(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             feature_level: FEATURE_LEVEL,
+            has_certificate: server.gate.security.identity.cluster().is_some(),
             ..PeerStatus::default()
         };
         let mut runner = Self {

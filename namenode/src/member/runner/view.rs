@@ -29,7 +29,9 @@ impl Runner {
         let applied = self.applied().min(self.consensus.committed());
         let needed = if self.consensus.is_leader() { self.needed_index() } else { 0 };
         let lost = self.gate.lost_datanodes();
+        let has_certificate = self.gate.security.identity.cluster().is_some();
         self.peers.announce(|status| {
+            status.has_certificate = has_certificate;
             (status.applied_index, status.needed_index, status.dead_datanodes) =
                 (applied, needed, lost);
         });

@@ -11,6 +11,7 @@ use doldam_hadoop::wire::ServiceStateResponse;
 use doldam_hadoop::wire::service_state_response::State;
 use doldam_proto::FsError;
 use doldam_proto::account::{NOBODY, check_account};
+use doldam_proto::error::status::unauthenticated;
 use doldam_proto::wire::RequestId;
 use doldam_runtime::admission::{Admitted, RequestGuard};
 use doldam_runtime::grpc::OtherProtocol;
@@ -24,7 +25,7 @@ use tracing::debug;
 
 use super::client_id;
 use crate::audit::Origin;
-use crate::rpc::Gate;
+use crate::rpc::{Entry, Gate};
 
 /// The most calls in progress on one connection. Further ones wait in the socket.
 const CALLS_MAX: usize = 128;
@@ -36,8 +37,11 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection stays open after a fatal error, so that the client can read it.
 const LINGER: Duration = Duration::from_secs(1);
 
+const SECURED: &str = "this Doldam cluster is secured, and does not accept plain Hadoop RPC; use swebhdfs:// with a token \
+                       file from `doldam admin hadoop-token`";
+
 /// Hadoop RPC on a namenode's port.
-pub(crate) struct HadoopRpc(pub(crate) Arc<Gate>);
+pub(crate) struct HadoopRpc(pub(crate) Arc<Entry>);
 
 impl OtherProtocol for HadoopRpc {
     fn starts_with(&self, byte: u8) -> bool {
@@ -50,7 +54,7 @@ impl OtherProtocol for HadoopRpc {
         peer: Arc<str>,
         admitted: Admitted,
     ) -> BoxFuture<'static, ()> {
-        let gate = Arc::clone(&self.0);
+        let (gate, entry) = (Arc::clone(&self.0.gate), Arc::clone(&self.0));
         Box::pin(async move {
             let (reader, writer) = stream.into_halves();
             let mut connection = Connection {
@@ -66,7 +70,11 @@ impl OtherProtocol for HadoopRpc {
                 writer,
                 admitted,
             };
-            if let Err(cause) = connection.run().await {
+            if connection.gate.security.is_required() {
+                let origin = Origin { client: connection.peer.to_string(), ..Origin::default() };
+                entry.refused_hadoop(origin, &unauthenticated(SECURED));
+                connection.refuse_plain();
+            } else if let Err(cause) = connection.run().await {
                 debug!(peer = &*connection.peer, %cause, "a Hadoop RPC connection ended");
             }
             connection.close().await;
@@ -167,6 +175,12 @@ impl Connection {
         let Some(origin) = self.origin.clone() else {
             unreachable!("the context precedes all calls")
         };
+        if self.gate.security.is_required() {
+            return Err(self.refuse_plain());
+        }
+        if self.gate.security.is_secured() {
+            self.gate.security.note_plain_caller(&origin.user, &origin.client);
+        }
         let (gate, active) = (Arc::clone(&self.gate), self.admitted.activity().begin_request());
         let request_bytes = call.body.len();
         self.request_bytes += request_bytes;
@@ -191,6 +205,10 @@ impl Connection {
             None => return Err(io::Error::other(FsError::AnswerLost)),
         }
         Ok(())
+    }
+
+    fn refuse_plain(&mut self) -> io::Error {
+        self.fail(Exception::new(class::ACCESS_CONTROL, SECURED))
     }
 
     fn fail(&mut self, exception: Exception) -> io::Error {
@@ -241,6 +259,9 @@ async fn invoke(gate: &Gate, origin: &Origin, call: &Call) -> Option<Result<Byte
             Some(serving) => serving,
             None => Box::pin(gate.leader()).await?,
         };
+        if gate.security.is_required() {
+            return Ok(Err(Exception::new(class::ACCESS_CONTROL, SECURED)));
+        }
         serving.context.invoke(origin, request_id(call), &call.method, call.body.clone()).await
     };
     match invoked.await {

@@ -137,8 +137,12 @@ impl Context {
     ) -> Result<Result<Bytes, Exception>, FsError> {
         let (started, ticket) = (self.seams.clock.now(), self.driver.ticket());
         let peer = origin.client.parse::<SocketAddr>().ok().map(|peer| peer.ip().to_canonical());
-        let call =
-            Invocation { context: self, caller: self.callers.named(&origin.user), request, peer };
+        let caller = origin.caller.clone().unwrap_or_else(|| self.callers.named(&origin.user));
+        if let Some(why) = caller.authenticated.then(|| withheld(name, caller.superuser)).flatten()
+        {
+            return Ok(Err(Exception::new(class::ACCESS_CONTROL, format!("{name}: {why}"))));
+        }
+        let call = Invocation { context: self, caller, request, peer };
         let Prepared { method, paths, run } = match prepare(&call, name, body) {
             Ok(Some(prepared)) => prepared,
             Ok(None) => return Ok(Err(self.unknown_method(name))),
@@ -177,6 +181,27 @@ impl Context {
         };
         self.metrics.unsupported_hadoop_call(name);
         Exception::new(class::NO_SUCH_METHOD, format!("Doldam does not support the method {name}"))
+    }
+}
+
+/// Why an authenticated user may not call the method `name`, if so.
+fn withheld(name: &str, is_superuser: bool) -> Option<&'static str> {
+    match name {
+        // Their leases belong to a client name, which any user could claim.
+        "create"
+        | "append"
+        | "addBlock"
+        | "abandonBlock"
+        | "fsync"
+        | "complete"
+        | "renewLease"
+        | "getAdditionalDatanode"
+        | "updateBlockForPipeline"
+        | "updatePipeline" => {
+            Some("a secured cluster does not accept Hadoop's data transfer protocol")
+        }
+        "getDatanodeReport" if !is_superuser => Some("superuser privilege is required"),
+        _ => None,
     }
 }
 

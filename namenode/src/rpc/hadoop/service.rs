@@ -12,6 +12,7 @@ use tonic::{Request, Response, Status};
 
 use super::{client_id, common, invalid};
 use crate::audit::Origin;
+use crate::callers::own_client_id;
 use crate::engine::namespace::view;
 use crate::metrics::Method;
 use crate::rpc::{Context, wrong_outcome};
@@ -25,8 +26,11 @@ impl HadoopService for HadoopApi {
         &self,
         request: Request<wire::HadoopCallRequest>,
     ) -> Result<Response<wire::HadoopCallResponse>, Status> {
-        let (metadata, extensions, call) = request.into_parts();
-        self.0.callers.of_call(&metadata)?;
+        let (metadata, extensions, mut call) = request.into_parts();
+        let caller = self.0.callers.of_call(&metadata, &extensions)?;
+        if let Some(request) = &mut call.request {
+            request.client_id = own_client_id(&caller, &request.client_id);
+        }
         let origin = Origin::of_call(&metadata, &extensions);
         let response = match self.0.invoke(&origin, call.request, &call.method, call.body).await? {
             Ok(body) => wire::HadoopCallResponse { body, ..Default::default() },

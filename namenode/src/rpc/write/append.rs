@@ -11,6 +11,7 @@ use doldam_proto::wire::{AppendCommand, AppendOutcome, OpenTail, outcome};
 use super::placement::{BlockToPlace, check_placement_fields};
 use crate::engine::namespace::view::{self, Tail};
 use crate::rpc::locate::{best_first, located};
+use crate::rpc::tokens::token_user;
 use crate::rpc::{Context, check_text, request_of, wrong_outcome};
 
 /// Attempts to open a file whose end changes meanwhile.
@@ -33,6 +34,10 @@ impl Context {
             let cut = request.truncate.then_some(request.truncate_to);
             let tail = self.driver.read(|tables| {
                 view::check_read(tables, &asked.caller, &path, Some(Access::Write))?;
+                if asked.caller.authenticated {
+                    // The writer reads the end of the last block, and gets a token for that.
+                    view::check_read(tables, &asked.caller, &path, Some(Access::Read))?;
+                }
                 view::tail(tables, &path, cut)
             });
             let tail = tail.await?;
@@ -42,7 +47,14 @@ impl Context {
             let tried = self.propose_or_take_over(asked.clone(), client, &path, propose).await;
             match tried.map(|outcome| outcome.kind) {
                 Ok(Some(outcome::Kind::Append(opened))) => {
-                    return self.opened(&request, opened, tail.block_bytes).await;
+                    return self
+                        .opened(
+                            token_user(&asked.caller).as_deref(),
+                            &request,
+                            opened,
+                            tail.block_bytes,
+                        )
+                        .await;
                 }
                 Ok(_) => return Err(wrong_outcome()),
                 Err(refusal) if attempts == ATTEMPTS_MAX || !is_outdated(&refusal) => {
@@ -94,6 +106,7 @@ impl Context {
 
     async fn opened(
         &self,
+        user: Option<&str>,
         request: &wire::AppendRequest,
         opened: AppendOutcome,
         block_bytes: u64,
@@ -107,13 +120,14 @@ impl Context {
         let inode = InodeId(opened.status.as_ref().map_or(0, |status| status.inode_id));
         let before = before.ok_or(FsError::LeaseLost { inode: inode.0 })?;
         let block = (id, opened.generation);
-        let block = self.allocated(inode, block, before.index, &opened.targets, block_bytes);
-        let before = {
+        let block = self.allocated(user, inode, block, before.index, &opened.targets, block_bytes);
+        let mut before = {
             let (mut rng, cluster) = (self.rng(), self.cluster_state.cluster());
             let rack = cluster.rack_of_host(&request.client_host);
             let replicas = best_first(&cluster, &before, (&request.client_host, rack), &mut rng);
             located(&cluster, &before, replicas)
         };
+        self.allow_reading(user, &mut before);
         let tail = OpenTail {
             block: Some(block),
             holders: opened.holders,

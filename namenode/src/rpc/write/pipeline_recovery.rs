@@ -9,6 +9,7 @@ use doldam_proto::wire::outcome;
 
 use super::placement::{BlockToPlace, check_placement_fields};
 use crate::engine::namespace::view::{self, WriteView, WritingBlock};
+use crate::rpc::tokens::token_user;
 use crate::rpc::{Context, request_of, wrong_outcome};
 
 impl Context {
@@ -17,6 +18,7 @@ impl Context {
         caller: wire::Caller,
         request: wire::RecoverBlockRequest,
     ) -> Result<wire::RecoverBlockResponse, FsError> {
+        let user = token_user(&caller);
         let (asked, client) = request_of(caller, request.request.clone())?;
         check_placement_fields(&request.client_host, &request.excluded_nodes)?;
         if request.survivors.len() > REPLICATION_MAX as usize {
@@ -38,7 +40,14 @@ impl Context {
         };
         let (index, targets) = (recovered.index, &recovered.targets);
         let bytes = write.block_bytes;
-        let block = self.allocated(inode, (block, recovered.generation), index, targets, bytes);
+        let block = self.allocated(
+            user.as_deref(),
+            inode,
+            (block, recovered.generation),
+            index,
+            targets,
+            bytes,
+        );
         Ok(wire::RecoverBlockResponse {
             block: Some(block),
             length: recovered.length,

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{Disk, OpenMode};
+use super::{Disk, DiskFile, OpenMode};
 
 /// Puts `bytes` at `path`, replacing what is there. After a crash at any moment the file holds all of the old
 /// content or all of the new; once this has returned, the new.
@@ -14,12 +14,29 @@ use super::{Disk, OpenMode};
 /// If any step fails; the old content is then still in place, unless only the last step (the sync of the folder)
 /// failed, when either may be.
 pub fn write_file_durably(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace(disk, path, bytes, |aside| disk.open(aside, OpenMode::CreateNew))
+}
+
+/// As [`write_file_durably`], for a file with mode 0600.
+///
+/// # Errors
+/// As there.
+pub fn write_private_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace(disk, path, bytes, |aside| disk.create_private(aside))
+}
+
+fn replace(
+    disk: &dyn Disk,
+    path: &Path,
+    bytes: &[u8],
+    create: impl FnOnce(&Path) -> io::Result<Box<dyn DiskFile>>,
+) -> io::Result<()> {
     let aside = aside_of(path);
     match disk.remove_file(&aside) {
         Err(cause) if cause.kind() != io::ErrorKind::NotFound => return Err(cause),
         Ok(()) | Err(_) => {} // Left by a crash, or not there.
     }
-    let file = disk.open(&aside, OpenMode::CreateNew)?;
+    let file = create(&aside)?;
     file.write_all_at(bytes, 0)?;
     // The content first: otherwise the new name could survive a crash that its bytes do not.
     file.sync_data()?;

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
@@ -35,6 +36,12 @@ impl Disk for RealDisk {
         if is_locked && file.metadata()?.nlink() == 0 {
             return Err(io::ErrorKind::NotFound.into());
         }
+        Ok(Box::new(RealFile { file, direct: DirectIo::default() }))
+    }
+
+    fn create_private(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        let mut options = OpenOptions::new();
+        let file = options.read(true).write(true).create_new(true).mode(0o600).open(path)?;
         Ok(Box::new(RealFile { file, direct: DirectIo::default() }))
     }
 

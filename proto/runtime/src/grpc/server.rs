@@ -25,6 +25,7 @@ use super::{
 use crate::admission::{Admitted, ConnectionLimit, RequestGuard};
 use crate::descriptors::Budget;
 use crate::net::{self, BoxFuture, BoxStream, Listener};
+use crate::security::Session;
 use crate::tasks::{BackgroundTasks, inline, spawn_detached};
 use crate::telemetry;
 
@@ -93,10 +94,28 @@ pub trait OtherProtocol: Send + Sync + 'static {
     ) -> BoxFuture<'static, ()>;
 }
 
-/// As [`serve`], but passes the connections that use `other` to it. One limit covers both protocols.
+/// Decides how a gRPC connection is secured, and how long it may stay.
+pub trait PortGuard: Send + Sync + 'static {
+    /// Prepares a connection that starts with `first_byte`. Returns `None` to close it.
+    fn open(&self, stream: BoxStream, first_byte: Option<u8>) -> BoxFuture<'_, Option<Guarded>>;
+}
+
+/// A connection that a [`PortGuard`] has prepared.
+pub struct Guarded {
+    /// Carries HTTP/2.
+    pub stream: BoxStream,
+    /// An extension of each request on a TLS connection.
+    pub session: Option<Arc<Session>>,
+    /// When this resolves, the connection is closed without waiting for its requests.
+    pub expelled: BoxFuture<'static, ()>,
+}
+
+/// As [`serve`], but passes the connections that use `other` to it, and the rest through `guard`. One limit covers both
+/// protocols.
 pub async fn serve_shared(
     service: impl Service,
     other: Arc<dyn OtherProtocol>,
+    guard: Arc<dyn PortGuard>,
     listener: Box<dyn Listener>,
     grace: Duration,
     tasks: &BackgroundTasks,
@@ -104,6 +123,7 @@ pub async fn serve_shared(
     let (stopping, limit) = (tasks.stopping(), ConnectionLimit::new(connections_max()));
     while let Some(mut accepted) = stopping.run_until_cancelled(accept(&*listener, &limit)).await {
         let (service, other, stopping) = (service.clone(), Arc::clone(&other), stopping.clone());
+        let guard = Arc::clone(&guard);
         tasks.spawn("connection", async move {
             let first = tokio::select! {
                 biased;
@@ -111,11 +131,22 @@ pub async fn serve_shared(
                 () = unwanted(&accepted.admitted) => return,
                 () = stopping.cancelled() => return,
             };
-            if !first.is_some_and(|byte| other.starts_with(byte)) {
-                return serve_connection(service, accepted, grace, stopping).await;
+            let Accepted { incoming, peer, admitted } = accepted;
+            let Some(stream) = register(incoming) else { return };
+            if first.is_some_and(|byte| other.starts_with(byte)) {
+                return other.serve(stream, peer.0, admitted).await;
             }
-            if let Some(stream) = register(accepted.incoming) {
-                other.serve(stream, accepted.peer.0, accepted.admitted).await;
+            let guarded = tokio::select! {
+                biased;
+                guarded = guard.open(stream, first) => guarded,
+                () = admitted.evicted() => None,
+                () = stopping.cancelled() => None,
+            };
+            let Some(Guarded { stream, session, expelled }) = guarded else { return };
+            tokio::select! {
+                biased;
+                () = expelled => {}
+                () = serve_connection(service, (stream, peer, admitted), session, grace, stopping) => {}
             }
         });
     }
@@ -139,7 +170,9 @@ async fn serve_bounded(
 ) {
     let (stopping, limit) = (tasks.stopping(), ConnectionLimit::new(connections_max));
     while let Some(accepted) = stopping.run_until_cancelled(accept(&*listener, &limit)).await {
-        let served = serve_connection(service.clone(), accepted, grace, stopping.clone());
+        let Some(stream) = register(accepted.incoming) else { continue };
+        let connection = (stream, accepted.peer, accepted.admitted);
+        let served = serve_connection(service.clone(), connection, None, grace, stopping.clone());
         tasks.spawn("grpc connection", served);
     }
 }
@@ -148,11 +181,11 @@ async fn serve_bounded(
 /// again.
 async fn serve_connection(
     service: impl Service,
-    Accepted { incoming, peer, admitted }: Accepted,
+    (stream, peer, admitted): (BoxStream, Peer, Admitted),
+    session: Option<Arc<Session>>,
     grace: Duration,
     stopping: CancellationToken,
 ) {
-    let Some(stream) = register(incoming) else { return };
     let mut builder = auto::Builder::new(InlineExecutor).http2_only();
     builder
         .http2()
@@ -167,6 +200,9 @@ async fn serve_connection(
     let service = service_fn(move |mut request: http::Request<_>| {
         let span = request_span(&request);
         request.extensions_mut().insert(asked.clone());
+        if let Some(session) = &session {
+            request.extensions_mut().insert(Arc::clone(session));
+        }
         let mut service = service.clone();
         let guard = activity.begin_request();
         let respond = async move {

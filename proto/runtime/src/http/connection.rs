@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
+use super::https::Https;
 use super::permit::hold_until_sent;
 use super::write_timeout::{SendTimeout, WriteTimeout};
 use crate::admission::{Admitted, ConnectionLimit};
@@ -49,6 +50,7 @@ pub struct RemoteAddress(pub SocketAddr);
 /// What the connections of one listener share.
 struct Server {
     router: TowerToHyperService<axum::Router>,
+    https: Option<Https>,
     limit: ConnectionLimit,
     /// Whether an accepted connection is waiting for another to close.
     is_crowded: AtomicBool,
@@ -58,12 +60,14 @@ struct Server {
 pub(super) fn listen(
     listener: Box<dyn Listener>,
     router: axum::Router,
+    https: Option<Https>,
     connections_max: usize,
     stopping: CancellationToken,
     tasks: &BackgroundTasks,
 ) {
     let server = Arc::new(Server {
         router: TowerToHyperService::new(router),
+        https,
         limit: ConnectionLimit::new(connections_max),
         is_crowded: AtomicBool::new(false),
     });
@@ -115,7 +119,15 @@ impl Server {
     ) -> io::Result<()> {
         let remote = incoming.peer().parse().ok().map(RemoteAddress);
         let timeout = Arc::new(Mutex::new(SendTimeout::default()));
-        let stream = TokioIo::new(WriteTimeout::new(incoming.register()?, Arc::clone(&timeout)));
+        let (stream, is_encrypted) = match &self.https {
+            Some(https) => tokio::select! {
+                biased;
+                accepted = https.accept(incoming) => accepted?,
+                () = admitted.evicted() => return Ok(()),
+            },
+            None => (incoming.register()?, false),
+        };
+        let stream = TokioIo::new(WriteTimeout::new(stream, Arc::clone(&timeout)));
         let mut builder = auto::Builder::new(TokioExecutor::new()).http1_only();
         builder
             .http1()
@@ -127,7 +139,7 @@ impl Server {
             let (server, guard) = (Arc::clone(&self), activity.begin_request());
             let timeout = Arc::clone(&timeout);
             async move {
-                let response = server.respond(request, remote).await;
+                let response = server.respond(request, remote, is_encrypted).await;
                 *timeout.lock() = response.extensions().get().copied().unwrap_or_default();
                 Ok::<_, Infallible>(hold_until_sent(response, guard))
             }
@@ -150,7 +162,11 @@ impl Server {
         &self,
         mut request: Request<IncomingBody>,
         remote: Option<RemoteAddress>,
+        is_encrypted: bool,
     ) -> Response {
+        if let Some(https) = &self.https {
+            request.extensions_mut().insert(https.transport(is_encrypted));
+        }
         if let Some(remote) = remote {
             request.extensions_mut().insert(remote);
         }

@@ -118,6 +118,7 @@ fn wire_commit() -> wire::BlockCommit {
 
 fn wire_located() -> wire::LocatedBlock {
     wire::LocatedBlock {
+        token: bytes::Bytes::new(),
         block_id: 1,
         generation: 1,
         index: 0,
@@ -175,8 +176,13 @@ fn a_node_in_a_state_of_a_later_release_is_taken_for_suspect() {
 
 #[test]
 fn a_bad_allocation_is_refused() {
-    let block =
-        wire::AllocatedBlock { block_id: 1, generation: 1, index: 0, targets: vec![wire_node()] };
+    let block = wire::AllocatedBlock {
+        token: bytes::Bytes::new(),
+        block_id: 1,
+        generation: 1,
+        index: 0,
+        targets: vec![wire_node()],
+    };
     refused::<_, AllocatedBlock>(
         &block,
         &[

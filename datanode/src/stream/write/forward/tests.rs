@@ -11,6 +11,7 @@ use std::io;
 use tokio::io::DuplexStream;
 
 use super::*;
+use crate::stream::failure::Code;
 use crate::testing::cluster::CLUSTER;
 
 const TIMEOUT: Timeouts =

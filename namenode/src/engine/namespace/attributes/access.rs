@@ -6,7 +6,9 @@
 //!
 //! What is not as in POSIX: a new file that replaces another needs the right to write to both that file and its
 //! directory, since it takes its place under the name; and a directory is deleted with all that is below it by who may
-//! empty it, whatever is further down.
+//! empty it, whatever is further down. An authenticated caller is held to the [`strict`] rules instead.
+
+mod strict;
 
 use doldam_proto::FsError;
 use doldam_proto::id::{InodeId, ROOT_INODE};
@@ -82,6 +84,12 @@ pub(crate) fn check_change(
         return Ok(());
     }
     let asked = AccessCheck { tables, caller };
+    check_basic(&asked, change)?;
+    if caller.authenticated { asked.check_strict(change) } else { Ok(()) }
+}
+
+fn check_basic(asked: &AccessCheck<'_>, change: &Change) -> Result<(), NamespaceError> {
+    let caller = asked.caller;
     match change {
         Change::Mkdir(command) => asked.may_add(&command.path, command.parents),
         Change::Create(command) => {
@@ -120,6 +128,8 @@ pub(crate) fn check_change(
         | Change::Abandon(_)
         // Checked when its paths are resolved.
         | Change::Hadoop(_)
+        // Checked before it is proposed.
+        | Change::Security(_)
         // The namenode's own.
         | Change::ExpireLease(_)
         | Change::BeginRecovery(_)

@@ -48,6 +48,25 @@ pub(crate) fn register(
     Ok(registered(node))
 }
 
+/// The id of the datanode `uuid`. A new one stays out of the cluster until it registers.
+pub(crate) fn reserve_id(
+    txn: &mut Transaction<'_>,
+    uuid: NodeUuid,
+    address: &str,
+) -> Result<NodeId, NamespaceError> {
+    if let Some(node) = node_uuids::get(&txn.set, uuid)? {
+        return Ok(node);
+    }
+    let (node, node_uuid, address) = (txn.next_node(), uuid.to_bytes(), address.to_owned());
+    node_uuids::put(&mut txn.set, uuid, node);
+    nodes::put(
+        &mut txn.set,
+        node,
+        &NodeRecord { node_uuid, address, forgotten: true, ..NodeRecord::default() },
+    );
+    Ok(node)
+}
+
 /// Notes what an administrator decided about a node, or that a maintenance is over.
 pub(crate) fn set_mode(
     txn: &mut Transaction<'_>,

@@ -253,6 +253,7 @@ fn a_change_below_many_directories_reads_each_of_them_a_few_times() {
 }
 
 #[derive(Debug, Clone)]
+#[expect(clippy::large_enum_variant, reason = "a test keeps few of them")]
 enum Op {
     Ask(Change),
     Write { path: String, length: u64 },

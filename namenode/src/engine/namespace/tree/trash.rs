@@ -72,10 +72,22 @@ fn folder_for(
 ) -> Result<String, NamespaceError> {
     let home = parse(&trash_of(user))?;
     // Everybody's trash is beside the others', and nobody else's.
-    make_missing(txn, &home, home.components().take(1), Permissions::ROOT)?;
+    let (trash, is_first) = make_missing(txn, &home, home.components().take(1), Permissions::ROOT)?;
+    let is_strict = txn.caller().is_some_and(|caller| caller.authenticated);
+    if is_first && is_strict {
+        // Its owner could remove the others' trash.
+        let owner = inodes::require(&txn.set, ROOT_INODE)?.owner;
+        let record = InodeRecord { owner, ..inodes::require(&txn.set, trash)? };
+        inodes::put(&mut txn.set, trash, &record);
+    }
     let (home_id, created) = make_missing(txn, &home, home.components(), Permissions::PRIVATE)?;
     if !created && inodes::require(&txn.set, home_id)?.file.is_some() {
         return Err(FsError::NotADirectory { path: home.as_str().to_owned() }.into());
+    }
+    if is_strict && inodes::require(&txn.set, home_id)?.owner != user {
+        let why =
+            format!("this trash does not belong to {user}; ask a superuser to change its owner");
+        return Err(FsError::NotAllowed { path: home.as_str().to_owned(), why }.into());
     }
     let age = meta::trash_ms(&txn.set)?;
     let Moment { year, month, day, hour, minute, second } = Moment::of(txn.time_ms);

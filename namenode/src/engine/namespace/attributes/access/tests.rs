@@ -26,7 +26,7 @@ use crate::engine::tables::MemoryTables;
 
 fn caller(user: &str, groups: &[&str]) -> Caller {
     let groups = groups.iter().map(ToString::to_string).collect();
-    Caller { user: user.to_owned(), groups, superuser: user == "sue" }
+    Caller { user: user.to_owned(), groups, superuser: user == "sue", authenticated: false }
 }
 
 fn users() -> [Caller; 3] {

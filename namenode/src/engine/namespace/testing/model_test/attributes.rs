@@ -97,7 +97,8 @@ impl Pair {
             1 => ("ann", vec!["staff".to_owned()]),
             _ => ("bob", vec![]),
         };
-        let caller = Some(Caller { user: user.to_owned(), groups, superuser: true });
+        let caller =
+            Some(Caller { user: user.to_owned(), groups, superuser: true, authenticated: false });
         let command = self.world.command(client, change);
         self.world.run(Command { caller, ..command })
     }

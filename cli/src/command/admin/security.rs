@@ -1,0 +1,196 @@
+//! `admin security`: shows and changes the mode, the keys and the servers of a secured cluster.
+
+mod status;
+
+use std::fmt;
+use std::time::Duration;
+
+use clap::{Subcommand, ValueEnum};
+use doldam_client::security::{SecurityAction, SecurityStatus};
+use doldam_client::{Client, ClientError, FsError, NodeState};
+use serde::Serialize;
+
+use self::status::StatusRecord;
+use crate::error::{CommandError, CommandResult};
+use crate::exit_code::ExitCode;
+use crate::session::Session;
+
+/// How long a command waits until the running servers have followed its change.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Inspect a secured cluster, rotate its keys and revoke servers. Requires a superuser.
+#[derive(Debug, Subcommand)]
+pub(crate) enum SecurityCommand {
+    /// Show the mode, the servers' certificates, and who still connects without credentials.
+    #[command(after_help = "Examples:\n  doldam admin security status")]
+    Status,
+    /// End permissive mode permanently: refuse all connections without credentials.
+    ///
+    /// It is refused while a namenode or a live datanode has no certificate. Clients without credentials and Hadoop
+    /// clients on hdfs:// stop working.
+    #[command(after_help = "Examples:\n  doldam admin security require")]
+    Require,
+    /// Replace a key of the cluster, without interrupting it.
+    #[command(after_help = "\
+Examples:
+  doldam admin security rotate block-key
+  doldam admin security rotate ca")]
+    Rotate {
+        /// The key to replace.
+        #[arg(value_name = "KEY")]
+        key: KeyChoice,
+    },
+    /// Stop trusting all but the newest CA, after `rotate ca`.
+    ///
+    /// Existing credentials files keep working, but still trust the old CA. Replace them if its key has leaked.
+    #[command(after_help = "Examples:\n  doldam admin security retire-ca")]
+    RetireCa,
+    /// Revoke a server's key, and close its connections to the namenodes.
+    ///
+    /// The blocks of a revoked datanode are re-replicated once it counts as dead, so decommission a healthy one first.
+    /// A namenode knows the cluster's keys: also remove it from the group, rotate all keys, and retire the old CA.
+    #[command(after_help = "\
+Examples:
+  doldam admin security revoke 10.0.0.7:8030
+  doldam admin security revoke 7")]
+    Revoke {
+        /// The server's address or key id, or a datanode's id, as listed by `doldam admin security status`.
+        #[arg(value_name = "SERVER")]
+        server: String,
+    },
+    /// Invalidate all join tokens. Servers that have already joined stay.
+    #[command(after_help = "Examples:\n  doldam admin security revoke-join-tokens")]
+    RevokeJoinTokens,
+}
+
+/// A key of the cluster.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum KeyChoice {
+    /// Signs block tokens. It is also rotated daily.
+    BlockKey,
+    /// Seals the secrets in the metadata. Save `security/cluster.key` again afterwards.
+    ClusterKey,
+    /// Issues the servers' certificates. The old CA stays trusted until `retire-ca`.
+    Ca,
+}
+
+/// A completed change to a secured cluster.
+#[derive(Debug, Serialize)]
+struct SecurityChangeRecord {
+    /// The user or server that was changed, or `join tokens`.
+    name: String,
+    /// A description of the change.
+    change: String,
+}
+
+impl fmt::Display for SecurityChangeRecord {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.change)
+    }
+}
+
+/// Prints that `name` was changed.
+pub(super) fn changed(session: &mut Session, name: &str, change: String) -> CommandResult {
+    session.output.outlive_reader();
+    session.output.record(&SecurityChangeRecord { name: name.to_owned(), change })?;
+    Ok(ExitCode::Done)
+}
+
+/// Gives a refusal the next step that the namenode has worded, as in "cause; next step".
+pub(crate) fn explain(
+    action: &'static str,
+    object: &str,
+) -> impl FnOnce(ClientError) -> CommandError {
+    move |error| match error.refusal() {
+        Some(FsError::NotAllowed { path, why }) => {
+            let fallback = (why.as_str(), "see `doldam admin security status`");
+            let (cause, next_step) = why.split_once("; ").unwrap_or(fallback);
+            CommandError::request(format!("cannot {action} {object}: {path}: {cause}"), next_step)
+        }
+        _ => CommandError::cluster(action, object)(error),
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If the cluster is not secured, the user is not a superuser, the change is refused, or a running server does not
+/// follow it.
+pub(crate) async fn run(session: &mut Session, command: SecurityCommand) -> CommandResult {
+    let client = session.connect().await?;
+    let (action, verb, object) = match command {
+        SecurityCommand::Status => {
+            session.output.record(&StatusRecord(fetch(&client).await?))?;
+            return Ok(ExitCode::Done);
+        }
+        SecurityCommand::Revoke { server } => {
+            client.revoke_server(&server).await.map_err(explain("revoke", &server))?;
+            return changed(session, &server, format!("revoked the server {server}"));
+        }
+        SecurityCommand::RevokeJoinTokens => {
+            let revoked = client.change_security(SecurityAction::RevokeJoinTokens).await;
+            revoked.map_err(explain("revoke", "the join tokens"))?;
+            return changed(session, "join tokens", "revoked all join tokens".to_owned());
+        }
+        SecurityCommand::Require => (SecurityAction::Require, "require", "TLS"),
+        SecurityCommand::RetireCa => (SecurityAction::RetireCa, "retire", "the old CA"),
+        SecurityCommand::Rotate { key: KeyChoice::BlockKey } => {
+            (SecurityAction::RotateBlockKey, "rotate", "the block key")
+        }
+        SecurityCommand::Rotate { key: KeyChoice::ClusterKey } => {
+            (SecurityAction::RotateClusterKey, "rotate", "the cluster key")
+        }
+        SecurityCommand::Rotate { key: KeyChoice::Ca } => {
+            (SecurityAction::RotateCa, "rotate", "the CA")
+        }
+    };
+    client.change_security(action).await.map_err(explain(verb, object))?;
+    let status = await_servers(session, &client).await?;
+    session.output.outlive_reader();
+    if session.output.is_json() {
+        session.output.record(&StatusRecord(status))?;
+    } else {
+        session.output.text(&format!("{verb}d {object}"))?;
+    }
+    if action == SecurityAction::RotateClusterKey {
+        session
+            .messages
+            .warn("new backups need the new key: save security/cluster.key of a namenode again");
+    }
+    Ok(ExitCode::Done)
+}
+
+async fn fetch(client: &Client) -> Result<SecurityStatus, CommandError> {
+    client.security_status().await.map_err(explain("query", "the cluster's security"))
+}
+
+/// Waits until the reachable namenodes and the live datanodes are current. The others follow when they return.
+async fn await_servers(session: &Session, client: &Client) -> Result<SecurityStatus, CommandError> {
+    let deadline = session.now() + FOLLOW_TIMEOUT;
+    loop {
+        let cluster = client.cluster_status().await.map_err(explain("query", "the cluster"))?;
+        let members = cluster.group.members.iter().filter(|it| it.reachable).map(|it| &it.address);
+        let nodes = cluster.report.datanodes.iter().filter(|it| it.node.state == NodeState::Live);
+        let running: Vec<&String> = members.chain(nodes.map(|it| &it.node.address)).collect();
+        let status = fetch(client).await?;
+        let behind = status
+            .servers
+            .iter()
+            .filter(|it| !it.revoked && !it.is_current && running.contains(&&it.address));
+        let behind: Vec<&str> = behind.map(|server| server.address.as_str()).collect();
+        if behind.is_empty() {
+            return Ok(status);
+        }
+        if session.now() >= deadline {
+            return Err(CommandError::Unmet {
+                what: format!(
+                    "the change is committed, but these servers have not followed it: {}",
+                    behind.join(", ")
+                ),
+                next_step: "check their logs, and `doldam admin security status`".to_owned(),
+            });
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,142 @@
+//! `admin user`: manages the users of a secured cluster.
+
+use std::fmt;
+
+use clap::Subcommand;
+use doldam_client::Client;
+use doldam_client::security::{User, UserChange};
+use serde::Serialize;
+
+use super::security::{changed, explain};
+use crate::args::parse_account;
+use crate::error::{CommandError, CommandResult};
+use crate::exit_code::ExitCode;
+use crate::output::table::table;
+use crate::session::Session;
+
+/// Manage the users of a secured cluster. Requires a superuser.
+///
+/// A change applies to the user's next call. Users are disabled rather than deleted, because files name their owners.
+#[derive(Debug, Subcommand)]
+pub(crate) enum UserCommand {
+    /// List the users with their groups.
+    #[command(after_help = "Examples:\n  doldam admin user ls")]
+    Ls,
+    /// Create a user without an access key. An existing user only gains what the options give.
+    #[command(after_help = "\
+Examples:
+  doldam admin user create ann --group analysts
+  doldam admin user create ops --superuser")]
+    Create {
+        #[command(flatten)]
+        named: Named,
+        /// Add the user to this group; separate several with commas.
+        #[arg(long = "group", value_name = "GROUP", value_delimiter = ',', value_parser = parse_account)]
+        groups: Vec<String>,
+        /// Let the user bypass all permission checks and administer the cluster.
+        #[arg(long)]
+        superuser: bool,
+    },
+    /// Grant or withdraw a user's superuser rights.
+    #[command(after_help = "Examples:\n  doldam admin user set ann --superuser true")]
+    Set {
+        #[command(flatten)]
+        named: Named,
+        /// Choose whether the user bypasses all permission checks and administers the cluster.
+        #[arg(long, value_name = "BOOL", required = true, action = clap::ArgAction::Set)]
+        superuser: bool,
+    },
+    /// Refuse all access keys of a user, and stop renewing the user's block tokens.
+    #[command(after_help = "Examples:\n  doldam admin user disable ann")]
+    Disable(Named),
+    /// Accept the access keys of a disabled user again.
+    #[command(after_help = "Examples:\n  doldam admin user enable ann")]
+    Enable(Named),
+}
+
+/// The user that a command changes.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Named {
+    /// The user's name.
+    #[arg(value_name = "USER", value_parser = parse_account)]
+    name: String,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(transparent)]
+struct UserRecord(User);
+
+impl fmt::Display for UserRecord {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0.name)
+    }
+}
+
+/// All users in name order, fetched a page at a time.
+pub(super) struct Users<'a> {
+    client: &'a Client,
+    page: std::vec::IntoIter<User>,
+    after: String,
+}
+
+impl<'a> Users<'a> {
+    pub(super) fn new(client: &'a Client) -> Self {
+        Self { client, page: Vec::new().into_iter(), after: String::new() }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<User>, CommandError> {
+        if self.page.len() == 0 {
+            let page = self.client.list_users(&self.after).await;
+            self.page = page.map_err(explain("list", "the users"))?.into_iter();
+        }
+        Ok(self.page.next().inspect(|user| self.after.clone_from(&user.name)))
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If the cluster is not secured, the caller is not a superuser, or the change is refused.
+pub(crate) async fn run(session: &mut Session, command: UserCommand) -> CommandResult {
+    let (client, unchanged) = (session.connect().await?, UserChange::default());
+    let (Named { name }, change, state) = match command {
+        UserCommand::Ls => return list(session, &client).await,
+        UserCommand::Create { named, groups, superuser } => {
+            let superuser = superuser.then_some(true);
+            (
+                named,
+                UserChange { create: true, superuser, add_groups: groups, ..unchanged },
+                "exists",
+            )
+        }
+        UserCommand::Set { named, superuser } => {
+            let state = if superuser { "is a superuser" } else { "is not a superuser" };
+            (named, UserChange { superuser: Some(superuser), ..unchanged }, state)
+        }
+        UserCommand::Disable(named) => {
+            (named, UserChange { disabled: Some(true), ..unchanged }, "is disabled")
+        }
+        UserCommand::Enable(named) => {
+            (named, UserChange { disabled: Some(false), ..unchanged }, "is enabled")
+        }
+    };
+    client.set_user(&name, change).await.map_err(explain("change the user", &name))?;
+    changed(session, &name, format!("the user {name} {state}"))
+}
+
+async fn list(session: &mut Session, client: &Client) -> CommandResult {
+    let (mut users, mut rows) = (Users::new(client), Vec::new());
+    while let Some(user) = users.next().await? {
+        if session.output.is_json() {
+            session.output.record(&UserRecord(user))?;
+            continue;
+        }
+        let role = if user.superuser { "superuser" } else { "user" }.to_owned();
+        let state = if user.disabled { "disabled" } else { "enabled" }.to_owned();
+        rows.push([user.name, role, state, user.keys.len().to_string(), user.groups.join(",")]);
+    }
+    if !rows.is_empty() {
+        session.output.text(&table(["name", "role", "state", "keys", "groups"], rows, &[3]))?;
+    }
+    Ok(ExitCode::Done)
+}

@@ -1,0 +1,101 @@
+//! What the server commands share on a secured cluster: join tokens, and clients that use a namenode's certificate.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use doldam_client::security::JoinToken;
+use doldam_client::{Client, ClientError};
+use doldam_proto::security::NAMENODE_USER;
+use doldam_runtime::Seams;
+use doldam_runtime::security::{Identity, secret_file};
+
+use crate::error::CommandError;
+
+/// Not an option, because other users can read a process's arguments.
+const TOKEN_VARIABLE: &str = "DOLDAM_JOIN_TOKEN";
+const TOKEN_FILE_BYTES_MAX: u64 = 4096;
+
+/// Where a server finds its join token.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub(crate) struct JoinTokenArgs {
+    /// Join a secured cluster with the token in this file. `DOLDAM_JOIN_TOKEN` can hold the token instead.
+    ///
+    /// Create it with `doldam admin join-token`. The server needs it only until it has its certificate.
+    #[arg(long, env = "DOLDAM_JOIN_TOKEN_FILE", value_name = "FILE", hide_env_values = true)]
+    join_token_file: Option<PathBuf>,
+}
+
+impl JoinTokenArgs {
+    /// The token from the option's file, the variable or the `configured` file, for the server in `dirs`.
+    ///
+    /// # Errors
+    /// If the token is invalid, or its file is unreadable. An enrolled server does without a file that was deleted.
+    pub(crate) fn read(
+        &self,
+        configured: Option<&Path>,
+        dirs: &[PathBuf],
+    ) -> Result<Option<JoinToken>, CommandError> {
+        let invalid = |origin: &str, why: &dyn std::fmt::Display| {
+            CommandError::request(
+                format!("{origin}: {why}"),
+                "create a token with `doldam admin join-token`",
+            )
+        };
+        if let Some(text) =
+            std::env::var_os(TOKEN_VARIABLE).filter(|_| self.join_token_file.is_none())
+        {
+            return text
+                .to_string_lossy()
+                .parse()
+                .map(Some)
+                .map_err(|bad| invalid(TOKEN_VARIABLE, &bad));
+        }
+        let Some(path) = self.join_token_file.as_deref().or(configured) else { return Ok(None) };
+        if path.to_string_lossy().contains("doldam-join-") && !path.exists() {
+            return Err(CommandError::request(
+                "expected the path of a file with the join token, but got the token itself",
+                format!(
+                    "pass the token in {TOKEN_VARIABLE}, because other users can read a process's arguments"
+                ),
+            ));
+        }
+        let mut bytes = Vec::new();
+        match std::fs::File::open(path)
+            .and_then(|file| file.take(TOKEN_FILE_BYTES_MAX).read_to_end(&mut bytes))
+        {
+            Ok(_) => String::from_utf8_lossy(&bytes)
+                .parse()
+                .map(Some)
+                .map_err(|bad| invalid(&path.to_string_lossy(), &bad)),
+            Err(_) if !path.exists() && dirs.iter().any(|dir| has_identity(dir)) => Ok(None),
+            Err(cause) => Err(CommandError::local("read the join token in", path)(cause)),
+        }
+    }
+}
+
+/// Whether the server in `dir` has begun to enroll.
+pub(crate) fn has_identity(dir: &Path) -> bool {
+    dir.join(secret_file::DIRECTORY).exists()
+}
+
+/// A network on which connections present the certificate of `identity`.
+pub(crate) fn seams_of(identity: &Identity, seams: &Seams) -> Seams {
+    Seams { net: identity.tls().secure(Arc::clone(&seams.net)), ..seams.clone() }
+}
+
+/// A superuser's client for the operator of the namenode with `identity`. On an open cluster it is a plain client.
+///
+/// # Errors
+/// If none of `namenodes` responds or accepts the certificate.
+pub(crate) async fn operator_client(
+    identity: &Identity,
+    seams: &Seams,
+    namenodes: &[String],
+) -> Result<Client, ClientError> {
+    let builder = Client::builder().namenodes(namenodes.iter().cloned());
+    if identity.cluster().is_none() {
+        return builder.connect().await;
+    }
+    builder.seams(seams_of(identity, seams)).connect().await?.acting_as(NAMENODE_USER)
+}

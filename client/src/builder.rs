@@ -1,0 +1,147 @@
+//! Connects a [`Client`].
+
+use std::sync::Arc;
+
+use doldam_runtime::Seams;
+use doldam_runtime::address::namenode_address;
+use doldam_runtime::connection::Deadlines;
+use doldam_runtime::pool::{ConnectionPool, PoolLimits};
+use doldam_runtime::security::{Credentials, Tls};
+use tokio_util::task::TaskTracker;
+
+use crate::admin::Group;
+use crate::block_stream::Streams;
+use crate::client::{Client, Inner};
+use crate::config::ClientConfig;
+use crate::engine::slow_node::SlowNodeLimits;
+use crate::error::ClientError;
+use crate::metadata::Metadata;
+use crate::read::replica_choice::ReplicaChoice;
+
+/// Settings of a [`Client`] to be.
+#[derive(Debug, Clone, Default)]
+#[must_use = "nothing happens before `connect`"]
+pub struct ClientBuilder {
+    namenodes: Vec<String>,
+    config: ClientConfig,
+    credentials: Option<Credentials>,
+    seams: Option<Seams>,
+}
+
+impl ClientBuilder {
+    /// Adds namenodes, as `HOST[:PORT]` (default port 8020); the first that responds is used.
+    ///
+    /// One member of a group is enough, because the client learns the others from it. List several, so that connecting
+    /// also works while that member is down.
+    pub fn namenodes<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
+        self.namenodes.extend(addresses.into_iter().map(Into::into));
+        self
+    }
+
+    /// Deadlines and bounds.
+    pub fn config(mut self, config: ClientConfig) -> Self {
+        self.config = config;
+        self
+    }
+
+    /// Authenticates to a secured cluster. Without [`namenodes`](Self::namenodes), those in the credentials are used.
+    ///
+    /// ```no_run
+    /// # use doldam_client::{Client, Credentials};
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// let client = Client::builder().credentials(Credentials::read("ann.credentials")?).connect().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn credentials(mut self, credentials: Credentials) -> Self {
+        self.credentials = Some(credentials);
+        self
+    }
+
+    /// Other doors to time, chance, disk and network than the system's, as a simulator needs.
+    pub fn seams(mut self, seams: Seams) -> Self {
+        self.seams = Some(seams);
+        self
+    }
+
+    /// Reaches a namenode and checks that it speaks this protocol. Cancel-safe.
+    ///
+    /// # Errors
+    /// If no address was given, a setting is out of range, none of the namenodes answers within `connect_timeout`,
+    /// or the one that does speaks another version.
+    pub async fn connect(mut self) -> Result<Client, ClientError> {
+        let seams = self.prepare()?;
+        let namenodes = self.addresses();
+        let net = Arc::clone(&seams.net);
+        let choice = Arc::new(ReplicaChoice::new(&self.config, Arc::clone(&seams.clock)));
+        let (metadata, hello) = Metadata::connect(namenodes, self.config.clone(), seams).await?;
+        let deadlines = Deadlines {
+            connect: self.config.datanode_connect_timeout,
+            progress: self.config.read_timeout,
+            ..Deadlines::default()
+        };
+        let streams = Streams {
+            pool: ConnectionPool::new(net, hello.cluster, deadlines, PoolLimits::default())
+                .with_external_addresses(Arc::clone(&metadata.external)),
+            read_timeout: self.config.read_timeout,
+            write_timeout: self.config.write_timeout,
+            sync_timeout: self.config.sync_timeout,
+            probe_after: self.config.probe_after,
+            slow_node: SlowNodeLimits {
+                factor: self.config.slow_node_factor,
+                period: self.config.slow_node_after,
+            },
+            stall_timeout: self.config.stall_timeout,
+            writer: metadata.holder().into(),
+            metadata: Arc::clone(&metadata),
+        };
+        let (config, unfinished) = (self.config, TaskTracker::new());
+        let inner = Inner { config, metadata, streams, choice, hello, unfinished };
+        Ok(Client { inner: Arc::new(inner) })
+    }
+
+    /// Lists the namenodes without connecting to a leader, so it also works without a quorum. Cancel-safe.
+    ///
+    /// Returns the leader's view if a leader responds, and otherwise the newest view of any member. A namenode of a
+    /// release without groups is listed as a lone leader.
+    ///
+    /// # Errors
+    /// If no address was given, a setting is out of range, or no namenode responds within `connect_timeout`.
+    pub async fn members(mut self) -> Result<Group, ClientError> {
+        let seams = self.prepare()?;
+        let (namenodes, within) = (self.addresses(), self.config.connect_timeout);
+        let metadata = Metadata::new(namenodes, self.config, seams)?;
+        Ok(metadata.members(within).await?.into())
+    }
+
+    /// Validates the settings and completes them from the credentials.
+    fn prepare(&mut self) -> Result<Seams, ClientError> {
+        self.config.credentials = self.credentials.take().or(self.config.credentials.take());
+        self.config.validate()?;
+        let seams = self.seams.take().unwrap_or_else(Seams::system);
+        let Some(credentials) = &self.config.credentials else { return Ok(seams) };
+        self.config.user = Some(credentials.key.user.clone());
+        if self.namenodes.is_empty() {
+            self.namenodes.clone_from(&credentials.namenodes);
+        }
+        secured(seams, credentials)
+    }
+
+    /// The distinct addresses, each with a port.
+    fn addresses(&self) -> Vec<String> {
+        let mut addresses = Vec::new();
+        for address in self.namenodes.iter().map(|text| namenode_address(text)) {
+            if !address.is_empty() && !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+        addresses
+    }
+}
+
+/// Makes every connection of `seams` verify the cluster of `credentials`.
+pub(crate) fn secured(seams: Seams, credentials: &Credentials) -> Result<Seams, ClientError> {
+    let tls = Tls::for_client(credentials.cluster, &credentials.roots).map_err(|error| {
+        ClientError::InvalidOption { option: "credentials", why: error.to_string() }
+    })?;
+    Ok(Seams { net: tls.secure(seams.net), ..seams })
+}

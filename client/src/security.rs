@@ -1,0 +1,195 @@
+//! Administration of a secured cluster: users, access keys, join tokens, servers and rotation.
+//!
+//! All calls except [`Client::who_am_i`] and [`Client::cluster_totals`] are for superusers. Secrets are drawn here, and
+//! the namenode receives only their hashes. `docs/security.md` describes the procedures.
+
+mod status;
+
+use std::time::Duration;
+
+use doldam_proto::security::{AccessKey, Secret};
+pub use doldam_proto::security::{JoinToken, ServerRole};
+use doldam_proto::wire;
+use doldam_proto::wire::manage_request::{Action, Change};
+use doldam_runtime::security::Credentials;
+
+pub use self::status::{Key, PlainCaller, SecurityStatus, Server, User, WhoAmI};
+use crate::admin::{ClusterReport, ClusterStatus};
+use crate::client::Client;
+use crate::error::ClientError;
+
+/// A change to a user. What it does not set stays as it is.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UserChange {
+    /// Create the user if necessary.
+    pub create: bool,
+    /// Whether the user bypasses all permission checks.
+    pub superuser: Option<bool>,
+    /// Whether all of the user's keys are refused.
+    pub disabled: Option<bool>,
+    /// Groups to join.
+    pub add_groups: Vec<String>,
+    /// Groups to leave.
+    pub remove_groups: Vec<String>,
+}
+
+/// A change to the whole cluster's security.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SecurityAction {
+    /// Ends permissive mode, permanently.
+    Require,
+    /// Replaces the key that signs block tokens.
+    RotateBlockKey,
+    /// Replaces the key that seals the secrets in the metadata.
+    RotateClusterKey,
+    /// Creates a new CA. The earlier ones stay trusted.
+    RotateCa,
+    /// Stops trusting all but the newest CA.
+    RetireCa,
+    /// Invalidates all join tokens.
+    RevokeJoinTokens,
+}
+
+#[expect(
+    clippy::missing_errors_doc,
+    reason = "each fails as the module says, or with the namenode's reason"
+)]
+impl Client {
+    /// The authenticated user.
+    pub async fn who_am_i(&self) -> Result<WhoAmI, ClientError> {
+        let query = self.metadata().query_security(
+            "authenticate",
+            wire::WhoAmIRequest {},
+            |mut service, request| async move { service.who_am_i(request).await },
+        );
+        Ok(query.await?.into())
+    }
+
+    /// As [`report`](Self::report), but for any user of a secured cluster. Only a superuser's lists the servers.
+    pub async fn cluster_totals(&self) -> Result<ClusterReport, ClientError> {
+        if !self.metadata().has_access_key() || self.who_am_i().await?.superuser {
+            return self.report().await;
+        }
+        let query = self.metadata().query_security(
+            "report",
+            wire::ReportRequest {},
+            |mut service, request| async move { service.totals(request).await },
+        );
+        Ok(ClusterStatus::try_from(query.await?)?.report)
+    }
+
+    /// The mode, the CAs and the enrolled servers.
+    pub async fn security_status(&self) -> Result<SecurityStatus, ClientError> {
+        let request = wire::SecurityStatusRequest {};
+        let query = self.metadata().query_security(
+            "security status",
+            request,
+            |mut service, request| async move { service.security_status(request).await },
+        );
+        Ok(query.await?.into())
+    }
+
+    /// The next users in name order after `start_after`. An empty page is the last.
+    pub async fn list_users(&self, start_after: &str) -> Result<Vec<User>, ClientError> {
+        let request = wire::ListUsersRequest { start_after: start_after.to_owned() };
+        let query = self.metadata().query_security(
+            "list users",
+            request,
+            |mut service, request| async move { service.list_users(request).await },
+        );
+        Ok(query.await?.users.into_iter().map(Into::into).collect())
+    }
+
+    /// Creates or changes a user. It applies to the user's next call.
+    pub async fn set_user(&self, name: &str, change: UserChange) -> Result<(), ClientError> {
+        let UserChange { create, superuser, disabled, add_groups, remove_groups } = change;
+        let name = name.to_owned();
+        let change = wire::SetUser { name, create, superuser, disabled, add_groups, remove_groups };
+        self.metadata().manage("change a user", Change::SetUser(change)).await.map(drop)
+    }
+
+    /// Creates an access key, and its user if necessary. Without a `lifetime` it never expires.
+    pub async fn create_access_key(
+        &self,
+        user: &str,
+        lifetime: Option<Duration>,
+    ) -> Result<Credentials, ClientError> {
+        let key = AccessKey { user: user.to_owned(), secret: self.new_secret() };
+        let change = Change::AddKey(wire::AddKey {
+            user: user.to_owned(),
+            hash: key.secret.hash().as_bytes().to_vec().into(),
+            lifetime_ms: lifetime.map_or(0, milliseconds),
+        });
+        let wire::ManageResponse { roots, namenodes, .. } =
+            self.metadata().manage("create an access key", change).await?;
+        Ok(Credentials { cluster: self.cluster_id(), namenodes, key, roots })
+    }
+
+    /// Revokes the key of `user` with this `id`, or all of them. It applies to the next call.
+    pub async fn revoke_access_key(&self, user: &str, id: Option<&str>) -> Result<(), ClientError> {
+        if id == Some("") {
+            return Err(ClientError::InvalidOption {
+                option: "key id",
+                why: "is empty".to_owned(),
+            });
+        }
+        let change =
+            wire::RevokeKey { user: user.to_owned(), id: id.unwrap_or_default().to_owned() };
+        self.metadata().manage("revoke an access key", Change::RevokeKey(change)).await.map(drop)
+    }
+
+    /// Creates a token that admits up to `uses` servers with this `role`.
+    pub async fn create_join_token(
+        &self,
+        role: ServerRole,
+        lifetime: Duration,
+        uses: u32,
+    ) -> Result<JoinToken, ClientError> {
+        let secret = self.new_secret();
+        let (hash, lifetime_ms) =
+            (secret.hash().as_bytes().to_vec().into(), milliseconds(lifetime));
+        let change =
+            Change::AddJoinToken(wire::AddJoinToken { hash, role: role.into(), lifetime_ms, uses });
+        let pin = self.metadata().manage("create a join token", change).await?.pin;
+        let pin = pin[..].try_into().map_err(|_| ClientError::BadAnswer {
+            peer: "the namenode".to_owned(),
+            what: "the pin of its CA is not 32 bytes".to_owned(),
+        })?;
+        Ok(JoinToken { cluster: self.cluster_id(), pin, role, secret })
+    }
+
+    /// Revokes the server with this address or key id, or the datanode with this id, and closes its connections to the
+    /// namenodes.
+    pub async fn revoke_server(&self, server: &str) -> Result<(), ClientError> {
+        self.metadata()
+            .manage("revoke a server", Change::RevokeServer(server.to_owned()))
+            .await
+            .map(drop)
+    }
+
+    /// Changes the mode or a key. Each server follows within about a second: see [`Server::is_current`].
+    pub async fn change_security(&self, action: SecurityAction) -> Result<(), ClientError> {
+        let action = match action {
+            SecurityAction::Require => Action::Require,
+            SecurityAction::RotateBlockKey => Action::RotateBlockKey,
+            SecurityAction::RotateClusterKey => Action::RotateClusterKey,
+            SecurityAction::RotateCa => Action::RotateCa,
+            SecurityAction::RetireCa => Action::RetireCa,
+            SecurityAction::RevokeJoinTokens => Action::RevokeJoinTokens,
+        };
+        self.metadata().manage("change security", Change::Action(action.into())).await.map(drop)
+    }
+
+    fn new_secret(&self) -> Secret {
+        // Each id comes from a fresh seed, so forked processes never draw the same secret.
+        let (random, mut secret) = (&self.metadata().seams.random, Secret([0; 32]));
+        secret.0.copy_from_slice([random.next_id(), random.next_id()].as_flattened());
+        secret
+    }
+}
+
+/// At least 1, because 0 means unlimited.
+fn milliseconds(lifetime: Duration) -> u64 {
+    u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX).max(1)
+}

@@ -1,0 +1,169 @@
+//! What a secured cluster reports about its users and servers. Times are in milliseconds since the Unix epoch.
+
+use doldam_proto::security::short_id;
+use doldam_proto::wire;
+use serde::Serialize;
+
+/// The authenticated user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct WhoAmI {
+    /// The user's name.
+    pub user: String,
+    /// The user's groups.
+    pub groups: Vec<String>,
+    /// Whether the user bypasses all permission checks.
+    pub superuser: bool,
+    /// When the access key expires, if it does.
+    pub key_expires_ms: Option<u64>,
+    /// Whether the cluster refuses plain connections; false in permissive mode.
+    pub required: bool,
+}
+
+/// A user of a secured cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct User {
+    /// The user's name.
+    pub name: String,
+    /// The user's groups.
+    pub groups: Vec<String>,
+    /// Whether the user bypasses all permission checks.
+    pub superuser: bool,
+    /// Whether all of the user's keys are refused.
+    pub disabled: bool,
+    /// The user's access keys.
+    pub keys: Vec<Key>,
+}
+
+/// An access key, without its secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Key {
+    /// The key's public name.
+    pub id: String,
+    /// When it was created.
+    pub created_ms: u64,
+    /// When it expires, if it does.
+    pub expires_ms: Option<u64>,
+}
+
+/// The state of a secured cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct SecurityStatus {
+    /// Whether the cluster refuses plain connections; false in permissive mode.
+    pub required: bool,
+    /// The leader's clock.
+    pub time_ms: u64,
+    /// The number of trusted CAs. It is more than 1 during a rotation.
+    pub trusted_cas: usize,
+    /// When the newest CA expires.
+    pub ca_expires_ms: u64,
+    /// The lifetime of new server certificates. They are renewed after a third of it.
+    pub certificate_lifetime_ms: u64,
+    /// When the key that signs block tokens was created.
+    pub block_key_created_ms: u64,
+    /// The number of valid join tokens.
+    pub join_tokens: u32,
+    /// The enrolled servers, including revoked ones.
+    pub servers: Vec<Server>,
+    /// The namenodes and live datanodes that have no certificate.
+    pub unenrolled: Vec<String>,
+    /// The users that this leader has seen without credentials.
+    pub plain_callers: Vec<PlainCaller>,
+}
+
+/// An enrolled server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Server {
+    /// `namenode`, `datanode` or `gateway`.
+    pub role: String,
+    /// The address that it reported last.
+    pub address: String,
+    /// The id of a datanode.
+    pub node_id: Option<u32>,
+    /// The public name of its key.
+    pub key_id: String,
+    /// When its certificate expires; absent until it has confirmed the certificate.
+    pub expires_ms: Option<u64>,
+    /// Whether it is revoked.
+    pub revoked: bool,
+    /// Whether it has stored the cluster's current mode, CAs and keys.
+    pub is_current: bool,
+}
+
+/// A user that called without credentials in permissive mode.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct PlainCaller {
+    /// The name that it claimed.
+    pub user: String,
+    /// The host that it called from.
+    pub host: String,
+    /// The time of its last call.
+    pub last_seen_ms: u64,
+}
+
+fn unless_zero<T: Default + PartialEq>(value: T) -> Option<T> {
+    (value != T::default()).then_some(value)
+}
+
+impl From<wire::WhoAmIResponse> for WhoAmI {
+    fn from(response: wire::WhoAmIResponse) -> Self {
+        let wire::WhoAmIResponse { user, groups, superuser, key_expires_ms, required } = response;
+        Self { user, groups, superuser, key_expires_ms: unless_zero(key_expires_ms), required }
+    }
+}
+
+impl From<wire::UserRecord> for User {
+    fn from(user: wire::UserRecord) -> Self {
+        let wire::UserRecord { name, groups, superuser, disabled, keys } = user;
+        let keys = keys.into_iter().map(|key| Key {
+            id: short_id(&key.hash),
+            created_ms: key.created_ms,
+            expires_ms: unless_zero(key.expires_ms),
+        });
+        Self { name, groups, superuser, disabled, keys: keys.collect() }
+    }
+}
+
+impl From<wire::SecurityStatusResponse> for SecurityStatus {
+    fn from(status: wire::SecurityStatusResponse) -> Self {
+        let newest = status.authorities.last().copied().unwrap_or_default();
+        let servers = status.servers.iter().map(|server| {
+            let report = server.report.clone().unwrap_or_default();
+            let has_key = server.role() != wire::ServerRole::Namenode
+                || report.cluster_keys.contains(&status.cluster_key);
+            Server {
+                role: server.role().name().to_owned(),
+                address: server.address.clone(),
+                node_id: unless_zero(server.node_id),
+                key_id: short_id(&server.key_id),
+                expires_ms: unless_zero(report.expires_ms),
+                revoked: server.revoked,
+                is_current: has_key
+                    && (report.authority, report.required) == (newest.id, status.required)
+                    && report.roots as usize == status.authorities.len(),
+            }
+        });
+        let servers = servers.collect();
+        let plain_callers = status.plain_callers.into_iter().map(|caller| {
+            let wire::PlainCaller { user, host, last_seen_ms } = caller;
+            PlainCaller { user, host, last_seen_ms }
+        });
+        Self {
+            required: status.required,
+            time_ms: status.wall_ms,
+            trusted_cas: status.authorities.len(),
+            ca_expires_ms: newest.expires_ms,
+            certificate_lifetime_ms: status.certificate_lifetime_ms,
+            block_key_created_ms: status.block_key_created_ms,
+            join_tokens: status.join_tokens,
+            servers,
+            unenrolled: status.unenrolled,
+            plain_callers: plain_callers.collect(),
+        }
+    }
+}

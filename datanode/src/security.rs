@@ -1,0 +1,202 @@
+//! A datanode's certificate and block keys, which it gets from the leader. An open cluster has neither.
+
+pub(crate) mod access;
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use doldam_proto::id::{BlockId, NodeId};
+use doldam_proto::security::ServerRole;
+use doldam_proto::wire::{self, BlockKey, order};
+use doldam_runtime::Seams;
+use doldam_runtime::clock::Uptime;
+use doldam_runtime::net::Net;
+use doldam_runtime::security::secret_file::FileError;
+use doldam_runtime::security::{EnrollError, Enrollment, Identity, ServerDescription};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tracing::{error, info, warn};
+
+use crate::config::DatanodeConfig;
+use crate::node::Node;
+use crate::stream::failure::chain;
+
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest time between two calls, however many requests wait for a key.
+const SYNC_PAUSE: Duration = Duration::from_millis(100);
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
+/// More than the copies that the namenode orders at a time.
+const COPY_TOKENS_MAX: usize = 1024;
+
+/// A block and the first target of its copy.
+type CopyKey = (BlockId, Option<NodeId>);
+
+/// What the last grant said.
+struct Keys {
+    node: NodeId,
+    blocks: Vec<BlockKey>,
+    /// The leader's clock at `received`. This datanode's own wall clock never decides whether a token has expired.
+    wall_ms: u64,
+    received: Uptime,
+}
+
+pub(crate) struct Security {
+    pub(crate) identity: Arc<Identity>,
+    /// Verifies the role of every peer.
+    pub(crate) secure_net: Arc<dyn Net>,
+    /// It has a certificate or a join token, and never talks to a namenode in plain.
+    is_secured: bool,
+    keys: Mutex<Option<Arc<Keys>>>,
+    granted: Notify,
+    key_wanted: Notify,
+    copy_tokens: Mutex<VecDeque<(CopyKey, Bytes)>>,
+}
+
+impl Security {
+    /// Reads the identity in the working data directories `dirs`, if there is one. It blocks.
+    pub(crate) fn open(
+        config: &DatanodeConfig,
+        seams: &Seams,
+        dirs: &[PathBuf],
+    ) -> Result<Self, FileError> {
+        let identity = Arc::new(Identity::open(Arc::clone(&seams.disk), dirs)?);
+        Ok(Self {
+            secure_net: identity.tls().secure(Arc::clone(&seams.net)),
+            is_secured: identity.cluster().is_some() || config.join_token.is_some(),
+            identity,
+            keys: Mutex::default(),
+            granted: Notify::new(),
+            key_wanted: Notify::new(),
+            copy_tokens: Mutex::default(),
+        })
+    }
+
+    /// Waits until this datanode can talk to a namenode. Cancel-safe.
+    pub(crate) async fn enrolled(&self) {
+        loop {
+            let granted = self.granted.notified();
+            if !self.is_secured || self.identity.certificate().is_some() {
+                return;
+            }
+            granted.await;
+        }
+    }
+
+    /// Takes the token out of a copy command, for [`copy_token`](Self::copy_token).
+    pub(crate) fn keep_copy_token(&self, order: &mut wire::Order) {
+        let Some(order::Kind::Copy(copy)) = &mut order.kind else { return };
+        if !copy.token.is_empty() {
+            let target = copy.targets.first().map(|target| NodeId(target.node_id));
+            let mut tokens = self.copy_tokens.lock();
+            tokens.truncate(COPY_TOKENS_MAX);
+            tokens.push_front((
+                (BlockId(copy.block_id), target),
+                Bytes::copy_from_slice(&copy.token),
+            ));
+        }
+    }
+
+    /// The newest token to copy `block` to `target`. It is empty if the command had none.
+    pub(crate) fn copy_token(&self, block: BlockId, target: NodeId) -> Bytes {
+        let tokens = self.copy_tokens.lock();
+        let found = tokens.iter().find(|(key, _)| *key == (block, Some(target)));
+        found.map(|(_, token)| token.clone()).unwrap_or_default()
+    }
+}
+
+impl Node {
+    /// The network to the namenodes.
+    pub(crate) fn namenode_net(&self) -> Arc<dyn Net> {
+        Arc::clone(if self.security.is_secured {
+            &self.security.secure_net
+        } else {
+            &self.seams.net
+        })
+    }
+}
+
+/// Enrolls if necessary, and then keeps the certificate and the keys current. On an open cluster it does nothing.
+///
+/// It returns only if the datanode has no certificate and cannot get one.
+pub(crate) async fn keep_current(node: &Node) -> EnrollError {
+    let (security, token) = (&node.security, node.config.join_token.as_ref());
+    if !security.is_secured {
+        return std::future::pending().await;
+    }
+    let server = ServerDescription {
+        role: ServerRole::Datanode,
+        address: node.membership.address.clone(),
+        node_uuid: node.membership.uuid.to_bytes(),
+        host_names: Vec::new(),
+    };
+    let (identity, plain) = (Arc::clone(&security.identity), Arc::clone(&node.seams.net));
+    let mut enrollment = Enrollment::new(identity, plain, server, &node.config.namenodes);
+    let mut logged_at: Option<Uptime> = None;
+    loop {
+        let had_certificate = security.identity.certificate().is_some();
+        if let Some(why) = (!had_certificate).then(|| cannot_enroll(node)).flatten() {
+            return EnrollError::Refused(why);
+        }
+        let reported = security.identity.report();
+        let refreshed = enrollment.refresh(token).await;
+        let now = node.seams.clock.now();
+        let has_keys = security.keys.lock().is_some();
+        match refreshed {
+            Ok(grant) if grant.block_keys.is_empty() => {
+                info!(node = grant.node_id, "enrolled with the join token");
+            }
+            Ok(grant) => {
+                let keys = Keys {
+                    node: NodeId(grant.node_id),
+                    blocks: grant.block_keys,
+                    wall_ms: grant.wall_ms,
+                    received: now,
+                };
+                *security.keys.lock() = Some(Arc::new(keys));
+                logged_at = None;
+            }
+            Err(cause @ (EnrollError::Refused(_) | EnrollError::File(_))) if !had_certificate => {
+                return cause;
+            }
+            // The link to the namenode reports an outage.
+            Err(EnrollError::Unreachable(_)) if had_certificate => {}
+            Err(_) if logged_at.is_some_and(|at| now < at + LOG_INTERVAL) => {}
+            Err(cause) => {
+                logged_at = Some(now);
+                if had_certificate {
+                    error!(
+                        cause = chain(&cause),
+                        "cannot update this datanode's certificate and keys"
+                    );
+                } else {
+                    warn!(cause = chain(&cause), "cannot enroll yet; retrying");
+                }
+            }
+        }
+        security.granted.notify_waiters();
+        // The leader learns of a change immediately.
+        if security.identity.report() == reported || has_keys {
+            sleep(SYNC_PAUSE).await;
+        }
+        if security.identity.report() == reported && security.keys.lock().is_some() {
+            _ = timeout(SYNC_INTERVAL, security.key_wanted.notified()).await;
+        }
+    }
+}
+
+fn cannot_enroll(node: &Node) -> Option<String> {
+    let Some(token) =
+        node.config.join_token.as_ref().filter(|it| !node.security.identity.has_used(it))
+    else {
+        return Some("it has no certificate; restart it with a new join token".to_owned());
+    };
+    let ours = node.membership.cluster().filter(|ours| *ours != token.cluster)?;
+    Some(format!(
+        "the join token is for cluster {}, but this datanode belongs to cluster {ours}",
+        token.cluster
+    ))
+}

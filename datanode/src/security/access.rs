@@ -1,0 +1,165 @@
+//! Decides whether a block request may run, before anything is read, written, fenced or forwarded.
+//!
+//! A request over TLS needs a block token, and is forwarded over TLS with that token. A plain request is served and
+//! forwarded in plain, until the cluster requires TLS.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use doldam_proto::convert::block_stream::BlockOperation;
+use doldam_proto::convert::compose::BlockPiece;
+use doldam_proto::id::{BlockId, NodeId};
+use doldam_proto::security::ServerRole;
+use doldam_proto::security::block_token::{Operation, Token, TokenError, Wanted};
+use doldam_proto::wire;
+use doldam_runtime::pool::ConnectionPool;
+use doldam_runtime::security::Session;
+use doldam_runtime::telemetry::TraceId;
+use tokio::time::timeout;
+
+use super::Keys;
+use crate::node::Node;
+use crate::stream::failure::{Code, Failure};
+
+/// How long a request waits for a block key that is newer than this datanode's.
+const KEY_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const TLS_REQUIRED: &str =
+    "this cluster is secured, and accepts only TLS connections with credentials";
+
+/// What a datanode passes on with a request to another.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Relay {
+    pub(crate) trace: TraceId,
+    /// Empty for a plain request.
+    pub(crate) token: Bytes,
+}
+
+impl From<TokenError> for Failure {
+    fn from(error: TokenError) -> Self {
+        Self::here(Code::Unauthorized, error.to_string())
+    }
+}
+
+/// The tokens of the pieces of a composed block, in order.
+pub(crate) fn piece_tokens(pieces: Option<&wire::BlockPieces>) -> Vec<Bytes> {
+    let sources = pieces.into_iter().flat_map(|it| &it.pieces).map(|piece| piece.source.as_ref());
+    sources.map(|source| source.map(|it| it.token.clone()).unwrap_or_default()).collect()
+}
+
+/// How a piece of a composed block may be read.
+pub(crate) struct PieceAccess {
+    /// Whether the replica on this datanode may be used.
+    pub(crate) is_local: bool,
+    pub(crate) relay: Relay,
+}
+
+impl Node {
+    /// Refuses a plain connection once the cluster requires TLS.
+    pub(crate) fn check_plain(&self) -> Result<(), Failure> {
+        if self.security.identity.is_required() {
+            Err(Failure::here(Code::Unauthorized, TLS_REQUIRED))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks a request that came over TLS.
+    pub(crate) async fn authorize(
+        &self,
+        session: &Session,
+        operation: &BlockOperation,
+        token: &Bytes,
+    ) -> Result<(), Failure> {
+        let token = Token::decode(token)?;
+        let wanted = match operation {
+            BlockOperation::Read(read) => reading(read.id),
+            BlockOperation::Write(write) => Wanted {
+                operation: if write.repair.is_some() { Operation::Copy } else { Operation::Write },
+                block: write.id,
+                write: Some((write.generation, write.block_bytes.get())),
+            },
+            BlockOperation::Compose(compose) => Wanted {
+                operation: Operation::Write,
+                block: compose.id,
+                write: Some((compose.generation, compose.block_bytes.get())),
+            },
+        };
+        let (keys, now_ms) = self.keys_for(&token).await?;
+        token.check(wanted, keys.node, &keys.blocks, now_ms)?;
+        if wanted.operation == Operation::Copy && session.role() != Some(ServerRole::Datanode) {
+            return Err(Failure::here(Code::Unauthorized, "only a datanode may send a copy"));
+        }
+        match operation {
+            BlockOperation::Write(write)
+                if !write.downstream.iter().all(|next| token.lists(next)) =>
+            {
+                Err(TokenError::OtherNode.into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the `tokens` of the `pieces` of a request that was authorized with `relay`, and removes the sources that
+    /// they do not list.
+    pub(crate) async fn authorize_pieces(
+        &self,
+        relay: &Relay,
+        pieces: &mut [BlockPiece],
+        tokens: Vec<Bytes>,
+    ) -> Result<Vec<PieceAccess>, Failure> {
+        assert_eq!(pieces.len(), tokens.len(), "each piece has a token, which may be empty");
+        let mut allowed = Vec::with_capacity(pieces.len());
+        for (piece, bytes) in pieces.iter_mut().zip(tokens) {
+            if relay.token.is_empty() {
+                allowed.push(PieceAccess { is_local: true, relay: relay.clone() });
+                continue;
+            }
+            let (token, wanted) = (Token::decode(&bytes)?, reading(piece.source.id));
+            let (keys, now_ms) = self.keys_for(&token).await?;
+            token.check_addresses(wanted, &keys.blocks, now_ms)?;
+            piece.source.replicas.retain(|replica| token.lists(replica));
+            let is_local = token.check(wanted, keys.node, &keys.blocks, now_ms).is_ok();
+            allowed.push(PieceAccess { is_local, relay: Relay { token: bytes, ..relay.clone() } });
+        }
+        Ok(allowed)
+    }
+
+    /// The connections on which `relay` goes to `next`.
+    pub(crate) fn pool_to(&self, next: NodeId, relay: &Relay) -> Result<ConnectionPool, Failure> {
+        if relay.token.is_empty() {
+            self.check_plain()?;
+        }
+        let pool = self.membership.pool(!relay.token.is_empty()).map(|pool| pool.expecting(next));
+        pool.ok_or_else(|| Failure::here(Code::Busy, "not registered with a namenode yet"))
+    }
+
+    /// The block keys and the leader's time. It fetches them first if `token` is from a newer key.
+    async fn keys_for(&self, token: &Token) -> Result<(Arc<Keys>, u64), Failure> {
+        let security = &self.security;
+        let is_current =
+            |keys: &Arc<Keys>| keys.blocks.iter().any(|key| key.id >= token.claims().key_id);
+        let fetched = async {
+            loop {
+                let granted = security.granted.notified();
+                if security.keys.lock().as_ref().is_some_and(is_current) {
+                    return;
+                }
+                security.key_wanted.notify_one();
+                granted.await;
+            }
+        };
+        // Otherwise the check reports the unknown key.
+        _ = timeout(KEY_TIMEOUT, fetched).await;
+        let keys = security.keys.lock().clone();
+        let keys =
+            keys.ok_or_else(|| Failure::here(Code::Busy, "this datanode has no block keys yet"))?;
+        let now_ms =
+            keys.wall_ms + self.seams.clock.now().saturating_sub(keys.received).as_millis() as u64;
+        Ok((keys, now_ms))
+    }
+}
+
+const fn reading(block: BlockId) -> Wanted {
+    Wanted { operation: Operation::Read, block, write: None }
+}

@@ -1,0 +1,48 @@
+// The login of a secured cluster.
+
+import { ask } from "./api.js";
+import { h } from "./dom.js";
+
+/** The key alone, or within a whole credentials file. */
+const KEY = /doldam-key-1\.[\w-]+/;
+const FILE_BYTES_MAX = 65536;
+
+export function showLogin(main) {
+  const problem = h("p", { role: "alert", class: "problem" });
+  const input = h("input", { id: "access-key", type: "password", autocomplete: "current-password", required: true });
+  const logIn = async (text) => {
+    const key = KEY.exec(text)?.[0];
+    if (!key) {
+      problem.textContent = "Invalid access key: expected text that starts with doldam-key-1.";
+      return;
+    }
+    try {
+      await ask("/api/login", "POST", { headers: { Authorization: `Bearer ${key}` } });
+      location.reload();
+    } catch (refusal) {
+      problem.textContent = `Cannot log in: ${refusal.message}.`;
+    }
+  };
+  const submit = (event) => {
+    event.preventDefault();
+    logIn(input.value);
+  };
+  const choose = async ({ target }) => target.files[0] && logIn(await target.files[0].slice(0, FILE_BYTES_MAX).text());
+  const form = h(
+    "form",
+    { class: "login", onsubmit: submit },
+    h("h1", {}, "Log in"),
+    h("p", { class: "intro" }, "This cluster is secured. An administrator creates your credentials with ", h("code", {}, "doldam admin key create"), "."),
+    h("label", { class: "field" }, "Access key", input),
+    h("label", { class: "field" }, "Or choose your credentials file", h("input", { type: "file", onchange: choose })),
+    problem,
+    h("button", { class: "main" }, "Log in"),
+  );
+  main.append(form);
+  input.focus();
+}
+
+export async function logOut() {
+  await ask("/api/logout", "POST");
+  location.reload();
+}

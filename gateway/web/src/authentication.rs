@@ -1,0 +1,176 @@
+//! Decides as whom a request acts on a secured cluster.
+//!
+//! The server has no authority of its own. It passes the caller's access key on to the namenode, which checks it for
+//! every request. The key comes from an `Authorization` header, a browser's [session](crate::sessions) or a WebHDFS
+//! token.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use bytes::Bytes;
+use doldam_client::{Client, Credentials};
+use doldam_proto::security::{AccessKey, bearer};
+use doldam_runtime::http::{Mode, Transport};
+use doldam_runtime::security::Identity;
+
+use crate::Web;
+use crate::error::HttpError;
+use crate::gateway::forwarding;
+
+/// The most access keys whose clients are kept. Each is a writer that the namenode remembers for some time.
+const CLIENTS_MAX: usize = 1024;
+const SEND_A_KEY: &str =
+    "log in, or send the `key` of a credentials file in the header `Authorization: Bearer KEY`";
+
+/// The authenticated user of a request. It is a request extension.
+#[derive(Debug, Clone)]
+pub struct Caller {
+    /// The key that the namenode has accepted.
+    pub key: AccessKey,
+    /// Whether the user bypasses all permission checks.
+    pub is_superuser: bool,
+    pub(crate) client: Client,
+}
+
+/// The clients of the keys that were valid recently, the most recent first. They share their connections.
+#[derive(Default)]
+pub(crate) struct Clients(Mutex<Known>);
+
+#[derive(Default)]
+struct Known {
+    /// The CAs that the connections trust.
+    roots: Vec<Bytes>,
+    clients: VecDeque<(AccessKey, Client)>,
+}
+
+impl Clients {
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The client of `key` and `true`, or that of any other key and `false`.
+    fn find(&self, key: &AccessKey, roots: &[Bytes]) -> Option<(Client, bool)> {
+        let mut known = self.lock();
+        if known.roots != roots {
+            *known = Known { roots: roots.to_vec(), clients: VecDeque::new() };
+        }
+        let own = known.clients.iter().find(|(other, _)| other == key);
+        own.or(known.clients.front()).map(|(_, client)| (client.clone(), own.is_some()))
+    }
+
+    fn keep(&self, key: &AccessKey, client: &Client, roots: &[Bytes]) {
+        let mut known = self.lock();
+        if known.roots == roots {
+            known.clients.retain(|(other, _)| other != key);
+            known.clients.truncate(CLIENTS_MAX - 1);
+            known.clients.push_front((key.clone(), client.clone()));
+        }
+    }
+
+    pub(crate) fn any(&self) -> Option<Client> {
+        self.lock().clients.front().map(|(_, client)| client.clone())
+    }
+}
+
+pub(crate) fn transport(request: &Parts) -> Transport {
+    request.extensions.get().cloned().unwrap_or_default()
+}
+
+/// Whether `request` may act without credentials.
+pub(crate) fn is_open(request: &Parts) -> bool {
+    let Transport { mode, is_encrypted, .. } = transport(request);
+    mode == Mode::Open || (mode == Mode::Permissive && !is_encrypted)
+}
+
+pub(crate) fn unauthorized(error: impl Into<String>) -> HttpError {
+    HttpError::new(StatusCode::UNAUTHORIZED, error, SEND_A_KEY)
+}
+
+impl Web {
+    /// Checks the credentials of `request`, and adds its [`Caller`] unless it needs none. `token` is an access key
+    /// that the protocol carries elsewhere than in a header.
+    ///
+    /// # Errors
+    /// 401 if the credentials are missing or invalid, 403 over plain HTTP, and 503 if no leader can check them.
+    pub async fn authenticate(
+        &self,
+        request: &mut Parts,
+        token: Option<AccessKey>,
+    ) -> Result<(), HttpError> {
+        let Transport { is_encrypted, mode, identity } = transport(request);
+        let header = request.headers.get(header::AUTHORIZATION);
+        let header = header.map(|value| value.to_str().ok().and_then(bearer).unwrap_or_default());
+        // A proxy may use the header for credentials of its own.
+        let header = header.map(str::parse::<AccessKey>);
+        let has_key = token.is_some() || matches!(header, Some(Ok(_)));
+        if mode == Mode::Open || (is_open(request) && !has_key) {
+            return Ok(());
+        }
+        if !is_encrypted {
+            let next_step = if has_key {
+                "use https://, and revoke the access key, which was sent unencrypted"
+            } else {
+                "use https:// or swebhdfs:// on the same port, with an access key"
+            };
+            let error = "this cluster is secured, and does not accept plain HTTP";
+            return Err(HttpError::new(StatusCode::FORBIDDEN, error, next_step));
+        }
+        let key = match (header, token.or_else(|| self.shared.sessions.key_of(request))) {
+            (Some(Ok(key)), _) | (_, Some(key)) => key,
+            (Some(Err(bad)), None) => return Err(unauthorized(bad.to_string())),
+            (None, None) => {
+                return Err(unauthorized(
+                    "this cluster is secured, and the request has no access key",
+                ));
+            }
+        };
+        let identity = identity.ok_or_else(HttpError::starting)?;
+        let caller = Box::pin(self.verify(request, key, &identity)).await?;
+        request.extensions.insert(caller);
+        Ok(())
+    }
+
+    async fn verify(
+        &self,
+        request: &Parts,
+        key: AccessKey,
+        identity: &Arc<Identity>,
+    ) -> Result<Caller, HttpError> {
+        let cluster = identity.cluster().ok_or_else(HttpError::starting)?;
+        self.shared.identity.get_or_init(|| Arc::clone(identity));
+        let roots = identity.roots();
+        let found = self.shared.clients.find(&key, &roots);
+        let was_valid = matches!(found, Some((_, true)));
+        let ask = async {
+            let client = match found {
+                Some((client, true)) => client,
+                Some((other, false)) => other.with_access_key(&key)?,
+                None => {
+                    let (namenodes, key, roots) = (Vec::new(), key.clone(), roots.clone());
+                    let credentials = Credentials { cluster, namenodes, key, roots };
+                    self.builder()?.credentials(credentials).connect().await?
+                }
+            };
+            let user = forwarding(&client, request).who_am_i().await?;
+            Ok((client, user.superuser))
+        };
+        match self.shared.outage.read(self, Box::pin(ask)).await {
+            Ok((client, is_superuser)) => {
+                self.shared.clients.keep(&key, &client, &roots);
+                Ok(Caller { key, is_superuser, client })
+            }
+            // The error names the members, which a stranger must not learn.
+            Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE && !was_valid => {
+                let why = "cannot check the access key, because no leader responds";
+                Err(HttpError::new(
+                    error.status,
+                    why,
+                    "try again, and check `doldam admin members`",
+                ))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}

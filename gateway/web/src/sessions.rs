@@ -1,0 +1,148 @@
+//! `/api/login` and `/api/logout`: a browser exchanges an access key for a cookie that its scripts cannot read.
+//!
+//! Sessions live in this server's memory, so a restart logs everyone out.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use doldam_proto::security::AccessKey;
+use doldam_runtime::Seams;
+use tokio::time::Instant;
+
+use crate::Web;
+use crate::authentication::{Caller, unauthorized};
+use crate::error::{HttpError, bad_request};
+
+const LIFETIME: Duration = Duration::from_hours(12);
+const SESSIONS_MAX: usize = 4096;
+/// So that one user cannot end the sessions of all others.
+const USER_SESSIONS_MAX: usize = 32;
+const ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Strict";
+
+struct Session {
+    /// The hash of the cookie's value.
+    id: blake3::Hash,
+    key: AccessKey,
+    ends: Instant,
+}
+
+/// The oldest session is the first.
+#[derive(Default)]
+pub(crate) struct Sessions(Mutex<VecDeque<Session>>);
+
+impl Sessions {
+    fn current(&self) -> MutexGuard<'_, VecDeque<Session>> {
+        let mut sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let ended = sessions.partition_point(|session| session.ends <= Instant::now());
+        sessions.drain(..ended);
+        sessions
+    }
+
+    /// The access key behind the cookie of `request`.
+    pub(crate) fn key_of(&self, request: &Parts) -> Option<AccessKey> {
+        let id = session_id(request)?;
+        self.current().iter().find(|session| session.id == id).map(|session| session.key.clone())
+    }
+
+    /// Returns the value of the new session's cookie.
+    fn start(&self, key: AccessKey) -> String {
+        let random = Seams::system().random;
+        let value = blake3::hash([random.next_id(), random.next_id()].as_flattened()).to_hex();
+        let mut sessions = self.current();
+        let own = || sessions.iter().enumerate().filter(|(_, other)| other.key.user == key.user);
+        if own().count() >= USER_SESSIONS_MAX || sessions.len() >= SESSIONS_MAX {
+            let oldest = own().next().map_or(0, |(index, _)| index);
+            sessions.remove(oldest);
+        }
+        let (id, ends) = (blake3::hash(value.as_bytes()), Instant::now() + LIFETIME);
+        sessions.push_back(Session { id, key, ends });
+        value.to_string()
+    }
+}
+
+/// Browsers share cookies between the ports of a host, so the name includes the port.
+fn cookie_name(request: &Parts) -> String {
+    let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    let port = host.and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
+    format!("__Host-doldam-{}", port.unwrap_or(443))
+}
+
+fn session_id(request: &Parts) -> Option<blake3::Hash> {
+    let name = cookie_name(request);
+    let headers = request.headers.get_all(header::COOKIE).iter().filter_map(|it| it.to_str().ok());
+    let mut cookies =
+        headers.flat_map(|it| it.split(';')).filter_map(|it| it.trim().split_once('='));
+    cookies.find(|(found, _)| *found == name).map(|(_, value)| blake3::hash(value.as_bytes()))
+}
+
+/// Responds to `POST /api/login`, whose credentials have been checked.
+pub(crate) async fn login(State(web): State<Web>, request: Parts) -> Result<Response, HttpError> {
+    let Some(Caller { key, .. }) = request.extensions.get() else {
+        return Err(bad_request(
+            "there is no login: the cluster is not secured, or the request is not HTTPS",
+        ));
+    };
+    // A session must not extend itself.
+    let sent = request.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+    if sent.and_then(doldam_proto::security::bearer).and_then(|it| it.parse().ok()).as_ref()
+        != Some(key)
+    {
+        return Err(unauthorized("a login needs an access key"));
+    }
+    let (name, value) = (cookie_name(&request), web.shared.sessions.start(key.clone()));
+    let cookie = format!("{name}={value}; Max-Age={}; {ATTRIBUTES}", LIFETIME.as_secs());
+    Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
+}
+
+/// Responds to `POST /api/logout`. It works without a leader, and with a revoked key.
+pub(crate) async fn logout(State(web): State<Web>, request: Parts) -> Result<Response, HttpError> {
+    web.check_origin(&request, true)?;
+    let id = session_id(&request);
+    web.shared.sessions.current().retain(|session| Some(session.id) != id);
+    let cookie = format!("{}=; Max-Age=0; {ATTRIBUTES}", cookie_name(&request));
+    Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use doldam_proto::security::Secret;
+
+    use super::*;
+
+    fn key(user: &str) -> AccessKey {
+        AccessKey { user: user.to_owned(), secret: Secret([1; 32]) }
+    }
+
+    fn request(host: &str, value: &str) -> Parts {
+        let cookie = format!("other=1; __Host-doldam-8021={value}");
+        let request = axum::http::Request::get("/").header("host", host).header("cookie", cookie);
+        request.body(()).unwrap().into_parts().0
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_session_belongs_to_one_port_and_expires() {
+        let sessions = Sessions::default();
+        let value = sessions.start(key("ann"));
+        assert_eq!(sessions.key_of(&request("a:8021", &value)), Some(key("ann")));
+        assert_eq!(sessions.key_of(&request("a:8022", &value)), None);
+        assert_eq!(sessions.key_of(&request("a:8021", "guess")), None);
+        tokio::time::advance(LIFETIME).await;
+        assert_eq!(sessions.key_of(&request("a:8021", &value)), None);
+    }
+
+    #[tokio::test]
+    async fn one_user_cannot_displace_the_sessions_of_another() {
+        let sessions = Sessions::default();
+        let value = sessions.start(key("ann"));
+        for _ in 0..=SESSIONS_MAX {
+            sessions.start(key("bob"));
+        }
+        assert_eq!(sessions.current().len(), 1 + USER_SESSIONS_MAX);
+        assert_eq!(sessions.key_of(&request("a:8021", &value)), Some(key("ann")));
+    }
+}

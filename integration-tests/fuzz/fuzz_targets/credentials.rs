@@ -1,0 +1,7 @@
+//! A credentials file.
+
+#![no_main]
+
+use doldam_integration_tests::parser;
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| parser::credentials(bytes));

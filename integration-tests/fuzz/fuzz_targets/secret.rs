@@ -1,0 +1,7 @@
+//! An access key or a join token.
+
+#![no_main]
+
+use doldam_integration_tests::parser;
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| parser::secret(bytes));

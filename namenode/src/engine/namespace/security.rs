@@ -1,0 +1,83 @@
+//! Applies the changes to a secured cluster's users, servers and secrets.
+//!
+//! The leader generates and seals every secret before it proposes a change, and has already checked the caller.
+
+mod servers;
+#[cfg(test)]
+mod tests;
+mod users;
+
+use doldam_proto::FsError;
+use doldam_proto::wire::outcome::Kind;
+use doldam_proto::wire::security_command::Change;
+use doldam_proto::wire::{Done, EnableSecurity, SecurityCommand, SecurityRecord};
+
+use super::NamespaceError;
+use super::transaction::Transaction;
+use crate::engine::records::security;
+
+pub(super) fn apply(
+    txn: &mut Transaction<'_>,
+    command: &SecurityCommand,
+) -> Result<Kind, NamespaceError> {
+    let change = command.change.as_ref().ok_or_else(|| invalid("change", "is missing"))?;
+    let before = security::get(&txn.set)?;
+    if before.is_none() && !matches!(change, Change::Enable(_)) {
+        return Err(refuse("cluster", "it is not secured"));
+    }
+    let mut record = before.clone().unwrap_or_default();
+    match change {
+        Change::Enable(command) => enable(txn, &mut record, command)?,
+        Change::Require(_) => record.required = true,
+        Change::SetUser(command) => users::set(txn, command)?,
+        Change::AddKey(command) => users::add_key(txn, command)?,
+        Change::RevokeKey(command) => users::revoke_key(txn, command)?,
+        Change::AddJoinToken(command) => servers::add_join_token(txn, &mut record, command)?,
+        Change::RevokeJoinTokens(_) => record.join_tokens.clear(),
+        Change::Enroll(command) => servers::enroll(txn, &mut record, command)?,
+        Change::UpdateServer(server) => servers::update(txn, &mut record, server)?,
+        Change::RevokeServer(key_id) => servers::revoke(txn, &mut record, key_id)?,
+        Change::ReplaceSecrets(secrets) => {
+            if Some(secrets.version) != record.secrets.as_ref().map(|it| it.version + 1) {
+                let why = "another change of the cluster's keys is in progress".to_owned();
+                return Err(FsError::Unavailable { why }.into());
+            }
+            record.secrets = Some(secrets.clone());
+        }
+    }
+    if before.as_ref() != Some(&record) {
+        security::put(&mut txn.set, &record);
+    }
+    Ok(Kind::Done(Done {}))
+}
+
+fn enable(
+    txn: &mut Transaction<'_>,
+    record: &mut SecurityRecord,
+    command: &EnableSecurity,
+) -> Result<(), NamespaceError> {
+    for server in security::servers(&txn.set)? {
+        security::delete_server(&mut txn.set, &server.key_id);
+    }
+    for mut user in security::users(&txn.set, "", usize::MAX)? {
+        user.keys.clear();
+        security::put_user(&mut txn.set, &user);
+    }
+    record.required |= command.required;
+    record.secrets.clone_from(&command.secrets);
+    record.join_tokens.clear();
+    command.users.iter().try_for_each(|user| users::set(txn, user))?;
+    command.first_key.iter().try_for_each(|key| users::add_key(txn, key))
+}
+
+fn refuse(object: impl Into<String>, why: impl Into<String>) -> NamespaceError {
+    FsError::NotAllowed { path: object.into(), why: why.into() }.into()
+}
+
+fn invalid(field: &str, why: impl Into<String>) -> NamespaceError {
+    FsError::InvalidArgument { field: field.to_owned(), why: why.into() }.into()
+}
+
+fn check_hash(hash: &[u8]) -> Result<(), NamespaceError> {
+    if hash.len() == 32 { Ok(()) } else { Err(invalid("hash", "must have 32 bytes")) }
+}

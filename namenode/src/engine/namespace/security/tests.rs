@@ -1,0 +1,166 @@
+use bytes::Bytes;
+use doldam_proto::wire::command::Change as Command;
+use doldam_proto::wire::{
+    AddJoinToken, AddKey, Caller, EnrollServer, MkdirCommand, Outcome, Secrets, ServerRecord,
+    ServerRole, SetUser,
+};
+
+use super::users::KEYS_MAX;
+use super::*;
+use crate::engine::namespace::testing::world::{World, create, delete, rename, trash};
+
+fn change(world: &mut World, change: Change) -> Result<Outcome, FsError> {
+    world.own(Command::Security(SecurityCommand { change: Some(change) }))
+}
+
+fn secured() -> World {
+    let (mut world, secrets) = (World::new(), Some(Secrets::default()));
+    change(&mut world, Change::Enable(EnableSecurity { secrets, ..EnableSecurity::default() }))
+        .unwrap();
+    world
+}
+
+fn hash(byte: u8) -> Bytes {
+    vec![byte; 32].into()
+}
+
+fn invite(world: &mut World, token: u8, uses: u32, lifetime_ms: u64) {
+    let role = ServerRole::Datanode.into();
+    change(
+        world,
+        Change::AddJoinToken(AddJoinToken { hash: hash(token), role, lifetime_ms, uses }),
+    )
+    .unwrap();
+}
+
+fn enroll(world: &mut World, key: u8, node: u8, token: u8) -> Result<Outcome, FsError> {
+    let (role, address) = (ServerRole::Datanode.into(), format!("10.0.0.{node}:9000"));
+    let server = Some(ServerRecord { key_id: hash(key), role, address, ..ServerRecord::default() });
+    let node_uuid = vec![node; 16].into();
+    change(world, Change::Enroll(EnrollServer { server, join_token_hash: hash(token), node_uuid }))
+}
+
+/// Runs a request of the authenticated `user`, from the client with this number.
+fn run_as(world: &mut World, user: &str, client: u8, change: Command) -> Result<Outcome, FsError> {
+    let caller = Caller {
+        user: user.to_owned(),
+        superuser: user == "root",
+        authenticated: true,
+        ..Caller::default()
+    };
+    let mut command = world.command(client, change);
+    command.caller = Some(caller);
+    world.run(command)
+}
+
+fn mkdir(world: &mut World, user: &str, path: &str, bits: u32) {
+    let command = MkdirCommand { path: path.to_owned(), parents: false, permissions: Some(bits) };
+    run_as(world, user, user.as_bytes()[0], Command::Mkdir(command)).unwrap();
+}
+
+#[track_caller]
+fn assert_refused(result: Result<Outcome, FsError>, reason: &str) {
+    let text = result.unwrap_err().to_string();
+    assert!(text.contains(reason), "{text}");
+}
+
+#[test]
+fn an_open_cluster_has_no_users() {
+    let user = SetUser { name: "ann".to_owned(), create: true, ..SetUser::default() };
+    assert_refused(change(&mut World::new(), Change::SetUser(user)), "not secured");
+}
+
+#[test]
+fn a_join_token_is_limited_in_uses_and_time_but_a_retry_is_free() {
+    let mut world = secured();
+    invite(&mut world, 1, 1, 1000);
+    enroll(&mut world, 10, 1, 1).unwrap();
+    enroll(&mut world, 10, 1, 1).unwrap();
+    assert_refused(enroll(&mut world, 11, 2, 1), "used up");
+    invite(&mut world, 2, 5, 1);
+    assert_refused(enroll(&mut world, 11, 2, 2), "expired");
+}
+
+#[test]
+fn a_datanode_keeps_its_id_and_has_one_key_until_that_is_revoked() {
+    let mut world = secured();
+    invite(&mut world, 1, 5, 1000);
+    enroll(&mut world, 10, 3, 1).unwrap();
+    assert_refused(enroll(&mut world, 11, 3, 1), "already enrolled with another key");
+    change(&mut world, Change::RevokeServer(hash(10))).unwrap();
+    assert_refused(enroll(&mut world, 10, 3, 1), "revoked");
+    enroll(&mut world, 11, 3, 1).unwrap();
+    assert_eq!(security::server(&world.tables, &hash(11)).unwrap().unwrap().node_id, 3);
+}
+
+#[test]
+fn a_user_has_a_limited_number_of_keys_and_expired_ones_make_room() {
+    let mut world = secured();
+    let mut add = |byte, lifetime_ms| {
+        change(
+            &mut world,
+            Change::AddKey(AddKey { user: "ann".to_owned(), hash: hash(byte), lifetime_ms }),
+        )
+    };
+    add(0, 1).unwrap();
+    for byte in 1..=KEYS_MAX as u8 {
+        add(byte, 0).unwrap();
+    }
+    assert_refused(add(99, 0), "revoke one first");
+}
+
+#[test]
+fn of_two_concurrent_rotations_only_one_applies() {
+    let mut world = secured();
+    let next = || Change::ReplaceSecrets(Secrets { version: 1, ..Secrets::default() });
+    change(&mut world, next()).unwrap();
+    assert_refused(change(&mut world, next()), "in progress");
+}
+
+#[test]
+fn a_recursive_delete_needs_the_rights_for_everything_that_it_removes() {
+    let mut world = secured();
+    mkdir(&mut world, "root", "/shared", 0o777);
+    for (top, bits) in [("/shared/closed", 0o755), ("/shared/sticky", 0o1777)] {
+        mkdir(&mut world, "ann", top, 0o777);
+        mkdir(&mut world, "bob", &format!("{top}/bob"), bits);
+        mkdir(&mut world, "bob", &format!("{top}/bob/data"), 0o777);
+        for attempt in [delete(top, true), trash(top, true)] {
+            assert_refused(run_as(&mut world, "ann", b'a', attempt), &format!("{top}/bob"));
+        }
+        run_as(&mut world, "bob", b'b', delete(&format!("{top}/bob/data"), false)).unwrap();
+        run_as(&mut world, "ann", b'a', delete(top, true)).unwrap();
+    }
+}
+
+#[test]
+fn the_trash_is_no_way_around_the_rights() {
+    let mut world = secured();
+    mkdir(&mut world, "root", "/shared", 0o777);
+    for (user, path) in [
+        ("ann", "/shared/x"),
+        ("ann", "/shared/a"),
+        ("bob", "/shared/a/b"),
+        ("bob", "/shared/a/b/c"),
+    ] {
+        mkdir(&mut world, user, path, if user == "ann" { 0o777 } else { 0o755 });
+    }
+    run_as(&mut world, "ann", b'a', trash("/shared/x", true)).unwrap();
+    assert_refused(
+        run_as(&mut world, "ann", b'a', rename("/shared/a", "/.trash/ann/a", false)),
+        "/shared/a/b",
+    );
+    assert_refused(run_as(&mut world, "ann", b'a', create("/.trash/bob")), "only deleting a file");
+}
+
+#[test]
+fn a_recursive_delete_inspects_a_limited_number_of_entries() {
+    let mut world = secured();
+    mkdir(&mut world, "root", "/shared", 0o777);
+    mkdir(&mut world, "ann", "/shared/big", 0o755);
+    for number in 0..60 {
+        mkdir(&mut world, "ann", &format!("/shared/big/{number}"), 0o755);
+    }
+    assert_refused(run_as(&mut world, "ann", b'a', delete("/shared/big", true)), "ask a superuser");
+    run_as(&mut world, "root", b'r', delete("/shared/big", true)).unwrap();
+}

@@ -1,0 +1,92 @@
+//! Users, their groups and the hashes of their access keys. A user is never deleted, because files name their owners.
+
+use doldam_proto::account::check_account;
+use doldam_proto::security::{NAMENODE_USER, short_id};
+use doldam_proto::wire::{AddKey, KeyRecord, RevokeKey, SetUser, UserRecord};
+
+use super::{check_hash, invalid, refuse};
+use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::transaction::Transaction;
+use crate::engine::records::security;
+
+pub(super) const KEYS_MAX: usize = 32;
+/// Every change that a user makes is journaled with the user's groups.
+const GROUPS_MAX: usize = 256;
+
+fn find(txn: &Transaction<'_>, name: &str, create: bool) -> Result<UserRecord, NamespaceError> {
+    check_account(name).map_err(|bad| invalid("user", bad.to_string()))?;
+    match security::user(&txn.set, name)? {
+        Some(user) => Ok(user),
+        // The trash replaces a slash, so two such users would share one.
+        None if name.contains('/') || matches!(name, "." | "..") => {
+            Err(invalid("user", "the name must be usable as a directory name"))
+        }
+        None if name == NAMENODE_USER => Err(invalid("user", format!("{name} is reserved"))),
+        None if create => Ok(UserRecord { name: name.to_owned(), ..UserRecord::default() }),
+        None => Err(refuse(format!("user {name}"), "no such user; see `doldam admin user ls`")),
+    }
+}
+
+pub(super) fn set(txn: &mut Transaction<'_>, command: &SetUser) -> Result<(), NamespaceError> {
+    let mut user = find(txn, &command.name, command.create)?;
+    let object = format!("user {}", user.name);
+    let is_self = txn.caller().is_some_and(|caller| caller.user == user.name);
+    if is_self && (command.disabled == Some(true) || command.superuser == Some(false)) {
+        return Err(refuse(object, "only another superuser can disable or demote a superuser"));
+    }
+    user.superuser = command.superuser.unwrap_or(user.superuser);
+    user.disabled = command.disabled.unwrap_or(user.disabled);
+    for group in command.add_groups.iter().chain(&command.remove_groups) {
+        check_account(group).map_err(|bad| invalid("group", bad.to_string()))?;
+    }
+    if let Some(group) = command.remove_groups.iter().find(|it| !user.groups.contains(it)) {
+        return Err(refuse(object, format!("not a member of the group {group}")));
+    }
+    user.groups.retain(|group| !command.remove_groups.contains(group));
+    user.groups.extend_from_slice(&command.add_groups);
+    user.groups.sort_unstable();
+    user.groups.dedup();
+    if user.groups.len() > GROUPS_MAX {
+        return Err(refuse(object, format!("a user can be in at most {GROUPS_MAX} groups")));
+    }
+    security::put_user(&mut txn.set, &user);
+    Ok(())
+}
+
+pub(super) fn add_key(txn: &mut Transaction<'_>, command: &AddKey) -> Result<(), NamespaceError> {
+    check_hash(&command.hash)?;
+    let (mut user, now_ms) = (find(txn, &command.user, true)?, txn.time_ms);
+    let object = format!("user {}", user.name);
+    if user.disabled {
+        return Err(refuse(object, "the user is disabled; run `doldam admin user enable` first"));
+    }
+    // Until then an expired key stays, so that its refusal can say why.
+    if user.keys.len() >= KEYS_MAX {
+        user.keys.retain(|key| key.expires_ms == 0 || key.expires_ms > now_ms);
+    }
+    if user.keys.len() >= KEYS_MAX {
+        let why = format!("a user can have at most {KEYS_MAX} access keys; revoke one first");
+        return Err(refuse(object, why));
+    }
+    let expires_ms =
+        if command.lifetime_ms == 0 { 0 } else { now_ms.saturating_add(command.lifetime_ms) };
+    user.keys.push(KeyRecord { hash: command.hash.clone(), created_ms: now_ms, expires_ms });
+    security::put_user(&mut txn.set, &user);
+    Ok(())
+}
+
+pub(super) fn revoke_key(
+    txn: &mut Transaction<'_>,
+    command: &RevokeKey,
+) -> Result<(), NamespaceError> {
+    let mut user = find(txn, &command.user, false)?;
+    let before = user.keys.len();
+    user.keys.retain(|key| !command.id.is_empty() && short_id(&key.hash) != command.id);
+    if user.keys.len() == before && !command.id.is_empty() {
+        // The id is not repeated, in case it is the key itself.
+        let why = "no access key has this id; see `doldam admin key ls`";
+        return Err(refuse(format!("user {}", user.name), why));
+    }
+    security::put_user(&mut txn.set, &user);
+    Ok(())
+}

@@ -1,0 +1,294 @@
+//! Authenticates each call of a secured cluster from its headers and its connection, before its message is read.
+//!
+//! [`rule_of`] says who may make each call. A call without a rule is refused. The handlers find the result in the
+//! request's extensions: a [`User`], a [`Server`] or an [`Invitation`].
+
+mod entry;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use doldam_proto::FsError;
+use doldam_proto::account::{NOBODY, USER_KEY, check_account};
+use doldam_proto::error::status::unauthenticated;
+use doldam_proto::security::{
+    ACTING_AS_KEY, AUTHORIZATION_KEY, AccessKey, JoinToken, NAMENODE_USER, ServerRole, bearer,
+};
+use doldam_proto::wire::{Caller, ServerRecord, UserRecord};
+use doldam_runtime::grpc::Peer;
+use doldam_runtime::security::Session;
+use tonic::Status;
+use tonic::codegen::http::request::Parts;
+
+pub(crate) use self::entry::Entry;
+use super::Gate;
+use crate::engine::records::security;
+use crate::engine::tables::{StoreError, Tables};
+
+/// Who may make a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rule {
+    /// Any user or server.
+    Anyone,
+    /// Any user. The handler checks permissions.
+    User,
+    /// A superuser, to do this.
+    Superuser(&'static str),
+    /// A server with this role.
+    Server(ServerRole),
+    /// A datanode, for a Hadoop client, which only permissive mode admits.
+    HadoopDatanode,
+    /// A server with an enrolled key, even if its certificate has expired.
+    EnrolledKey,
+    /// The holder of a join token.
+    JoinToken,
+}
+
+/// The rule of `method`, and whether the audit log records it when its handler does not.
+pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
+    let administrative = |what| (Rule::Superuser(what), true);
+    Some(match (service.strip_prefix("doldam.v1.")?, method) {
+        ("ClientService", "Hello") | ("MemberService", "Members" | "Watch") => {
+            (Rule::Anyone, false)
+        }
+        ("ClientService", _)
+        | ("HadoopService", "Call")
+        | ("AdminService", "Explain")
+        | ("SecurityService", "WhoAmI" | "RenewToken" | "Totals") => (Rule::User, false),
+        ("AdminService", "Fsck") => (Rule::User, true),
+        ("AdminService", "Report") => (Rule::Superuser("see the cluster report"), false),
+        ("AdminService", "Repair") => (Rule::Superuser("see the re-replication queue"), false),
+        ("AdminService", "Balance") => administrative("control the balancer"),
+        ("AdminService", "SetNodeMode") => administrative("change the service state of datanodes"),
+        ("AdminService", "DiscardUnknown") => administrative("discard unknown replicas"),
+        ("AdminService", "ForgetNode") => administrative("forget datanodes"),
+        ("AdminService", "ResumeRepair") => administrative("end a repair pause"),
+        ("BackupService", "Backup") => administrative("back up the metadata"),
+        ("MemberService", "Handover") => administrative("hand the leadership over"),
+        ("MemberService", "RemoveMember") => administrative("remove members"),
+        ("SecurityService", "SecurityStatus") => (Rule::Superuser("see the servers' keys"), false),
+        ("SecurityService", "ListUsers") => (Rule::Superuser("list users"), false),
+        ("SecurityService", "Manage") => (Rule::Superuser("manage security"), false),
+        ("SecurityService", "Enroll") => (Rule::JoinToken, true),
+        ("SecurityService", "Sync") => (Rule::EnrolledKey, false),
+        ("DatanodeService", "Register" | "Heartbeat") => {
+            (Rule::Server(ServerRole::Datanode), false)
+        }
+        ("HadoopService", "ResumeBlock" | "ReportBlock") => (Rule::HadoopDatanode, false),
+        ("PeerService", "Join" | "Exchange" | "Snapshot") => {
+            (Rule::Server(ServerRole::Namenode), false)
+        }
+        _ => return None,
+    })
+}
+
+/// An authenticated user.
+#[derive(Debug, Clone)]
+pub(crate) struct User {
+    pub(crate) caller: Caller,
+    /// 0 if the key never expires.
+    pub(super) key_expires_ms: u64,
+}
+
+/// An authenticated server.
+#[derive(Debug, Clone)]
+pub(super) struct Server(pub(super) ServerRecord);
+
+/// The role and the hash of a valid join token.
+#[derive(Debug, Clone)]
+pub(super) struct Invitation(pub(super) ServerRole, pub(super) Bytes);
+
+/// Why a call is refused.
+#[derive(Debug)]
+pub(super) enum Refusal {
+    /// The caller is not who it must be, whatever the state says.
+    Certain(Status),
+    /// The same, according to this namenode's copy of the state, which may be out of date.
+    ByState(Status),
+    /// This namenode has no state to check against.
+    NoState,
+}
+
+fn certain(why: &str) -> Refusal {
+    Refusal::Certain(unauthenticated(why))
+}
+
+fn by_state(why: &str) -> Refusal {
+    Refusal::ByState(unauthenticated(why))
+}
+
+/// One call to be checked.
+pub(super) struct Guard<'a> {
+    pub(super) gate: &'a Gate,
+    pub(super) request: &'a mut Parts,
+}
+
+impl Guard<'_> {
+    pub(super) fn check(mut self, rule: Rule, is_security_call: bool) -> Result<(), Refusal> {
+        let Some(session) = self.request.extensions.get::<Arc<Session>>().cloned() else {
+            return self.check_plain(rule, is_security_call);
+        };
+        let has_bearer = self.request.headers.contains_key(AUTHORIZATION_KEY);
+        match rule {
+            Rule::Anyone if !has_bearer && session.certificate.is_some() => {
+                self.server(&session, None)?;
+            }
+            Rule::Anyone | Rule::User => drop(self.user(&session)?),
+            Rule::Superuser(what) => self.superuser(&session, what)?,
+            Rule::Server(role) => self.server(&session, Some(role))?,
+            Rule::HadoopDatanode if self.gate.security.is_required() => {
+                return Err(certain(
+                    "a secured cluster does not accept Hadoop's data transfer protocol",
+                ));
+            }
+            Rule::HadoopDatanode => self.server(&session, Some(ServerRole::Datanode))?,
+            Rule::EnrolledKey => self.enrolled(&session)?,
+            Rule::JoinToken => self.invited()?,
+        }
+        session.note_authenticated();
+        Ok(())
+    }
+
+    fn check_plain(&self, rule: Rule, is_security_call: bool) -> Result<(), Refusal> {
+        let security = &self.gate.security;
+        if security.is_required() {
+            return Err(certain(match rule {
+                Rule::Server(_) | Rule::HadoopDatanode => {
+                    "this cluster is secured; create a token with `doldam admin join-token`, and restart this server \
+                     with it in DOLDAM_JOIN_TOKEN"
+                }
+                _ => "this cluster is secured, and the client has no credentials",
+            }));
+        }
+        if is_security_call {
+            return Err(certain(
+                "users and keys can be managed only with credentials, also in permissive mode",
+            ));
+        }
+        if matches!(rule, Rule::User | Rule::Superuser(_)) {
+            let user = self.header(USER_KEY).filter(|user| check_account(user).is_ok());
+            let peer = self.request.extensions.get::<Peer>().map_or("", |peer| &peer.0);
+            security.note_plain_caller(user.unwrap_or(NOBODY), peer);
+        }
+        Ok(())
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.request.headers.get(name)?.to_str().ok()
+    }
+
+    fn peek<T>(
+        &self,
+        read: impl FnOnce(&dyn Tables) -> Result<T, StoreError>,
+    ) -> Result<T, Refusal> {
+        self.gate.peek(read).ok_or(Refusal::NoState)
+    }
+
+    fn superuser(&mut self, session: &Session, what: &str) -> Result<(), Refusal> {
+        let Caller { user, superuser, .. } = self.user(session)?;
+        if *superuser {
+            return Ok(());
+        }
+        let refusal = FsError::SuperuserOnly { user: user.clone(), what: what.to_owned() };
+        session.note_authenticated();
+        Err(Refusal::ByState(refusal.into()))
+    }
+
+    fn user(&mut self, session: &Session) -> Result<&Caller, Refusal> {
+        let (user, key_expires_ms) = if let Some(value) = self.header(AUTHORIZATION_KEY) {
+            let key = bearer(value).unwrap_or_default().parse::<AccessKey>();
+            let key = key.map_err(|bad| certain(&bad.to_string()))?;
+            let (user, hash) =
+                (self.peek(|tables| security::user(tables, &key.user))?, key.secret.hash());
+            let stored = user.iter().flat_map(|user| &user.keys).find(|it| hash == it.hash[..]);
+            let expires_ms = stored.map(|stored| stored.expires_ms);
+            user.zip(expires_ms)
+                .ok_or_else(|| by_state("the access key is unknown or was revoked"))?
+        } else if session.role() == Some(ServerRole::Namenode)
+            && let Some(name) = self.header(ACTING_AS_KEY).map(str::to_owned)
+        {
+            self.enrolled(session)?;
+            let user = if name == NAMENODE_USER {
+                Some(UserRecord { name, superuser: true, ..UserRecord::default() })
+            } else {
+                self.peek(|tables| security::user(tables, &name))?
+            };
+            (user.ok_or_else(|| by_state("the user does not exist"))?, 0)
+        } else {
+            return Err(certain("the request has no access key"));
+        };
+        if (1..=self.gate.security.seams.clock.wall_ms()).contains(&key_expires_ms) {
+            return Err(by_state(&format!("the access key of {} has expired", user.name)));
+        }
+        if user.disabled {
+            return Err(by_state(&format!("the user {} is disabled", user.name)));
+        }
+        Ok(self.accept(user, key_expires_ms))
+    }
+
+    fn accept(&mut self, user: UserRecord, key_expires_ms: u64) -> &Caller {
+        let UserRecord { name, groups, superuser, .. } = user;
+        let caller = Caller { user: name, groups, superuser, authenticated: true };
+        self.request.extensions.remove::<User>();
+        &self.request.extensions.get_or_insert(User { caller, key_expires_ms }).caller
+    }
+
+    fn server(&mut self, session: &Session, wanted: Option<ServerRole>) -> Result<(), Refusal> {
+        let (Some(certificate), Some(role)) = (session.certificate, session.role()) else {
+            return Err(certain("the caller has no valid server certificate of this cluster"));
+        };
+        if let Some(wanted) = wanted.filter(|wanted| *wanted != role) {
+            return Err(certain(&format!(
+                "a {} cannot make the calls of a {}",
+                role.name(),
+                wanted.name()
+            )));
+        }
+        if role != ServerRole::Namenode {
+            return self.enrolled(session);
+        }
+        // A member may not know the key of a newer member before it has caught up with that very member.
+        let known =
+            self.gate.peek(|tables| security::server(tables, &certificate.key_id)).flatten();
+        if known.is_some_and(|server| server.revoked) { Err(revoked()) } else { Ok(()) }
+    }
+
+    fn enrolled(&mut self, session: &Session) -> Result<(), Refusal> {
+        let certificate =
+            session.certificate.ok_or_else(|| certain("the caller has no server certificate"))?;
+        let server = self.peek(|tables| security::server(tables, &certificate.key_id))?;
+        let is_valid = |it: &ServerRecord| {
+            !it.revoked && certificate.role.is_none_or(|role| role == it.role())
+        };
+        self.request.extensions.insert(Server(server.filter(is_valid).ok_or_else(revoked)?));
+        Ok(())
+    }
+
+    fn invited(&mut self) -> Result<(), Refusal> {
+        let token = self
+            .header(AUTHORIZATION_KEY)
+            .and_then(bearer)
+            .unwrap_or_default()
+            .parse::<JoinToken>();
+        let token = token.map_err(|bad| certain(&bad.to_string()))?;
+        let (hash, now_ms) = (token.secret.hash(), self.gate.security.seams.clock.wall_ms());
+        let is_valid = self.peek(|tables| {
+            let tokens = security::get(tables)?.unwrap_or_default().join_tokens;
+            // A used token stays until it expires, so that a server whose response was lost can retry.
+            Ok(tokens
+                .iter()
+                .any(|it| hash == it.hash[..] && it.role() == token.role && it.expires_ms > now_ms))
+        })?;
+        if !is_valid {
+            return Err(by_state(
+                "the join token has expired or was revoked; create another with `doldam admin join-token`",
+            ));
+        }
+        self.request.extensions.insert(Invitation(token.role, hash.as_bytes().to_vec().into()));
+        Ok(())
+    }
+}
+
+fn revoked() -> Refusal {
+    by_state("this server's key is unknown or was revoked; restart it with a new join token")
+}

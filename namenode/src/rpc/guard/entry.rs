@@ -1,0 +1,156 @@
+//! Runs the [guard](super) for a call, and responds to and audits what it refuses.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_proto::FsError;
+use doldam_runtime::grpc::Incoming;
+use doldam_runtime::security::Session;
+use parking_lot::Mutex;
+use tonic::Status;
+use tonic::codegen::http::Request;
+use tonic::codegen::http::request::Parts;
+use tonic::metadata::MetadataMap;
+
+use super::{Guard, Refusal, User, rule_of};
+use crate::audit::{AuditLog, Begun, Origin};
+use crate::rpc::Gate;
+use crate::rpc::services::{Answer, method_of, refuse};
+
+/// Strangers must not be able to flush the audit log. The metric counts the further refusals.
+const AUDITED_PER_SECOND: u32 = 50;
+
+pub(crate) struct Entry {
+    pub(in crate::rpc) gate: Arc<Gate>,
+    audit: Option<Arc<AuditLog>>,
+    /// The current second, and the unauthenticated calls that were audited in it.
+    audited: Mutex<(u64, u32)>,
+}
+
+impl Entry {
+    pub(crate) fn new(gate: Arc<Gate>, audit: Option<Arc<AuditLog>>) -> Self {
+        Self { gate, audit, audited: Mutex::default() }
+    }
+
+    /// Passes `request` to `serve` if its caller may make it.
+    pub(in crate::rpc) fn call(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        serve: impl FnOnce(Request<Incoming>) -> Answer,
+    ) -> Answer {
+        self.check(request, true, serve)
+    }
+
+    /// As [`call`](Self::call), for a request that waits for a leader and is checked again then. A stranger's message
+    /// is thus never held.
+    pub(in crate::rpc) fn screen(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        wait: impl FnOnce(Request<Incoming>) -> Answer,
+    ) -> Answer {
+        self.check(request, false, wait)
+    }
+
+    fn check(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        is_final: bool,
+        serve: impl FnOnce(Request<Incoming>) -> Answer,
+    ) -> Answer {
+        let (service, method) = method_of(request.uri());
+        let is_security_call = service.ends_with(".SecurityService");
+        if !self.gate.security.is_secured() && request.extensions().get::<Arc<Session>>().is_none()
+        {
+            if is_security_call {
+                let why = "it is not secured; start its namenode with --secure".to_owned();
+                return refuse(FsError::NotAllowed { path: "cluster".to_owned(), why }.into());
+            }
+            return serve(request);
+        }
+        let Some((rule, is_audited)) = rule_of(service, method) else {
+            return refuse(Status::unimplemented(""));
+        };
+        let (mut head, body) = request.into_parts();
+        if let Err(refusal) =
+            (Guard { gate: &self.gate, request: &mut head }).check(rule, is_security_call)
+        {
+            let this = Arc::clone(self);
+            return Box::pin(async move { Ok(this.refused(&head, refusal).await.into_http()) });
+        }
+        let Some((audit, begun)) = (is_audited && is_final).then(|| self.begin(&head)).flatten()
+        else {
+            return serve(Request::from_parts(head, body));
+        };
+        let answer = serve(Request::from_parts(head, body));
+        Box::pin(async move {
+            let response = answer.await?;
+            let status = Status::from_header_map(response.headers());
+            audit.end(begun, status.filter(|status| status.code() != tonic::Code::Ok).as_ref());
+            Ok(response)
+        })
+    }
+
+    /// Only a confirmed leader refuses because of its state. Others send the caller to the leader, where that has a
+    /// meaning.
+    async fn refused(&self, head: &Parts, refusal: Refusal) -> Status {
+        let is_for_any_member =
+            matches!(method_of(&head.uri).1, "Members" | "Watch" | "Exchange" | "Snapshot");
+        let status = match (refusal, self.gate.serving()) {
+            (Refusal::Certain(status), _) => status,
+            (Refusal::ByState(status), _) if is_for_any_member => status,
+            (Refusal::ByState(status), Some(serving))
+                if serving
+                    .context
+                    .driver
+                    .confirm(serving.context.driver.ticket())
+                    .await
+                    .is_ok() =>
+            {
+                status
+            }
+            (Refusal::ByState(_) | Refusal::NoState, _) => {
+                let redirect =
+                    tokio::time::timeout(Duration::from_secs(2), self.gate.redirect()).await;
+                let why = "the namenode is starting".to_owned();
+                return redirect.unwrap_or(FsError::Unavailable { why }).into();
+            }
+        };
+        let is_known = head.extensions.get::<User>().is_some();
+        if (is_known || self.count_stranger())
+            && let Some((audit, begun)) = self.begin(head)
+        {
+            audit.end(begun, Some(&status));
+        }
+        status
+    }
+
+    /// Counts and audits a Hadoop RPC connection that a secured cluster refuses.
+    pub(in crate::rpc) fn refused_hadoop(&self, origin: Origin, status: &Status) {
+        if self.count_stranger()
+            && let Some(audit) = &self.audit
+        {
+            audit.end(audit.begin_named("HadoopRpc".into(), origin, Vec::new()), Some(status));
+        }
+    }
+
+    /// Returns whether the refusal is to be audited.
+    fn count_stranger(&self) -> bool {
+        self.gate.security.refusals.inc();
+        let (second, mut audited) =
+            (self.gate.security.seams.clock.now().as_secs(), self.audited.lock());
+        *audited = (second, if audited.0 == second { audited.1.saturating_add(1) } else { 1 });
+        audited.1 <= AUDITED_PER_SECOND
+    }
+
+    fn begin(&self, head: &Parts) -> Option<(Arc<AuditLog>, Begun)> {
+        let audit = Arc::clone(self.audit.as_ref()?);
+        let metadata = MetadataMap::from_headers(head.headers.clone());
+        let method = method_of(&head.uri).1.chars().take(32).collect::<String>();
+        let begun = audit.begin_named(
+            method.into(),
+            Origin::of_call(&metadata, &head.extensions),
+            Vec::new(),
+        );
+        Some((audit, begun))
+    }
+}

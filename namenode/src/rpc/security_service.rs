@@ -1,0 +1,206 @@
+//! The calls that enroll servers and manage a secured cluster. The [`guard`](super::guard) has checked each caller.
+
+mod manage;
+
+use std::sync::Arc;
+
+use doldam_proto::FsError;
+use doldam_proto::security::ServerRole;
+use doldam_proto::wire::security_service_server::SecurityService;
+use doldam_proto::wire::{self, AuthorityStatus, Grant, ServerRecord};
+use tonic::{Request, Response, Status};
+use tracing::info;
+
+use super::guard::{Invitation, Server, User};
+use super::{Context, check_text};
+use crate::engine::records::security;
+use crate::metrics::Method;
+
+/// The most users in one response, each with all groups and keys.
+const USERS_PER_PAGE: usize = 200;
+
+pub(super) struct SecurityApi(pub(super) Arc<Context>);
+
+/// What the guard found out about the caller.
+fn checked<T: Clone + Send + Sync + 'static, Q>(request: &Request<Q>) -> Result<T, FsError> {
+    let unchecked = || FsError::Internal { what: "the caller was not checked".to_owned() };
+    request.extensions().get().cloned().ok_or_else(unchecked)
+}
+
+#[tonic::async_trait]
+impl SecurityService for SecurityApi {
+    async fn enroll(
+        &self,
+        request: Request<wire::EnrollRequest>,
+    ) -> Result<Response<Grant>, Status> {
+        let Context { gate, driver, .. } = &*self.0;
+        let answer = async {
+            let (Invitation(role, hash), request) = (checked(&request)?, request.into_inner());
+            let address = request.address.clone();
+            let grant = gate.security.enroll(driver, (role, hash), request).await?;
+            info!(role = role.name(), address, "a server enrolled");
+            Ok(Grant { namenodes: gate.namenodes(), ..grant })
+        };
+        self.0.answer(Method::Enroll, answer).await
+    }
+
+    async fn sync(&self, request: Request<wire::SyncRequest>) -> Result<Response<Grant>, Status> {
+        let Context { gate, driver, .. } = &*self.0;
+        let answer = async {
+            let Server(server) = checked(&request)?;
+            let grant = gate.security.sync(driver, &server.key_id, request.into_inner()).await?;
+            Ok(Grant { namenodes: gate.namenodes(), ..grant })
+        };
+        self.0.answer(Method::Sync, answer).await
+    }
+
+    async fn who_am_i(
+        &self,
+        request: Request<wire::WhoAmIRequest>,
+    ) -> Result<Response<wire::WhoAmIResponse>, Status> {
+        let answer = async {
+            let User { caller: wire::Caller { user, groups, superuser, .. }, key_expires_ms } =
+                checked(&request)?;
+            let required = self.0.gate.security.is_required();
+            Ok(wire::WhoAmIResponse { user, groups, superuser, key_expires_ms, required })
+        };
+        self.0.answer(Method::WhoAmI, answer).await
+    }
+
+    async fn renew_token(
+        &self,
+        request: Request<wire::RenewTokenRequest>,
+    ) -> Result<Response<wire::RenewTokenResponse>, Status> {
+        let answer = async {
+            let User { caller, .. } = checked(&request)?;
+            Ok(wire::RenewTokenResponse {
+                token: self.0.renew_token(&caller, &request.get_ref().token)?,
+            })
+        };
+        self.0.answer(Method::RenewToken, answer).await
+    }
+
+    async fn totals(
+        &self,
+        _request: Request<wire::ReportRequest>,
+    ) -> Result<Response<wire::ReportResponse>, Status> {
+        let answer = async {
+            let (datanodes, refused, replaced) = Default::default();
+            Ok(wire::ReportResponse { datanodes, refused, replaced, ..self.0.report().await? })
+        };
+        self.0.answer(Method::Report, answer).await
+    }
+
+    async fn security_status(
+        &self,
+        _request: Request<wire::SecurityStatusRequest>,
+    ) -> Result<Response<wire::SecurityStatusResponse>, Status> {
+        self.0.answer(Method::SecurityStatus, self.0.security_status()).await
+    }
+
+    async fn list_users(
+        &self,
+        request: Request<wire::ListUsersRequest>,
+    ) -> Result<Response<wire::ListUsersResponse>, Status> {
+        let after = &request.get_ref().start_after;
+        let answer = async {
+            check_text("start_after", after)?;
+            let users =
+                self.0.driver.read(|tables| Ok(security::users(tables, after, USERS_PER_PAGE)?));
+            Ok(wire::ListUsersResponse { users: users.await? })
+        };
+        self.0.answer(Method::ListUsers, answer).await
+    }
+
+    async fn manage(
+        &self,
+        request: Request<wire::ManageRequest>,
+    ) -> Result<Response<wire::ManageResponse>, Status> {
+        let begun = self.0.audit.as_ref().map(|audit| {
+            let about =
+                request.get_ref().change.iter().flat_map(manage::describe).collect::<Vec<_>>();
+            (
+                audit,
+                audit.begin(Method::Manage, request.metadata(), request.extensions(), &[&about]),
+            )
+        });
+        let answer = async {
+            let User { caller, .. } = checked(&request)?;
+            self.0.manage(caller, request.into_inner()).await
+        };
+        let answered = self.0.answer(Method::Manage, answer).await;
+        if let Some((audit, begun)) = begun {
+            audit.end(begun, answered.as_ref().err());
+        }
+        answered
+    }
+}
+
+impl Context {
+    async fn enrolled_servers(&self) -> Result<Vec<ServerRecord>, FsError> {
+        self.driver.read(|tables| Ok(security::servers(tables)?)).await
+    }
+
+    async fn security_status(&self) -> Result<wire::SecurityStatusResponse, FsError> {
+        let (record, mut servers) =
+            (self.gate.security.record(&self.driver).await?, self.enrolled_servers().await?);
+        let (secrets, wall_ms) = (record.secrets.unwrap_or_default(), self.seams.clock.wall_ms());
+        servers
+            .sort_by(|a, b| (a.role, a.node_id, &a.address).cmp(&(b.role, b.node_id, &b.address)));
+        for server in &mut servers {
+            server.public_key.clear();
+            server.join_token_hash.clear();
+            if let Some(report) = &mut server.report {
+                report.cluster_keys.retain(|id| *id == secrets.cluster_key);
+            }
+        }
+        let trusted = secrets.authorities.iter().filter(|it| !it.retired);
+        let valid = record.join_tokens.iter().filter(|it| it.expires_ms > wall_ms && it.uses > 0);
+        Ok(wire::SecurityStatusResponse {
+            required: record.required,
+            wall_ms,
+            authorities: trusted
+                .map(|it| AuthorityStatus { id: it.id, expires_ms: it.expires_ms })
+                .collect(),
+            unenrolled: self.servers_without(&servers, true, |_| true),
+            plain_callers: if record.required {
+                Vec::new()
+            } else {
+                self.gate.security.plain_callers()
+            },
+            servers,
+            join_tokens: valid.count() as u32,
+            block_key_created_ms: secrets.block_keys.last().map_or(0, |newest| newest.created_ms),
+            cluster_key: secrets.cluster_key,
+            certificate_lifetime_ms: self.config.certificate_lifetime.0.as_millis() as u64,
+        })
+    }
+
+    /// The members, and optionally the live datanodes, that have not reported a state that `is_wanted`.
+    fn servers_without(
+        &self,
+        servers: &[ServerRecord],
+        with_datanodes: bool,
+        is_wanted: impl Fn(&wire::ServerReport) -> bool,
+    ) -> Vec<String> {
+        let ready =
+            servers.iter().filter(|it| !it.revoked && it.report.as_ref().is_some_and(&is_wanted));
+        let (namenodes, others): (Vec<_>, Vec<_>) =
+            ready.partition(|it| it.role() == ServerRole::Namenode);
+        let members = self.gate.view().members.into_iter().map(|member| member.address);
+        let members = members.filter(|address| namenodes.iter().all(|it| it.address != *address));
+        let mut missing: Vec<String> =
+            members.map(|address| format!("namenode {address}")).collect();
+        if with_datanodes {
+            let ready: std::collections::BTreeSet<u32> =
+                others.iter().map(|it| it.node_id).collect();
+            let cluster = self.cluster_state.cluster();
+            let live = cluster.nodes().filter(|node| node.standing().is_live());
+            missing.extend(
+                live.filter(|it| !ready.contains(&it.identity.id.0))
+                    .map(|it| it.to_address().to_string()),
+            );
+        }
+        missing
+    }
+}

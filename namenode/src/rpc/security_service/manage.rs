@@ -1,0 +1,179 @@
+//! An administrator's changes: checks what the state machine cannot know, generates secrets, and commits.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use doldam_proto::FsError;
+use doldam_proto::security::{ServerRole, short_id};
+use doldam_proto::wire::manage_request::{Action, Change};
+use doldam_proto::wire::security_command::Change as Command;
+use doldam_proto::wire::{self, Caller, ServerRecord, ServerReport};
+use doldam_runtime::security::pin_of;
+use tokio::time::sleep;
+
+use crate::engine::namespace::view::was_applied;
+use crate::rpc::{Context, request_of};
+use crate::security::authority::{self, Authority};
+use crate::security::keyring::KEYS_MAX;
+
+/// How long a change waits for the servers that it depends on. Each reports about once a second.
+const SERVERS_TIMEOUT: Duration = Duration::from_secs(4);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The change and its object, for the audit log.
+pub(super) fn describe(change: &Change) -> Vec<String> {
+    match change {
+        Change::SetUser(it) => {
+            let flags = [("superuser", it.superuser), ("disabled", it.disabled)].into_iter();
+            let flags = flags.filter_map(|(name, value)| Some(format!("{name}={}", value?)));
+            let added = it.add_groups.iter().map(|group| format!("+{group}"));
+            let removed = it.remove_groups.iter().map(|group| format!("-{group}"));
+            let details: Vec<String> = flags.chain(added).chain(removed).collect();
+            vec!["set user".to_owned(), it.name.clone(), details.join(" ")]
+        }
+        Change::AddKey(it) => vec!["create key".to_owned(), it.user.clone(), short_id(&it.hash)],
+        // Cut, in case the key was passed instead of its id.
+        Change::RevokeKey(it) => {
+            vec!["revoke key".to_owned(), it.user.clone(), it.id.chars().take(12).collect()]
+        }
+        Change::AddJoinToken(it) => {
+            vec!["create join token".to_owned(), it.role().name().to_owned()]
+        }
+        Change::RevokeServer(name) => vec!["revoke server".to_owned(), name.clone()],
+        Change::Action(action) => {
+            let name = Action::try_from(*action).unwrap_or_default().as_str_name();
+            vec![name.trim_start_matches("ACTION_").replace('_', " ").to_lowercase()]
+        }
+    }
+}
+
+fn refuse(object: &str, why: impl Into<String>) -> FsError {
+    FsError::NotAllowed { path: object.to_owned(), why: why.into() }
+}
+
+impl Context {
+    pub(super) async fn manage(
+        &self,
+        caller: Caller,
+        request: wire::ManageRequest,
+    ) -> Result<wire::ManageResponse, FsError> {
+        let ((asked, _), security) = (request_of(caller, request.request)?, &self.gate.security);
+        // A retry must not wait for servers again, nor fail because the server is revoked by now.
+        let record = if self.driver.read(|tables| Ok(was_applied(tables, &asked.request)?)).await? {
+            security.record(&self.driver).await?
+        } else {
+            let command = match request.change {
+                Some(Change::SetUser(it)) => Command::SetUser(it),
+                Some(Change::AddKey(it)) => Command::AddKey(it),
+                Some(Change::RevokeKey(it)) => Command::RevokeKey(it),
+                Some(Change::AddJoinToken(it)) => Command::AddJoinToken(it),
+                Some(Change::RevokeServer(name)) => {
+                    Command::RevokeServer(self.find_server(&name).await?)
+                }
+                Some(Change::Action(it)) => {
+                    self.prepare(Action::try_from(it).unwrap_or_default()).await?
+                }
+                None => self.prepare(Action::Unspecified).await?,
+            };
+            security.commit(&self.driver, Some(asked), command).await?
+        };
+        let roots = authority::roots(&record.secrets.unwrap_or_default());
+        let pin =
+            roots.last().and_then(|root| pin_of(root)).map(Vec::from).unwrap_or_default().into();
+        Ok(wire::ManageResponse { roots, pin, namenodes: self.gate.namenodes() })
+    }
+
+    async fn prepare(&self, action: Action) -> Result<Command, FsError> {
+        let security = &self.gate.security;
+        let secrets = security.record(&self.driver).await?.secrets.unwrap_or_default();
+        let authority = security.authority(self.driver.cluster_id());
+        Ok(match action {
+            Action::Unspecified => return Err(refuse("change", "this namenode does not know it")),
+            Action::RevokeJoinTokens => Command::RevokeJoinTokens(true),
+            Action::Require => {
+                self.await_servers(
+                    true,
+                    "have no certificate; restart each with a join token",
+                    |_| true,
+                )
+                .await?;
+                Command::Require(true)
+            }
+            Action::RotateBlockKey => {
+                Command::ReplaceSecrets(authority.rotate_block_key(&secrets)?)
+            }
+            Action::RotateCa => Command::ReplaceSecrets(authority.rotate_ca(&secrets)?),
+            Action::RetireCa => {
+                if authority::roots(&secrets).len() < 2 {
+                    return Err(refuse("CA", "only one is trusted; rotate it first"));
+                }
+                let newest = secrets.authorities.last().map(|it| it.id);
+                let why = "have no certificate of the new CA yet; check that they are running";
+                self.await_servers(true, why, |report| Some(report.authority) == newest).await?;
+                Command::ReplaceSecrets(Authority::retire_ca(&secrets))
+            }
+            Action::RotateClusterKey => {
+                if security.keyring.ids().len() >= KEYS_MAX {
+                    return Err(refuse(
+                        "cluster key",
+                        format!("it was already rotated {KEYS_MAX} times"),
+                    ));
+                }
+                // Every member must have the key before anything depends on it, or a new leader could not unseal.
+                let id = security.keyring.generate().await?;
+                let why =
+                    "did not receive the new cluster key; start or remove them, and rotate again";
+                self.await_servers(false, why, |report| report.cluster_keys.contains(&id)).await?;
+                Command::ReplaceSecrets(authority.reseal(&secrets, id)?)
+            }
+        })
+    }
+
+    async fn await_servers(
+        &self,
+        with_datanodes: bool,
+        otherwise: &str,
+        is_wanted: impl Fn(&ServerReport) -> bool,
+    ) -> Result<(), FsError> {
+        let deadline = self.seams.clock.now() + SERVERS_TIMEOUT;
+        loop {
+            let missing =
+                self.servers_without(&self.enrolled_servers().await?, with_datanodes, &is_wanted);
+            if missing.is_empty() {
+                return Ok(());
+            }
+            if self.seams.clock.now() >= deadline {
+                let more = if missing.len() > 4 { ", ..." } else { "" };
+                let named = format!("{}{more}", missing[..missing.len().min(4)].join(", "));
+                return Err(refuse(&named, format!("these servers {otherwise}")));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The key id of the server that `name` means.
+    async fn find_server(&self, name: &str) -> Result<Bytes, FsError> {
+        let is_named = |it: &ServerRecord| {
+            let is_node = it.role() == ServerRole::Datanode && it.node_id.to_string() == name;
+            !it.revoked && (is_node || it.address == name || short_id(&it.key_id) == name)
+        };
+        let found: Vec<ServerRecord> =
+            self.enrolled_servers().await?.into_iter().filter(is_named).collect();
+        let own_key = self.gate.security.identity.public_key().await.ok();
+        match &found[..] {
+            [] => Err(refuse(
+                "server",
+                "no enrolled server has this address or id; see `doldam admin security status`",
+            )),
+            [server] if own_key.as_ref() == Some(&server.public_key) => Err(refuse(
+                name,
+                "the leader cannot revoke itself; run `doldam admin handover` first",
+            )),
+            [server] => Ok(server.key_id.clone()),
+            _ => Err(refuse(
+                name,
+                "several servers have this address; pass the key id from `doldam admin security status`",
+            )),
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Issues and renews block tokens. Only authenticated callers get any.
+
+use bytes::Bytes;
+use doldam_proto::FsError;
+use doldam_proto::security::block_token::{Operation, Token, TokenError};
+use doldam_proto::wire::{self, AccessClaims, Caller, TokenNode, order};
+
+use super::Context;
+
+/// The user for whom tokens are issued, if any are.
+pub(super) fn token_user(caller: &Caller) -> Option<String> {
+    caller.authenticated.then(|| caller.user.clone())
+}
+
+fn claims(
+    operation: Operation,
+    user: &str,
+    block_id: u64,
+    nodes: &[wire::NodeAddress],
+) -> AccessClaims {
+    let nodes =
+        nodes.iter().map(|node| TokenNode { node_id: node.node_id, address: node.address.clone() });
+    let (operation, user) = (operation.into(), user.to_owned());
+    AccessClaims { operation, block_id, user, nodes: nodes.collect(), ..AccessClaims::default() }
+}
+
+impl Context {
+    /// A leader without the cluster key accepts no TLS, and so is never asked for a token.
+    fn sign(&self, claims: AccessClaims) -> Bytes {
+        let lifetime_ms = self.config.block_token_lifetime.0.as_millis() as u64;
+        let claims = AccessClaims {
+            lifetime_ms,
+            expires_ms: self.seams.clock.wall_ms() + lifetime_ms,
+            ..claims
+        };
+        self.gate.security.block_keys().last().map(|key| key.sign(claims)).unwrap_or_default()
+    }
+
+    pub(super) fn allow_reading(&self, user: Option<&str>, block: &mut wire::LocatedBlock) {
+        if let Some(user) = user {
+            block.token = self.sign(claims(Operation::Read, user, block.block_id, &block.replicas));
+        }
+    }
+
+    pub(super) fn allow_writing(
+        &self,
+        user: Option<&str>,
+        block: &mut wire::AllocatedBlock,
+        block_bytes: u64,
+    ) {
+        if let Some(user) = user {
+            let claims = claims(Operation::Write, user, block.block_id, &block.targets);
+            block.token =
+                self.sign(AccessClaims { generation: block.generation, block_bytes, ..claims });
+        }
+    }
+
+    /// In permissive mode a target may have no certificate, so copies stay plain.
+    pub(super) fn allow_copies(&self, message: &mut wire::NamenodeMessage) {
+        if !self.gate.security.is_required() {
+            return;
+        }
+        for order in &mut message.orders {
+            if let Some(order::Kind::Copy(copy)) = &mut order.kind {
+                let claims = claims(Operation::Copy, "", copy.block_id, &copy.targets);
+                copy.token = self.sign(AccessClaims {
+                    generation: copy.generation,
+                    block_bytes: copy.block_bytes,
+                    ..claims
+                });
+            }
+        }
+    }
+
+    /// As in POSIX, permissions are not checked again for an open file.
+    pub(super) fn renew_token(&self, caller: &Caller, token: &Bytes) -> Result<Bytes, FsError> {
+        let refuse = |why: String| FsError::NotAllowed { path: "block token".to_owned(), why };
+        let verified = Token::decode(token).and_then(|token| {
+            let keys = self.gate.security.block_keys();
+            let key = keys.iter().find(|key| key.id == token.claims().key_id);
+            key.ok_or(TokenError::UnknownKey)?.verify(&token).map(|()| token)
+        });
+        let token = verified.map_err(|error| refuse(format!("{error}; open the file again")))?;
+        if token.claims().user != caller.user {
+            return Err(refuse(format!("it was not issued to {}", caller.user)));
+        }
+        Ok(self.sign(token.claims().clone()))
+    }
+}

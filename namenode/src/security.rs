@@ -1,0 +1,222 @@
+//! What a namenode keeps in memory and in files about its cluster's security. See `docs/decisions/0032-security.md`.
+//!
+//! The users, the servers and the sealed secrets are in the replicated state. The [`keyring`] unseals the secrets, the
+//! [`authority`] makes certificates, and [`grants`] answers servers. The [`keeper`] keeps this namenode's own identity
+//! current, and [`port`] secures its connections. Each call is checked in `rpc::guard`.
+
+pub(crate) mod authority;
+pub(crate) mod grants;
+pub(crate) mod keeper;
+pub(crate) mod keyring;
+mod port;
+mod setup;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use doldam_proto::FsError;
+use doldam_proto::group::MEMBERS_MAX;
+use doldam_proto::security::block_token::MasterKey;
+use doldam_proto::wire::{PlainCaller, SecurityRecord};
+use doldam_runtime::Seams;
+use doldam_runtime::security::secret_file::FileError;
+use doldam_runtime::security::{EnrollError, Identity};
+use doldam_runtime::tasks::with_causes;
+use parking_lot::{Mutex, RwLock};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use tokio::sync::Notify;
+
+use self::keyring::Keyring;
+pub(crate) use self::port::{PeerNet, Port, https};
+pub use self::setup::ADMIN_CREDENTIALS;
+use crate::config::{NamenodeConfig, SecureMode};
+
+/// The most users without credentials that are remembered in permissive mode.
+const PLAIN_CALLERS_MAX: usize = 1000;
+
+/// Why a namenode cannot start securely.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SecurityError {
+    /// A file with keys cannot be used.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// The join token did not get it a certificate.
+    #[error("cannot enroll with the join token")]
+    Enroll(#[source] EnrollError),
+    /// The cluster is secured, but the key that seals its secrets is not here.
+    #[error(
+        "the cluster is secured, but its cluster key is not in {}; copy that file from another namenode or from where \
+         it was saved. If it is lost, start a lone namenode with --reset-security: that keeps all files and users, but \
+         revokes all credentials",
+        path.display()
+    )]
+    KeyMissing {
+        /// Where it is expected.
+        path: PathBuf,
+    },
+    /// The operator's certificate for HTTPS cannot be used.
+    #[error("cannot use the HTTPS certificate: {0}; check --https-certificate and --https-key")]
+    Https(std::io::Error),
+    /// The options do not fit the directory or the cluster.
+    #[error("{0}")]
+    Options(&'static str),
+    /// The metadata cannot be read or changed.
+    #[error("cannot update the cluster's security")]
+    State(#[from] FsError),
+}
+
+impl From<SecurityError> for FsError {
+    fn from(error: SecurityError) -> Self {
+        match error {
+            SecurityError::State(refusal) => refusal,
+            other => Self::Unavailable { why: with_causes(&other) },
+        }
+    }
+}
+
+/// Shared by the listener, the services and the keeper. An open cluster has one too.
+pub(crate) struct Security {
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) keyring: Keyring,
+    /// With the plain network.
+    pub(crate) seams: Seams,
+    pub(crate) config: NamenodeConfig,
+    pub(crate) refusals: Counter,
+    certificate_expiry: Gauge,
+    required_gauge: Gauge,
+    is_secured: AtomicBool,
+    is_required: AtomicBool,
+    /// Grows when connections may have to be closed.
+    revision: AtomicU64,
+    changed: Notify,
+    /// The version of the secrets, and their block keys with the newest last.
+    block_keys: RwLock<(u64, Arc<[MasterKey]>)>,
+    /// The members that have said that they accept TLS.
+    secured_peers: Mutex<BTreeSet<String>>,
+    plain_callers: Mutex<BTreeMap<(String, String), u64>>,
+}
+
+impl Security {
+    /// Reads this namenode's files, if it has any. It blocks.
+    pub(crate) fn open(
+        config: &NamenodeConfig,
+        seams: &Seams,
+        registry: &mut Registry,
+    ) -> Result<Self, SecurityError> {
+        let identity = Identity::open(Arc::clone(&seams.disk), std::slice::from_ref(&config.dir))?;
+        let is_required = identity.is_required() || config.secure == Some(SecureMode::Required);
+        let is_secured =
+            identity.cluster().is_some() || config.secure.is_some() || config.join_token.is_some();
+        let security = Self {
+            identity: Arc::new(identity),
+            keyring: Keyring::open(seams, &config.dir)?,
+            seams: seams.clone(),
+            config: config.clone(),
+            refusals: Counter::default(),
+            certificate_expiry: Gauge::default(),
+            required_gauge: Gauge::default(),
+            is_secured: is_secured.into(),
+            is_required: is_required.into(),
+            revision: AtomicU64::new(0),
+            changed: Notify::new(),
+            block_keys: RwLock::default(),
+            secured_peers: Mutex::default(),
+            plain_callers: Mutex::default(),
+        };
+        let registry = registry.sub_registry_with_prefix("doldam_namenode");
+        let help = "Calls and connections refused for missing or invalid credentials";
+        registry.register("authentication_failures", help, security.refusals.clone());
+        let help = "When this namenode's certificate expires, in seconds since the Unix epoch; 0 if it has none";
+        registry.register(
+            "certificate_expiry_timestamp_seconds",
+            help,
+            security.certificate_expiry.clone(),
+        );
+        let help = "1 if this namenode refuses plain connections";
+        registry.register("security_required", help, security.required_gauge.clone());
+        Ok(security)
+    }
+
+    /// Whether the cluster is secured, in either mode.
+    pub(crate) fn is_secured(&self) -> bool {
+        self.is_secured.load(Ordering::Acquire)
+    }
+
+    /// Whether plain connections are refused.
+    pub(crate) fn is_required(&self) -> bool {
+        self.is_required.load(Ordering::Acquire)
+    }
+
+    /// Follows a committed record. An older one than before changes nothing.
+    pub(crate) fn observe(&self, record: &SecurityRecord) {
+        self.is_secured.store(true, Ordering::Release);
+        self.is_required.fetch_or(record.required, Ordering::AcqRel);
+        let Some(secrets) = &record.secrets else { return };
+        if secrets.version > self.block_keys.read().0
+            && let Ok(keys) = authority::block_keys(&self.keyring, secrets)
+        {
+            let mut known = self.block_keys.write();
+            if secrets.version > known.0 {
+                *known = (secrets.version, keys.into());
+            }
+        }
+        let retired = secrets.authorities.iter().any(|it| it.retired);
+        let revision = record.revocations
+            + u64::from(record.required)
+            + if retired { secrets.version } else { 0 };
+        if self.revision.swap(revision, Ordering::AcqRel) != revision {
+            self.changed.notify_waiters();
+        }
+    }
+
+    /// Follows the identity after it has stored a grant.
+    fn observe_identity(&self) {
+        if self.identity.is_required() && !self.is_required.swap(true, Ordering::AcqRel) {
+            self.changed.notify_waiters();
+        }
+        self.required_gauge.set(self.is_required().into());
+        self.certificate_expiry.set((self.identity.report().expires_ms / 1000).cast_signed());
+    }
+
+    /// The keys that sign and verify block tokens, with the newest last.
+    pub(crate) fn block_keys(&self) -> Arc<[MasterKey]> {
+        Arc::clone(&self.block_keys.read().1)
+    }
+
+    /// Records whether the member at `address` accepts TLS.
+    pub(crate) fn note_peer(&self, address: &str, has_certificate: bool) {
+        let mut peers = self.secured_peers.lock();
+        if !has_certificate {
+            peers.remove(address);
+        } else if peers.len() < 16 * MEMBERS_MAX {
+            peers.insert(address.to_owned());
+        }
+    }
+
+    pub(crate) fn is_secured_peer(&self, address: &str) -> bool {
+        self.secured_peers.lock().contains(address)
+    }
+
+    /// Records a call without credentials from `peer`, so that `security status` can list who still needs a key.
+    pub(crate) fn note_plain_caller(&self, user: &str, peer: &str) {
+        let host = peer.rsplit_once(':').map_or(peer, |(host, _port)| host);
+        let mut callers = self.plain_callers.lock();
+        callers.insert((user.to_owned(), host.to_owned()), self.seams.clock.wall_ms());
+        if callers.len() > PLAIN_CALLERS_MAX {
+            let oldest = callers.values().min().copied();
+            callers.retain(|_, seen| Some(*seen) != oldest);
+        }
+    }
+
+    pub(crate) fn plain_callers(&self) -> Vec<PlainCaller> {
+        let callers = self.plain_callers.lock().clone().into_iter();
+        callers
+            .map(|((user, host), last_seen_ms)| PlainCaller { user, host, last_seen_ms })
+            .collect()
+    }
+}

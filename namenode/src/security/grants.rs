@@ -1,0 +1,165 @@
+//! The leader's side of enrolling a server and of keeping it current.
+
+use bytes::Bytes;
+use doldam_proto::FsError;
+use doldam_proto::id::{ClusterId, NodeId};
+use doldam_proto::security::{ServerRole, check_host_names};
+use doldam_proto::wire::command::Change;
+use doldam_proto::wire::security_command::Change as SecurityChange;
+use doldam_proto::wire::{
+    EnrollRequest, EnrollServer, Grant, SecurityCommand, SecurityRecord, ServerRecord, SyncRequest,
+};
+
+use super::authority::{self, Authority};
+use super::{Security, SecurityError, keyring};
+use crate::driver::{Driver, RequestContext};
+use crate::engine::records::security;
+
+/// Keeps the list of all servers within one message.
+const ADDRESS_BYTES_MAX: usize = 270;
+
+fn invalid(field: &str, why: impl Into<String>) -> SecurityError {
+    FsError::InvalidArgument { field: field.to_owned(), why: why.into() }.into()
+}
+
+fn check_description(address: &str, host_names: &[String]) -> Result<(), SecurityError> {
+    if !(1..=ADDRESS_BYTES_MAX).contains(&address.len())
+        || !address.bytes().all(|it| it.is_ascii_graphic())
+    {
+        return Err(invalid("address", "expected HOST:PORT"));
+    }
+    check_host_names(host_names).map_err(|why| invalid("host_names", why))
+}
+
+impl Security {
+    pub(crate) fn authority(&self, cluster: ClusterId) -> Authority<'_> {
+        Authority { keyring: &self.keyring, cluster, now_ms: self.seams.clock.wall_ms() }
+    }
+
+    /// The committed record, which this namenode also starts to follow.
+    pub(crate) async fn load(&self, driver: &Driver) -> Result<Option<SecurityRecord>, FsError> {
+        let record = driver.read(|tables| Ok(security::get(tables)?)).await?;
+        Ok(record.inspect(|record| self.observe(record)))
+    }
+
+    /// As [`load`](Self::load), for a cluster that must be secured.
+    pub(crate) async fn record(&self, driver: &Driver) -> Result<SecurityRecord, FsError> {
+        let starting = || FsError::Unavailable { why: "the cluster is not secured yet".to_owned() };
+        self.load(driver).await?.ok_or_else(starting)
+    }
+
+    /// Commits a change, and returns the record after it.
+    pub(crate) async fn commit(
+        &self,
+        driver: &Driver,
+        asked: Option<RequestContext>,
+        change: SecurityChange,
+    ) -> Result<SecurityRecord, FsError> {
+        driver.propose(asked, Change::Security(SecurityCommand { change: Some(change) })).await?;
+        self.record(driver).await
+    }
+
+    /// Records a server's key, and grants it a certificate. `join_token_hash` is empty only for this namenode itself.
+    pub(crate) async fn enroll(
+        &self,
+        driver: &Driver,
+        (role, join_token_hash): (ServerRole, Bytes),
+        request: EnrollRequest,
+    ) -> Result<Grant, SecurityError> {
+        let EnrollRequest { public_key, address, node_uuid, host_names } = request;
+        check_description(&address, &host_names)?;
+        if public_key.len() != 65 || public_key[0] != 4 {
+            return Err(invalid("public_key", "expected an uncompressed P-256 point"));
+        }
+        let key_id = authority::key_id(&public_key);
+        let server = ServerRecord {
+            key_id: key_id.clone(),
+            public_key,
+            role: role.into(),
+            address,
+            ..ServerRecord::default()
+        };
+        let command = EnrollServer { server: Some(server), join_token_hash, node_uuid };
+        let record = self.commit(driver, None, SecurityChange::Enroll(command)).await?;
+        let server = self.server(driver, &key_id).await?;
+        let request = SyncRequest { host_names, renew: true, ..SyncRequest::default() };
+        let mut grant = self.grant(driver.cluster_id(), &record, &server, &request)?;
+        // The caller has not proved yet that it has the key that it named.
+        grant.block_keys.clear();
+        Ok(grant)
+    }
+
+    /// Records what the server with `key_id` reports, and grants what it lacks.
+    pub(crate) async fn sync(
+        &self,
+        driver: &Driver,
+        key_id: &[u8],
+        request: SyncRequest,
+    ) -> Result<Grant, SecurityError> {
+        check_description(&request.address, &request.host_names)?;
+        if request.report.as_ref().is_none_or(|it| it.cluster_keys.len() > 2 * keyring::KEYS_MAX) {
+            return Err(invalid("report", "it is missing or too large"));
+        }
+        let server = self.server(driver, key_id).await?;
+        if (&server.address, &server.report) != (&request.address, &request.report) {
+            let (key_id, address, report) =
+                (server.key_id.clone(), request.address.clone(), request.report.clone());
+            let reported = ServerRecord { key_id, address, report, ..ServerRecord::default() };
+            self.commit(driver, None, SecurityChange::UpdateServer(reported)).await?;
+        }
+        self.grant(driver.cluster_id(), &self.record(driver).await?, &server, &request)
+    }
+
+    async fn server(&self, driver: &Driver, key_id: &[u8]) -> Result<ServerRecord, FsError> {
+        let server = driver.read(|tables| Ok(security::server(tables, key_id)?)).await?;
+        let why = "its key is unknown or revoked".to_owned();
+        server
+            .filter(|server| !server.revoked)
+            .ok_or(FsError::NotAllowed { path: "server".to_owned(), why })
+    }
+
+    pub(super) fn grant(
+        &self,
+        cluster: ClusterId,
+        record: &SecurityRecord,
+        server: &ServerRecord,
+        request: &SyncRequest,
+    ) -> Result<Grant, SecurityError> {
+        let secrets = record.secrets.as_ref().ok_or_else(|| self.keyring.missing())?;
+        let (authority, report) =
+            (self.authority(cluster), request.report.clone().unwrap_or_default());
+        let (now_ms, lifetime) = (authority.now_ms, self.config.certificate_lifetime.0);
+        let is_due = request.renew
+            || secrets.authorities.last().is_none_or(|newest| newest.id != report.authority)
+            || report.expires_ms < now_ms + (lifetime * 2 / 3).as_millis() as u64;
+        let certificate =
+            is_due.then(|| authority.issue(secrets, server, &request.host_names, lifetime));
+        let mut grant = Grant {
+            cluster_id: cluster.to_bytes(),
+            certificate: certificate.transpose()?,
+            roots: authority::roots(secrets),
+            required: record.required,
+            wall_ms: now_ms,
+            node_id: server.node_id,
+            ..Grant::default()
+        };
+        match server.role() {
+            ServerRole::Namenode => grant.cluster_keys = self.keyring.except(&report.cluster_keys),
+            ServerRole::Datanode => {
+                // The previous key is withdrawn once its last token has expired.
+                let rotated_ms = secrets.block_keys.last().map_or(0, |newest| newest.created_ms);
+                let overlap_ms = self.config.block_token_lifetime.0.as_millis() as u64;
+                let count = if now_ms <= rotated_ms + 2 * overlap_ms { 2 } else { 1 };
+                let keys = authority::block_keys(&self.keyring, secrets)?;
+                grant.block_keys = keys
+                    .iter()
+                    .rev()
+                    .take(count)
+                    .map(|key| key.for_node(NodeId(server.node_id)))
+                    .collect();
+            }
+            ServerRole::Gateway | ServerRole::Unspecified => {}
+        }
+        Ok(grant)
+    }
+}

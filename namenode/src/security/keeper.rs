@@ -1,0 +1,282 @@
+//! Keeps this namenode's certificate and keys current, and runs the leader's periodic work.
+//!
+//! A follower gets them from the leader, like any server. If its certificate is about to expire because there is no
+//! leader, it issues one itself from its own copy of the state. A group therefore starts after any downtime.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use doldam_proto::security::{JoinToken, ServerRole};
+use doldam_proto::wire::security_command::Change;
+use doldam_proto::wire::{EnrollRequest, Grant, SecurityRecord};
+use doldam_runtime::disk::create_dir_durably;
+use doldam_runtime::security::secret_file::FileError;
+use doldam_runtime::security::{EnrollError, Enrollment, ServerDescription};
+use doldam_runtime::tasks::with_causes;
+use tokio::sync::Mutex;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::{Security, SecurityError, authority};
+use crate::config::SecureMode;
+use crate::driver::{Driver, identity};
+use crate::engine::membership::SECURITY_FEATURE_LEVEL;
+use crate::engine::records::{meta, security};
+use crate::rpc::Gate;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// How long an unreachable cluster is retried with a join token.
+const ENROLL_TIMEOUT: Duration = Duration::from_secs(30);
+const BLOCK_KEY_LIFETIME: Duration = Duration::from_hours(24);
+/// How long a failure lasts before it is logged, and again after that.
+const WARN_INTERVAL: Duration = Duration::from_secs(20);
+
+pub(crate) struct Keeper {
+    gate: Arc<Gate>,
+    /// Held for each round.
+    enrollment: Mutex<Enrollment>,
+}
+
+impl Keeper {
+    pub(crate) async fn new(gate: Arc<Gate>, local_addr: &str) -> Self {
+        let Security { config, seams, identity, .. } = &gate.security;
+        let address = config.advertise.clone().unwrap_or_else(|| local_addr.to_owned());
+        let mut server = ServerDescription {
+            role: ServerRole::Namenode,
+            address,
+            ..ServerDescription::default()
+        };
+        if let Some(http) = &config.http {
+            let addresses: Vec<&str> = [&server.address]
+                .into_iter()
+                .chain(&config.advertise_external)
+                .map(String::as_str)
+                .collect();
+            server.host_names = ServerDescription::https_names(
+                seams.net.as_ref(),
+                http,
+                &addresses,
+                &config.http_names,
+            )
+            .await;
+        }
+        let enrollment =
+            Enrollment::new(Arc::clone(identity), Arc::clone(&seams.net), server, &config.join);
+        Self { gate, enrollment: Mutex::new(enrollment) }
+    }
+
+    /// Checks the options against the directory, and uses the join token if this namenode has no certificate.
+    pub(crate) async fn prepare(&self) -> Result<(), SecurityError> {
+        let Security { config, seams, identity: own, .. } = &self.gate.security;
+        // The start reports a directory that cannot be read.
+        let Ok(found) = identity::read(seams.disk.as_ref(), &config.dir) else { return Ok(()) };
+        let is_member =
+            found.map_or(!config.join.is_empty(), |it| it.format == identity::MEMBER_FORMAT);
+        match &config.join_token {
+            Some(_) if own.certificate().is_some() => {}
+            Some(_) if config.join.is_empty() || !is_member => {
+                return Err(SecurityError::Options(
+                    "a join token is for a namenode that joins others; pass --join with the address of a secured one",
+                ));
+            }
+            Some(token) if found.is_some_and(|it| it.cluster != token.cluster) => {
+                return Err(SecurityError::Options(
+                    "the join token is for another cluster than this directory",
+                ));
+            }
+            Some(token) => self.enroll(token).await?,
+            None if found.is_none() && is_member && own.certificate().is_none() => {
+                return Err(SecurityError::Options(
+                    "joining a secured cluster needs a join token; create one with `doldam admin join-token --role \
+                     namenode`, and pass it in DOLDAM_JOIN_TOKEN or with --join-token-file",
+                ));
+            }
+            None => {}
+        }
+        if is_member && config.secure == Some(SecureMode::Required) && !own.is_required() {
+            return Err(SecurityError::Options(
+                "this member's group does not require TLS yet; start it with --secure=permissive, and run `doldam admin \
+                 security require` when all servers have enrolled",
+            ));
+        }
+        Ok(())
+    }
+
+    async fn enroll(&self, token: &JoinToken) -> Result<(), SecurityError> {
+        let Security { config, seams, .. } = &self.gate.security;
+        create_dir_durably(seams.disk.as_ref(), &config.dir)
+            .map_err(FileError::of("create", &config.dir))?;
+        let (mut enrollment, deadline) =
+            (self.enrollment.lock().await, seams.clock.now() + ENROLL_TIMEOUT);
+        let grant = loop {
+            match enrollment.enroll(token).await {
+                Err(EnrollError::Unreachable(_)) if seams.clock.now() < deadline => {
+                    sleep(INTERVAL).await;
+                }
+                ended => break ended.map_err(SecurityError::Enroll)?,
+            }
+        };
+        self.adopt(grant, Some(token)).await?;
+        info!("enrolled with the join token");
+        Ok(())
+    }
+
+    /// Prepares a lone namenode to serve.
+    pub(crate) async fn start_alone(&self, driver: &Driver) -> Result<(), SecurityError> {
+        self.lead(&mut *self.enrollment.lock().await, driver, true).await
+    }
+
+    /// Runs until it is dropped.
+    pub(crate) async fn run(&self) {
+        let clock = &self.gate.security.seams.clock;
+        let mut quiet_since = clock.now();
+        loop {
+            match self.round().await {
+                Err(cause) if clock.now() >= quiet_since + WARN_INTERVAL => {
+                    warn!(
+                        cause = with_causes(&cause),
+                        "cannot update this namenode's certificate and keys"
+                    );
+                    quiet_since = clock.now();
+                }
+                Err(_) => {}
+                Ok(()) => quiet_since = clock.now(),
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    async fn round(&self) -> Result<(), SecurityError> {
+        let mut enrollment = self.enrollment.lock().await;
+        if let Some(serving) = self.gate.serving() {
+            return self.lead(&mut enrollment, &serving.context.driver, false).await;
+        }
+        let Some(member) = self.gate.member() else { return Ok(()) };
+        let (this, address) = (&self.gate.security, member.identity.address.clone());
+        enrollment.set_address(address);
+        let Some(Some(record)) = self.gate.peek(security::get) else { return Ok(()) };
+        this.observe(&record);
+        let Some(certificate) = this.identity.certificate() else {
+            return Err(SecurityError::Options(
+                "the cluster is secured; restart this namenode with a join token",
+            ));
+        };
+        let margin_ms = (this.config.certificate_lifetime.0 / 3).as_millis() as u64;
+        if certificate.expires_ms < this.seams.clock.wall_ms() + margin_ms {
+            let key_id = authority::key_id(&this.identity.public_key().await?);
+            let server = self.gate.peek(|tables| security::server(tables, &key_id)).flatten();
+            let request = enrollment.sync_request(this.keyring.ids());
+            let server = server.filter(|server| !server.revoked);
+            // Without the newest cluster key it depends on the leader.
+            if let Some(Ok(grant)) =
+                server.map(|it| this.grant(member.identity.cluster, &record, &it, &request))
+            {
+                self.adopt(grant, None).await?;
+            }
+        }
+        enrollment.learn(self.gate.namenodes());
+        let grant = enrollment.sync(this.keyring.ids()).await.map_err(SecurityError::Enroll)?;
+        self.adopt(grant, None).await
+    }
+
+    async fn lead(
+        &self,
+        enrollment: &mut Enrollment,
+        driver: &Driver,
+        is_starting: bool,
+    ) -> Result<(), SecurityError> {
+        let this = &self.gate.security;
+        let mut record = match this.load(driver).await? {
+            Some(record) => record,
+            None if this.config.secure.is_some() || this.is_required() => {
+                self.enable(driver).await?
+            }
+            None => return Ok(()),
+        };
+        if record.secrets.as_ref().is_none_or(|it| !this.keyring.ids().contains(&it.cluster_key)) {
+            if !(is_starting && this.config.reset_security) {
+                return Err(this.keyring.missing());
+            }
+            record = this.enable(driver, self.gate.namenodes(), record.secrets.as_ref()).await?;
+        }
+        if is_starting && this.is_required() && !record.required {
+            record = this.commit(driver, None, Change::Require(true)).await?;
+        }
+        if is_starting && !record.required {
+            warn!(
+                "the cluster is in permissive mode, which protects nothing; see `doldam admin security status`"
+            );
+        }
+        enrollment.set_address(self.gate.own_address());
+        let key_id = self.enroll_self(enrollment, driver, is_starting).await?;
+        let grant = this.sync(driver, &key_id, enrollment.sync_request(this.keyring.ids())).await?;
+        self.adopt(grant, None).await?;
+
+        let (authority, secrets) =
+            (this.authority(driver.cluster_id()), record.secrets.unwrap_or_default());
+        let created_ms = secrets.block_keys.last().map_or(0, |newest| newest.created_ms);
+        if authority.now_ms.saturating_sub(created_ms) >= BLOCK_KEY_LIFETIME.as_millis() as u64 {
+            this.commit(
+                driver,
+                None,
+                Change::ReplaceSecrets(authority.rotate_block_key(&secrets)?),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn enable(&self, driver: &Driver) -> Result<SecurityRecord, SecurityError> {
+        let membership = driver.read(|tables| Ok(meta::membership(tables)?)).await?;
+        if self.gate.member().is_some()
+            && membership.is_some_and(|it| it.feature_level < SECURITY_FEATURE_LEVEL)
+        {
+            return Err(SecurityError::Options(
+                "the cluster can be secured only after all namenodes are upgraded",
+            ));
+        }
+        self.gate.security.enable(driver, self.gate.namenodes(), None).await
+    }
+
+    /// A founder needs no token, and neither does a restored namenode: it has the cluster key. Returns its key id.
+    async fn enroll_self(
+        &self,
+        enrollment: &Enrollment,
+        driver: &Driver,
+        is_starting: bool,
+    ) -> Result<Bytes, SecurityError> {
+        let this = &self.gate.security;
+        let key_id = authority::key_id(&this.identity.public_key().await?);
+        match driver.read(|tables| Ok(security::server(tables, &key_id)?)).await? {
+            Some(server) if server.revoked && is_starting => this.identity.replace_key().await?,
+            Some(_) => return Ok(key_id),
+            None => {}
+        }
+        let (public_key, own) =
+            (this.identity.public_key().await?, enrollment.sync_request(Vec::new()));
+        let key_id = authority::key_id(&public_key);
+        let request = EnrollRequest {
+            public_key,
+            address: own.address,
+            host_names: own.host_names,
+            ..EnrollRequest::default()
+        };
+        self.adopt(this.enroll(driver, (ServerRole::Namenode, Bytes::new()), request).await?, None)
+            .await?;
+        Ok(key_id)
+    }
+
+    /// The cluster keys come first, so that a namenode with a certificate can always lead.
+    async fn adopt(
+        &self,
+        mut grant: Grant,
+        token: Option<&JoinToken>,
+    ) -> Result<(), SecurityError> {
+        let this = &self.gate.security;
+        this.keyring.add(std::mem::take(&mut grant.cluster_keys)).await?;
+        let adopted = this.identity.adopt(&grant, token).await;
+        this.observe_identity();
+        Ok(adopted?)
+    }
+}

@@ -1,0 +1,159 @@
+//! TLS on a namenode's connections: those that it accepts, and those to other members.
+//!
+//! A *stranger* is a connection that has not presented valid credentials yet. Strangers are limited in number and time.
+
+use std::future::pending;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::SecurityError;
+use doldam_runtime::admission::{Admitted, ConnectionLimit};
+use doldam_runtime::grpc::{Guarded, PortGuard};
+use doldam_runtime::http::{Https, Mode, OperatorCertificate};
+use doldam_runtime::net::{BoxFuture, BoxStream, Listener, Net};
+use doldam_runtime::security::{Session, TLS_FIRST_BYTE};
+use doldam_runtime::tasks::BackgroundTasks;
+use tokio::time::timeout;
+use tracing::debug;
+
+use crate::engine::records::security;
+use crate::rpc::Gate;
+
+/// At this number, a new stranger replaces the oldest.
+const STRANGERS_MAX: usize = 512;
+const STRANGER_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) struct Port {
+    gate: Arc<Gate>,
+    strangers: ConnectionLimit,
+}
+
+impl Port {
+    pub(crate) fn new(gate: Arc<Gate>) -> Self {
+        Self { gate, strangers: ConnectionLimit::new(STRANGERS_MAX) }
+    }
+
+    async fn open_tls(&self, stream: BoxStream) -> Option<Guarded> {
+        let stranger = timeout(STRANGER_TIMEOUT, self.strangers.admit()).await.ok()?;
+        let accepted = tokio::select! {
+            biased;
+            accepted = self.gate.security.identity.tls().accept_calls(stream) => accepted,
+            () = stranger.evicted() => return None,
+        };
+        let (stream, session) =
+            accepted.inspect_err(|cause| debug!(%cause, "a TLS handshake failed")).ok()?;
+        let (gate, session) = (Arc::clone(&self.gate), Arc::new(session));
+        let expelled = Box::pin(expel_tls(gate, Arc::clone(&session), stranger));
+        Some(Guarded { stream, session: Some(session), expelled })
+    }
+
+    /// A plain connection to a secured cluster stays only long enough to read its refusal.
+    async fn open_plain(&self, stream: BoxStream) -> Option<Guarded> {
+        let gate = Arc::clone(&self.gate);
+        let expelled: BoxFuture<'static, ()> = if gate.security.is_required() {
+            let stranger = timeout(STRANGER_TIMEOUT, self.strangers.admit()).await.ok()?;
+            Box::pin(async move { _ = timeout(STRANGER_TIMEOUT, stranger.evicted()).await })
+        } else {
+            Box::pin(async move { until(&gate, || gate.security.is_required()).await })
+        };
+        Some(Guarded { stream, session: None, expelled })
+    }
+}
+
+impl PortGuard for Port {
+    fn open(&self, stream: BoxStream, first_byte: Option<u8>) -> BoxFuture<'_, Option<Guarded>> {
+        if first_byte == Some(TLS_FIRST_BYTE) {
+            Box::pin(self.open_tls(stream))
+        } else {
+            Box::pin(self.open_plain(stream))
+        }
+    }
+}
+
+/// Resolves when a stranger's time is up, or the peer is a server that has been revoked.
+async fn expel_tls(gate: Arc<Gate>, session: Arc<Session>, stranger: Admitted) {
+    tokio::select! {
+        biased;
+        () = session.authenticated() => drop(stranger),
+        _ = timeout(STRANGER_TIMEOUT, stranger.evicted()) => return,
+    }
+    let Some(certificate) = session.certificate else { return pending().await };
+    // A follower that lags may not know a new member yet. Such a connection is closed only when something else changes.
+    let mut is_first = true;
+    until(&gate, || {
+        let server = gate.peek(|tables| security::server(tables, &certificate.key_id));
+        let may_be_unknown = std::mem::take(&mut is_first);
+        server.is_some_and(|server| server.map_or(!may_be_unknown, |server| server.revoked))
+    })
+    .await;
+}
+
+/// Checks `is_due` now, and after each change of the mode, the trusted CAs or the revoked servers.
+async fn until(gate: &Gate, mut is_due: impl FnMut() -> bool) {
+    loop {
+        let changed = gate.security.changed.notified();
+        if is_due() {
+            return;
+        }
+        changed.await;
+    }
+}
+
+/// The network to the other members.
+///
+/// In permissive mode, a link is plain until the other member has said that it has a certificate. A failed handshake
+/// never leads to a plain connection.
+pub(crate) struct PeerNet {
+    gate: Arc<Gate>,
+    secure: Arc<dyn Net>,
+}
+
+impl PeerNet {
+    pub(crate) fn new(gate: Arc<Gate>) -> Self {
+        let secure = gate.security.identity.tls().secure(Arc::clone(&gate.security.seams.net));
+        Self { gate, secure }
+    }
+}
+
+impl Net for PeerNet {
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
+        let security = &self.gate.security;
+        let has_certificates =
+            || security.is_secured_peer(address) && security.identity.cluster().is_some();
+        let net = if security.is_required() || has_certificates() {
+            &self.secure
+        } else {
+            &security.seams.net
+        };
+        net.connect(address)
+    }
+
+    fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        self.secure.bind(address)
+    }
+
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
+        self.secure.resolve(address)
+    }
+
+    fn local_names<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, Vec<String>> {
+        self.secure.local_names(peer)
+    }
+}
+
+/// How the HTTP address of the namenode behind `gate` accepts TLS.
+pub(crate) fn https(gate: &Arc<Gate>, tasks: &BackgroundTasks) -> Result<Https, SecurityError> {
+    let (gate, config) = (Arc::clone(gate), &gate.security.config);
+    let files = config.https_certificate.as_ref().zip(config.https_key.as_ref());
+    let operator = files.map(|(chain, key)| OperatorCertificate::watch(chain, key, tasks));
+    Ok(Https {
+        identity: Some(Arc::clone(&gate.security.identity)),
+        operator: operator.transpose().map_err(SecurityError::Https)?,
+        mode: Box::new(move || match &gate.security {
+            security if security.is_required() => Mode::Required,
+            security if security.is_secured() => Mode::Permissive,
+            _ => Mode::Open,
+        }),
+    })
+}

@@ -1,0 +1,87 @@
+//! Secures a cluster for the first time, or again after its cluster key was lost.
+//!
+//! The cluster key and the administrator's credentials are stored before the change is proposed. A crash in between
+//! leaves an open state, and the next start replaces both.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use doldam_proto::security::{AccessKey, Secret};
+use doldam_proto::wire::security_command::Change;
+use doldam_proto::wire::{AddKey, EnableSecurity, Secrets, SecurityRecord, SetUser};
+use doldam_runtime::disk::write_private_file;
+use doldam_runtime::security::Credentials;
+use doldam_runtime::security::secret_file::FileError;
+use doldam_runtime::tasks::run_blocking;
+use tracing::{info, warn};
+
+use super::{Security, SecurityError, authority};
+use crate::config::NamenodeConfig;
+use crate::driver::Driver;
+
+/// The file in a namenode's directory that gets the first administrator's credentials.
+pub const ADMIN_CREDENTIALS: &str = "admin.credentials";
+const ADMIN: &str = "admin";
+
+impl Security {
+    /// `namenodes` go into the credentials. `lost` are the secrets that can no longer be unsealed.
+    pub(super) async fn enable(
+        &self,
+        driver: &Driver,
+        namenodes: Vec<String>,
+        lost: Option<&Secrets>,
+    ) -> Result<SecurityRecord, SecurityError> {
+        let (cluster, cluster_key) = (driver.cluster_id(), self.keyring.generate().await?);
+        let secrets = self.authority(cluster).found(cluster_key, lost)?;
+        let key = AccessKey { user: ADMIN.to_owned(), secret: Secret(self.keyring.random()) };
+        let hash = key.secret.hash().as_bytes().to_vec().into();
+        let text =
+            Credentials { cluster, namenodes, key, roots: authority::roots(&secrets) }.expose();
+        let (disk, path) = (Arc::clone(&self.seams.disk), self.config.dir.join(ADMIN_CREDENTIALS));
+        let target = path.clone();
+        let written =
+            run_blocking(move || write_private_file(disk.as_ref(), &target, text.as_bytes())).await;
+        written
+            .unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)))
+            .map_err(FileError::of("write", &path))?;
+
+        let mut users = if lost.is_some() { Vec::new() } else { configured_users(&self.config) };
+        users.push(SetUser { superuser: Some(true), disabled: Some(false), ..new_user(ADMIN) });
+        let first_key = Some(AddKey { user: ADMIN.to_owned(), hash, lifetime_ms: 0 });
+        let command = EnableSecurity {
+            secrets: Some(secrets),
+            required: self.is_required(),
+            users,
+            first_key,
+        };
+        let record = self.commit(driver, None, Change::Enable(command)).await?;
+        info!(credentials = %path.display(), "secured the cluster; save security/cluster.key apart from the backups");
+        if lost.is_some() {
+            warn!(
+                "replaced the CA and revoked all credentials; every other server needs a new join token"
+            );
+        }
+        Ok(record)
+    }
+}
+
+fn new_user(name: &str) -> SetUser {
+    SetUser { name: name.to_owned(), create: true, ..SetUser::default() }
+}
+
+/// The users that the configuration of an open cluster names. They have no keys yet.
+fn configured_users(config: &NamenodeConfig) -> Vec<SetUser> {
+    let mut users = BTreeMap::new();
+    let memberships = config
+        .groups
+        .iter()
+        .flat_map(|(group, names)| names.iter().map(move |name| (name, Some(group))));
+    for (name, group) in memberships.chain(config.superusers.iter().map(|name| (name, None))) {
+        let user = users.entry(name).or_insert_with(|| new_user(name));
+        user.add_groups.extend(group.cloned());
+        if group.is_none_or(|group| *group == config.superuser_group) {
+            user.superuser = Some(true);
+        }
+    }
+    users.into_values().collect()
+}

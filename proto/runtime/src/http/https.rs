@@ -1,0 +1,132 @@
+//! HTTPS on the same port as HTTP. The client's first byte tells them apart.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use crate::net::{BoxStream, Incoming};
+use crate::security::{HANDSHAKE_TIMEOUT, HttpsCertificate, Identity, TLS_FIRST_BYTE};
+use crate::tasks::{BackgroundTasks, run_blocking};
+
+/// How often an operator's certificate is read again.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
+const PEM_BYTES_MAX: u64 = 1 << 20;
+
+/// What a server needs to accept HTTPS.
+pub struct Https {
+    /// The server's identity, which has no certificate on an open cluster.
+    pub identity: Option<Arc<Identity>>,
+    /// Used instead of the identity's certificate.
+    pub operator: Option<Arc<OperatorCertificate>>,
+    /// The current mode. It is called for each request and must be quick.
+    pub mode: Box<dyn Fn() -> Mode + Send + Sync>,
+}
+
+/// Which requests must authenticate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Mode {
+    /// None.
+    #[default]
+    Open,
+    /// Those over HTTPS.
+    Permissive,
+    /// All, and only HTTPS may carry credentials.
+    Required,
+}
+
+/// How a request arrived. It is a request extension.
+#[derive(Debug, Clone, Default)]
+pub struct Transport {
+    /// Whether the connection uses TLS.
+    pub is_encrypted: bool,
+    /// The server's mode when the request arrived.
+    pub mode: Mode,
+    /// The server's identity, which names the cluster and its CAs.
+    pub identity: Option<Arc<Identity>>,
+}
+
+impl Https {
+    /// Returns the connection, and whether it is encrypted.
+    pub(super) async fn accept(
+        &self,
+        mut incoming: Box<dyn Incoming>,
+    ) -> io::Result<(BoxStream, bool)> {
+        if let Some(certificate) = self.certificate()
+            && timeout(HANDSHAKE_TIMEOUT, incoming.first_byte()).await? == Some(TLS_FIRST_BYTE)
+        {
+            return Ok((certificate.accept(incoming.register()?).await?, true));
+        }
+        Ok((incoming.register()?, false))
+    }
+
+    pub(super) fn transport(&self, is_encrypted: bool) -> Transport {
+        Transport { is_encrypted, mode: (self.mode)(), identity: self.identity.clone() }
+    }
+
+    fn certificate(&self) -> Option<HttpsCertificate> {
+        match &self.operator {
+            Some(operator) => Some(operator.0.lock().clone()),
+            None => self.identity.as_ref()?.tls().https(),
+        }
+    }
+}
+
+/// An operator's certificate, which follows its files.
+#[derive(Debug)]
+pub struct OperatorCertificate(Mutex<HttpsCertificate>);
+
+impl OperatorCertificate {
+    /// Reads the PEM files of a certificate `chain` and its `key`, and reads them again until `tasks` stop. It blocks.
+    ///
+    /// # Errors
+    /// If a file cannot be read or is invalid. Later, that is only logged, and the previous certificate stays in use.
+    pub fn watch(chain: &Path, key: &Path, tasks: &BackgroundTasks) -> io::Result<Arc<Self>> {
+        let files = [chain.to_owned(), key.to_owned()];
+        let mut seen = Some(read(&files)?);
+        let current = Arc::new(Self(parse(&files, &read(&files)?)?.into()));
+        let (shared, stopping) = (Arc::clone(&current), tasks.stopping());
+        tasks.spawn("https certificate", async move {
+            while stopping.run_until_cancelled(tokio::time::sleep(RELOAD_INTERVAL)).await.is_some()
+            {
+                let paths = files.clone();
+                let Ok(found) = run_blocking(move || read(&paths)).await else { continue };
+                if found.as_ref().ok() == seen.as_ref() {
+                    continue;
+                }
+                seen = found.as_ref().ok().cloned();
+                match found.and_then(|found| parse(&files, &found)) {
+                    Ok(certificate) => {
+                        *shared.0.lock() = certificate;
+                        info!("loaded the new HTTPS certificate");
+                    }
+                    Err(cause) => warn!(%cause, "keeping the previous HTTPS certificate"),
+                }
+            }
+        });
+        Ok(current)
+    }
+}
+
+fn read(files: &[PathBuf; 2]) -> io::Result<[Vec<u8>; 2]> {
+    let read = |path: &PathBuf| {
+        let mut bytes = Vec::new();
+        let result = std::fs::File::open(path).and_then(|file| {
+            io::Read::read_to_end(&mut io::Read::take(file, PEM_BYTES_MAX), &mut bytes)
+        });
+        result
+            .map(|_| bytes)
+            .map_err(|cause| io::Error::other(format!("{}: {cause}", path.display())))
+    };
+    Ok([read(&files[0])?, read(&files[1])?])
+}
+
+fn parse(files: &[PathBuf; 2], [chain, key]: &[Vec<u8>; 2]) -> io::Result<HttpsCertificate> {
+    HttpsCertificate::from_pem(chain, key).map_err(|cause| {
+        io::Error::other(format!("{} and {}: {cause}", files[0].display(), files[1].display()))
+    })
+}

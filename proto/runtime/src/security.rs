@@ -1,0 +1,33 @@
+//! TLS between the processes of a secured cluster.
+//!
+//! A user has [`Credentials`], and a server has an `Identity`. Either gives a [`Tls`], which wraps a network so that
+//! every connection verifies the role of its peer. A server learns from a [`Session`] who has connected.
+//!
+//! Certificates name roles, not hosts: see [`doldam_proto::security`].
+
+mod credentials;
+#[cfg(feature = "server")]
+mod enrollment;
+#[cfg(feature = "server")]
+mod identity;
+mod net;
+#[cfg(feature = "server")]
+pub mod secret_file;
+mod stream;
+mod tls;
+mod verify;
+
+use std::time::Duration;
+
+pub use self::credentials::{Credentials, CredentialsError};
+#[cfg(feature = "server")]
+pub use self::enrollment::{EnrollError, Enrollment, ServerDescription};
+#[cfg(feature = "server")]
+pub use self::identity::Identity;
+pub use self::tls::{HttpsCertificate, Session, Tls};
+pub use self::verify::{PeerCertificate, key_id, pin_of};
+
+/// The first byte of a TLS connection. No other protocol on Doldam's ports starts with it.
+pub const TLS_FIRST_BYTE: u8 = 0x16;
+/// How long a server waits for a TLS handshake.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,0 +1,251 @@
+//! A server's calls to the leader: enrolling with a join token, and keeping its certificate and keys current.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use doldam_proto::FsError;
+use doldam_proto::group::MEMBERS_MAX;
+use doldam_proto::security::{AUTHORIZATION_KEY, JoinToken, ServerRole, is_host_name};
+use doldam_proto::wire::security_service_client::SecurityServiceClient;
+use doldam_proto::wire::{EnrollRequest, Grant, ServerReport, SyncRequest};
+use tokio::time::timeout;
+use tonic::{Code, Request, Response, Status};
+
+use super::identity::Identity;
+use super::secret_file::FileError;
+use super::tls::Tls;
+use crate::address::namenode_address;
+use crate::grpc::{self, Channel};
+use crate::net::Net;
+use crate::tasks::with_causes;
+
+/// How long one namenode may take to respond.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+type Service = SecurityServiceClient<Channel>;
+
+/// Why a server has no grant.
+#[derive(Debug, thiserror::Error)]
+pub enum EnrollError {
+    /// The leader refused. A retry would fail too.
+    #[error("{0}")]
+    Refused(String),
+    /// No leader responded, or none with a trusted certificate.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The server's files cannot be used.
+    #[error(transparent)]
+    File(#[from] FileError),
+}
+
+/// How a server describes itself to the leader.
+#[derive(Debug, Clone, Default)]
+pub struct ServerDescription {
+    /// Its role.
+    pub role: ServerRole,
+    /// Its `HOST:PORT`.
+    pub address: String,
+    /// The UUID of a datanode.
+    pub node_uuid: Bytes,
+    /// The names and addresses at which it serves HTTPS.
+    pub host_names: Vec<String>,
+}
+
+impl ServerDescription {
+    /// The names for the certificate of a server that serves HTTPS on `listen`: loopback, the names and the address of
+    /// this machine, the hosts of its other `addresses`, and the `configured` names.
+    pub async fn https_names(
+        net: &dyn Net,
+        listen: &str,
+        addresses: &[&str],
+        configured: &[String],
+    ) -> Vec<String> {
+        let hosts =
+            addresses.iter().chain([&listen]).filter_map(|address| address.rsplit_once(':'));
+        let hosts = hosts.map(|(host, _port)| host.trim_matches(['[', ']']));
+        let mut names: Vec<String> =
+            ["localhost", "127.0.0.1", "::1"].into_iter().chain(hosts).map(str::to_owned).collect();
+        let towards = addresses.first().unwrap_or(&listen);
+        names.extend(timeout(CALL_TIMEOUT, net.local_names(towards)).await.unwrap_or_default());
+        names.extend_from_slice(configured);
+        names.retain(|name| is_host_name(name) && !matches!(name.as_str(), "0.0.0.0" | "::"));
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+}
+
+/// The connection of one server to the leader's security service.
+pub struct Enrollment {
+    identity: Arc<Identity>,
+    plain: Arc<dyn Net>,
+    server: ServerDescription,
+    configured: Vec<String>,
+    /// From the last grant, or from [`learn`](Self::learn).
+    learned: Vec<String>,
+    /// The namenode that responded last.
+    leader: Option<(String, Service)>,
+}
+
+impl Enrollment {
+    /// For `server`, whose cluster has one of `namenodes`. It connects through `plain` when it is first used.
+    pub fn new(
+        identity: Arc<Identity>,
+        plain: Arc<dyn Net>,
+        server: ServerDescription,
+        namenodes: &[String],
+    ) -> Self {
+        let configured = namenodes.iter().map(|address| namenode_address(address)).collect();
+        Self { identity, plain, server, configured, learned: Vec::new(), leader: None }
+    }
+
+    /// Also tries these namenodes, before the configured ones.
+    pub fn learn(&mut self, mut namenodes: Vec<String>) {
+        namenodes.truncate(2 * MEMBERS_MAX);
+        self.learned = namenodes;
+    }
+
+    /// Reports this address from now on.
+    pub fn set_address(&mut self, address: String) {
+        self.server.address = address;
+    }
+
+    /// Exchanges `token` for a certificate. The secret is sent only to a namenode of the token's CA.
+    ///
+    /// The caller stores the grant with [`Identity::adopt`].
+    ///
+    /// # Errors
+    /// If the token is refused, or no leader is reached in one round of attempts.
+    pub async fn enroll(&mut self, token: &JoinToken) -> Result<Grant, EnrollError> {
+        let (role, granted) = (self.server.role.name(), token.role.name());
+        if role != granted {
+            return Err(EnrollError::Refused(format!(
+                "the join token is for a {granted}; create one with `doldam admin join-token --role {role}`"
+            )));
+        }
+        if let Some(ours) = self.identity.cluster().filter(|ours| *ours != token.cluster) {
+            return Err(EnrollError::Refused(format!(
+                "the join token is for cluster {}, but this {role} belongs to cluster {ours}",
+                token.cluster
+            )));
+        }
+        let unusable =
+            |error: &(dyn std::error::Error + 'static)| EnrollError::Refused(with_causes(error));
+        let net =
+            Tls::for_joining(token).map_err(|it| unusable(&it))?.secure(Arc::clone(&self.plain));
+        let mut bearer: tonic::metadata::AsciiMetadataValue =
+            format!("Bearer {}", token.expose()).parse().map_err(|it| unusable(&it))?;
+        bearer.set_sensitive(true);
+        let ServerDescription { address, node_uuid, host_names, .. } = self.server.clone();
+        let public_key = self.identity.public_key().await?;
+        let message = EnrollRequest { public_key, address, node_uuid, host_names };
+        self.leader = None;
+        let grant = self.call(&net, |mut service| {
+            let mut request = Request::new(message.clone());
+            request.metadata_mut().insert(AUTHORIZATION_KEY, bearer.clone());
+            async move { service.enroll(request).await }
+        });
+        let grant = grant.await;
+        // That connection has no client certificate.
+        self.leader = None;
+        grant
+    }
+
+    /// The request of a server that has these cluster keys.
+    pub fn sync_request(&self, cluster_keys: Vec<u64>) -> SyncRequest {
+        let ServerDescription { address, host_names, .. } = self.server.clone();
+        let renew = self.identity.certificate().is_none_or(|it| it.host_names != host_names);
+        let report = Some(ServerReport { cluster_keys, ..self.identity.report() });
+        SyncRequest { report, address, host_names, renew }
+    }
+
+    /// Reports to the leader, and returns its grant. The caller stores that with [`Identity::adopt`].
+    ///
+    /// # Errors
+    /// If this server is unknown or revoked, or no leader is reached in one round of attempts.
+    pub async fn sync(&mut self, cluster_keys: Vec<u64>) -> Result<Grant, EnrollError> {
+        let request = self.sync_request(cluster_keys);
+        let net = self.identity.tls().secure(Arc::clone(&self.plain));
+        let send = |mut service: Service| {
+            let request = request.clone();
+            async move { service.sync(request).await }
+        };
+        self.call(&net, send).await
+    }
+
+    /// One round of a datanode or a gateway: enrolls if necessary, and stores the leader's grant.
+    ///
+    /// A token that this server has not used yet also replaces an identity that the cluster no longer accepts.
+    ///
+    /// # Errors
+    /// As [`enroll`](Self::enroll) and [`sync`](Self::sync).
+    pub async fn refresh(&mut self, token: Option<&JoinToken>) -> Result<Grant, EnrollError> {
+        let token = token.filter(|token| !self.identity.has_used(token));
+        let (grant, used) = match (self.identity.certificate(), token) {
+            (None, Some(token)) => (self.enroll(token).await?, Some(token)),
+            (Some(_), Some(token)) => match self.sync(Vec::new()).await {
+                Ok(grant) => (grant, None),
+                Err(EnrollError::Refused(_)) => {
+                    // A revoked key stays revoked.
+                    self.identity.replace_key().await?;
+                    (self.enroll(token).await?, Some(token))
+                }
+                // After a reset the namenodes have another CA, which only the token vouches for.
+                Err(failure) => (self.enroll(token).await.map_err(|_| failure)?, Some(token)),
+            },
+            (_, None) => (self.sync(Vec::new()).await?, None),
+        };
+        self.identity.adopt(&grant, used).await?;
+        Ok(grant)
+    }
+
+    /// Tries each known namenode once, and follows redirects. TLS verifies whatever responds at an address.
+    async fn call<F: Future<Output = Result<Response<Grant>, Status>>>(
+        &mut self,
+        net: &Arc<dyn Net>,
+        send: impl Fn(Service) -> F,
+    ) -> Result<Grant, EnrollError> {
+        let mut known = self.leader.take();
+        let last = known.as_ref().map(|(address, _)| address);
+        let mut waiting: Vec<String> =
+            last.into_iter().chain(&self.learned).chain(&self.configured).rev().cloned().collect();
+        let (mut tried, mut failures) = (Vec::new(), Vec::new());
+        while let Some(address) = waiting.pop().filter(|_| tried.len() < 4 * MEMBERS_MAX) {
+            if tried.contains(&address) {
+                continue;
+            }
+            tried.push(address.clone());
+            let service =
+                match (known.take(), grpc::channel(Arc::clone(net), &address, CALL_TIMEOUT)) {
+                    (Some((_, service)), _) => service,
+                    (None, Ok(channel)) => Service::new(channel),
+                    (None, Err(bad)) => {
+                        failures.push(bad.to_string());
+                        continue;
+                    }
+                };
+            let status = match timeout(CALL_TIMEOUT, send(service.clone())).await {
+                Ok(Ok(grant)) => {
+                    let grant = grant.into_inner();
+                    self.learn(grant.namenodes.clone());
+                    self.leader = Some((address, service));
+                    return Ok(grant);
+                }
+                Ok(Err(status)) => status,
+                Err(_elapsed) => Status::deadline_exceeded("no response"),
+            };
+            match FsError::from_status(&status) {
+                Some(FsError::NotLeader { leader }) if !leader.is_empty() => waiting.push(leader),
+                Some(_) if !matches!(status.code(), Code::Unavailable | Code::Internal) => {
+                    return Err(EnrollError::Refused(status.message().to_owned()));
+                }
+                Some(_) | None => {}
+            }
+            let cause = std::error::Error::source(&status);
+            let cause = cause.map_or_else(|| status.message().to_owned(), with_causes);
+            failures.push(format!("{address} ({cause})"));
+        }
+        Err(EnrollError::Unreachable(format!("no leader responded: {}", failures.join(", "))))
+    }
+}

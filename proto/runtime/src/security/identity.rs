@@ -1,0 +1,209 @@
+//! A server's private key and certificate, and what it must remember about its cluster's security.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use doldam_proto::id::ClusterId;
+use doldam_proto::security::JoinToken;
+use doldam_proto::wire::{Certificate, Grant, IdentityRecord, ServerReport};
+use parking_lot::Mutex;
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING as ALGORITHM, EcdsaKeyPair, KeyPair};
+use tracing::warn;
+
+use super::secret_file::{self, FileError};
+use super::tls::Tls;
+use crate::disk::Disk;
+use crate::tasks::run_blocking;
+
+const FILE_NAME: &str = "identity";
+
+/// The content of `security/identity`, of which each of the server's directories has a copy.
+pub struct Identity {
+    disk: Arc<dyn Disk>,
+    files: Vec<PathBuf>,
+    tls: Tls,
+    record: Mutex<IdentityRecord>,
+    required: AtomicBool,
+    /// Held while the files are replaced.
+    storing: tokio::sync::Mutex<()>,
+}
+
+impl Identity {
+    /// Reads the identity in `dirs`, if there is one. It blocks, and writes nothing.
+    ///
+    /// # Errors
+    /// If a copy cannot be read or is damaged, and there is no good one.
+    pub fn open(disk: Arc<dyn Disk>, dirs: &[PathBuf]) -> Result<Self, FileError> {
+        let files: Vec<PathBuf> =
+            dirs.iter().map(|dir| dir.join(secret_file::DIRECTORY).join(FILE_NAME)).collect();
+        let (mut copies, mut failure) = (Vec::<IdentityRecord>::new(), None);
+        for file in &files {
+            match secret_file::read(disk.as_ref(), file) {
+                Ok(copy) => copies.extend(copy),
+                // The server reports a directory that cannot be used, and may run without it.
+                Err(error) if !matches!(disk.file_bytes(file), Ok(Some(_))) => drop(error),
+                Err(error) => failure = Some(error),
+            }
+        }
+        let age =
+            |it: &IdentityRecord| (it.required, it.certificate.as_ref().map(|it| it.expires_ms));
+        let record = match (copies.into_iter().max_by_key(age), failure) {
+            (None, Some(failure)) => return Err(failure),
+            (record, _) => record.unwrap_or_default(),
+        };
+        let (tls, required) = (Tls::default(), record.required.into());
+        install(&tls, &record).map_err(|error| FileError::of("read", &files[0])(error))?;
+        Ok(Self {
+            disk,
+            files,
+            tls,
+            record: record.into(),
+            required,
+            storing: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Follows every renewal.
+    pub fn tls(&self) -> &Tls {
+        &self.tls
+    }
+
+    /// The cluster that enrolled this server, if any did.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        ClusterId::from_slice(&self.record.lock().cluster_id)
+    }
+
+    /// Whether the cluster refuses plain connections. This never becomes false again.
+    pub fn is_required(&self) -> bool {
+        self.required.load(Ordering::Acquire)
+    }
+
+    /// The current certificate.
+    pub fn certificate(&self) -> Option<Certificate> {
+        self.record.lock().certificate.clone()
+    }
+
+    /// The trusted CAs.
+    pub fn roots(&self) -> Vec<Bytes> {
+        self.record.lock().roots.clone()
+    }
+
+    /// Whether this server enrolled with `token`.
+    pub fn has_used(&self, token: &JoinToken) -> bool {
+        token.secret.hash() == self.record.lock().join_token_hash[..]
+    }
+
+    /// What the leader needs to decide on a renewal.
+    pub fn report(&self) -> ServerReport {
+        let record = self.record.lock();
+        let certificate = record.certificate.as_ref();
+        let (authority, expires_ms) =
+            certificate.map_or((0, 0), |it| (it.authority, it.expires_ms));
+        let (roots, required) = (record.roots.len() as u32, record.required);
+        ServerReport { authority, expires_ms, roots, required, cluster_keys: Vec::new() }
+    }
+
+    /// The server's public key, as an uncompressed P-256 point. The first call generates the key and stores it.
+    ///
+    /// # Errors
+    /// If the key cannot be stored.
+    pub async fn public_key(&self) -> Result<Bytes, FileError> {
+        if self.record.lock().private_key.is_empty() {
+            self.replace_key().await?;
+        }
+        let key = self.record.lock().private_key.clone();
+        let pair = EcdsaKeyPair::from_pkcs8(&ALGORITHM, &key, &SystemRandom::new());
+        let pair = pair.map_err(|error| self.error(io::Error::other(error.to_string())))?;
+        Ok(Bytes::copy_from_slice(pair.public_key().as_ref()))
+    }
+
+    /// Generates a new key, and discards the certificate. The server stays secured.
+    ///
+    /// # Errors
+    /// If the key cannot be stored.
+    pub async fn replace_key(&self) -> Result<(), FileError> {
+        let key = EcdsaKeyPair::generate_pkcs8(&ALGORITHM, &SystemRandom::new());
+        let key = key.map_err(|_| self.error(io::Error::other("cannot generate a key")))?;
+        self.update(|record| {
+            (record.private_key, record.certificate) = (key.as_ref().to_vec().into(), None);
+        })
+        .await
+    }
+
+    /// Stores what `grant` changes, and then uses it. `token` is the join token that the grant responds to.
+    ///
+    /// # Errors
+    /// If the grant is malformed, or cannot be stored.
+    pub async fn adopt(&self, grant: &Grant, token: Option<&JoinToken>) -> Result<(), FileError> {
+        self.update(|record| {
+            record.cluster_id = grant.cluster_id.clone();
+            record.certificate = grant.certificate.clone().or(record.certificate.take());
+            record.roots.clone_from(&grant.roots);
+            record.required |= grant.required;
+            if let Some(token) = token {
+                record.join_token_hash = token.secret.hash().as_bytes().to_vec().into();
+            }
+        })
+        .await
+    }
+
+    async fn update(&self, change: impl FnOnce(&mut IdentityRecord)) -> Result<(), FileError> {
+        let _storing = self.storing.lock().await;
+        let mut record = self.record.lock().clone();
+        change(&mut record);
+        if record == *self.record.lock() {
+            return Ok(());
+        }
+        // Before the write, so that a full disk cannot keep a port open to strangers.
+        self.required.store(record.required, Ordering::Release);
+        install(&Tls::default(), &record).map_err(|error| self.error(error))?;
+        let (disk, files, stored) = (Arc::clone(&self.disk), self.files.clone(), record.clone());
+        let written = run_blocking(move || write_copies(disk.as_ref(), &files, &stored)).await;
+        written.map_err(|panicked| self.error(io::Error::other(panicked)))??;
+        install(&self.tls, &record).map_err(|error| self.error(error))?;
+        *self.record.lock() = record;
+        Ok(())
+    }
+
+    fn error(&self, source: io::Error) -> FileError {
+        FileError::of("write", &self.files[0])(source)
+    }
+}
+
+impl std::fmt::Debug for Identity {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Identity").field("files", &self.files).finish_non_exhaustive()
+    }
+}
+
+fn install(tls: &Tls, record: &IdentityRecord) -> io::Result<()> {
+    let Some(certificate) = &record.certificate else { return Ok(()) };
+    let cluster = ClusterId::from_slice(&record.cluster_id);
+    let cluster = cluster.ok_or_else(|| io::Error::other("the cluster id is missing"))?;
+    tls.install(cluster, &record.roots, &certificate.chain, &record.private_key)
+}
+
+/// Succeeds if one copy is written. A directory that has vanished is not created again.
+fn write_copies(
+    disk: &dyn Disk,
+    files: &[PathBuf],
+    record: &IdentityRecord,
+) -> Result<(), FileError> {
+    let write = |file: &PathBuf| {
+        let exists = file.ancestors().nth(2).map_or(Ok(()), |dir| disk.space(dir).map(drop));
+        exists.map_err(FileError::of("write", file))?;
+        secret_file::write(disk, file, record)
+    };
+    let mut failures: Vec<FileError> = files.iter().filter_map(|file| write(file).err()).collect();
+    if failures.len() == files.len() {
+        return failures.pop().map_or(Ok(()), Err);
+    }
+    for failure in failures {
+        warn!(%failure, cause = %failure.source, "a copy of this server's identity is out of date");
+    }
+    Ok(())
+}

@@ -1,0 +1,61 @@
+//! The files in which a server keeps its keys: one message and its BLAKE3 checksum, with mode 0600. The calls block.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use prost::Message;
+
+use crate::disk::{Disk, create_dir_durably, read_file_bounded, write_private_file};
+
+/// The subdirectory of a server's directory that holds these files.
+pub const DIRECTORY: &str = "security";
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// A file with keys cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {action} {}", path.display())]
+pub struct FileError {
+    /// "read" or "write".
+    pub action: &'static str,
+    /// The file.
+    pub path: PathBuf,
+    /// The cause.
+    pub source: io::Error,
+}
+
+impl FileError {
+    /// Wraps the error of `action` on `path`.
+    pub fn of(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self { action, path: path.to_owned(), source }
+    }
+}
+
+/// Returns `None` if the file does not exist.
+///
+/// # Errors
+/// If it cannot be read, or is damaged.
+pub fn read<M: Message + Default>(disk: &dyn Disk, path: &Path) -> Result<Option<M>, FileError> {
+    let bytes = match read_file_bounded(disk, path, FILE_BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(FileError::of("read", path))?,
+    };
+    let message = bytes
+        .split_last_chunk::<32>()
+        .filter(|(content, checksum)| blake3::hash(content) == **checksum)
+        .and_then(|(content, _)| M::decode(content).ok());
+    let damaged = io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch: it is damaged");
+    message.map(Some).ok_or_else(|| FileError::of("read", path)(damaged))
+}
+
+/// Atomically replaces the file, and creates its directory if necessary.
+///
+/// # Errors
+/// If the disk fails.
+pub fn write(disk: &dyn Disk, path: &Path, message: &impl Message) -> Result<(), FileError> {
+    let mut bytes = message.encode_to_vec();
+    bytes.extend_from_slice(blake3::hash(&bytes).as_bytes());
+    let directory = path.parent().map_or(Ok(()), |parent| create_dir_durably(disk, parent));
+    directory
+        .and_then(|()| write_private_file(disk, path, &bytes))
+        .map_err(FileError::of("write", path))
+}

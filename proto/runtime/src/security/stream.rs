@@ -1,0 +1,88 @@
+//! A TLS connection as a [`ByteStream`].
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
+
+use crate::net::{BoxReadHalf, BoxStream, BoxWriteHalf, ByteStream, split_with_lock};
+
+/// The socket under a TLS connection. Without the buffer, rustls would read 4 KiB with each system call.
+pub(super) type Socket = BufReader<BoxStream>;
+
+/// What a connection carries, which decides the size of its buffers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Traffic {
+    Calls,
+    Blocks,
+}
+
+impl Traffic {
+    pub(super) fn socket(self, stream: BoxStream) -> Socket {
+        BufReader::with_capacity(self.buffer_bytes() / 2, stream)
+    }
+
+    /// The most encrypted bytes that wait for the socket.
+    pub(super) const fn buffer_bytes(self) -> usize {
+        match self {
+            Self::Calls => 32 << 10,
+            Self::Blocks => 256 << 10,
+        }
+    }
+}
+
+pub(super) struct TlsStream(pub(super) tokio_rustls::TlsStream<Socket>);
+
+impl ByteStream for TlsStream {
+    fn into_halves(self: Box<Self>) -> (BoxReadHalf, BoxWriteHalf) {
+        split_with_lock(*self)
+    }
+}
+
+impl AsyncRead for TlsStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match Pin::new(&mut self.0).poll_read(context, buffer) {
+            // Peers close without `close_notify`. Every protocol above marks the ends of its messages, so it notices a
+            // truncation itself.
+            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Poll::Ready(Ok(()))
+            }
+            other => other,
+        }
+    }
+}
+
+impl AsyncWrite for TlsStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write_vectored(context, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
+    }
+}
