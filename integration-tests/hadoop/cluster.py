@@ -79,7 +79,8 @@ class Cluster:
     """Servers with their data and logs in `directory`. Use it in a `with` statement.
 
     There is one datanode for each entry of `racks`. `namenode_settings` and `datanode_settings` are lines of TOML for
-    those sections of the configuration file. Each namenode has an HTTP address and an audit log.
+    those sections of the configuration file. Each namenode has an HTTP address and an audit log. With `secure`, the
+    cluster is secured and `run` acts as its first administrator.
     """
 
     def __init__(
@@ -91,8 +92,9 @@ class Cluster:
         namenodes: int = 1,
         namenode_settings: str = "",
         datanode_settings: str = "",
+        secure: bool = False,
     ) -> None:
-        self.binary, self.directory = binary, directory
+        self.binary, self.directory, self.secure = binary, directory, secure
         self.namenodes: list[Server] = []
         self.datanodes: list[Server] = []
         self._settings = f"[datanode]\n{datanode_settings}\n[namenode]\n{namenode_settings}\n"
@@ -138,7 +140,8 @@ class Cluster:
         """Starts another datanode."""
         command: list[str | Path] = [self.binary, "--config", self._config, "datanode", "--rack", rack]
         directory = self.directory / f"datanode-{len(self.datanodes)}"
-        server = Server([*command, "--namenode", self.addresses], self._reserve_address(), directory, rack)
+        command += ["--namenode", self.addresses, *self._security_options("datanode")]
+        server = Server(command, self._reserve_address(), directory, rack)
         self.datanodes.append(server)
         server.start()
         return server
@@ -176,7 +179,10 @@ class Cluster:
     def run(self, *arguments: str | Path, stdin: bytes = b"") -> bytes:
         """Runs a `doldam` command, which must succeed, and returns its standard output."""
         command = [self.binary, "--config", self._config, "--namenode", self.addresses, *arguments]
-        result = subprocess.run(command, input=stdin, capture_output=True, env=_environment(), timeout=TIMEOUT)
+        environment = _environment()
+        if self.secure:
+            environment["DOLDAM_CREDENTIALS"] = str(self.namenodes[0].directory / "admin.credentials")
+        result = subprocess.run(command, input=stdin, capture_output=True, env=environment, timeout=TIMEOUT)
         if result.returncode != 0:
             raise RuntimeError(f"`doldam {' '.join(map(str, arguments))}` failed: {result.stderr.decode()}")
         return result.stdout
@@ -203,12 +209,21 @@ class Cluster:
         config, http = directory.with_suffix(".toml"), self._reserve_address()
         join = ["--join", self.namenodes[0].address] if self.namenodes else []
         command: list[str | Path] = [self.binary, "--config", config, "namenode", "--http", http, *join]
-        server = Server(command, self._reserve_address(), directory)
+        server = Server([*command, *self._security_options("namenode")], self._reserve_address(), directory)
         server.http = http
         audit = f"[namenode]\naudit_log = {json.dumps(str(server.audit_log))}\n"
         config.write_text(self._settings.replace("[namenode]\n", audit, 1))
         self.namenodes.append(server)
         server.start()
+
+    def _security_options(self, role: str) -> list[str]:
+        if not self.secure:
+            return []
+        if not self.namenodes:
+            return ["--secure"]
+        token = self.directory / f"{role}.token"
+        token.write_bytes(self.run("admin", "join-token", "--role", role))
+        return ["--join-token-file", str(token)]
 
     def _reserve_address(self) -> str:
         # A socket that is bound but does not listen keeps other programs off the port while its server is down.
