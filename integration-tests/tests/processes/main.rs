@@ -28,6 +28,7 @@ mod partition;
 mod power_loss;
 mod readme;
 mod resources;
+mod security;
 mod small_windows;
 mod stalled_node;
 mod stopped;

@@ -1,0 +1,138 @@
+//! Secured clusters. `calls`, `blocks` and `routes` enumerate every entry point, and fail for one that has no rule.
+
+mod blocks;
+mod calls;
+mod conversion;
+mod recovery;
+mod routes;
+mod servers;
+mod users;
+mod web;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_client::security::UserChange;
+use doldam_client::{Client, Credentials, Permissions};
+use doldam_integration_tests::cluster::Cluster;
+use doldam_integration_tests::cluster::layout::Layout;
+use doldam_integration_tests::cluster::process::{Server, binary, clean_environment};
+use doldam_proto::wire::IdentityRecord;
+use doldam_runtime::Seams;
+use doldam_runtime::net::{Net, RealNet};
+use doldam_runtime::security::{Tls, secret_file};
+
+/// A secured cluster whose namenode serves HTTP.
+async fn start(datanodes: usize, settings: &str) -> Cluster {
+    let settings = format!("default_replication = {}\n{settings}", datanodes.max(1));
+    Cluster::start_as(Layout::new(datanodes).namenodes(1).secure().settings(&settings)).await
+}
+
+/// The text of a file of this project.
+fn source(path: impl AsRef<Path>) -> String {
+    fs::read_to_string(project().join(path)).unwrap()
+}
+
+fn project() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// Creates a user with a key and the private directory `/NAME`.
+async fn add_user(cluster: &Cluster, name: &str) -> (Credentials, Client) {
+    let (admin, home) = (cluster.client().await, format!("/{name}"));
+    let credentials = admin.create_access_key(name, None).await.unwrap();
+    admin.mkdir(&home, true).await.unwrap();
+    admin.set_permissions(&home, Permissions::new(0o700).unwrap()).await.unwrap();
+    cluster.doldam_ok(&["chown", name, &home]);
+    (credentials.clone(), cluster.client_with(credentials).await.unwrap())
+}
+
+/// Access keys that `cluster` must refuse, by the reason.
+async fn invalid_keys(cluster: &Cluster, foreign: &Cluster) -> Vec<(&'static str, String)> {
+    let admin = cluster.client().await;
+    let expired = admin.create_access_key("admin", Some(Duration::from_millis(1))).await.unwrap();
+    let revoked = admin.create_access_key("admin", None).await.unwrap();
+    admin.revoke_access_key("admin", Some(&revoked.key.id())).await.unwrap();
+    let disabled = admin.create_access_key("gone", None).await.unwrap();
+    let change =
+        UserChange { superuser: Some(true), disabled: Some(true), ..UserChange::default() };
+    admin.set_user("gone", change).await.unwrap();
+    let has_expired = || async { cluster.client_with(expired.clone()).await.err() };
+    assert_contains(
+        &cluster.until("the key expires", has_expired).await.to_string(),
+        "has expired",
+    );
+    vec![
+        ("malformed key", "doldam-key-1.AAAA".to_owned()),
+        ("expired key", expired.key.expose()),
+        ("revoked key", revoked.key.expose()),
+        ("disabled user", disabled.key.expose()),
+        ("foreign key", foreign.own_credentials().unwrap().key.expose()),
+    ]
+}
+
+/// The key and the certificate of the server in `dir`.
+fn identity_in(dir: &Path) -> IdentityRecord {
+    secret_file::read(Seams::system().disk.as_ref(), &dir.join("security/identity"))
+        .unwrap()
+        .unwrap()
+}
+
+/// Trusts `cluster`, and presents the certificate of `identity`.
+fn tls_with(cluster: &Cluster, identity: &IdentityRecord) -> Tls {
+    let (own, tls) = (cluster.own_credentials().unwrap(), Tls::default());
+    let chain = &identity.certificate.as_ref().unwrap().chain;
+    tls.install(own.cluster, &own.roots, chain, &identity.private_key).unwrap();
+    tls
+}
+
+fn net_with(cluster: &Cluster, identity: &IdentityRecord) -> Arc<dyn Net> {
+    tls_with(cluster, identity).secure(Arc::new(RealNet))
+}
+
+/// Starts `doldam` with `arguments` and a join token. Its log is named after `name`.
+fn launch(cluster: &Cluster, name: &str, arguments: &[&str], token: Option<&str>) -> Server {
+    let mut command = Command::new(binary());
+    clean_environment(&mut command).current_dir(cluster.folder()).args(arguments);
+    command.envs(token.map(|token| ("DOLDAM_JOIN_TOKEN", token)));
+    Server::start(name, command, &cluster.folder().join(format!("{name}.log")))
+}
+
+async fn wait_for_log(cluster: &Cluster, server: &Server, text: &str) -> String {
+    let find = || async { Some(server.log_since_start()).filter(|log| log.contains(text)) };
+    cluster.until(&format!("the log says {text:?}"), find).await
+}
+
+/// Starts `doldam web` with the directory `name`. Returns it and its address.
+async fn start_gateway(cluster: &Cluster, name: &str, options: &[&str]) -> (Server, String) {
+    let arguments =
+        ["web", "--listen", "127.0.0.1:0", "--namenode", cluster.address(), "--dir", name];
+    let token = cluster.join_token("gateway");
+    let server = launch(cluster, name, &[&arguments, options].concat(), Some(&token));
+    let log = wait_for_log(cluster, &server, "web ready at ").await;
+    let address = log.split_once("web ready at ").unwrap().1.split_whitespace().next().unwrap();
+    (server, address.to_owned())
+}
+
+/// Runs `curl`, which trusts the CA of `cluster`. Returns the status and what it printed.
+fn curl(cluster: &Cluster, arguments: &[&str]) -> (u16, String) {
+    let mut command = Command::new("curl");
+    command.args(["--silent", "--show-error", "--noproxy", "*", "--write-out", "%{http_code}"]);
+    let output =
+        command.arg("--cacert").args(&cluster.credentials).args(arguments).output().unwrap();
+    let (body, status) = output.stdout.split_at(output.stdout.len() - 3);
+    let printed = String::from_utf8_lossy(&[body, &output.stderr].concat()).into_owned();
+    (str::from_utf8(status).unwrap().parse().unwrap(), printed)
+}
+
+fn bearer(key: &str) -> String {
+    format!("Authorization: Bearer {key}")
+}
+
+#[track_caller]
+fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "{part:?} is not in:\n{text}");
+}

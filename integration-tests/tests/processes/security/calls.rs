@@ -1,0 +1,166 @@
+//! Every RPC against every kind of credential.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use doldam_client::security::{SecurityAction, ServerRole};
+use doldam_integration_tests::cluster::security::{client_net, with_bearer};
+use doldam_integration_tests::cluster::{Cluster, DEADLINE};
+use doldam_proto::FsError;
+use doldam_runtime::grpc;
+use doldam_runtime::net::{Net, RealNet};
+use tonic::{Code, Request};
+use tonic_prost::ProstCodec;
+
+use super::{add_user, identity_in, invalid_keys, net_with, project, source, start, start_gateway};
+
+const USERS: &[&str] = &["user", "superuser"];
+
+/// Who may make each call. All other callers must be refused.
+const RULES: &[(&str, &str, &[&str])] = &[
+    (
+        "ClientService",
+        "Mkdir Create AllocateBlock CommitBlocks Complete Concat RecoverBlock Flush Append Abandon RenewLease Locate \
+         Stat StatBatch List Rename Delete Trash ListTrash SetReplication SetTimes SetAttributes SetXattr RemoveXattr \
+         GetXattrs SetPolicy CreateSnapshot DeleteSnapshot ReportBadReplica",
+        USERS,
+    ),
+    ("ClientService", "Hello", &["user", "superuser", "namenode", "datanode", "gateway"]),
+    ("MemberService", "Members Watch", &["user", "superuser", "namenode", "datanode", "gateway"]),
+    ("MemberService", "Handover RemoveMember", &["superuser"]),
+    ("AdminService", "Fsck Explain", USERS),
+    (
+        "AdminService",
+        "Report Repair SetNodeMode Balance DiscardUnknown ForgetNode ResumeRepair",
+        &["superuser"],
+    ),
+    ("BackupService", "Backup", &["superuser"]),
+    ("DatanodeService", "Register Heartbeat", &["datanode"]),
+    ("HadoopService", "Call", USERS),
+    ("HadoopService", "ResumeBlock ReportBlock", &[]),
+    ("PeerService", "Join Exchange Snapshot", &["namenode"]),
+    ("SecurityService", "WhoAmI RenewToken Totals", USERS),
+    ("SecurityService", "SecurityStatus ListUsers Manage", &["superuser"]),
+    ("SecurityService", "Enroll", &["join token"]),
+    ("SecurityService", "Sync", &["namenode", "datanode", "gateway", "expired certificate"]),
+];
+
+/// The paths of all RPCs in the protocol's definition.
+fn declared() -> BTreeSet<String> {
+    let (mut paths, mut service) = (BTreeSet::new(), String::new());
+    for file in fs::read_dir(project().join("proto/wire/doldam/v1")).unwrap() {
+        for line in source(file.unwrap().path()).lines() {
+            let mut words = line.split([' ', '(']).filter(|word| !word.is_empty());
+            match (words.next(), words.next()) {
+                (Some("service"), Some(name)) => name.clone_into(&mut service),
+                (Some("rpc"), Some(name)) => {
+                    _ = paths.insert(format!("/doldam.v1.{service}/{name}"));
+                }
+                _ => {}
+            }
+        }
+    }
+    paths
+}
+
+/// Makes every call with an empty message, and returns those that got past the check of the caller.
+async fn admitted(cluster: &Cluster, net: &Arc<dyn Net>, secret: Option<&str>) -> BTreeSet<String> {
+    let mut paths = BTreeSet::new();
+    for path in declared() {
+        let channel = grpc::channel(Arc::clone(net), cluster.address(), DEADLINE).unwrap();
+        let mut request = secret.map_or_else(|| Request::new(()), |secret| with_bearer((), secret));
+        // Neither claim may count.
+        request.metadata_mut().insert("doldam-user", "admin".parse().unwrap());
+        if secret.is_some() {
+            request.metadata_mut().insert("doldam-acting-as", "admin".parse().unwrap());
+        }
+        let (mut client, codec) =
+            (tonic::client::Grpc::new(channel), ProstCodec::<(), ()>::default());
+        client.ready().await.unwrap();
+        let is_refused = match client.server_streaming(request, path.parse().unwrap(), codec).await
+        {
+            Ok(_) => false,
+            Err(status) => {
+                assert_ne!(
+                    status.code(),
+                    Code::Unimplemented,
+                    "the namenode has no rule for {path}"
+                );
+                status.code() == Code::Unauthenticated
+                    || matches!(FsError::from_status(&status), Some(FsError::SuperuserOnly { .. }))
+            }
+        };
+        paths.extend((!is_refused).then_some(path));
+    }
+    paths
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_call_admits_exactly_the_callers_of_its_rule() {
+    let rules: BTreeMap<String, &[&str]> = RULES
+        .iter()
+        .flat_map(|(service, methods, callers)| {
+            methods
+                .split(' ')
+                .map(move |method| (format!("/doldam.v1.{service}/{method}"), *callers))
+        })
+        .collect();
+    assert_eq!(rules.keys().cloned().collect::<BTreeSet<_>>(), declared(), "give each RPC a rule");
+
+    let mut cluster = start(1, "certificate_lifetime = \"15s\"").await;
+    let (foreign, expired) = (start(1, "").await, identity_in(&cluster.datanodes[0].dir));
+    let (admin, own) = (cluster.client().await, cluster.own_credentials().unwrap());
+    let (plain, tls) = (Arc::new(RealNet) as Arc<dyn Net>, client_net(&own));
+    let check =
+        async |cluster: &Cluster, caller: &str, net: &Arc<dyn Net>, secret: Option<&str>| {
+            let allowed = rules.iter().filter(|(_, callers)| callers.contains(&caller));
+            let allowed: BTreeSet<String> = allowed.map(|(path, _)| path.clone()).collect();
+            assert_eq!(admitted(cluster, net, secret).await, allowed, "as {caller}");
+        };
+
+    check(&cluster, "plain", &plain, None).await;
+    check(&cluster, "plain with a key", &plain, Some(&own.key.expose())).await;
+    check(&cluster, "nobody", &tls, None).await;
+    for (caller, key) in invalid_keys(&cluster, &foreign).await {
+        check(&cluster, caller, &tls, Some(&key)).await;
+    }
+    check(&cluster, "user", &tls, Some(&add_user(&cluster, "ann").await.0.key.expose())).await;
+
+    let token = cluster.join_token("datanode");
+    check(&cluster, "join token", &tls, Some(&token)).await;
+    admin.change_security(SecurityAction::RevokeJoinTokens).await.unwrap();
+    check(&cluster, "revoked join token", &tls, Some(&token)).await;
+    check(&cluster, "foreign join token", &tls, Some(&foreign.join_token("datanode"))).await;
+    let short = admin.create_join_token(ServerRole::Datanode, Duration::from_millis(1), 1).await;
+
+    let (mut gateway, address) = start_gateway(&cluster, "gateway", &[]).await;
+    let servers = [
+        ("namenode", cluster.namenodes[0].dir.clone()),
+        ("datanode", cluster.datanodes[0].dir.clone()),
+        ("gateway", cluster.folder().join("gateway")),
+        ("foreign namenode", foreign.namenodes[0].dir.clone()),
+        ("foreign datanode", foreign.datanodes[0].dir.clone()),
+    ];
+    for (caller, dir) in &servers {
+        check(&cluster, caller, &net_with(&cluster, &identity_in(dir)), None).await;
+    }
+    check(&cluster, "expired join token", &tls, Some(&short.unwrap().expose())).await;
+
+    let end = Duration::from_millis(expired.certificate.as_ref().unwrap().expires_ms + 1000);
+    let is_over = || async { (SystemTime::UNIX_EPOCH.elapsed().unwrap() > end).then_some(()) };
+    cluster.until("the datanode's first certificate has expired", is_over).await;
+    check(&cluster, "expired certificate", &net_with(&cluster, &expired), None).await;
+    // All servers have renewed theirs without a restart.
+    cluster.client().await.write("/renewed", b"data").await.unwrap();
+    check(&cluster, "superuser", &tls, Some(&own.key.expose())).await;
+
+    admin.revoke_server(&address).await.unwrap();
+    admin.revoke_server(&cluster.datanodes[0].address).await.unwrap();
+    assert_ne!(gateway.wait_for_exit().await, 0);
+    cluster.datanodes[0].server.kill();
+    for (_, dir) in &servers[1..3] {
+        check(&cluster, "revoked server", &net_with(&cluster, &identity_in(dir)), None).await;
+    }
+}

@@ -1,0 +1,121 @@
+//! Every HTTP route against every kind of credential, on a namenode and on a gateway.
+
+use std::collections::BTreeSet;
+
+use doldam_integration_tests::cluster::Cluster;
+use doldam_integration_tests::cluster::disk_fault::files_below;
+
+use super::{add_user, bearer, curl, invalid_keys, project, source, start, start_gateway};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Rule {
+    /// Also over plain HTTP.
+    Monitoring,
+    /// Needs no key, and shows nothing of the cluster.
+    Public,
+    User,
+    Superuser,
+}
+
+/// Each route as the source names it, its requests, and who may make them.
+const RULES: &[(&str, &str, &str, Rule)] = &[
+    ("\"/health\"", "GET", "/health", Rule::Monitoring),
+    ("\"/healthz\"", "GET", "/healthz", Rule::Monitoring),
+    ("\"/livez\"", "GET", "/livez", Rule::Monitoring),
+    ("\"/readyz\"", "GET", "/readyz", Rule::Monitoring),
+    ("\"/metrics\"", "GET", "/metrics", Rule::Monitoring),
+    ("\"/\"", "GET", "/", Rule::Public),
+    // The static files of the web UI.
+    ("path", "GET", "/page/login.js", Rule::Public),
+    ("\"/api/logout\"", "POST", "/api/logout", Rule::Public),
+    ("\"/api/login\"", "POST", "/api/login", Rule::User),
+    ("\"/api/server\"", "GET", "/api/server", Rule::User),
+    ("\"/api/trash\"", "GET", "/api/trash", Rule::User),
+    ("\"/api/cluster\"", "GET", "/api/cluster", Rule::Superuser),
+    ("\"/files\"", "GET", "/files", Rule::User),
+    ("\"/files/\"", "GET", "/files/", Rule::User),
+    ("\"/files/{*path}\"", "GET PUT DELETE MKCOL MOVE COPY PATCH", "/files/ann/x", Rule::User),
+    ("PREFIX", "GET", "/webhdfs/v1?op=GETHOMEDIRECTORY", Rule::User),
+    ("&format!(\"{PREFIX}/\")", "GET", "/webhdfs/v1/?op=LISTSTATUS", Rule::User),
+    (
+        "&format!(\"{PREFIX}/{{*path}}\")",
+        "GET PUT POST DELETE",
+        "/webhdfs/v1/ann/x?op=NONE",
+        Rule::User,
+    ),
+];
+
+/// The first argument of every `.route(` of the HTTP servers.
+fn declared() -> BTreeSet<String> {
+    let directories = ["gateway/web/src", "gateway/webhdfs/src", "namenode/src", "cli/src"];
+    let files = directories.iter().flat_map(|directory| files_below(&project().join(directory)));
+    let files = files.chain([project().join("proto/runtime/src/http.rs")]);
+    let mut routes = BTreeSet::new();
+    for text in files.filter(|file| file.extension().is_some_and(|it| it == "rs")).map(source) {
+        if text.contains("use axum::") {
+            let arguments = text.split(".route(").skip(1).filter_map(|rest| rest.split_once(','));
+            routes.extend(arguments.map(|(first, _)| first.trim().to_owned()));
+        }
+    }
+    routes
+}
+
+/// Whether the request got past the check of the caller.
+fn is_admitted(cluster: &Cluster, method: &str, url: &str, key: Option<&str>) -> bool {
+    let header = key.map_or_else(|| "X-None: 1".to_owned(), bearer);
+    let (status, printed) = curl(cluster, &["--request", method, "--header", &header, url]);
+    assert!(status != 0 && status < 500, "{method} {url}: {status} {printed}");
+    !matches!(status, 307 | 401 | 403)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_route_admits_exactly_the_callers_of_its_rule() {
+    let listed: BTreeSet<String> = RULES.iter().map(|rule| rule.0.to_owned()).collect();
+    assert_eq!(listed, declared(), "give each HTTP route a rule");
+
+    let (cluster, foreign) = (start(1, "").await, start(0, "").await);
+    let user = add_user(&cluster, "ann").await.0.key.expose();
+    let admin = cluster.own_credentials().unwrap().key.expose();
+    let mut invalid = invalid_keys(&cluster, &foreign).await;
+    invalid.push(("join token", cluster.join_token("gateway")));
+    let (_gateway, gateway_address) = start_gateway(&cluster, "gateway", &[]).await;
+
+    for server in [cluster.namenodes[0].http.as_ref().unwrap(), &gateway_address] {
+        for (_, methods, path, rule) in RULES {
+            for method in methods.split(' ') {
+                let check = |caller: &str, scheme: &str, key: Option<&str>, expected: bool| {
+                    let url = format!("{scheme}://{server}{path}");
+                    assert_eq!(
+                        is_admitted(&cluster, method, &url, key),
+                        expected,
+                        "{method} {url} as {caller}"
+                    );
+                };
+                let is_open = matches!(rule, Rule::Monitoring | Rule::Public);
+                let is_plain = *rule == Rule::Monitoring || *path == "/api/logout";
+                check("superuser", "https", Some(&admin), true);
+                check("user", "https", Some(&user), *rule != Rule::Superuser);
+                check("nobody", "https", None, is_open);
+                check("nobody", "http", None, is_plain);
+                check("superuser", "http", Some(&admin), is_plain);
+                for (caller, key) in &invalid {
+                    check(caller, "https", Some(key), is_open);
+                }
+            }
+        }
+    }
+
+    let operations = source("gateway/webhdfs/src/operation.rs");
+    let is_name = |word: &&str| {
+        word.len() > 3 && word.bytes().all(|it| it.is_ascii_uppercase() || it == b'_')
+    };
+    let names: BTreeSet<&str> = operations.split('"').filter(is_name).collect();
+    assert!(names.contains("OPEN") && names.contains("SETOWNER"));
+    for name in names {
+        let url =
+            format!("https://{gateway_address}/webhdfs/v1/?op={name}&user.name=admin&data=true");
+        for method in ["GET", "PUT", "POST", "DELETE"] {
+            assert_eq!(curl(&cluster, &["--request", method, &url]).0, 401, "{method} {name}");
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! What one user can do to the files of another, and what the logs say about it.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use doldam_client::{ClientError, ConcatOptions, CopyOptions, ErrorKind, Permissions};
+use doldam_integration_tests::cluster::content::bytes;
+use doldam_integration_tests::cluster::disk_fault::files_below;
+use doldam_proto::wire::KeyringRecord;
+use doldam_runtime::Seams;
+use doldam_runtime::security::secret_file;
+use futures::TryStreamExt;
+use serde_json::Value;
+
+use super::{add_user, assert_contains, bearer, curl, identity_in, start};
+
+#[track_caller]
+fn assert_denied<T>(result: Result<T, ClientError>) {
+    let error = result.err().expect("it was allowed");
+    assert_eq!(error.kind(), ErrorKind::Denied, "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_gives_no_access_to_the_private_files_of_others() {
+    let cluster = start(2, "").await;
+    let ((_, ann), (_, bob)) = (add_user(&cluster, "ann").await, add_user(&cluster, "bob").await);
+    let (contents, mode) = (bytes(1, 200_000), |bits| Permissions::new(bits).unwrap());
+    ann.write("/ann/private", &contents).await.unwrap();
+    bob.write("/bob/own", b"own").await.unwrap();
+    assert_denied(bob.fsck("/ann", false).try_collect::<Vec<_>>().await);
+    ann.set_permissions("/ann", mode(0o755)).await.unwrap();
+    ann.set_permissions("/ann/private", mode(0o600)).await.unwrap();
+
+    assert_denied(bob.read("/ann/private").await);
+    assert_denied(bob.append("/ann/private").open().await);
+    assert_denied(bob.truncate("/ann/private", 1).await);
+    assert_denied(bob.copy("/ann/private", "/bob/copy", CopyOptions::default()).await);
+    assert_denied(
+        bob.concat("/bob/joined", &["/bob/own", "/ann/private"], ConcatOptions::default()).await,
+    );
+    assert_denied(bob.set_permissions("/ann/private", mode(0o644)).await);
+    assert_denied(bob.delete("/ann/private", false).await);
+    assert_denied(bob.report().await);
+    assert_denied(bob.create_access_key("ann", None).await);
+    if let Ok(pretender) = bob.acting_as("ann") {
+        assert_denied(pretender.read("/ann/private").await);
+    }
+
+    // A group applies to the next call.
+    cluster.doldam_ok(&["admin", "group", "add", "team", "bob"]);
+    cluster.doldam_ok(&["chgrp", "team", "/ann/private"]);
+    ann.set_permissions("/ann/private", mode(0o640)).await.unwrap();
+    bob.copy("/ann/private", "/bob/copy", CopyOptions::default()).await.unwrap();
+    bob.concat("/bob/joined", &["/bob/own", "/ann/private"], ConcatOptions::default())
+        .await
+        .unwrap();
+    assert!(bob.read("/bob/copy").await.unwrap() == contents);
+    assert!(bob.read("/bob/joined").await.unwrap() == [b"own", &contents[..]].concat());
+    cluster.doldam_ok(&["admin", "group", "remove", "team", "bob"]);
+    assert_denied(bob.read("/ann/private").await);
+}
+
+/// All forms in which a secret could be stored or printed.
+fn forms(secret: &[u8]) -> [Vec<u8>; 3] {
+    let hex = secret.iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
+    let list = format!("{:?}", &secret[secret.len() - 16..]);
+    [secret.to_vec(), hex.into_bytes(), list.trim_matches(['[', ']']).as_bytes().to_vec()]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_audit_log_names_users_and_refusals_and_no_file_reveals_a_secret() {
+    let directory = tempfile::tempdir().unwrap();
+    let audit = directory.path().join("audit.log");
+    let mut cluster = start(1, &format!("audit_log = \"{}\"", audit.display())).await;
+    for server in [&mut cluster.namenode, &mut cluster.datanodes[0].server] {
+        assert!(server.stop());
+        server.command().arg("-vvv");
+        server.restart();
+    }
+    cluster.add_datanode("/r1");
+    cluster.wait_until_live(2).await;
+    let (token, (key, ann)) = (cluster.join_token("datanode"), add_user(&cluster, "ann").await);
+    let http = format!("https://{}", cluster.namenodes[0].http.as_ref().unwrap());
+    ann.write("/ann/file", b"data").await.unwrap();
+    assert_eq!(
+        curl(
+            &cluster,
+            &["--header", &bearer(&key.key.expose()), &format!("{http}/files/ann/file")]
+        )
+        .0,
+        200
+    );
+    assert_denied(ann.mkdir("/forbidden", false).await);
+    cluster.doldam_ok(&["admin", "key", "revoke", "ann", "--all"]);
+    assert_denied(ann.stat("/").await);
+    cluster.doldam_ok(&["admin", "backup", directory.path().join("backup").to_str().unwrap()]);
+    fs::write(directory.path().join("metrics"), curl(&cluster, &[&format!("{http}/metrics")]).1)
+        .unwrap();
+    let misplaced = cluster.doldam(&["--credentials", &key.key.expose(), "ls", "/"]);
+    fs::write(directory.path().join("error"), misplaced.stderr).unwrap();
+    assert!(cluster.namenode.stop());
+
+    let text = fs::read_to_string(&audit).unwrap();
+    let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let by_ann = |line: &&Value| line["user"] == "ann" && line["authenticated"] == true;
+    assert!(
+        lines.iter().filter(by_ann).any(|line| line.to_string().contains("/ann/file")),
+        "{text}"
+    );
+    assert!(
+        lines.iter().filter(by_ann).any(|line| line.to_string().contains("/forbidden")),
+        "{text}"
+    );
+    assert_contains(&text, "UNAUTHENTICATED");
+
+    let (dir, admin) = (&cluster.namenodes[0].dir, cluster.own_credentials().unwrap().key);
+    let keyring =
+        secret_file::read(Seams::system().disk.as_ref(), &dir.join("security/cluster.key"));
+    let keyring: KeyringRecord = keyring.unwrap().unwrap();
+    let mut secrets: Vec<Vec<u8>> = ["doldam-key-1.", "doldam-join-1."].map(Into::into).into();
+    let join_secret = token.parse::<doldam_client::security::JoinToken>().unwrap().secret;
+    for secret in [&admin.secret.0[..], &key.key.secret.0, &join_secret.0, &keyring.keys[0].secret]
+    {
+        secrets.extend(forms(secret));
+    }
+    // The header of a PKCS #8 key on P-256, which the CA's key has too.
+    secrets.push(identity_in(dir).private_key[..30].to_vec());
+    for file in [cluster.folder(), directory.path()].into_iter().flat_map(files_below) {
+        if file.ends_with("admin.credentials") || file.parent().unwrap().ends_with("security") {
+            assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+            continue;
+        }
+        let contents = fs::read(&file).unwrap();
+        for (index, secret) in secrets.iter().enumerate() {
+            let found = contents.windows(secret.len()).any(|it| it[0] == secret[0] && it == secret);
+            assert!(!found, "{} contains secret {index}", file.display());
+        }
+    }
+}
