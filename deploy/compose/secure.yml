@@ -1,0 +1,23 @@
+# Secures the cluster of docker-compose.yml. Use it through deploy/compose/secure, which distributes the join tokens.
+x-joiner: &joiner
+  environment:
+    # A server that has its certificate starts without this file.
+    DOLDAM_JOIN_TOKEN_FILE: /join.token
+
+services:
+  namenode:
+    environment:
+      DOLDAM_NAMENODE_SECURE: required
+      # Set only while this member is replaced.
+      DOLDAM_JOIN_TOKEN_FILE:
+  namenode2: *joiner
+  namenode3: *joiner
+  datanode1: *joiner
+  datanode2: *joiner
+  datanode3: *joiner
+  datanode4: *joiner
+
+  client:
+    environment:
+      DOLDAM_CREDENTIALS: /credentials
+    volumes: ["${DOLDAM_CREDENTIALS:?use deploy/compose/secure}:/credentials:ro"]
