@@ -1,11 +1,13 @@
 //! What the documents show is what the programs take. The quick start itself is run by `.ci/quickstart`, and containers
 //! by `.ci/containers`.
 
+mod systemd;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use doldam_client::{Client, ClientError};
@@ -53,36 +55,6 @@ fn the_sample_settings_are_accepted_and_the_defaults_are_as_told() {
     let default = DatanodeConfig::default();
     assert_eq!(told, (default.scrub_bytes_per_sec, default.scrub_interval, default.streams_max));
     assert_eq!(datanode.reserve_bytes, default.reserve_bytes);
-}
-
-#[test]
-fn the_settings_for_systemd_are_accepted() {
-    let blocks = code(&document("docs/operations.md"), "sh");
-    let files = blocks.iter().filter_map(|block| {
-        let (_, text) = block.split_once("<<'END'\n")?;
-        text.split_once("END\n").map(|(file, _)| file)
-    });
-    let files: Vec<toml::Table> = files.map(|file| file.parse().unwrap()).collect();
-    let [first, second] = &files[..] else { panic!("{files:#?}") };
-    let namenode: NamenodeConfig = first["namenode"].clone().try_into().unwrap();
-    let datanode: DatanodeConfig = second["datanode"].clone().try_into().unwrap();
-    datanode.check().unwrap();
-    for file in &files {
-        assert_eq!(file["client"]["namenodes"][0].as_str(), Some(&*namenode.listen));
-    }
-}
-
-#[test]
-fn the_commented_settings_of_the_shipped_configuration_are_accepted() {
-    let shipped = document("deploy/config.toml");
-    let settings = shipped.lines().map(|line| match line.strip_prefix("# ") {
-        Some(setting) if setting.contains(" = ") => setting,
-        _ => line,
-    });
-    let file: toml::Table = settings.collect::<Vec<_>>().join("\n").parse().unwrap();
-    let namenode: NamenodeConfig = file["namenode"].clone().try_into().unwrap();
-    let datanode: DatanodeConfig = file["datanode"].clone().try_into().unwrap();
-    assert!(!namenode.auto_format && !datanode.auto_format);
 }
 
 #[test]
@@ -450,7 +422,8 @@ async fn the_commands_that_restore_a_backup_bring_back_the_namespace() {
     assert!(is_moved, "{said}");
     let blocks = code(&document("docs/operations.md"), "sh");
     let block = blocks.iter().find(|block| block.starts_with("systemctl stop")).unwrap();
-    for line in block.lines() {
+    // This cluster is open. The test of the systemd recipe restores a secured one.
+    for line in block.lines().filter(|line| !line.contains("/security")) {
         match line {
             "systemctl stop doldam-namenode" => assert!(stage.cluster.namenode.stop()),
             "systemctl start doldam-namenode" => {
@@ -549,45 +522,5 @@ fn the_commands_for_several_machines_make_a_cluster() {
         let output = shell(&format!("{CURL}\n{requests}")).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         assert_eq!(fs::read(folder.path().join("copy.pdf")).unwrap(), b"figures");
-    });
-}
-
-/// A shell in the system that `readme/system.sh` makes, in the clone there.
-fn in_other_system(script: &str) -> Output {
-    let path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-    let script = format!("cd /clone\n{script}");
-    let mut shell = Command::new("chroot");
-    shell.args(["/media/system", "sh", "-ec", &script]).env_clear().env("PATH", path);
-    shell.output().unwrap()
-}
-
-#[test]
-fn the_commands_for_systemd_install_servers_that_work() {
-    sandbox::run(sandbox::NETWORK, || async {
-        take_addresses(&["10.0.0.1", "10.0.0.11"]);
-        let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-        let mut shell = Command::new("sh");
-        shell.args(["-ec", include_str!("readme/system.sh")]);
-        shell.env("REPOSITORY", repository).env("DOLDAM", process::binary());
-        let made = shell.output().unwrap();
-        assert!(made.status.success(), "{made:?}");
-
-        let operations = document("docs/operations.md");
-        let (_, section) = operations.split_once("\n### Under systemd\n").unwrap();
-        let blocks = code(section.split("\n### ").next().unwrap(), "sh");
-        let [build, install, namenode, datanode] = &blocks[..] else { panic!("{blocks:#?}") };
-        assert!(document(".ci/full").contains(build.trim_end()), "the binary is built there");
-        let log = || in_other_system("cat /var/log/doldam-*.log");
-        // On one machine both write their settings to the same file: the namenode has read it before it is replaced.
-        for (script, datanodes) in [(&format!("{install}{namenode}"), 0), (datanode, 1)] {
-            let done = in_other_system(script);
-            assert!(done.status.success(), "{done:?}");
-            assert!(until_there_are(datanodes, "10.0.0.1:8020").await, "{:?}", log());
-        }
-        let stored = in_other_system(
-            "doldam put deploy/systemd/doldam-namenode.service /unit\n\
-             doldam cat /unit | cmp - deploy/systemd/doldam-namenode.service",
-        );
-        assert!(stored.status.success(), "{stored:?}\n{:?}", log());
     });
 }

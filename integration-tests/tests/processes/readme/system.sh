@@ -17,8 +17,12 @@ chroot . userdel doldam 2>/dev/null || true
 
 cat > usr/local/sbin/systemctl <<'END'
 #!/bin/sh -e
-[ "$1 $2" = 'enable --now' ]
-unit=$3
+case $1 in
+    enable) [ "$2" = --now ]; unit=$3 ;;
+    start) unit=$2 ;;
+    stop) kill "$(cat "/var/log/$2.pid")"; exec flock --timeout 60 "/var/log/$2.pid" true ;;
+    *) exit 1 ;;
+esac
 for directory in /usr/lib /usr/local/lib /etc; do
     [ ! -e "$directory/systemd/system/$unit.service" ] || file=$directory/systemd/system/$unit.service
 done
@@ -27,6 +31,10 @@ user=$(setting User)
 group=$(setting Group)
 for name in $(setting StateDirectory); do install -d -o "$user" -g "$group" "/var/lib/$name"; done
 cd /
+# The server inherits this lock, so `stop` can wait for its exit.
+exec 9>"/var/log/$unit.pid"
+flock 9
 env -i setpriv --reuid "$user" --regid "$group" --clear-groups $(setting ExecStart) >"/var/log/$unit.log" 2>&1 &
+echo $! >&9
 END
 chmod +x usr/local/sbin/systemctl
