@@ -98,7 +98,8 @@ impl Session {
             return Ok(());
         };
         let credentials = Credentials::read(path).map_err(|error| {
-            let next_step = "pass the path of a file from `doldam admin key create` with --credentials or DOLDAM_CREDENTIALS";
+            let next_step = "pass the path of a file from `doldam admin key create` with --credentials or \
+                             DOLDAM_CREDENTIALS";
             CommandError::request(with_causes(&error), next_step)
         })?;
         let user = &credentials.key.user;

@@ -211,6 +211,9 @@ impl ClientError {
                     .to_owned(),
             ),
             Self::Unreachable { tried, .. } if lacks_quorum(tried) => Some(RESTORE_QUORUM.to_owned()),
+            Self::Unreachable { tried, .. } if tried.iter().any(|it| it.cause.contains("the server's certificate")) => {
+                Some("check the address, and ask an administrator for a current credentials file".to_owned())
+            }
             Self::Unreachable { tried, .. } => {
                 let addresses: Vec<&str> =
                     tried.iter().map(|failure| failure.address.as_str()).collect();

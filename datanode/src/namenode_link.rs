@@ -243,7 +243,9 @@ impl Link<'_> {
     }
 
     fn log_loss(&mut self, namenode: &str, status: &Status, pause: Duration) {
-        let why = chain(status);
+        // A status displays its source in debug form.
+        let why =
+            std::error::Error::source(status).map_or_else(|| status.message().to_owned(), chain);
         let outage = self.node.seams.clock.now().saturating_sub(self.disconnected_at);
         if outage < FAILOVER_QUIET && self.namenodes.read(NamenodeChoice::group_id).is_some() {
             debug!(namenode, why, ?pause, "not connected to the leader; retrying");

@@ -215,6 +215,6 @@ pub fn is_host_name(name: &str) -> bool {
     };
     let is_reserved =
         name.rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case("invalid"));
-    name.parse::<std::net::IpAddr>().is_ok()
+    name.parse::<core::net::IpAddr>().is_ok()
         || (name.len() <= 253 && name.split('.').all(is_label) && !is_reserved)
 }

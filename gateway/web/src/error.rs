@@ -85,7 +85,8 @@ pub(crate) fn bad_request(error: impl fmt::Display) -> HttpError {
 impl From<ClientError> for HttpError {
     fn from(error: ClientError) -> Self {
         if let ClientError::Unauthenticated { why } = &error {
-            let next_step = "ask an administrator for a new access key; `doldam web` needs a join token on a secured cluster";
+            let next_step = "ask an administrator for a new access key; `doldam web` needs a join token on a \
+                             secured cluster";
             return Self::new(StatusCode::UNAUTHORIZED, why, next_step);
         }
         let (status, next_step) = match error.refusal() {

@@ -14,7 +14,8 @@ use crate::JAVA_CLIENT_HEADER;
 use crate::error::{Error, INVALID_TOKEN};
 use crate::parameters::Parameters;
 
-const NEW_TOKEN: &str = "create a token file with `doldam admin hadoop-token`, and name it in HADOOP_TOKEN_FILE_LOCATION";
+const NEW_TOKEN: &str = "create a token file with `doldam admin hadoop-token`, and name it in \
+                         HADOOP_TOKEN_FILE_LOCATION";
 
 /// Checks the credentials of `request`, which may be in its `delegation` parameter.
 pub(crate) async fn authenticate(web: &Web, request: &mut Parts) -> Result<(), Error> {

@@ -29,6 +29,9 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// How long an unreachable cluster is retried with a join token.
 const ENROLL_TIMEOUT: Duration = Duration::from_secs(30);
 const BLOCK_KEY_LIFETIME: Duration = Duration::from_hours(24);
+/// How often the leader looks for namenodes that are no longer members. One that is missing twice is revoked; until
+/// then it can still learn that it was removed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a failure lasts before it is logged, and again after that.
 const WARN_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -96,8 +99,8 @@ impl Keeper {
         }
         if is_member && config.secure == Some(SecureMode::Required) && !own.is_required() {
             return Err(SecurityError::Options(
-                "this member's group does not require TLS yet; start it with --secure=permissive, and run `doldam admin \
-                 security require` when all servers have enrolled",
+                "this member's group does not require TLS yet; start it with --secure=permissive, and run `doldam \
+                 admin security require` when all servers have enrolled",
             ));
         }
         Ok(())
@@ -130,9 +133,14 @@ impl Keeper {
     /// Runs until it is dropped.
     pub(crate) async fn run(&self) {
         let clock = &self.gate.security.seams.clock;
-        let mut quiet_since = clock.now();
+        let (mut quiet_since, mut swept, mut former) = (clock.now(), clock.now(), Vec::new());
         loop {
-            match self.round().await {
+            let mut result = self.round().await;
+            if result.is_ok() && clock.now() >= swept + SWEEP_INTERVAL {
+                swept = clock.now();
+                result = self.revoke_former_members(&mut former).await;
+            }
+            match result {
                 Err(cause) if clock.now() >= quiet_since + WARN_INTERVAL => {
                     warn!(
                         cause = with_causes(&cause),
@@ -145,6 +153,34 @@ impl Keeper {
             }
             sleep(INTERVAL).await;
         }
+    }
+
+    /// Revokes the namenodes that are not members now, and were not at the last call, which has listed them in `former`.
+    /// A namenode that is still joining has not reported yet.
+    async fn revoke_former_members(&self, former: &mut Vec<Bytes>) -> Result<(), SecurityError> {
+        let (this, before) = (&self.gate.security, std::mem::take(former));
+        let Some(serving) = self.gate.serving().filter(|_| this.identity.certificate().is_some())
+        else {
+            return Ok(());
+        };
+        let (driver, own) =
+            (&serving.context.driver, authority::key_id(&this.identity.public_key().await?));
+        let servers = driver.read(|tables| Ok(security::servers(tables)?)).await?;
+        let members = self.gate.namenodes();
+        for server in servers {
+            let is_active =
+                server.role() == ServerRole::Namenode && server.report.is_some() && !server.revoked;
+            if !is_active || server.key_id == own || members.contains(&server.address) {
+                continue;
+            }
+            if before.contains(&server.key_id) {
+                this.commit(driver, None, Change::RevokeServer(server.key_id)).await?;
+                info!(address = server.address, "revoked a namenode that is no longer a member");
+            } else {
+                former.push(server.key_id);
+            }
+        }
+        Ok(())
     }
 
     async fn round(&self) -> Result<(), SecurityError> {

@@ -33,6 +33,8 @@ const FAILOVER: [(&str, &str); 3] = [
 ///
 /// The output works as `core-site.xml`. A group of namenodes becomes a nameservice with automatic failover. Run the
 /// command in the clients' network: it chooses each namenode's advertised or external address by what it can reach.
+///
+/// With credentials, the output is for `swebhdfs://`, and the clients also need `doldam admin hadoop-token`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -43,6 +45,10 @@ pub(crate) struct HadoopConfArgs {
     /// Use this name for the nameservice. Default: `doldam` for a group, and no nameservice for a lone namenode.
     #[arg(long, value_name = "NAME", value_parser = parse_nameservice)]
     nameservice: Option<String>,
+
+    /// On a secured cluster, use this port of each namenode's host for `swebhdfs://`: that of its --http address.
+    #[arg(long, value_name = "PORT", default_value_t = 8021)]
+    http_port: u16,
 
     /// Write `core-site.xml` and `hdfs-site.xml` into this directory, which is created if necessary.
     #[arg(long, short = 'o', value_name = "DIR", value_parser = parse_local)]
@@ -95,11 +101,25 @@ pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandR
     };
     let nameservice = args.nameservice.as_deref();
     let nameservice = nameservice.or(group.group_id.as_ref().map(|_| NAMESERVICE_DEFAULT));
-    let default_fs = format!("hdfs://{}", nameservice.unwrap_or(first));
+    let https = |address: &str| {
+        format!("{}:{}", address.rsplit_once(':').map_or(address, |(host, _)| host), args.http_port)
+    };
+    let is_secured = session.credentials.is_some();
+    let default_fs = if is_secured {
+        format!("swebhdfs://{}", nameservice.map_or_else(|| https(first), str::to_owned))
+    } else {
+        format!("hdfs://{}", nameservice.unwrap_or(first))
+    };
     let core = Properties::from([(DEFAULT_FS.to_owned(), default_fs.clone())]);
     let mut hdfs = storage_properties(&client);
     if let Some(nameservice) = nameservice {
         hdfs.extend(define_nameservice(nameservice, &namenodes));
+        for (address, number) in namenodes.iter().zip(1..).filter(|_| is_secured) {
+            hdfs.insert(
+                format!("dfs.namenode.https-address.{nameservice}.nn{number}"),
+                https(address),
+            );
+        }
         hdfs.extend(FAILOVER.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
     let files = match &args.output {

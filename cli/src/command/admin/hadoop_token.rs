@@ -13,9 +13,9 @@ use crate::session::Session;
 
 /// Write a token file with which Hadoop's client uses your access key over `swebhdfs://`.
 ///
-/// Name the file in `HADOOP_TOKEN_FILE_LOCATION`. It contains the access key, so keep it private; it is valid until that
-/// key expires or is revoked. Any user can run this command. Run it in the clients' network, because Hadoop selects a
-/// token by the server's IP address.
+/// Name the file in `HADOOP_TOKEN_FILE_LOCATION`. It contains the access key, so keep it private; it is valid until
+/// that key expires or is revoked. Any user can run this command. Run it in the clients' network, because Hadoop
+/// selects a token by the server's IP address.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

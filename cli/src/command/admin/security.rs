@@ -49,7 +49,7 @@ Examples:
     /// Revoke a server's key, and close its connections to the namenodes.
     ///
     /// The blocks of a revoked datanode are re-replicated once it counts as dead, so decommission a healthy one first.
-    /// A namenode knows the cluster's keys: also remove it from the group, rotate all keys, and retire the old CA.
+    /// A namenode knows the cluster's keys: also remove it from the group, and rotate them as docs/security.md says.
     #[command(after_help = "\
 Examples:
   doldam admin security revoke 10.0.0.7:8030
@@ -133,7 +133,9 @@ pub(crate) async fn run(session: &mut Session, command: SecurityCommand) -> Comm
             revoked.map_err(explain("revoke", "the join tokens"))?;
             return changed(session, "join tokens", "revoked all join tokens".to_owned());
         }
-        SecurityCommand::Require => (SecurityAction::Require, "require", "TLS"),
+        SecurityCommand::Require => {
+            (SecurityAction::Require, "require", "credentials for all connections")
+        }
         SecurityCommand::RetireCa => (SecurityAction::RetireCa, "retire", "the old CA"),
         SecurityCommand::Rotate { key: KeyChoice::BlockKey } => {
             (SecurityAction::RotateBlockKey, "rotate", "the block key")

@@ -106,7 +106,7 @@ pub(crate) async fn run(session: &mut Session, command: UserCommand) -> CommandR
             (
                 named,
                 UserChange { create: true, superuser, add_groups: groups, ..unchanged },
-                "exists",
+                "is ready; create a key with `doldam admin key create`",
             )
         }
         UserCommand::Set { named, superuser } => {

@@ -50,7 +50,8 @@ pub(super) fn exposure(
         .next()?;
     Some(warning(
         format!(
-            "the cluster is open, and the server at {server} listens beyond loopback: anyone who reaches it can read or destroy data"
+            "the cluster is open, and the server at {server} listens beyond loopback: anyone who reaches it can \
+             read or destroy data"
         ),
         "secure the cluster (see docs/security.md), or restrict its ports to trusted machines",
     ))
@@ -73,8 +74,9 @@ pub(super) fn of_status(status: &SecurityStatus) -> Vec<Alarm> {
         expiring.map(|(it, at)| format!("{} {} ({})", it.role, it.address, utc(at))).collect();
     if !expiring.is_empty() {
         let more = if expiring.len() > NAMES_MAX { ", ..." } else { "" };
+        let names = expiring[..expiring.len().min(NAMES_MAX)].join(", ");
         found.push(warning(
-            format!("certificates expire soon or have expired: {}{more}", expiring[..expiring.len().min(NAMES_MAX)].join(", ")),
+            format!("certificates expire soon or have expired: {names}{more}"),
             "start these servers, which then renew them, or remove them with `doldam admin security revoke`",
         ));
     }

@@ -34,7 +34,7 @@ pub(crate) struct Expectations {
 /// A command and its `--json` output.
 #[derive(Deserialize)]
 pub(crate) struct Check {
-    command: String,
+    pub(crate) command: String,
     records: Vec<Value>,
 }
 

@@ -4,8 +4,9 @@ use std::fs;
 
 use doldam_client::security::ServerRole;
 use doldam_integration_tests::cluster::content::bytes;
+use doldam_integration_tests::cluster::layout::Layout;
 use doldam_integration_tests::cluster::security::client_net;
-use doldam_integration_tests::cluster::{DEADLINE, live};
+use doldam_integration_tests::cluster::{Cluster, DEADLINE, live};
 use doldam_proto::id::NodeId;
 use doldam_proto::wire::RegisterRequest;
 use doldam_proto::wire::datanode_service_client::DatanodeServiceClient;
@@ -113,6 +114,25 @@ async fn a_revoked_datanode_is_replaced_and_returns_with_a_new_token() {
     server.restart();
     cluster.wait_until_live(3).await;
     assert!(client.read("/file").await.unwrap() == contents);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_namenode_that_leaves_the_group_is_revoked() {
+    let mut cluster = Cluster::start_as(Layout::new(0).namenodes(3).secure()).await;
+    let (admin, address) = (cluster.client().await, cluster.namenodes[2].address.clone());
+    admin.remove_member(&address).await.unwrap();
+    cluster.server(2).wait_for_exit().await;
+    let revoked = || async {
+        let servers = admin.security_status().await.ok()?.servers.into_iter();
+        Some(servers.filter(|it| it.revoked).map(|it| it.address).collect::<Vec<_>>())
+            .filter(|it| !it.is_empty())
+    };
+    assert_eq!(cluster.until("a server is revoked", revoked).await, [address]);
+
+    let conf = cluster.doldam_ok(&["admin", "hadoop-conf", "--http-port", "9871"]);
+    for part in ["swebhdfs://doldam", "dfs.namenode.https-address.doldam.nn1", "127.0.0.1:9871"] {
+        assert_contains(&conf, part);
+    }
 }
 
 fn resident_bytes(process: u32) -> u64 {

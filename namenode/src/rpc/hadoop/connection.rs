@@ -37,8 +37,12 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection stays open after a fatal error, so that the client can read it.
 const LINGER: Duration = Duration::from_secs(1);
 
-const SECURED: &str = "this Doldam cluster is secured, and does not accept plain Hadoop RPC; use swebhdfs:// with a token \
-                       file from `doldam admin hadoop-token`";
+/// What a client of a secured cluster may send, and how long it may take, until its first call is refused.
+const STRANGER_BYTES_MAX: usize = 64 << 10;
+const STRANGER_TIMEOUT: Duration = Duration::from_secs(5);
+
+const SECURED: &str = "this Doldam cluster is secured, and does not accept plain Hadoop RPC; use swebhdfs:// with \
+                       a token file from `doldam admin hadoop-token`";
 
 /// Hadoop RPC on a namenode's port.
 pub(crate) struct HadoopRpc(pub(crate) Arc<Entry>);
@@ -73,7 +77,7 @@ impl OtherProtocol for HadoopRpc {
             if connection.gate.security.is_required() {
                 let origin = Origin { client: connection.peer.to_string(), ..Origin::default() };
                 entry.refused_hadoop(origin, &unauthenticated(SECURED));
-                connection.refuse_plain();
+                _ = timeout(STRANGER_TIMEOUT, connection.run()).await; // It ends with the refusal.
             } else if let Err(cause) = connection.run().await {
                 debug!(peer = &*connection.peer, %cause, "a Hadoop RPC connection ended");
             }
@@ -109,6 +113,11 @@ impl Connection {
         let mut progress = Instant::now();
         loop {
             self.start_calls()?;
+            if self.gate.security.is_required()
+                && self.input.len() + self.output.len() > STRANGER_BYTES_MAX
+            {
+                return Err(self.fail(Exception::new(class::ACCESS_CONTROL, SECURED)));
+            }
             let may_read = self.has_room();
             let is_stalling = !self.output.is_empty()
                 || self.origin.is_none()
@@ -176,7 +185,10 @@ impl Connection {
             unreachable!("the context precedes all calls")
         };
         if self.gate.security.is_required() {
-            return Err(self.refuse_plain());
+            // Some clients do not show the message of a fatal error.
+            let refusal = Exception::new(class::ACCESS_CONTROL, SECURED);
+            rpc::put_exception(&call.id, refusal.clone(), &mut self.output);
+            return Err(io::Error::other(refusal));
         }
         if self.gate.security.is_secured() {
             self.gate.security.note_plain_caller(&origin.user, &origin.client);
@@ -205,10 +217,6 @@ impl Connection {
             None => return Err(io::Error::other(FsError::AnswerLost)),
         }
         Ok(())
-    }
-
-    fn refuse_plain(&mut self) -> io::Error {
-        self.fail(Exception::new(class::ACCESS_CONTROL, SECURED))
     }
 
     fn fail(&mut self, exception: Exception) -> io::Error {

@@ -1,3 +1,5 @@
+//! Enrollment, access keys, and the rules for authenticated callers.
+
 use bytes::Bytes;
 use doldam_proto::wire::command::Change as Command;
 use doldam_proto::wire::{
