@@ -4,9 +4,11 @@
     python3 integration-tests/benches/compare [--peers DIR] [--also-in-memory DIR] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --high-availability --namespace DIR [--peers DIR] [--baseline FILE]
     python3 integration-tests/benches/compare --hadoop [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
+    python3 integration-tests/benches/compare --security [--baseline FILE] [--docs docs/benchmarks.md]
 
-The large-file, high-availability and Hadoop modes take about ten minutes each, and the full comparison more than an
-hour. All print their figures as Markdown tables, and build any program that is not passed as an option.
+The large-file, high-availability and Hadoop modes take about ten minutes each, the security mode five, and the full
+comparison more than an hour. All print their figures as Markdown tables, and build any program that is not passed as an
+option.
 
 DIR contains the directories `hdfs` (scripts `up`, `cli`, `down`) and `seaweedfs` (`up`, `put`, `get`, `down`), which
 start and stop a cluster with three data servers. A peer that fails to start is reported and skipped.
@@ -43,6 +45,8 @@ import large  # noqa: E402
 import large_rows  # noqa: E402
 import machine  # noqa: E402
 import report  # noqa: E402
+import security  # noqa: E402
+import security_tables  # noqa: E402
 import tables as published  # noqa: E402
 from doldam import Doldam  # noqa: E402
 from figures import Figures  # noqa: E402
@@ -142,7 +146,7 @@ def room_to_stream(folder, options):
 
 def check_room(place, options):
     """Fails if large files do not fit, and tells if fewer bytes do than memory is to be measured with."""
-    copies = COPIES_MAX // 2 if options.high_availability else COPIES_MAX
+    copies = COPIES_MAX // 2 if options.high_availability or options.security else COPIES_MAX
     free, needed = machine.free_bytes(place.folder), copies * options.bytes
     if free < needed:
         raise machine.Failed(f"{place.folder} has room for {free >> 20:,} MiB, and {needed >> 20:,} are needed")
@@ -282,6 +286,17 @@ def measure_hadoop(bench: Bench, started: list) -> None:
     bench.figures.rounds = bench.options.runs
 
 
+def measure_security(bench: Bench, started: list) -> None:
+    """Runs the security mode."""
+    try:
+        security.Security(bench, started).measure()
+    except (machine.Failed, KeyboardInterrupt):
+        if security_tables.has_figures(bench.figures):
+            print(f"Incomplete results:{security_tables.in_full(bench.figures)}", flush=True)
+        raise
+    bench.figures.rounds = bench.options.runs
+
+
 def built(options):
     """Builds what was not given."""
 
@@ -297,7 +312,7 @@ def built(options):
     doldam = os.path.abspath(options.doldam or cargo("build", "--release", "--bin", "doldam"))
     commit = None if options.doldam else built_commit()
     limits = http_load = None
-    is_full_comparison = not (options.large_files or options.high_availability or options.hadoop)
+    is_full_comparison = mode_name(options) == "compare"
     if is_full_comparison or ("limit" in options.systems and "put" in options.only):
         limits = os.path.abspath(options.limits or cargo("bench", "--no-run", *tests, "--bench", "limits"))
     if is_full_comparison:
@@ -348,16 +363,17 @@ def available_systems(options: argparse.Namespace) -> dict[str, str | None]:
 
 def mode_name(options: argparse.Namespace) -> str:
     """The name of the mode's option, tables and JSON file."""
-    modes = [name for name in ("large_files", "high_availability", "hadoop") if getattr(options, name)]
+    modes = [name for name in ("large_files", "high_availability", "hadoop", "security") if getattr(options, name)]
     return modes[0].replace("_", "-") if modes else "compare"
 
 
 def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
     """Refuses the options of the other mode, and fills in this mode's defaults."""
     is_large, is_group = options.large_files, options.high_availability
-    if is_large or is_group or options.hadoop:
+    if is_large or is_group or options.hadoop or options.security:
         mode = f"--{mode_name(options)}"
-        for name in ("also_in_memory", "resume", "http_load", "systems" if is_group else "namespace"):
+        unused = ("systems", "peers") if options.security else ()
+        for name in ("also_in_memory", "resume", "http_load", "systems" if is_group else "namespace", *unused):
             if getattr(options, name):
                 parser.error(f"--{name.replace('_', '-')} conflicts with {mode}")
     else:
@@ -375,6 +391,8 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
     if options.hadoop:
         parts = hadoop.PARTS
         options.only = options.only or [part for part in parts if part != "native" or options.baseline]
+    if options.security:
+        parts = security.PARTS
     options.only = options.only or parts
     if "catch-up" in options.only and is_group and not options.from_json:
         if not options.namespace or not os.path.isfile(os.path.join(options.namespace, "VERSION")):
@@ -404,8 +422,11 @@ def arguments():
     modes.add_argument("--large-files", action="store_true", help="run the large-file mode")
     modes.add_argument("--high-availability", action="store_true", help="run the high-availability mode, as root")
     modes.add_argument("--hadoop", action="store_true", help="run Hadoop's Java client against Doldam and HDFS")
+    modes.add_argument("--security", action="store_true", help="compare a secured cluster with an open one")
     parser.add_argument("--peers", metavar="DIR", help="find the scripts of HDFS and SeaweedFS in this directory")
-    parser.add_argument("--runs", type=int, metavar="COUNT", help="run this many rounds (default: 5; other modes: 3)")
+    parser.add_argument(
+        "--runs", type=int, metavar="COUNT", help="run this many rounds (default: 5; security: 5; other modes: 3)"
+    )
     parser.add_argument(
         "--bytes", type=byte_count, default="1GiB", metavar="SIZE", help="use a file of this size (default: 1GiB)"
     )
@@ -422,7 +443,8 @@ def arguments():
         type=names,
         metavar="PARTS",
         help=f"run only these parts, separated by commas: {', '.join(PARTS)}; large files: {', '.join(large.PARTS)}; "
-        f"high availability: {', '.join(availability.PARTS)}; Hadoop: {', '.join(hadoop.PARTS)}",
+        f"high availability: {', '.join(availability.PARTS)}; Hadoop: {', '.join(hadoop.PARTS)}; "
+        f"security: {', '.join(security.PARTS)}",
     )
     parser.add_argument(
         "--work", metavar="DIR", default=tempfile.gettempdir(), help="keep all data here (default: %(default)s)"
@@ -432,7 +454,7 @@ def arguments():
         "--json",
         metavar="FILE",
         help="also save all figures here after each round (default with --docs NAME.md: NAME/compare.json, "
-        "NAME/large-files.json, NAME/high-availability.json or NAME/hadoop.json)",
+        "NAME/large-files.json, NAME/high-availability.json, NAME/hadoop.json or NAME/security.json)",
     )
     parser.add_argument("--from-json", action="store_true", help="format the saved figures instead of measuring")
     parser.add_argument("--doldam", metavar="FILE", help="use this binary instead of building it")
@@ -448,7 +470,7 @@ def arguments():
     )
     group = parser.add_argument_group("options of the high-availability mode")
     group.add_argument("--namespace", metavar="DIR", help="let new members catch up on a copy of this namenode")
-    group = parser.add_argument_group("options of the large-file, high-availability and Hadoop modes")
+    group = parser.add_argument_group("options of the large-file, high-availability, Hadoop and security modes")
     group.add_argument("--baseline", metavar="FILE", help="compare with this other Doldam binary")
     group.add_argument("--baseline-name", metavar="TEXT", help="describe the baseline so (default: its version)")
     group = parser.add_argument_group("options of the full comparison")
@@ -488,6 +510,10 @@ def places(options):
         formats = hadoop_tables.published, hadoop_tables.in_full
         yield Place("hadoop", options.work, options.only, options.json, {}, *formats)
         return
+    if options.security:
+        formats = security_tables.published, security_tables.in_full
+        yield Place("security", options.work, options.only, options.json, {}, *formats)
+        return
     others = elsewhere.figures(SCALE)
     yield Place("compare", options.work, options.only, options.json, others, published.small_operations)
     parts = [part for part in PARTS_IN_MEMORY if part in options.only]
@@ -513,6 +539,7 @@ def tables(options, programs, place):
     bench, started = Bench(options, programs, place), []
     try:
         modes = {"large-files": measure_large_files, "high-availability": measure_availability, "hadoop": measure_hadoop}
+        modes["security"] = measure_security
         modes.get(place.name, measure)(bench, started)
         bench.figures.about = report.about(bench)
         if place.json:
@@ -534,6 +561,9 @@ def publish(options: argparse.Namespace, place: Place) -> Figures:
     is_hadoop = hadoop_tables.has_figures(figures)
     if is_hadoop != options.hadoop:
         raise machine.Failed(f"{place.json} is from a run {'with' if is_hadoop else 'without'} --hadoop")
+    is_security = security_tables.has_figures(figures)
+    if is_security != options.security:
+        raise machine.Failed(f"{place.json} is from a run {'with' if is_security else 'without'} --security")
     if options.docs:
         document.renew(options.docs, place.name, place.table(figures))
     return figures

@@ -7,10 +7,9 @@ import itertools
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import hadoop_tables as rows
 import machine
@@ -18,7 +17,8 @@ import memory
 from doldam import META_OPS, Doldam
 from hadoop_clients import CheckedHdfs, Client, Cluster, install, url
 from hadoop_tables import Row
-from large import IDLE_SECONDS, TOLERANCE, timed
+from large import TOLERANCE
+from rounds import Rounds
 from system import MB
 
 PARTS = ["native", "write", "read", "meta-shared", "meta-own", "hflush", "spark", "small"]
@@ -30,19 +30,16 @@ META_WARM_UPS = 2
 SMALL_THREADS, SMALL_FILES, SMALL_READS = 16, 30, 5
 FLUSHES = {1: 2_000, 16: 300}
 SPARK_ROWS = 2_000_000
-SomeCluster = TypeVar("SomeCluster", bound=Cluster)
 
 
-class Hadoop:
+class Hadoop(Rounds):
     """One run. Each part starts with a warm-up, and the systems take turns within each of its rounds."""
 
     def __init__(self, bench: Any, started: list[Any]) -> None:
-        """Everything that this starts is added to `started`, for the caller to stop."""
-        self.bench, self.options, self.started = bench, bench.options, started
+        super().__init__(bench, started)
         self.parts = set(self.options.only)
         self.clusters: list[Cluster] = []
         self.names = map(str, itertools.count())
-        self.freed_at = 0.0
 
     def measure(self) -> None:
         """Runs the selected parts."""
@@ -76,35 +73,12 @@ class Hadoop:
         if "small" in self.parts:
             self.small_files()
 
-    def start(self, cluster: SomeCluster) -> SomeCluster:
-        """Starts a cluster."""
-        self.started.append(cluster)
-        with timed(f"starting {cluster.name}"):
-            cluster.start()
-        return cluster
-
     def start_builds(self) -> list[Doldam]:
         """Starts the selected Doldam clusters."""
         builds = [Doldam(self.bench)] if "doldam" in self.options.systems else []
         if "baseline" in self.options.systems and "native" in self.parts:
             builds.append(Doldam(self.bench, rows.BASELINE, self.options.baseline))
         return [self.start(build) for build in builds]
-
-    def rounds(self, part: str, clusters: Sequence[SomeCluster], warm_ups: int = 1) -> Iterator[list[SomeCluster]]:
-        """Yields the clusters in the order of each round, which alternates. Saves the figures after each round."""
-        for number in range(1 - warm_ups, self.options.runs + 1):
-            self.bench.figures.recording = number > 0
-            with timed(f"{part}, round {number} of {self.options.runs}" if number > 0 else f"{part}, warm-up"):
-                yield list(clusters if number % 2 else reversed(clusters))
-            if self.bench.place.json:
-                self.bench.figures.save(self.bench.place.json)
-
-    def rest(self) -> None:
-        """Before a recorded run, waits until the machine is quiet and has no recently freed memory."""
-        if self.bench.figures.recording:
-            self.bench.quiet.settle()
-            if self.bench.is_full():
-                time.sleep(max(0, self.freed_at + IDLE_SECONDS - time.monotonic()))
 
     def record(
         self, row: Row, cluster: Cluster, client: Client, amount: float | None, work: Callable[[], float]
@@ -124,19 +98,6 @@ class Hadoop:
         amount = threads * count * (MIB / MB if row.unit == "MB/s" else 1)
         request = (operation, url(cluster, path), threads, count, "own" if own else "shared")
         self.record(row, cluster, self.java, amount, partial(self.java.request, *request))
-
-    @contextmanager
-    def deleting(self, clusters: Sequence[Cluster], stored_bytes: int) -> Iterator[None]:
-        """Afterwards, waits until the datanodes of each cluster have freed `stored_bytes`."""
-        limits = [machine.disk_bytes(it.data_folders()) - (1 - TOLERANCE) * stored_bytes for it in clusters]
-        yield
-
-        def are_freed() -> bool:
-            used = (machine.disk_bytes(it.data_folders()) for it in clusters)
-            return all(now < limit for now, limit in zip(used, limits, strict=True))
-
-        machine.wait_until("the datanodes free the space of deleted files", are_freed, seconds=120, pause=0.1)
-        self.freed_at = time.monotonic()
 
     def evict(self, clusters: Sequence[Cluster]) -> None:
         """Makes the stored data cold."""

@@ -1,0 +1,116 @@
+"""The security mode: a secured cluster against an open one, and the open one against a baseline."""
+
+# The modules shared with the full comparison have no annotations.
+# mypy: allow-untyped-calls
+
+import os
+import statistics
+from collections.abc import Callable, Sequence
+from functools import partial
+
+import machine
+import memory
+import security_tables as rows
+from doldam import META_OPS, Doldam
+from rounds import Rounds
+from system import GIB, MB
+
+PARTS = ["large", "meta", "start"]
+META_CLIENTS = 32
+STARTS = 50
+"""Commands per round."""
+
+
+class Secured(Doldam):
+    """The same cluster with `--secure`. Its client is an ordinary user, whose permissions are checked."""
+
+    def start(self) -> None:
+        super().start()
+        credentials = f"{self.home}/user.credentials"
+        machine.run(self.command("admin", "key", "create", "bench", "--output", credentials), self.env)
+        self.env["DOLDAM_CREDENTIALS"] = credentials
+
+    def _serve(self, *role: str) -> None:
+        if role[0] != "namenode":
+            super()._serve(*role, "--join-token-file", f"{self.home}/datanode.token")
+            return
+        super()._serve(*role, "--secure")
+        self.env["DOLDAM_CREDENTIALS"] = f"{self.home}/namenode/admin.credentials"
+        machine.wait_until("the secured namenode issues a join token", self._write_token, pause=0.2)
+
+    def _write_token(self) -> bool:
+        try:
+            token = machine.run([self.program, "admin", "join-token", "--role", "datanode"], self.env).output
+        except machine.Failed:
+            return False
+        with open(f"{self.home}/datanode.token", "w") as file:
+            file.write(token)
+        return True
+
+
+class Open(Doldam):
+    """An open cluster whose client is an ordinary user too."""
+
+    def start(self) -> None:
+        super().start()
+        self.env["DOLDAM_USER"] = "bench"
+
+
+class Security(Rounds):
+    """One run. The clusters take turns within each round."""
+
+    def measure(self) -> None:
+        """Runs the selected parts."""
+        clusters: list[Doldam] = [Secured(self.bench, rows.SECURED), Open(self.bench, rows.OPEN)]
+        if self.options.baseline:
+            clusters.append(Open(self.bench, rows.BASELINE, self.options.baseline))
+        for cluster in clusters:
+            self.start(cluster)
+        for part, work in (("start", self.command_start), ("meta", self.metadata), ("large", self.large_files)):
+            if part in self.options.only:
+                work(clusters)
+
+    def transfer(self, row: rows.Row, cluster: Doldam, work: Callable[[], machine.Ran]) -> None:
+        """Records the rate of a command that moves the large file, and the CPU time of it and the servers."""
+        before, size = machine.cpu_seconds(cluster.pids()), self.options.bytes
+        ran = work()
+        cpu = machine.cpu_seconds(cluster.pids()) - before + ran.cpu_seconds
+        self.bench.figures.add(*row.key(cluster.name), size / MB / ran.seconds)
+        self.bench.figures.add(*row.key(cluster.name, rows.CPU), cpu * GIB / size)
+
+    def large_files(self, clusters: Sequence[Doldam]) -> None:
+        """Uploads the large file, downloads it from the disk, and reads it from the page cache."""
+        self.bench.write_source()
+        source, target = self.bench.source, self.bench.path("out")
+        for ordered in self.rounds("large files", clusters, warm_ups=0):
+            for cluster in ordered:
+                self.rest()
+                memory.cache([source])
+                self.transfer(rows.PUT, cluster, partial(cluster.put_large, source))
+                memory.evict(cluster.data_folders())
+                self.transfer(rows.GET, cluster, partial(cluster.get_large, target))
+                machine.run(["cmp", source, target])
+                os.remove(target)
+                memory.cache(cluster.data_folders())
+                self.transfer(rows.CACHED, cluster, cluster.cat_large)
+                with self.deleting([cluster], 3 * self.options.bytes):
+                    cluster.delete_large()
+
+    def metadata(self, clusters: Sequence[Doldam]) -> None:
+        """Each client works in a directory of its own."""
+        options = ["--clients", META_CLIENTS, "--entries", 10, "--threads", 1, "--ops", self.bench.count(META_OPS)]
+        for ordered in self.rounds("metadata", clusters):
+            for cluster in ordered:
+                for result in cluster.bench_json("meta", *options)["operations"]:
+                    self.bench.figures.add(*rows.METADATA[result["operation"]].key(cluster.name), result["per_second"])
+
+    def command_start(self, clusters: Sequence[Doldam]) -> None:
+        """Times whole commands that make one call. A round's figure is their median."""
+        for ordered in self.rounds("command start", clusters):
+            self.rest()
+            seconds: dict[str, list[float]] = {cluster.name: [] for cluster in ordered}
+            for _ in range(self.bench.count(STARTS)):
+                for cluster in ordered:
+                    seconds[cluster.name].append(machine.run(cluster.command("stat", "/"), cluster.env).seconds)
+            for name, values in seconds.items():
+                self.bench.figures.add(*rows.START.key(name), 1000 * statistics.median(values))
