@@ -405,7 +405,7 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
         if needs[system]:
             parser.error(f"--systems {system} needs {needs[system]}")
     if options.runs is None:
-        options.runs = 3 if is_large or is_group or options.hadoop else 5
+        options.runs = 5 if mode_name(options) == "compare" else 3
     if options.baseline_name and not options.baseline:
         parser.error("--baseline-name needs --baseline")
     if options.baseline:
@@ -424,9 +424,7 @@ def arguments():
     modes.add_argument("--hadoop", action="store_true", help="run Hadoop's Java client against Doldam and HDFS")
     modes.add_argument("--security", action="store_true", help="compare a secured cluster with an open one")
     parser.add_argument("--peers", metavar="DIR", help="find the scripts of HDFS and SeaweedFS in this directory")
-    parser.add_argument(
-        "--runs", type=int, metavar="COUNT", help="run this many rounds (default: 5; security: 5; other modes: 3)"
-    )
+    parser.add_argument("--runs", type=int, metavar="COUNT", help="run this many rounds (default: 5; other modes: 3)")
     parser.add_argument(
         "--bytes", type=byte_count, default="1GiB", metavar="SIZE", help="use a file of this size (default: 1GiB)"
     )
