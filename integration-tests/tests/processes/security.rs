@@ -3,6 +3,7 @@
 mod blocks;
 mod calls;
 mod conversion;
+mod doctor;
 mod recovery;
 mod routes;
 mod servers;

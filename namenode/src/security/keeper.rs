@@ -155,7 +155,7 @@ impl Keeper {
         }
     }
 
-    /// Revokes the namenodes that are not members now, and were not at the last call, which has listed them in `former`.
+    /// Revokes the namenodes that are not members now, and were not at the last call, which listed them in `former`.
     /// A namenode that is still joining has not reported yet.
     async fn revoke_former_members(&self, former: &mut Vec<Bytes>) -> Result<(), SecurityError> {
         let (this, before) = (&self.gate.security, std::mem::take(former));

@@ -73,6 +73,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("admin handover", ONE, "Handover"),
     ("admin remove-member", ONE, "RemovedMember"),
     ("admin hadoop-conf", ONE, "HadoopConfRecord"),
+    ("admin hadoop-token", ONE, "HadoopTokenRecord"),
     ("admin join-token", ONE, "JoinTokenRecord"),
     ("admin key create, namenode recover-admin", ONE, "CredentialsRecord"),
     ("admin key ls", LINES, "KeyRecord"),

@@ -111,11 +111,12 @@ async fn every_route_admits_exactly_the_callers_of_its_rule() {
     };
     let names: BTreeSet<&str> = operations.split('"').filter(is_name).collect();
     assert!(names.contains("OPEN") && names.contains("SETOWNER"));
-    for name in names {
-        let url =
-            format!("https://{gateway_address}/webhdfs/v1/?op={name}&user.name=admin&data=true");
-        for method in ["GET", "PUT", "POST", "DELETE"] {
-            assert_eq!(curl(&cluster, &["--request", method, &url]).0, 401, "{method} {name}");
-        }
+    // One process of `curl` expands the braces, and prints the status after each response.
+    let list = Vec::from_iter(names.iter().copied()).join(",");
+    let url =
+        format!("https://{gateway_address}/webhdfs/v1/?op={{{list}}}&user.name=admin&data=true");
+    for method in ["GET", "PUT", "POST", "DELETE"] {
+        let (status, printed) = curl(&cluster, &["--request", method, &url]);
+        assert_eq!((status, printed.matches("}401").count()), (401, names.len() - 1), "{printed}");
     }
 }

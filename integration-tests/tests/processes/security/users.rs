@@ -4,13 +4,18 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use doldam_client::{ClientError, ConcatOptions, CopyOptions, ErrorKind, Permissions};
+use doldam_integration_tests::cluster::DEADLINE;
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::disk_fault::files_below;
-use doldam_proto::wire::KeyringRecord;
+use doldam_integration_tests::cluster::security::{client_net, with_bearer};
+use doldam_proto::wire::client_service_client::ClientServiceClient;
+use doldam_proto::wire::{CompleteRequest, CreateRequest, KeyringRecord, RequestId};
 use doldam_runtime::Seams;
+use doldam_runtime::grpc;
 use doldam_runtime::security::secret_file;
 use futures::TryStreamExt;
 use serde_json::Value;
+use tonic::Code;
 
 use super::{add_user, assert_contains, bearer, curl, identity_in, start};
 
@@ -35,7 +40,7 @@ async fn a_key_gives_no_access_to_the_private_files_of_others() {
     assert_denied(bob.append("/ann/private").open().await);
     assert_denied(bob.truncate("/ann/private", 1).await);
     assert_denied(bob.copy("/ann/private", "/bob/copy", CopyOptions::default()).await);
-    assert_denied(bob.concat("/bob/own", &["/bob/copy"], ConcatOptions::default()).await);
+    assert_denied(bob.concat("/bob/own", &["/ann/private"], ConcatOptions::default()).await);
     assert_denied(bob.set_permissions("/ann/private", mode(0o644)).await);
     assert_denied(bob.delete("/ann/private", false).await);
     assert_denied(bob.report().await);
@@ -53,6 +58,31 @@ async fn a_key_gives_no_access_to_the_private_files_of_others() {
     assert!(bob.read("/bob/own").await.unwrap() == [b"own", &contents[..]].concat());
     cluster.doldam_ok(&["admin", "group", "remove", "team", "bob"]);
     assert_denied(bob.read("/ann/private").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_id_gives_no_access_to_the_leases_and_outcomes_of_another_user() {
+    let cluster = start(1, "").await;
+    let (ann, bob) = (add_user(&cluster, "ann").await.0, add_user(&cluster, "bob").await.0);
+    let channel = grpc::channel(client_net(&ann), cluster.address(), DEADLINE).unwrap();
+    let (mut service, ann, bob) =
+        (ClientServiceClient::new(channel), ann.key.expose(), bob.key.expose());
+    let id =
+        |sequence| Some(RequestId { client_id: vec![1; 16].into(), sequence, answered_below: 1 });
+    let create =
+        CreateRequest { request: id(1), path: "/ann/open".to_owned(), ..CreateRequest::default() };
+    let inode_id =
+        service.create(with_bearer(create.clone(), &ann)).await.unwrap().get_ref().inode_id;
+
+    let replayed = service.create(with_bearer(create.clone(), &bob)).await;
+    assert_eq!(replayed.unwrap_err().code(), Code::PermissionDenied);
+    let complete = CompleteRequest { request: id(2), inode_id, ..CompleteRequest::default() };
+    assert!(service.complete(with_bearer(complete.clone(), &bob)).await.is_err());
+    assert_eq!(
+        service.create(with_bearer(create, &ann)).await.unwrap().get_ref().inode_id,
+        inode_id
+    );
+    service.complete(with_bearer(complete, &ann)).await.unwrap();
 }
 
 /// All forms in which a secret could be stored or printed.
