@@ -98,7 +98,7 @@ class Security(Rounds):
 
     def metadata(self, clusters: Sequence[Doldam]) -> None:
         """Each client works in a directory of its own."""
-        options = ["--clients", META_CLIENTS, "--entries", 10, "--threads", 1, "--ops", self.bench.count(META_OPS)]
+        options = ["--clients", META_CLIENTS, "--entries", 10, "--threads", 1, "--ops", self.bench.count(META_OPS // 2)]
         for ordered in self.rounds("metadata", clusters):
             for cluster in ordered:
                 for result in cluster.bench_json("meta", *options)["operations"]:
