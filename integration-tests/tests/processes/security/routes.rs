@@ -112,7 +112,7 @@ async fn every_route_admits_exactly_the_callers_of_its_rule() {
     let names: BTreeSet<&str> = operations.split('"').filter(is_name).collect();
     assert!(names.contains("OPEN") && names.contains("SETOWNER"));
     // One process of `curl` expands the braces, and prints the status after each response.
-    let list = Vec::from_iter(names.iter().copied()).join(",");
+    let list = names.iter().copied().collect::<Vec<_>>().join(",");
     let url =
         format!("https://{gateway_address}/webhdfs/v1/?op={{{list}}}&user.name=admin&data=true");
     for method in ["GET", "PUT", "POST", "DELETE"] {

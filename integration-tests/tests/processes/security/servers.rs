@@ -160,7 +160,15 @@ async fn strangers_are_disconnected_and_cost_little_memory() {
         }
     }
     for _ in 0..STRANGERS {
-        streams.push(tls.connect(&namenode.address).await.unwrap());
+        // It completes both handshakes, with the preface of HTTP/2, empty settings and their acknowledgement.
+        let mut stream = tls.connect(&namenode.address).await.unwrap();
+        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+        stream
+            .write_all(&[[0, 0, 0, 4, 0, 0, 0, 0, 0], [0, 0, 0, 4, 1, 0, 0, 0, 0]].concat())
+            .await
+            .unwrap();
+        stream.flush().await.unwrap();
+        streams.push(stream);
         streams.push(tls.connect_datanode(&datanode.address, None).await.unwrap());
     }
     cluster.client().await.write("/served-meanwhile", b"data").await.unwrap();
