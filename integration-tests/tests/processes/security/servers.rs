@@ -11,8 +11,8 @@ use doldam_proto::id::NodeId;
 use doldam_proto::wire::RegisterRequest;
 use doldam_proto::wire::datanode_service_client::DatanodeServiceClient;
 use doldam_runtime::grpc;
-use doldam_runtime::net::{Net, RealNet};
-use futures::future::join_all;
+use doldam_runtime::net::{BoxStream, Net, RealNet};
+use futures::future::{join, join_all};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -135,6 +135,21 @@ async fn a_namenode_that_leaves_the_group_is_revoked() {
     }
 }
 
+/// Keeps an HTTP/2 connection alive until the server closes it.
+async fn answer_pings(mut stream: BoxStream) -> std::io::Result<()> {
+    loop {
+        let mut head = [0; 9];
+        stream.read_exact(&mut head).await?;
+        let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+        stream.read_exact(&mut payload).await?;
+        if head[3..5] == [6, 0] {
+            head[4] = 1;
+            stream.write_all(&[&head[..], &payload].concat()).await?;
+            stream.flush().await?;
+        }
+    }
+}
+
 fn resident_bytes(process: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
     let kib = status.split_once("RssAnon:").unwrap().1.split_whitespace().next().unwrap();
@@ -151,7 +166,7 @@ async fn strangers_are_disconnected_and_cost_little_memory() {
     let (before, tls) = (processes.map(resident_bytes), client_net(&own));
     // Silence, a TLS record that never ends, and the start of HTTP/2 or of a block stream.
     let openings: [&[u8]; 4] = [b"", b"\x16\x03\x01\x3f\xff\x01", b"PRI * HTTP/2.0\r\n", b"DLDM"];
-    let mut streams = Vec::new();
+    let (mut streams, mut talkers) = (Vec::new(), Vec::new());
     for address in [&namenode.address, &datanode.address, namenode.http.as_ref().unwrap()] {
         for opening in openings.iter().cycle().take(STRANGERS) {
             let mut stream = RealNet.connect(address).await.unwrap();
@@ -168,7 +183,7 @@ async fn strangers_are_disconnected_and_cost_little_memory() {
             .await
             .unwrap();
         stream.flush().await.unwrap();
-        streams.push(stream);
+        talkers.push(stream);
         streams.push(tls.connect_datanode(&datanode.address, None).await.unwrap());
     }
     cluster.client().await.write("/served-meanwhile", b"data").await.unwrap();
@@ -177,7 +192,9 @@ async fn strangers_are_disconnected_and_cost_little_memory() {
     }
     let closed =
         streams.iter_mut().map(async |stream| stream.read_to_end(&mut Vec::new()).await.ok());
-    timeout(DEADLINE, join_all(closed)).await.expect("a stranger stayed connected");
+    timeout(DEADLINE, join(join_all(closed), join_all(talkers.into_iter().map(answer_pings))))
+        .await
+        .expect("a stranger stayed connected");
 }
 
 #[tokio::test(flavor = "multi_thread")]
