@@ -19,7 +19,7 @@ x-server: &server
   environment: &environment
     DOLDAM_NAMENODE: &namenodes namenode:8020,namenode2:8020,namenode3:8020
     DOLDAM_RUN_AS: "65532:65532"
-    # Volumes written by release 0.1.0 belong to root.
+    # Volumes written by release c489dad belong to root.
     DOLDAM_CHOWN_DIR: /data
     # As with `doldam local`, the user who starts the cluster is a superuser.
     LOGNAME: ${USER:-doldam}
