@@ -1,4 +1,4 @@
-//! `admin`, `df` and `bench`: the cluster as a whole, and datanodes that leave it.
+//! Tests of `admin`, `df` and `bench`: cluster-wide reports, and removing datanodes from the cluster.
 
 use crate::support::{Cluster, until};
 

@@ -1,4 +1,4 @@
-//! `append` and `truncate`: files that grow and shrink in place.
+//! Tests of `append` and `truncate`, which extend and shorten files in place.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -81,7 +81,7 @@ fn a_file_that_is_being_appended_to_is_told_from_others_and_locked() {
     command.args(["append", "-", "/a"]);
     command.stdin(Stdio::piped()).stdout(Stdio::null());
     let mut writer = command.spawn().unwrap();
-    // Its lease shows as soon as it has opened the file.
+    // `ls` shows the writer's lease as soon as `append` has opened the file.
     let written = |line: &str| line.contains("(being written)");
     runs_until(&mut writer, || written(cluster.run(&["ls", "-l", "/"]).ok().text()));
     let stat = cluster.run(&["stat", "/a"]).ok();
@@ -101,7 +101,7 @@ fn an_interrupted_append_leaves_the_file_as_it_was_and_free() {
     let piped = command.args(["append", "-", "/a"]).stdin(Stdio::piped()).stderr(Stdio::piped());
     let mut process = piped.spawn().unwrap();
     let mut stdin = process.stdin.take().unwrap();
-    // More than fits the pipe: the command is reading, so it is past its start.
+    // This exceeds the pipe's buffer, so once the write returns, the command has started up and is reading its input.
     stdin.write_all(&noise(3, 4 << 20)).unwrap();
     let said = interrupt(process);
     assert!(said.contains("interrupted: 0 of 1 file done"), "{said}");

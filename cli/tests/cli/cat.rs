@@ -1,4 +1,4 @@
-//! `cat`, `head` and `tail`: the right bytes of the right files.
+//! Tests that `cat`, `head` and `tail` print the right bytes of the right files.
 
 use std::io::Read;
 use std::process::Stdio;
@@ -73,7 +73,7 @@ fn an_interrupt_is_heard_while_nobody_takes_the_output() {
     let piped = command.args(["cat", "/a"]).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut process = piped.spawn().unwrap();
     let mut stdout = process.stdout.take().unwrap();
-    // It has begun to write, and cannot end before somebody reads the rest.
+    // After the first byte, `cat` is known to be running. It cannot exit, because the rest of its output is never read.
     stdout.read_exact(&mut [0]).unwrap();
     signal(&process, "INT");
     assert_eq!(process.wait().unwrap().code(), Some(130));

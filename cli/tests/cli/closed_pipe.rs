@@ -1,5 +1,5 @@
-//! A reader that goes away, as `head` does: who only prints ends early, who changes something finishes it in silence,
-//! and no failure becomes a success.
+//! Tests with a standard output that is closed early, as by `| head`. Commands that only print exit early, commands
+//! that make changes finish them silently, and a failure is never reported as success.
 
 use std::process::{Command, Stdio};
 
@@ -32,7 +32,7 @@ fn who_changes_something_finishes_it_and_tells_by_the_exit_code() {
     let cluster = Cluster::with_datanodes(1);
     let home = cluster.home();
     for index in 0..FILES {
-        // Names so long that no buffer holds what there is to tell.
+        // Long names make the output larger than any buffer, so writing it is certain to fail.
         home.write(&format!("t/{index:0250}"), "x");
     }
     let count = |path: &str| cluster.run(&["ls", path]).ok().text().lines().count();
@@ -62,7 +62,7 @@ fn what_a_full_disk_breaks_off_locks_no_path() {
     }
     let pipe = home.path("pipe");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-    // Nothing ever comes out of it: the file it goes to is open when the rest fails.
+    // This FIFO never delivers data, so its destination file is still open when writing to standard output fails.
     let _end = std::fs::File::options().read(true).write(true).open(&pipe).unwrap();
     cluster.run(&["mkdir", "/d"]).ok();
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();

@@ -2,10 +2,10 @@
 
 use crate::support::{Cluster, Finished, finish, tree};
 
-/// An address without a server.
+/// An address at which no server listens.
 const NOBODY: &str = "127.0.0.1:1";
 
-/// A command line for each cluster path argument. `@` is replaced by the directory that they work in.
+/// One command line for each argument that takes a cluster path. `@` is replaced by the directory to work in.
 const LINES: &str = "mkdir -p @d/empty
 put local @d/a
 append local @d/a
@@ -55,12 +55,12 @@ fn run(cluster: &Cluster, line: &str) -> Finished {
     cluster.run(&line.split(' ').collect::<Vec<_>>())
 }
 
-/// Runs `line` with a default cluster that does not exist.
+/// Runs the command `line` with `DOLDAM_NAMENODE` set to an address at which no namenode listens.
 fn run_elsewhere(cluster: &Cluster, line: &str) -> Finished {
     finish(cluster.command().env("DOLDAM_NAMENODE", NOBODY).args(line.split(' ')), b"")
 }
 
-/// A cluster in which `ann` has a home directory and may do everything.
+/// Starts a cluster in which the client's user, `ann`, is a superuser and has a home directory.
 fn with_home() -> Cluster {
     let home = crate::support::Home::of_servers("superusers = ['ann']\n[client]\nuser = 'ann'");
     let cluster = Cluster::in_home(home, &["--datanodes", "3"]);

@@ -1,9 +1,9 @@
-//! The command line without a cluster: help, wrong arguments, configuration, unreachable servers.
+//! Command-line tests that need no cluster: help, invalid arguments, configuration and unreachable servers.
 
 use crate::support::terminal::Terminal;
 use crate::support::{Home, finish};
 
-/// Nobody listens there: the port is reserved and its use needs a privilege nobody takes.
+/// An address at which no server listens: port 1 is reserved, and binding it requires privileges.
 const NOBODY: &str = "127.0.0.1:1";
 
 #[test]
@@ -71,7 +71,8 @@ fn an_unreachable_namenode_is_named_with_the_next_step_and_soon() {
     assert!(error["next_step"].as_str().unwrap().contains("namenode"), "{error}");
 }
 
-/// The address that a command tries to reach, as the error names it.
+/// Runs `ls` against an unreachable namenode and returns the address named in the error. `variable` is the value of
+/// `DOLDAM_NAMENODE`.
 fn address_tried(home: &Home, arguments: &[&str], variable: Option<&str>) -> String {
     let mut command = home.command();
     command.args(["--timeout", "1s"]).args(arguments).arg("ls");
@@ -86,7 +87,7 @@ fn address_tried(home: &Home, arguments: &[&str], variable: Option<&str>) -> Str
 #[test]
 fn flag_wins_over_environment_over_file_over_default() {
     let home = Home::new();
-    // Whoever runs the tests may run a cluster at the default address: it is not looked for here.
+    // The default address is not tested, because the developer may be running a real cluster there.
     home.write(".config/doldam/config.toml", "[client]\nnamenodes = [\"127.0.0.1:2\"]\n");
     assert_eq!(address_tried(&home, &[], None), "127.0.0.1:2");
     assert_eq!(address_tried(&home, &[], Some("127.0.0.1:3")), "127.0.0.1:3");

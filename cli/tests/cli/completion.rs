@@ -1,14 +1,14 @@
-//! The Tab key: what a shell gets to hear.
+//! Tests of shell tab completion.
 
 use std::process::Command;
 
 use crate::support::terminal::Terminal;
 use crate::support::{Cluster, Home, finish};
 
-/// How long the cluster may take, on a machine that has much else to do.
+/// The completion timeout. It is long because the test machine may be heavily loaded.
 const LONG: &str = "1m";
 
-/// The candidates for the last of `words`.
+/// Returns the completion candidates for the last of `words`.
 fn completed(mut command: Command, words: &[&str]) -> Vec<String> {
     command.env("COMPLETE", "bash").env("_CLAP_IFS", "\n");
     command.env("_CLAP_COMPLETE_INDEX", (words.len() - 1).to_string());
@@ -41,9 +41,9 @@ fn paths_in_the_cluster_are_completed_step_by_step() {
     }
     assert_eq!(complete(&["doldam", "sync", "loc"]), ["local.txt"]);
     assert_eq!(complete(&["doldam", "sync", "t", ":/l"]), [":/lib/", ":/logs/"]);
-    // As bash takes it apart.
+    // Bash passes `:/l` as two words, split at the colon.
     assert_eq!(complete(&["doldam", "sync", "t", ":", "/l"]), ["/lib/", "/logs/"]);
-    // Quoted as it was typed.
+    // Words arrive with the quotes and escapes that the user typed.
     assert_eq!(complete(&["doldam", "ls", r"/My\ Do"]), ["/My Documents/"]);
     assert_eq!(complete(&["doldam", "cat", r#""/My Documents/"p"#]), ["/My Documents/plan"]);
     assert_eq!(complete(&["doldam", "put", r"my\ n"]), ["my notes.txt"]);
@@ -81,12 +81,13 @@ fn without_a_cluster_nothing_is_shown_and_nothing_is_said() {
     assert_eq!(completed(command, &["doldam", "ls", "/l"]), Vec::<String>::new());
 }
 
-/// Paths that are there to be completed, and what `cat` prints of them.
+/// The paths and contents of the files that the interactive shell tests complete and print.
 const FILES: [(&str, &str); 2] =
     [("/logs/today", "all went well"), ("/My Documents/to do", "quote names")];
 const PROMPT: &str = "ready> ";
 
-/// A shell that was told how to complete, in front of a cluster with [`FILES`]; `None` if it is not on this machine.
+/// Starts the shell `words`, types `told` to enable completion, and checks that Tab completes the paths of [`FILES`].
+/// Returns `None` if the shell is not installed.
 fn shell(cluster: &Cluster, words: &[&str], told: &str) -> Option<Terminal> {
     let installed = Command::new(words[0]).arg("-c").arg("exit").status().is_ok();
     if !installed {
@@ -101,7 +102,7 @@ fn shell(cluster: &Cluster, words: &[&str], told: &str) -> Option<Terminal> {
     }
     let home = cluster.home().path("");
     let programs = env!("CARGO_BIN_EXE_doldam").trim_end_matches("/doldam");
-    // In a session of its own, whose terminal this is: fish wants to be in charge of it.
+    // Run the shell in a new session, because fish requires a controlling terminal.
     let mut shell = Command::new("setsid");
     shell.args(["--ctty", "--wait"]).args(words).env_clear().env("HOME", &home).current_dir(&home);
     shell.env("PATH", format!("{programs}:/usr/bin:/bin"));
@@ -111,7 +112,7 @@ fn shell(cluster: &Cluster, words: &[&str], told: &str) -> Option<Terminal> {
     terminal.see(PROMPT);
     terminal.press(told);
     terminal.see(PROMPT);
-    // First the directory, then what is in it.
+    // The first Tab completes the directory, and the second completes the file in it.
     for (keys, (_, content)) in
         ["doldam cat /lo\tto\t\r", "doldam cat /My\tto\t\r"].iter().zip(FILES)
     {

@@ -1,4 +1,4 @@
-//! `concat`: the joined file has the bytes of all, and the others are gone.
+//! Tests that `concat` joins the bytes of all files in order and deletes the source files.
 
 use crate::support::stalled::Stalled;
 use crate::support::{Cluster, interrupt, noise};
@@ -43,7 +43,7 @@ fn nothing_changes_if_one_of_the_files_cannot_be_joined() {
 fn an_interrupted_concat_says_so_and_leaves_every_file_as_it_was() {
     let stalled = Stalled::start();
     let before = stalled.names();
-    // What is to replace the first of them is under way.
+    // The command has started once the temporary file that will replace `/a` exists.
     let concat = ["concat", "/a", "/empty"];
     let has_begun = || stalled.names() == before + 1;
     let said = interrupt(stalled.begin_until(&concat, has_begun));

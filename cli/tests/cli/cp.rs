@@ -1,4 +1,4 @@
-//! `cp`: copies are the same and stand on their own.
+//! Tests that `cp` makes identical, independent copies.
 
 use crate::support::stalled::Stalled;
 use crate::support::{Cluster, interrupt, noise};
@@ -89,7 +89,7 @@ fn nothing_is_replaced_unasked() {
     cluster.run(&["cp", "-f", "/a", "/b"]).ok();
     assert_eq!(cluster.content("/b"), b"a");
     cluster.run(&["cp", "-f", "/a", "/a"]).expect(2).says(&["itself"]);
-    // Of several sources none takes the target's name, also if the others cannot be copied.
+    // With several sources, the target must be a directory, even if only one of the sources can be copied.
     for path in ["/d/c", "/d/sub/e"] {
         cluster.store(path, path);
     }
@@ -98,7 +98,7 @@ fn nothing_is_replaced_unasked() {
     assert_eq!(cluster.content("/b"), b"a");
     cluster.run(&["mkdir", "/new"]).ok();
     cluster.run(&["cp", "/a", "/none", "/new/"]).expect(4).says(&["/none"]);
-    // Nor does one source replace another that has just been copied.
+    // A source must not overwrite another source that the same command has just copied.
     cluster.store("/e/a", "other");
     for sources in [&["/a", "/e/a"][..], &["/a", "/e/*"]] {
         let refused = cluster.run(&[&["cp", "-f"], sources, &["/new/"]].concat()).expect(4);
@@ -113,7 +113,7 @@ fn an_interrupted_copy_of_a_tree_leaves_no_file_and_keeps_no_path() {
     stalled.run(&["mkdir", "/d"]).ok();
     stalled.run(&["mv", "/a", "/d"]).ok();
     let before = stalled.names();
-    // There is the directory, and the file is under way.
+    // The command has started once it has created two entries: the directory and the unfinished file.
     let copy = ["cp", "-r", "/d", "/copy"];
     let has_begun = || stalled.names() == before + 2;
     let said = interrupt(stalled.begin_until(&copy, has_begun));

@@ -7,14 +7,14 @@ pub(crate) fn dfs(cluster: &Cluster, line: &str) -> Finished {
     dfs_with(cluster, line, "")
 }
 
-/// As [`dfs`], with `input` on standard input.
+/// Like [`dfs`], but with `input` on standard input.
 pub(crate) fn dfs_with(cluster: &Cluster, line: &str, input: &str) -> Finished {
     let mut command = cluster.command();
     command.env("HADOOP_USER_NAME", "ann").env("TZ", "KST-9");
     finish(command.arg("dfs").args(line.split(' ')), input.as_bytes())
 }
 
-/// The standard output of a command that must succeed.
+/// Runs a `dfs` command that must succeed, and returns its standard output.
 #[track_caller]
 pub(crate) fn prints(cluster: &Cluster, line: &str) -> String {
     dfs(cluster, line).ok().text().to_owned()
@@ -26,7 +26,7 @@ pub(crate) fn fails(cluster: &Cluster, line: &str, message: &str) {
     assert_eq!(dfs(cluster, line).expect(1).stderr.trim_end(), message);
 }
 
-/// A cluster with `/d/a` (6 bytes), `/d/big` (3893 bytes) and `/d/sub/c` (empty), which belong to `ann:staff`.
+/// Starts a cluster with `/d/a` (6 bytes), `/d/big` (3893 bytes) and `/d/sub/c` (empty), all owned by `ann:staff`.
 pub(crate) fn sample() -> Cluster {
     let cluster = Cluster::with_datanodes(2);
     dfs(&cluster, "-mkdir -p /d/sub /user/ann").ok();
@@ -126,7 +126,7 @@ fn paths_are_resolved_and_printed_as_hadoop_does() {
     fails(&cluster, "-ls /../d", "ls: `/../d': Path is above the root");
     fails(&cluster, "-ls s3a://b/d", "ls: `s3a://b/d': No FileSystem for scheme \"s3a\"");
 
-    // A URI overrides the configured cluster, and cannot be mixed with it.
+    // A URI overrides the configured cluster, but one command cannot use paths of both clusters.
     let other = Cluster::with_datanodes(1);
     assert_eq!(prints(&other, &format!("-ls -C {uri}/d/sub")), format!("{uri}/d/sub/c\n"));
     assert_eq!(prints(&other, &format!("-cat {uri}/d/a")), "hello\n");

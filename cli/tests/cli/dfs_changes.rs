@@ -41,7 +41,7 @@ fn move_from_local_deletes_only_what_was_uploaded() {
     assert!(taken.exists() && linked.exists() && !file.exists() && !home.path("link").exists());
     assert_eq!(prints(&cluster, "-cat /d/tree/x /d/link/y"), "xy");
 
-    // `put` skips this name.
+    // `put` skips files that are named like its temporary files, so this file must not be deleted as moved.
     let skipped = home.write("other/.z.doldam-part", "z");
     dfs(&cluster, "-moveFromLocal other /d").expect(1).says(&["Not deleted"]);
     assert!(skipped.exists());

@@ -1,4 +1,4 @@
-//! Unprintable and bidirectional control characters in names.
+//! Tests that unprintable and bidirectional control characters in names are escaped in output.
 
 use crate::support::Cluster;
 use crate::support::terminal::Terminal;
@@ -35,6 +35,6 @@ fn a_local_name_cannot_control_the_terminal_or_forge_a_line() {
     assert!(shown.contains(r"delete  x\u{1b}[2J\ny"), "{shown:?}");
     cluster.run(&["put", "no\n  such\u{1b}", "/x"]).expect(2).says(&[r"no\n  such\u{1b}"]);
     cluster.run(&["cat", NAME]).expect(2).says(&[ESCAPED]);
-    // The argument parser refuses this one.
+    // This path is rejected by the argument parser, whose error must escape it too.
     cluster.run(&["cat", "/a\n\u{202e}"]).expect(2).says(&[r"'/a\n\u{202e}'"]);
 }

@@ -1,4 +1,4 @@
-//! Clients outside the datanodes' network.
+//! Tests with clients outside the datanodes' network, which connect to the datanodes' external addresses.
 
 use std::io;
 use std::net::TcpListener;
@@ -41,7 +41,7 @@ impl Forwarder {
     }
 }
 
-/// A datanode whose two addresses lead nowhere until the test forwards them.
+/// A datanode whose advertised and external addresses are unreachable until the test forwards them.
 struct Datanode {
     server: Server,
     advertised: Forwarder,
@@ -109,7 +109,7 @@ impl Network {
         until(|| (self.run("fsck /").code == Some(0)).then_some(()));
     }
 
-    /// The probes of `doctor`, in the order of the datanodes' ids.
+    /// Returns the results of `doctor`'s datanode probes, ordered by datanode id.
     fn probes(&self) -> Vec<serde_json::Value> {
         self.run("--json doctor").json()[0]["datanodes"].as_array().unwrap().clone()
     }

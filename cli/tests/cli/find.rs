@@ -1,4 +1,4 @@
-//! `find` and `du`: what is below a directory.
+//! Tests of `find` and `du`, which walk a directory recursively.
 
 use crate::support::Cluster;
 

@@ -1,4 +1,4 @@
-//! `tail -f`: what is added to files, whatever becomes of them.
+//! Tests of `tail -f` on files that are appended to, replaced or deleted.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -74,7 +74,7 @@ fn a_file_that_is_gone_is_waited_for() {
     );
     cluster.store("/log", "back\n");
     assert_eq!(lines.next().unwrap().unwrap(), "back");
-    // Whoever reads no more ends it with the next line.
+    // Once its output is closed, `tail` exits when it tries to print the next line.
     drop(lines);
     cluster.store("/log", "nobody reads this\n");
     assert!(process.wait().unwrap().success());

@@ -1,4 +1,4 @@
-//! `get`: what arrives on this machine, where, and what a failure leaves.
+//! Tests of `get`: the content and location of downloaded files, and the state after a failure.
 
 use std::process::Stdio;
 
@@ -37,7 +37,7 @@ fn a_local_file_is_replaced_only_on_request() {
     assert_eq!(std::fs::read(&target).unwrap(), b"old");
     cluster.run(&["get", "--overwrite", "/a", "."]).ok();
     assert_eq!(std::fs::read(&target).unwrap(), b"new");
-    // Nor by another source.
+    // Even with `-f`, a source must not overwrite a file that the same command has just downloaded.
     cluster.store("/d/a", "other");
     let refused = cluster.run(&["get", "-f", "/a", "/d/a", "."]).expect(4);
     refused.says(&["cannot get /d/a to ./a: /a has the same destination"]);
@@ -48,7 +48,8 @@ fn a_local_file_is_replaced_only_on_request() {
 fn sources_that_want_one_name_are_told_before_the_first_has_arrived() {
     let stalled = Stalled::start();
     stalled.run(&["mkdir", "-p", "/d/a"]).ok();
-    // Nothing comes, and there is no room for the second file: what is behind it is not looked for.
+    // `/a` stalls and `/empty` waits for the only transfer slot, so `/d/a` is never fetched. Its name conflict must
+    // still be reported.
     let get = ["get", "--parallel", "1", "/a", "/empty", "/d/a", "into"];
     let said = interrupt(stalled.begin(&get));
     assert!(said.contains("cannot get /d/a to into/a: /a has the same destination"), "{said}");
@@ -64,14 +65,14 @@ fn a_tree_comes_back_as_it_was() {
     }
     home.write("t/large", noise(5, 3 << 20));
     std::fs::create_dir(home.path("t/empty")).unwrap();
-    // The slash says that a directory is meant, which need not be there.
+    // The trailing slash marks the target as a directory, which need not exist yet.
     cluster.run(&["put", "--block-size", "1MiB", "t", "/t/"]).ok();
     let fetched = cluster.run(&["get", "--parallel", "3", "/t", "back/"]).ok();
     assert!(fetched.text().starts_with("fetched 5 files, "), "{}", fetched.text());
     assert!(tree(&home.path("t")) == tree(&home.path("back")));
     cluster.run(&["get", "-r", "/", "everything"]).ok();
     assert!(tree(&home.path("t")) == tree(&home.path("everything/t")));
-    // What is there already is told file by file.
+    // Each file that already exists is reported separately.
     cluster.run(&["get", "/t/.", "back"]).expect(2);
     cluster.run(&["get", "/t", "/t/a", "back"]).expect(4).says(&["already exists"]);
 }
@@ -89,7 +90,7 @@ fn patterns_are_expanded_in_the_cluster() {
     assert_eq!(names, ["a.gz", "c.gz"]);
     cluster.run(&["get", "-f", "/l/**/*.gz", "got"]).ok();
     assert_eq!(tree(&home.path("got")).len(), 4);
-    // A name that looks like a pattern means itself.
+    // A path that exists is taken literally, even if it looks like a glob pattern.
     cluster.run(&["get", "/l/[x].gz", "literal"]).ok();
     assert_eq!(std::fs::read(home.path("literal")).unwrap(), b"/l/[x].gz");
     cluster.run(&["get", "/l/*.zip", "got"]).expect(2).says(&["nothing in the cluster matches"]);
@@ -166,7 +167,7 @@ fn a_get_that_is_ended_leaves_neither_the_file_nor_a_part_of_it() {
     for (names, told) in
         [(&["INT"][..], "interrupted"), (&["TERM"], "terminated"), (&["HUP", "HUP"], "hung up")]
     {
-        // Nothing comes: it cannot be done before it is ended.
+        // The datanode is paused, so the download cannot finish before the signal arrives.
         let mut process = stalled.begin_on_terminal("default", &["get", "/a", "into"]);
         for name in names {
             signal(&process, name);
@@ -182,7 +183,7 @@ fn a_get_that_is_ended_leaves_neither_the_file_nor_a_part_of_it() {
 #[test]
 fn the_end_of_a_terminal_ends_nothing_that_is_to_outlive_it() {
     let stalled = Stalled::start();
-    // As `nohup` has it.
+    // Start the command with SIGHUP ignored, as `nohup` does.
     let mut process = stalled.begin_on_terminal("ignore", &["get", "/a", "into"]);
     signal(&process, "HUP");
     stalled.datanode.thaw();

@@ -1,4 +1,4 @@
-//! `getmerge`, `text` and other verbs that users of HDFS know.
+//! Tests of `getmerge`, `text` and other commands familiar from HDFS.
 
 use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixListener;
@@ -56,7 +56,7 @@ fn an_interrupted_getmerge_leaves_nothing_and_says_how_far_it_came() {
     let stalled = Stalled::start();
     let arguments = ["getmerge", "--nl", "/empty", "/a", "into/all"];
     let mut process = stalled.begin(&arguments);
-    // The line break behind the empty file is all that comes.
+    // The datanode is paused, so the only output is the newline that follows the empty file.
     runs_until(&mut process, || stalled.begun()[0].metadata().unwrap().len() > 0);
     let said = interrupt(process);
     assert!(said.starts_with("doldam: getmerge: warning: interrupted: "), "{said}");

@@ -1,4 +1,5 @@
-//! A group of namenodes: `--join`, `local --namenodes`, the member commands and `namenode recover`.
+//! Tests of a namenode group (high availability): `--join`, `local --namenodes`, the member commands and `namenode
+//! recover`.
 
 use std::net::TcpListener;
 use std::process::Stdio;
@@ -8,7 +9,7 @@ use crate::support::{
     Cluster, Finished, Home, Server, interrupt, read_all, runs_until, signal, until,
 };
 
-/// The addresses of the members that have `role`.
+/// Returns the addresses of the listed members that have `role`.
 fn with_role(listed: &Finished, role: &str) -> Vec<String> {
     let members = listed.json().into_iter().filter(|member| member["role"] == role);
     members.map(|member| member["address"].as_str().unwrap().to_owned()).collect()

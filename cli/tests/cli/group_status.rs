@@ -1,4 +1,4 @@
-//! `admin report`, `doctor`, `top` and the HTTP API with three namenodes, while they fail one after another.
+//! Tests of `admin report`, `doctor`, `top` and the HTTP API while three namenodes fail one after another.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -57,7 +57,7 @@ impl Drop for Member {
     }
 }
 
-/// The addresses of the members of `group` whose `key` is `value`.
+/// Returns the addresses of the members of `group` whose JSON field `key` equals `value`.
 fn select(group: &Value, key: &str, value: impl Into<Value>) -> Vec<String> {
     let (members, value) = (group["members"].as_array().unwrap().iter(), value.into());
     let selected = members.filter(|member| member[key] == value);
@@ -79,7 +79,7 @@ fn assert_contains(text: &str, parts: &[&str]) {
     }
 }
 
-/// Three voters and a datanode.
+/// Starts three voting namenodes and one datanode.
 fn start(home: &Home) -> (Vec<Member>, Server) {
     let mut members = vec![Member::start(home, "nn1", &[])];
     let first = members[0].address.clone();

@@ -1,4 +1,4 @@
-//! Commands that upload a file while another program appends to it.
+//! Tests of uploading a local file while another program appends to it.
 
 use std::fs::File;
 use std::io::Write;
@@ -36,7 +36,8 @@ fn the_bytes_that_existed_at_the_start_are_stored_with_a_warning() {
 fn append_stops_at_the_length_that_its_source_had() {
     let cluster = Wired::start(Home::of_servers("default_replication = 1\n"));
     cluster.run(&["put", "--block-size", "64KiB", "-", "/log"]).ok();
-    // Much more than the writer buffers with such small blocks, so the file is still being read when the wire holds.
+    // Far more than the writer buffers with such small blocks, so it is still reading the file when the proxy pauses
+    // the transfer.
     let content = noise(2, 16 * MIB);
     let log = cluster.home.write("app", &content);
     let mut process = cluster.begin(&["append", "app", "/log"], MIB / 8);

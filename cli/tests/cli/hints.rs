@@ -1,4 +1,4 @@
-//! The `help:` line fits the cause and the command.
+//! Tests that the `help:` line of an error fits the cause and the command.
 
 use crate::support::Cluster;
 

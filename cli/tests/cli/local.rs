@@ -1,4 +1,4 @@
-//! `local`, `namenode` and `datanode`: starting and stopping.
+//! Tests of starting and stopping `local`, `namenode` and `datanode`.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -20,10 +20,10 @@ fn it_says_how_to_reach_it_and_stops_on_ctrl_c() {
     assert!(said[6].contains(&format!("doldam --namenode {address} put ")), "{said:?}");
     home.run(&["--namenode", &address, "mkdir", "/a"]).ok();
 
-    // A second one on the same folder is refused, and the first goes on.
+    // A second cluster in the same directory fails to start, and the first keeps running.
     let second = ["local", "--dir", "data", "--listen", "127.0.0.1:0"];
     home.run(&second).expect(3).says(&["cannot use data: another process runs a cluster in it"]);
-    // And so is one on the same address.
+    // A second cluster on the same address also fails to start.
     let taken = ["local", "--dir", "other", "--listen", &address];
     home.run(&taken).expect(3).says(&["cannot start the namenode", &address, "--listen"]);
     home.run(&["--namenode", &address, "test", "-d", "/a"]).ok();
@@ -41,7 +41,8 @@ fn separate_processes_make_a_cluster_too() {
     let start = [&["namenode", "--dir", "nn"], &listen[..], &http[..]].concat();
     let namenode = Server::start(&home, &start);
     let at = ["--namenode", &namenode.address];
-    // Nobody to keep blocks yet: an empty file needs none, others are refused by name.
+    // Without datanodes, an empty file can be created, because it has no blocks. Other files fail with an error that
+    // names the cause.
     home.run(&[&at, &["touch", "/empty"][..]].concat()).ok();
     home.write("x", "x");
     let put = [&at, &["put", "x", "/x"][..]].concat();
@@ -57,7 +58,7 @@ fn separate_processes_make_a_cluster_too() {
     assert_eq!(report["datanodes"][0]["rack"], "/r1");
     assert_eq!(report["datanodes"][0]["address"], datanode.address);
 
-    // Two processes never share a folder.
+    // A second process cannot use a data directory that is in use.
     home.run(&["namenode", "--dir", "nn", "--listen", "127.0.0.1:0"])
         .expect(3)
         .says(&["cannot start the namenode", "help: "]);
@@ -75,7 +76,7 @@ fn each_line_of_a_log_for_collectors_is_an_object() {
         command.args(["namenode", "--dir", "nn", "--listen", "127.0.0.1:0"]).args(flag);
         command.env("DOLDAM_LOG_FORMAT", variable).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut process = command.spawn().unwrap();
-        // It serves when it says where.
+        // The namenode is ready once it prints its address.
         BufReader::new(process.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
         signal(&process, "TERM");
         let log = read_all(process.stderr.take().unwrap());

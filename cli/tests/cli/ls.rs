@@ -1,4 +1,4 @@
-//! `ls`: what is listed, and how.
+//! Tests of the entries that `ls` lists, and of its output formats.
 
 use std::io::Read;
 use std::process::Stdio;
@@ -93,7 +93,8 @@ fn directories_are_coloured_on_a_terminal_unless_somebody_objects() {
     assert_eq!(shown("NO_COLOR"), "d/\r\n");
 }
 
-/// Makes files whose whole paths are more than a pipe holds; returns their pattern and these paths, in order.
+/// Creates files whose paths together exceed a pipe's buffer. Returns a pattern that matches them, and the sorted
+/// paths.
 fn many_long_paths(cluster: &Cluster) -> (String, Vec<String>) {
     let folder = format!("/{}", "d".repeat(250)).repeat(15);
     cluster.run(&["mkdir", "-p", &folder]).ok();
@@ -106,7 +107,7 @@ fn many_long_paths(cluster: &Cluster) -> (String, Vec<String>) {
 fn more_than_memory_is_to_hold_is_sorted_through_a_file_or_not_at_all() {
     let cluster = Cluster::start();
     let (pattern, paths) = many_long_paths(&cluster);
-    // 10 MB.
+    // Repeating the pattern 27 times yields about 10 MB of paths to sort.
     let long = [&["ls", "-r"][..], &[pattern.as_str(); 27]].concat();
     let expected = paths.iter().rev().cycle().take(27 * paths.len());
     assert!(cluster.run(&long).ok().text().lines().eq(expected));
@@ -125,7 +126,7 @@ fn an_interrupt_ends_a_command_whose_only_thread_waits_for_a_reader() {
     let cluster = Cluster::start();
     let (pattern, _) = many_long_paths(&cluster);
     let mut command = cluster.command();
-    // Once it is sorted, all is printed without a wait for anything else.
+    // After sorting, `ls` prints without awaiting anything else. It must still be interruptible with a single thread.
     command.args(["--threads", "1", "ls", "-r", &pattern]).stdout(Stdio::piped());
     let mut process = command.spawn().unwrap();
     process.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();

@@ -1,4 +1,5 @@
-//! The real binary, a module for each subcommand. They are one program, so that what they share is built once.
+//! Tests that run the real `doldam` binary, with one module per subcommand. They form one test program, so that the
+//! shared helpers are compiled only once.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 

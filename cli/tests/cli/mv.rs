@@ -1,4 +1,4 @@
-//! `mv`: names change, content does not.
+//! Tests that `mv` changes names and keeps contents.
 
 use crate::support::Cluster;
 
@@ -34,7 +34,8 @@ fn nothing_is_replaced_unasked() {
     cluster.run(&["mv", "/b", "/no/parent"]).expect(2).says(&["/no/parent"]);
     cluster.run(&["mv", "/b", "/d", "/nowhere"]).expect(2).says(&["no such directory"]);
     cluster.run(&["mv", "/d", "/d/sub/below"]).expect(2).says(&["cannot move /d"]);
-    // Nor what has just been moved: it would be lost.
+    // Even with `-f`, a source must not replace a file that the same command has just moved, because that file would be
+    // lost.
     cluster.store("/x", "first");
     cluster.store("/e/x", "second");
     let refused = cluster.run(&["mv", "-f", "/x", "/e/x", "/d"]).expect(4);

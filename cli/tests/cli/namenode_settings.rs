@@ -1,5 +1,5 @@
-//! What the section `[namenode]` of the configuration file sets: who may do what, what is noted of
-//! it, and how long the trash keeps what was deleted.
+//! Tests of the `[namenode]` section of the configuration file: superusers and groups, the audit log, access times and
+//! trash retention.
 
 use crate::support::{Cluster, Home, until};
 
@@ -40,7 +40,7 @@ fn groups_superusers_audit_log_access_times_and_trash_are_as_configured() {
         by(user, &["quota", "set", "/ann", "--names", "9"]).expect(limits);
     }
 
-    // The namenode comes to both by itself, within seconds.
+    // Within seconds, the namenode empties the expired trash and records the access time in the background.
     until(|| cluster.run(&["test", "-e", in_trash]).code.filter(|code| *code != 0));
     assert_eq!(cluster.run(&["trash", "ls"]).ok().text(), "");
     until(|| cluster.run(&["--json", "stat", "/read"]).ok().json()[0]["accessed_ms"].as_u64());
@@ -55,7 +55,7 @@ fn groups_superusers_audit_log_access_times_and_trash_are_as_configured() {
     };
     assert_eq!(told("bob"), ("/ann/bob", "ok"));
     assert_eq!(told("dan"), ("/ann/dan", "ACCESS_DENIED"));
-    // What is changed waits for the journal's disk.
+    // A successful change waits for the journal to sync, so its logged duration is above zero.
     let mut made = lines.iter().filter(|line| line["call"] == "Mkdir" && line["result"] == "ok");
     assert!(made.all(|line| line["took_us"].as_u64() > Some(0)), "{log}");
 }

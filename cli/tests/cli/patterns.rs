@@ -1,11 +1,11 @@
-//! Patterns: commands go on with what matches while they change it, page by page.
+//! Tests of glob patterns, including commands that change the matching entries while they list them page by page.
 
 use crate::support::{Cluster, tree};
 
 #[test]
 fn what_is_moved_or_deleted_page_by_page_is_met_once() {
     let cluster = Cluster::start();
-    // A page of a listing has a thousand.
+    // More than one page of a listing, which has 1,000 entries.
     let names: Vec<String> = (0..1100).map(|number| format!("n{number:04}")).collect();
     for name in &names {
         cluster.home().write(&format!("many/{name}"), "");
@@ -107,7 +107,7 @@ fn touch_renews_what_matches_and_creates_nothing() {
     cluster.run(&["touch", "-t", "2026-03-01", "/d/*"]).ok();
     let first = "2026-03-01 00:00:00Z";
     assert_eq!(days(), format!("[a] {first}\na {first}\nb {first}\n"));
-    // A name that looks like a pattern means itself.
+    // A path that exists is taken literally, even if it looks like a glob pattern.
     cluster.run(&["touch", "-t", "2026-03-02", "/d/[a]"]).ok();
     assert_eq!(days(), format!("[a] 2026-03-02 00:00:00Z\na {first}\nb {first}\n"));
     cluster.run(&["touch", "/d/*.none"]).expect(2).says(&["nothing in the cluster matches"]);
@@ -159,7 +159,8 @@ fn what_a_put_has_not_finished_is_no_match_for_who_wants_whole_files() {
     cluster.run(&["concat", "/all", "/in/*"]).ok();
     assert_eq!(cluster.content("/all"), b"a\nc\n");
 
-    // Where nothing else is, there is nothing. Who means it has it, and it can be cleared away.
+    // When only the partial file is left, `*` matches nothing. It can still be read by naming it explicitly, and `rm`
+    // with `*` deletes it.
     cluster.run(&["cat", "/in/*"]).expect(2).says(&["/in/*: nothing in the cluster matches"]);
     assert_eq!(cluster.run(&["cat", "/in/.*.doldam-part"]).ok().text(), "half");
     assert_eq!(cluster.content(half), b"half");

@@ -1,4 +1,4 @@
-//! `chmod`, `chown`, `chgrp`, `--user`: who may do what; `setfattr`, `getfattr`: what is noted.
+//! Tests of permissions (`chmod`, `chown`, `chgrp`, `--user`) and extended attributes (`setfattr`, `getfattr`).
 
 use crate::support::Cluster;
 
@@ -33,7 +33,7 @@ fn only_who_may_can_and_others_learn_why_not() {
     bob(&["ls", "/ann"]).expect(5).says(&["bob may not"]);
     bob(&["stat", "/ann/f"]).expect(5).says(&["bob may not enter it"]);
 
-    // Who runs the namenode, as here, may do everything.
+    // Without `--user`, commands run as the user who started the namenode, who is a superuser.
     cluster.run(&["chown", "-R", "bob:staff", "/ann"]).ok();
     cluster.run(&["chgrp", "devs", "/ann/f"]).ok();
     assert_eq!(bob(&["cat", "/ann/f"]).ok().text(), "hers");

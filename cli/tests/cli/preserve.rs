@@ -1,4 +1,4 @@
-//! `--preserve`: permissions and times, of files and of directories, on their way in and out.
+//! Tests that `--preserve` keeps the permissions and times of files and directories in uploads and downloads.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -7,7 +7,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use crate::support::{Cluster, Home};
 
-/// Names below the root of a tree, their permissions and last change. A directory comes behind what is in it.
+/// The test tree: relative path, permissions and modification time in milliseconds. Each directory follows its
+/// contents.
 const TREE: [(&str, u32, u64); 4] = [
     ("closed/read-only", 0o444, 1_500_000_000_001),
     ("closed", 0o550, 1_500_000_000_002),
@@ -27,7 +28,7 @@ fn make_tree(home: &Home, root: &str) {
     }
 }
 
-/// What a tree on this machine has kept, in the order of [`TREE`].
+/// Returns the permissions and modification times of a local tree, in the order of [`TREE`].
 fn kept_here(root: &Path) -> Vec<(u32, u64)> {
     let kept = |name: &str| {
         let found = fs::metadata(root.join(name)).unwrap();
@@ -37,7 +38,7 @@ fn kept_here(root: &Path) -> Vec<(u32, u64)> {
     TREE.map(|(name, ..)| kept(name)).to_vec()
 }
 
-/// The same of one in the cluster.
+/// Returns the permissions and modification times of a tree in the cluster.
 fn kept_in(cluster: &Cluster, root: &str) -> Vec<(u32, u64)> {
     let kept = |name: &str| {
         let path = format!("{root}/{name}");
@@ -55,7 +56,8 @@ fn a_tree_keeps_its_permissions_and_times_there_and_back() {
     let home = cluster.home();
     make_tree(home, "t");
     let expected = TREE.map(|(_, permissions, modified_ms)| (permissions, modified_ms));
-    // No superuser: what is closed takes nothing from her. The second time all is there already.
+    // `ann` is not a superuser, so she cannot write to a read-only directory. In the second run, everything already
+    // exists.
     for _ in 0..2 {
         cluster.run(&["--user", "ann", "put", "--preserve", "--resume", "t", "/t"]).ok();
         assert_eq!(kept_in(&cluster, "/t"), expected);
@@ -65,7 +67,7 @@ fn a_tree_keeps_its_permissions_and_times_there_and_back() {
         assert_eq!(kept_here(&home.path("back")), expected);
     }
 
-    // What is missing in a closed directory is added to it all the same.
+    // A missing file is restored even though its directory is read-only.
     cluster.run(&["rm", "/t/closed/read-only"]).ok();
     cluster.run(&["--user", "ann", "put", "--preserve", "--resume", "t", "/t"]).ok();
     assert_eq!(kept_in(&cluster, "/t"), expected);
@@ -76,14 +78,14 @@ fn a_tree_keeps_its_permissions_and_times_there_and_back() {
     cluster.run(&["get", "--preserve", "--resume", "/t", "back"]).ok();
     assert_eq!(kept_here(&home.path("back")), expected);
 
-    // A directory that only takes the content of another is no copy of it.
+    // With `t/.`, only the contents are copied, so the target directory keeps its own permissions.
     cluster.run(&["mkdir", "/flat"]).ok();
     cluster.run(&["put", "--preserve", "t/.", "/flat"]).ok();
     let flat = kept_in(&cluster, "/flat");
     assert_eq!(flat[..3], expected[..3]);
     assert_eq!(flat[3].0, 0o755);
 
-    // So that they can be deleted.
+    // Make the read-only directories writable, so that the temporary directory can be deleted.
     for root in ["t", "back"] {
         let closed = home.path(root).join("closed");
         fs::set_permissions(closed, Permissions::from_mode(0o700)).unwrap();
@@ -96,7 +98,7 @@ fn sync_preserves_a_tree_there_and_back_and_follows_changes() {
     let home = cluster.home();
     make_tree(home, "t");
     let mut expected = TREE.map(|(_, permissions, modified_ms)| (permissions, modified_ms));
-    // Not a superuser, so read-only files and directories are enforced.
+    // `ann` is not a superuser, so the permissions of read-only files and directories are enforced.
     let sync = |options: &[&str], from: &str, to: &str| {
         let arguments = [&["--user", "ann", "--json", "sync"], options, &[from, to]].concat();
         let records = cluster.run(&arguments).ok().json();

@@ -1,4 +1,4 @@
-//! `put`: what arrives, where, and what a failure leaves.
+//! Tests of `put`: the content and location of uploaded files, and the state after a failure.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -54,21 +54,22 @@ fn no_source_replaces_what_another_has_just_brought() {
         cluster.home().write(name, name);
     }
     cluster.run(&["mkdir", "/t", "/u"]).ok();
-    // The second time what is there from the first is replaced.
+    // The second iteration overwrites the files that the first has stored.
     for option in ["--parents", "--overwrite"] {
         let refused = cluster.run(&["put", option, "a/x", "b/x", "c/y", "/t"]).expect(4);
         refused.says(&["cannot store b/x to /t/x: a/x has the same destination", "help: "]);
         assert_eq!(cluster.content("/t/x"), b"a/x");
         assert_eq!(cluster.content("/t/y"), b"c/y");
     }
-    // What is named twice is meant once.
+    // A source that is named twice is uploaded once.
     cluster.run(&["put", "c/y", "c/*", "/u"]).ok();
-    // Directories become one, unless a file of one could replace one of the other.
+    // Directories with the same name are merged, except with `-f`, where a file of one could overwrite a file of the
+    // other.
     cluster.run(&["put", "a/d", "b/d", "/u"]).ok();
     assert_eq!(cluster.run(&["ls", "/u/d"]).ok().text(), "1\n2\n");
     let refused = cluster.run(&["put", "-f", "a/d", "b/d", "/u"]).expect(4);
     refused.says(&["cannot store b/d to /u/d: a/d has the same destination"]);
-    // Nobody knows beforehand what is in a directory whose content is stored.
+    // The contents of `a/.` are not known in advance, so with `-f` it conflicts with any other source.
     for (sources, refused) in [(["a/.", "b/x"], "b/x"), (["b/x", "a/."], "a/.")] {
         let ended = cluster.run(&["put", "-f", sources[0], sources[1], "/t"]).expect(4);
         ended.says(&[&format!("cannot store {refused} to "), "has the same destination"]);
@@ -109,7 +110,7 @@ fn options_are_kept_with_the_file_and_shown() {
     assert_eq!(status["durability"], "one");
     assert_eq!(status["digest"], stored["digest"]);
 
-    // Variables mirror the options.
+    // Options can also be set through environment variables.
     let mut command = cluster.command();
     command.env("DOLDAM_REPLICATION", "1").args(["--json", "put", "x", "/y"]);
     assert_eq!(finish(&mut command, b"").ok().json()[0]["replication"], 1);
@@ -132,10 +133,10 @@ fn a_tree_arrives_with_its_empty_directories() {
     assert_eq!(listed.text(), expected);
     assert_eq!(cluster.content("/copy/sub/deep/c"), b"3");
 
-    // Into an existing directory: below it, under the own name.
+    // If the target directory exists, the source is stored inside it under its own name.
     cluster.run(&["put", "t", "/copy"]).ok();
     assert_eq!(cluster.content("/copy/t/sub/b"), b"2");
-    // The content alone.
+    // `t/.` stores only the contents of the directory.
     cluster.run(&["mkdir", "/flat"]).ok();
     cluster.run(&["put", "-r", "t/.", "/flat"]).ok();
     assert_eq!(cluster.content("/flat/sub/b"), b"2");
@@ -176,7 +177,7 @@ fn a_pattern_leaves_nothing_out_unsaid_and_takes_nothing_twice() {
         home.write(name, name);
     }
     std::fs::write(home.path("l").join(OsStr::from_bytes(b"t\xe4.gz")), "Latin-1").unwrap();
-    // One leads to where it is, the other to nothing at all.
+    // Two symbolic link loops: one link points to its own directory, and the other to itself.
     symlink(".", home.path("l/current")).unwrap();
     symlink("lost", home.path("l/lost")).unwrap();
     cluster.run(&["mkdir", "/all"]).ok();
@@ -185,7 +186,7 @@ fn a_pattern_leaves_nothing_out_unsaid_and_takes_nothing_twice() {
     assert!(stored.text().starts_with("stored 3 files, "), "{}", stored.text());
     assert!(stored.text().contains("2 files failed"), "{}", stored.text());
     assert_eq!(cluster.run(&["ls", "/all"]).ok().text(), "a.gz\nd.gz\nz.gz\n");
-    // It may have another name there.
+    // A file whose name is not UTF-8 can be stored under a different name.
     cluster.run(&["put", "l/t*.gz", "/all/named"]).ok();
     assert_eq!(cluster.content("/all/named"), b"Latin-1");
 }
@@ -223,7 +224,7 @@ fn an_interrupted_put_leaves_nothing_and_does_not_lock_the_path() {
     let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut process = piped.spawn().unwrap();
     let mut stdin = process.stdin.take().unwrap();
-    // More than fits the pipe: the command is reading, so it is past its start.
+    // This exceeds the pipe's buffer, so once the write returns, the command has started up and is reading its input.
     std::io::Write::write_all(&mut stdin, &noise(4, 4 << 20)).unwrap();
     signal(&process, "INT");
     let status = process.wait().unwrap();
@@ -267,7 +268,7 @@ fn a_bar_is_drawn_on_a_terminal_in_one_line_and_nowhere_else() {
     {
         let shown = Terminal::start(put(options, target)).finish().ok();
         assert_eq!(shown.text().contains("/3.00 MiB"), is_drawn, "{options:?}: {:?}", shown.text());
-        // One that breaks over two lines is wiped from the upper one on.
+        // A progress bar that wrapped onto a second line would be erased with this cursor-up sequence.
         assert!(!shown.text().contains("\x1b[1A"), "{:?}", shown.text());
     }
     let piped = finish(&mut put(&[], "/piped"), b"").ok();
@@ -279,17 +280,17 @@ fn a_client_needs_no_more_memory_for_a_larger_file() {
     let cluster = Cluster::start();
     let length = 320 << 20;
     let run = |mebibytes: u32, arguments: &[&str], input: &[u8]| {
-        // Beyond the limit the system gives it no more, and it ends.
+        // If the command exceeds the memory limit, an allocation fails and the process exits.
         let limited = format!("ulimit -d {}; exec \"$0\" \"$@\"", mebibytes << 10);
         let ours = cluster.command();
         let mut command = Command::new("sh");
         command.args(["-c", &limited]).arg(ours.get_program()).args(arguments);
         command.env_clear().envs(ours.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        // Each thread has a stack, and there is one for each core of the machine.
+        // Fix the thread count: by default there is one thread per core, and each stack counts against the limit.
         command.env("TOKIO_WORKER_THREADS", "2").current_dir(ours.get_current_dir().unwrap());
         finish(&mut command, input).ok()
     };
-    // What cannot be read again is kept until it is acknowledged.
+    // Standard input cannot be reread, so its data is buffered until it is acknowledged. This needs a higher limit.
     run(256, &["put", "-", "/file"], &vec![0; length]);
     run(64, &["get", "/file", "copy"], b"");
     assert_eq!(cluster.home().path("copy").metadata().unwrap().len(), length as u64);

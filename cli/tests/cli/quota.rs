@@ -1,4 +1,4 @@
-//! `quota`, `count` and `defaults`: what is set for a directory holds below it.
+//! Tests of `quota`, `count` and `defaults`. A directory's quotas and defaults apply to its whole subtree.
 
 use crate::support::Cluster;
 

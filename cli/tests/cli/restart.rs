@@ -1,11 +1,11 @@
-//! `local`: what a restart keeps.
+//! Tests that a `local` cluster keeps its files and addresses across restarts.
 
 use tokio::net::TcpSocket;
 
 use crate::support::{Cluster, noise};
 
-/// Keeps the port of a server that has ended from being given to anybody else, until this is dropped. The server may
-/// come back to it: both say that they share, and only one listens.
+/// Reserves the port of a stopped server until the returned socket is dropped. The server can still bind the port
+/// again, because both sockets set `SO_REUSEADDR` and only the server listens.
 pub(crate) fn hold(address: &str) -> TcpSocket {
     let held = TcpSocket::new_v4().unwrap();
     held.set_reuseaddr(true).unwrap();
@@ -27,7 +27,7 @@ fn a_restart_keeps_files_and_addresses() {
     let home = cluster.stop();
     let addresses = [&address].into_iter().chain(&datanodes);
     let _held: Vec<TcpSocket> = addresses.map(|address| hold(address)).collect();
-    // Without a word about it the addresses of last time are taken.
+    // The datanodes reuse their previous addresses without being configured to.
     let again = Cluster::in_home(home, &["--listen", &address]);
     assert_eq!((&again.address, nodes(&again)), (&address, datanodes.clone()));
     assert!(again.content("/a") == content);

@@ -1,4 +1,4 @@
-//! `--resume`: transfers that were really ended in the middle, and what the second try sends.
+//! Tests of `--resume`: transfers are killed midway, and the second attempt must send only the missing data.
 
 use std::path::Path;
 
@@ -6,10 +6,11 @@ use crate::support::wired::Wired;
 use crate::support::{Cluster, Home, noise, read_all, runs_until, signal, tree};
 
 const MIB: usize = 1 << 20;
-/// Where transfers are ended: in the middle of the fifth of eight blocks.
+/// The offset at which transfers are killed: the middle of the fifth of eight blocks.
 const MIDDLE: usize = 4 * MIB + MIB / 2;
 
-/// For a cluster of one datanode that takes files from writers soon after these are gone.
+/// Returns a home configured for one datanode, with a short soft lease limit so that a killed writer's file can soon be
+/// taken over.
 fn home() -> Home {
     Home::of_servers("lease_soft = \"1s\"\ndefault_replication = 1\n")
 }
@@ -22,12 +23,12 @@ fn is_there(cluster: &Wired, path: &str) -> bool {
     cluster.run(&["test", "-e", path]).code == Some(0)
 }
 
-/// Whether the local file has more than so many bytes.
+/// Returns whether the local file is longer than `bytes`.
 fn holds(path: &Path, bytes: usize) -> bool {
     path.metadata().is_ok_and(|file| file.len() > bytes as u64)
 }
 
-/// Begins a transfer and kills it in the middle, when it has `reached` what is waited for.
+/// Starts a transfer, pauses it at `MIDDLE`, and kills it once `reached` returns true.
 fn begin_and_kill(cluster: &Wired, arguments: &[&str], reached: impl Fn() -> bool) {
     let mut process = cluster.begin(arguments, MIDDLE);
     runs_until(&mut process, reached);
@@ -93,7 +94,7 @@ fn an_interrupted_put_of_a_tree_says_how_to_go_on_and_does() {
     let second = cluster.run(&put).ok();
     assert!(second.text().starts_with("stored 3 files, "), "{}", second.text());
     assert!(second.text().contains("were there already and were not sent again"));
-    // Not a copy within the copy.
+    // The second run must not have created a nested copy inside `/copy`.
     cluster.run(&["get", "/copy", "back"]).ok();
     assert!(tree(&home.path("t")) == tree(&home.path("back")));
 }
@@ -162,7 +163,7 @@ fn a_tree_that_is_there_in_part_is_completed() {
     let fetched = cluster.run(&["get", "--resume", "/t", "back"]).ok();
     assert!(fetched.text().ends_with("4 B were there already and were not fetched again\n"));
     assert!(tree(&home.path("t")) == tree(&home.path("back")));
-    // What is there and is another is in the way, unless it may be replaced.
+    // An existing file with different content is an error, unless `-f` allows overwriting it.
     home.write("back/a", "x");
     cluster.run(&["get", "--resume", "/t", "back"]).expect(4).says(&["back/a: already exists"]);
     cluster.run(&["get", "--resume", "-f", "/t", "back"]).ok();

@@ -1,4 +1,4 @@
-//! `mkdir`, `touch`, `rm`: what is there afterwards.
+//! Tests of `mkdir`, `touch` and `rm`.
 
 use crate::support::Cluster;
 

@@ -8,7 +8,7 @@ use crate::support::{Home, finish};
 
 const USER: u32 = 65532;
 
-/// A home with a copy of the binary that every user can run; `None` unless the tests run as root.
+/// Returns a home with a copy of the binary that every user can run, or `None` unless the tests run as root.
 fn shared_home() -> Option<Home> {
     if !rustix::process::geteuid().is_root() {
         let is_required = std::env::var("DOLDAM_TEST_SANDBOX").is_ok_and(|it| it == "required");

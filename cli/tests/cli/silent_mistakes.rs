@@ -1,4 +1,5 @@
-//! Arguments and files that look ordinary but are not: each is honoured or refused, and never ignored.
+//! Tests of unusual arguments and files that are easy to misinterpret. Each must be honoured or rejected, never
+//! silently ignored.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{PermissionsExt, symlink};

@@ -1,4 +1,4 @@
-//! `snapshot`: what was there is read back, whatever became of it.
+//! Tests that a snapshot keeps returning the old files after they are changed or deleted.
 
 use crate::support::{Cluster, noise};
 

@@ -1,4 +1,4 @@
-//! `stat`, `test`, `checksum`, `fsck`, `setrep`: what the cluster knows about files.
+//! Tests of `stat`, `test`, `checksum`, `fsck` and `setrep`, which report or change the metadata of files.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
@@ -110,7 +110,7 @@ fn a_list_of_checksums_is_checked_line_by_line_as_it_comes() {
     assert_eq!(checked.text(), "/a: OK\n/c: OK\n");
     checked.says(&["cannot checksum /closed/b: ", "bob may not", "-:3: invalid checksum line"]);
 
-    // The first answers are there before the list has ended.
+    // `checksum --check` prints its first results before it has read the whole list.
     let path = format!("/{}", "n".repeat(200));
     cluster.store(&path, &path);
     let mut command = cluster.command();
@@ -130,7 +130,7 @@ fn who_interrupts_a_command_hears_what_it_changed() {
     let cluster = Cluster::with_datanodes(1);
     cluster.store("/a", "a");
     cluster.store("/b", "b");
-    // Nobody can take so many replicas: it waits for them when it has changed both.
+    // One datanode cannot hold five replicas, so `setrep -w` changes both files and then waits forever.
     let mut command = cluster.command();
     command.args(["setrep", "-w", "5", "/a", "/b"]).stderr(Stdio::piped());
     let mut process = command.spawn().unwrap();

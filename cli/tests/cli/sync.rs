@@ -1,4 +1,4 @@
-//! `sync`: both directions, what is compared, what is deleted, and what is not.
+//! Tests of `sync` in both directions: how files are compared, and which files are deleted.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -13,7 +13,7 @@ fn set_time(path: &Path, seconds: u64) {
     File::options().write(true).open(path).unwrap().set_modified(time).unwrap();
 }
 
-/// What a sync with `--json` says that it did, sorted.
+/// Returns the sorted `ACTION PATH` of each record that `sync --json` printed.
 fn told(finished: &Finished) -> Vec<String> {
     let records = finished.json();
     let tell = |record: &serde_json::Value| {
@@ -256,7 +256,7 @@ fn an_interrupted_sync_tells_what_it_has_deleted_too() {
     stalled.run(&["mv", "/a", "/d"]).ok();
     let extra = stalled.home.write("into/0", "only here");
     let sync = ["sync", "--delete", ":/d", "into"];
-    // First it deletes, then it begins to fetch.
+    // `sync` deletes extra files first, and then starts to download.
     let has_begun = || !extra.exists() && !stalled.begun().is_empty();
     let said = interrupt(stalled.begin_until(&sync, has_begun));
     assert!(said.contains("interrupted: 0 of 1 file done, "), "{said}");

@@ -23,7 +23,7 @@ fn run(cluster: &Cluster, line: &str) -> Finished {
     cluster.run(&line.split(' ').collect::<Vec<_>>())
 }
 
-/// The sorted `ACTION PATH` of each JSON record.
+/// Returns the sorted `ACTION PATH` of each JSON record.
 fn actions(finished: &Finished) -> Vec<String> {
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     let records = finished.json().into_iter();
@@ -33,7 +33,7 @@ fn actions(finished: &Finished) -> Vec<String> {
     actions
 }
 
-/// Everything that a sync preserves of `root` and all entries below it.
+/// Returns the attributes that `sync` preserves, for `root` and every entry below it.
 fn preserved(cluster: &Cluster, root: &str) -> Vec<String> {
     let describe = |entry: serde_json::Value| {
         let fields =
@@ -214,7 +214,7 @@ fn respond(method: &str, request: Bytes) -> Response {
             let page = wire::listing_response::Page { entries: vec![entry], remaining };
             wire::ListingResponse { page: Some(page) }.encode_to_vec()
         }
-        // The one entry `group::r--`.
+        // An encoded ACL with the single entry `group::r--`.
         "getAclStatus" => vec![0x0a, 8, 0x22, 6, 0x08, 1, 0x10, 0, 0x18, 4],
         _ => return Response::Error(Exception::new(class::NO_SUCH_METHOD, method.to_owned())),
     })

@@ -1,4 +1,4 @@
-//! `--otlp`: what one request does on all nodes is one trace.
+//! Tests that with `--otlp`, the spans of one request on all nodes form a single trace.
 
 #![cfg(feature = "otlp")]
 
@@ -24,12 +24,12 @@ use tonic::{Request, Response, Status};
 
 use crate::support::{Cluster, Home, finish};
 
-/// Keeps what comes.
+/// An OTLP trace collector that stores the spans it receives.
 #[derive(Clone, Default)]
 struct Collector(Arc<watch::Sender<Vec<Span>>>);
 
 impl Collector {
-    /// Waits until there are so many spans of a name.
+    /// Waits until at least `count` spans named `name` have arrived.
     async fn until(&self, count: usize, name: &str) {
         let mut spans = self.0.subscribe();
         let number = |spans: &Vec<Span>| spans.iter().filter(|span| span.name == name).count();
@@ -64,7 +64,8 @@ async fn client_namenode_and_datanodes_send_their_parts_of_one_trace() {
 
     let cluster = Cluster::in_home(Home::new(), &["--datanodes", "2", "--otlp", &url]);
     cluster.home().write("file", "content");
-    // At its end a command waits for the collector for a moment only. This one goes on until the pipe is closed.
+    // An exiting command waits only briefly for the collector. Uploading a FIFO keeps this command running until the
+    // test closes it.
     let pipe = cluster.home().path("pipe");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     let pipe = File::options().read(true).write(true).open(pipe).unwrap();
@@ -72,7 +73,7 @@ async fn client_namenode_and_datanodes_send_their_parts_of_one_trace() {
     put.args(["--otlp", &url, "put", "file", "pipe", "/"]);
     let put = tokio::task::spawn_blocking(move || finish(&mut put, b""));
     collector.until(1, "write file").await;
-    // The second file is created once the pipe is open at its other end.
+    // The second `Create` span shows that `put` has opened the FIFO, so the test can close its end.
     collector.until(2, "Create").await;
     drop(pipe);
     put.await.unwrap().ok();
@@ -113,7 +114,8 @@ fn a_silent_collector_costs_a_moment_only() {
         let done = cluster.run_with(&put, b"content").ok();
         done.stderr.contains("timed out sending the last spans to the trace collector")
     };
-    // Long before the batch itself is given up, unless the machine stands still for as long: hence another try.
+    // The command stops waiting long before the export itself times out, unless the machine stalls for that long. Hence
+    // the retries.
     assert!((0..3).any(is_left_behind));
 }
 

@@ -1,4 +1,4 @@
-//! `rm` moves to the trash; `trash` shows it, brings it back and empties it.
+//! Tests that `rm` moves entries to the trash, and that `trash` lists, restores and permanently deletes them.
 
 use crate::support::Cluster;
 

@@ -1,4 +1,4 @@
-//! Values as people write them in flags, environment variables and the configuration file.
+//! Tests of the accepted spellings of values in flags, environment variables and the configuration file.
 
 use crate::support::{Cluster, Finished, Home, Server, finish};
 

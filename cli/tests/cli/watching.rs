@@ -1,4 +1,4 @@
-//! `explain`, `doctor` and `top`: what is where and why, what is wrong, and what happens now.
+//! Tests of the diagnostic commands `explain` (replica placement), `doctor` (problems) and `top` (current activity).
 
 use std::net::TcpListener;
 
@@ -54,7 +54,7 @@ fn a_healthy_cluster_needs_nobody_and_every_server_is_tried() {
     let cluster = Cluster::start();
     cluster.store("/file", "content");
     let found = until(|| {
-        // The room of the machine that runs this may be short, which is a finding.
+        // The exit code is not checked, because `doctor` also reports low disk space on the test machine.
         let found = cluster.run(&["--json", "doctor"]).json().remove(0);
         let is_measured =
             |node: &serde_json::Value| node["volumes"][0]["sync_us"].as_u64() > Some(0);
@@ -83,7 +83,7 @@ fn a_healthy_cluster_needs_nobody_and_every_server_is_tried() {
 #[test]
 fn who_cannot_be_reached_is_named_with_the_step_that_failed_and_what_to_do() {
     let home = Home::new();
-    // Nobody may listen at port 1 without being root.
+    // Nothing listens on port 1, because binding it requires root.
     let found = home.run(&["--namenode", "127.0.0.1:1", "doctor"]).expect(3);
     assert!(found.text().contains("NO: no connection"), "{}", found.text());
     assert!(found.text().contains("1. DANGER: namenode 127.0.0.1:1: "), "{}", found.text());
@@ -96,19 +96,19 @@ fn a_datanode_that_only_the_namenode_reaches_is_named_with_what_to_do() {
     let listen = ["--listen", "127.0.0.1:0"];
     let namenode = Server::start(&home, &[&["namenode", "--dir", "nn"], &listen[..]].concat());
     let at = ["--namenode", &namenode.address];
-    // Nobody may listen at port 1 without being root.
+    // Nothing listens on port 1, because binding it requires root.
     let elsewhere = ["--advertise", "127.0.0.1:1"];
     let start = [&["datanode", "--dir", "dn"], &listen[..], &elsewhere[..], &at[..]].concat();
     let _datanode = Server::start(&home, &start);
     let found = until(|| {
-        // The namenode may not have heard of it yet.
+        // Retry, because the datanode may not have registered with the namenode yet.
         let found = home.run(&[&at, &["doctor"][..]].concat());
         found.text().contains("unreachable from this machine").then(|| found.expect(1))
     });
     let what = "DANGER: connected to the namenode but unreachable from this machine: no connection: 127.0.0.1:1 (";
     assert!(found.text().contains(what), "{}", found.text());
     assert!(found.text().contains("-> open the firewall for clients, or "), "{}", found.text());
-    // Unless the namenode has not heard of it for a moment.
+    // Retry, because `top` shows a different state while the datanode's heartbeat is late.
     let top = || home.run(&[&at, &["top", "--once"][..]].concat()).ok();
     until(|| top().text().contains("CUT OFF").then_some(()));
 }
@@ -117,7 +117,8 @@ fn a_datanode_that_only_the_namenode_reaches_is_named_with_what_to_do() {
 fn one_look_is_printed_where_there_is_no_terminal() {
     let cluster = Cluster::start();
     cluster.store("/file", "content");
-    // Until every datanode has been heard of twice, which takes a second, it looks five times at the most.
+    // `top` takes at most five samples while it waits for two heartbeats from every datanode, which takes one second.
+    // Hence the long interval.
     let look = &cluster.run(&["--json", "top", "--every", "2s"]).ok().json()[0];
     assert_eq!((&look["live"], &look["files"]), (&3.into(), &1.into()));
     let datanodes = look["datanodes"].as_array().unwrap();
@@ -142,7 +143,7 @@ fn on_a_terminal_it_goes_on_until_q_and_gives_everything_back() {
     terminal.see(", 1 file");
     terminal.press("q");
     let shown = terminal.finish().ok();
-    // To a screen of its own, and back to the one before.
+    // `top` switches to the terminal's alternate screen, and switches back when it exits.
     assert!(shown.text().starts_with("\x1b[?1049h"), "{:?}", shown.text());
     assert!(shown.text().ends_with("\x1b[?1049l"), "{:?}", shown.text());
     assert!(terminal.takes_lines());
@@ -152,7 +153,8 @@ fn on_a_terminal_it_goes_on_until_q_and_gives_everything_back() {
 fn a_copy_that_is_under_way_is_shown_with_both_ends() {
     let cluster = Cluster::with_datanodes(1);
     cluster.run_with(&["put", "--replication", "1", "-", "/file"], &noise(1, 1 << 20)).ok();
-    // A copy to where nobody answers lasts, and is begun again; any other may be over between two looks.
+    // Replication to a target that never responds stays in progress and is retried. A normal copy could finish between
+    // two runs of `top`.
     let deaf = TcpListener::bind("127.0.0.1:0").unwrap();
     let target = deaf.local_addr().unwrap().to_string();
     let start = ["datanode", "--dir", "deaf", "--listen", "127.0.0.1:0"];

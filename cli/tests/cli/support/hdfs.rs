@@ -12,25 +12,25 @@ use tokio::runtime::Runtime;
 
 /// The response to a call.
 pub(crate) enum Response {
-    /// An encoded message.
+    /// The call succeeds with this encoded message.
     Success(Vec<u8>),
-    /// The call fails.
+    /// The call fails with this exception.
     Error(Exception),
-    /// The connection fails.
+    /// The whole connection fails with this exception.
     Fatal(Exception),
 }
 
 type Script = Arc<dyn Fn(&str, Bytes) -> Response + Send + Sync>;
 
-/// Stops when it is dropped.
+/// A fake HDFS namenode whose responses come from a closure. It stops when dropped.
 pub(crate) struct ScriptedNamenode {
-    /// Its `HOST:PORT`.
+    /// The `HOST:PORT` at which the namenode listens.
     pub(crate) address: String,
     _runtime: Runtime,
 }
 
 impl ScriptedNamenode {
-    /// Starts one that passes each method and request to `script`.
+    /// Starts a namenode that passes the method name and request of each call to `script`.
     pub(crate) fn start(script: impl Fn(&str, Bytes) -> Response + Send + Sync + 'static) -> Self {
         let (runtime, script): (_, Script) = (Runtime::new().unwrap(), Arc::new(script));
         let address = runtime.block_on(async {

@@ -1,5 +1,5 @@
-//! Runs the real binary with an empty home and a clean environment, alone or against a cluster of
-//! its own.
+//! Helpers that run the real binary with an empty home directory and a clean environment, either alone or against a
+//! private test cluster.
 
 pub(crate) mod hdfs;
 pub(crate) mod stalled;
@@ -15,10 +15,11 @@ use doldam_runtime::clock::{Clock, SystemClock};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use tempfile::TempDir;
 
-/// Longest wait for what takes a few seconds at most; generous, since machines are busy.
+/// The timeout for conditions that normally take a few seconds at most. It is generous because test machines can be
+/// busy.
 const DEADLINE: Duration = Duration::from_secs(90);
 
-/// Asks `question` again and again until it has an answer; fails the test if it has none in time.
+/// Polls `question` until it returns `Some`, and returns that value. Fails the test after `DEADLINE`.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "between two looks, the cores are the servers'")]
 pub(crate) fn until<T>(mut question: impl FnMut() -> Option<T>) -> T {
@@ -33,7 +34,7 @@ pub(crate) fn until<T>(mut question: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Fails the test if `process` ends before `reached`.
+/// Waits until `reached` returns true. Fails the test if `process` exits first.
 #[track_caller]
 pub(crate) fn runs_until(process: &mut Child, reached: impl Fn() -> bool) {
     until(|| {
@@ -44,10 +45,10 @@ pub(crate) fn runs_until(process: &mut Child, reached: impl Fn() -> bool) {
     });
 }
 
-/// What a finished command left.
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub(crate) struct Finished {
-    /// Exit code; none if a signal ended it.
+    /// The exit code, or `None` if a signal killed the process.
     pub(crate) code: Option<i32>,
     /// Standard output.
     pub(crate) stdout: Vec<u8>,
@@ -66,12 +67,12 @@ impl From<Output> for Finished {
 }
 
 impl Finished {
-    /// Standard output as text.
+    /// Returns standard output as text.
     pub(crate) fn text(&self) -> &str {
         std::str::from_utf8(&self.stdout).unwrap()
     }
 
-    /// Standard output as JSON, one value per line.
+    /// Parses standard output as JSON, one value per line.
     pub(crate) fn json(&self) -> Vec<serde_json::Value> {
         let lines = self.text().lines();
         lines.map(|line| serde_json::from_str(line).unwrap_or_else(|_| panic!("{line}"))).collect()
@@ -90,7 +91,7 @@ impl Finished {
         self
     }
 
-    /// Fails the test unless the command did as asked.
+    /// Fails the test unless the exit code is 0.
     #[track_caller]
     pub(crate) fn ok(self) -> Self {
         self.expect(0)
@@ -106,19 +107,20 @@ impl Finished {
     }
 }
 
-/// A home of its own, with a folder for local files.
+/// A temporary directory that serves as both the home directory and the working directory of commands.
 pub(crate) struct Home {
     folder: TempDir,
 }
 
 impl Home {
-    /// An empty one.
+    /// Creates an empty home directory.
     pub(crate) fn new() -> Self {
         Self { folder: tempfile::tempdir().unwrap() }
     }
 
-    /// One for servers, with more lines for the section `[namenode]` of their settings. Their logs are small: each is
-    /// written in full when it is made.
+    /// Creates a home directory with a server configuration, and appends `lines` to its `[namenode]` section. The
+    /// journal and the small-block log are configured to be small, because their files are written in full when they
+    /// are created.
     pub(crate) fn of_servers(lines: &str) -> Self {
         let small =
             "[datanode]\nsmall_log_bytes = '1MiB'\n[namenode]\njournal_segment_bytes = '5MiB'";
@@ -127,12 +129,12 @@ impl Home {
         home
     }
 
-    /// A path in it.
+    /// Returns the path of `name` in this home directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
-    /// Writes a file into it, with the folders above.
+    /// Writes a file in this home directory, creating parent directories as needed. Returns its path.
     pub(crate) fn write(&self, name: &str, content: impl AsRef<[u8]>) -> PathBuf {
         let path = self.path(name);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -140,7 +142,7 @@ impl Home {
         path
     }
 
-    /// The binary, in this home.
+    /// Returns a command that runs the `doldam` binary in this home directory with a clean environment.
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_doldam"));
         command.env_clear().env("HOME", self.folder.path()).env("TMPDIR", self.folder.path());
@@ -148,13 +150,13 @@ impl Home {
         command
     }
 
-    /// Runs it with `arguments` to its end.
+    /// Runs `doldam` with `arguments` and waits for it to exit.
     pub(crate) fn run(&self, arguments: &[&str]) -> Finished {
         finish(self.command().args(arguments), b"")
     }
 }
 
-/// Runs `command` to its end with `input` on its standard input.
+/// Runs `command` with `input` on its standard input and waits for it to exit.
 pub(crate) fn finish(command: &mut Command, input: &[u8]) -> Finished {
     let mut child = command
         .stdin(Stdio::piped())
@@ -164,32 +166,32 @@ pub(crate) fn finish(command: &mut Command, input: &[u8]) -> Finished {
         .unwrap();
     let mut stdin = child.stdin.take().unwrap();
     std::thread::scope(|scope| {
-        // It may well end without reading all of it.
+        // Write errors are ignored, because the command may exit without reading all of its input.
         scope.spawn(move || drop(stdin.write_all(input)));
         child.wait_with_output().unwrap().into()
     })
 }
 
-/// A whole cluster in a process of its own; stopped when dropped.
+/// A whole cluster in one `doldam local` process, which is killed on drop.
 pub(crate) struct Cluster {
-    /// `HOST:PORT` of its namenode.
+    /// The `HOST:PORT` of the namenode.
     pub(crate) address: String,
     home: Home,
     process: Child,
 }
 
 impl Cluster {
-    /// Starts one with three datanodes.
+    /// Starts a cluster with three datanodes.
     pub(crate) fn start() -> Self {
         Self::with_datanodes(3)
     }
 
-    /// Starts one with `count` datanodes.
+    /// Starts a cluster with `count` datanodes.
     pub(crate) fn with_datanodes(count: u32) -> Self {
         Self::in_home(Home::of_servers(""), &["--datanodes", &count.to_string()])
     }
 
-    /// Starts one in the folder `cluster` of `home`.
+    /// Starts a cluster that stores its data in the `cluster` subdirectory of `home`.
     pub(crate) fn in_home(home: Home, options: &[&str]) -> Self {
         let mut command = home.command();
         command.args(["local", "--quiet", "--dir", "cluster"]).args(options);
@@ -208,7 +210,7 @@ impl Cluster {
         Self { address, home, process }
     }
 
-    /// The binary, told where this cluster is.
+    /// Returns a command that runs the `doldam` binary against this cluster.
     pub(crate) fn command(&self) -> Command {
         let mut command = self.home.command();
         command.env("DOLDAM_NAMENODE", &self.address);
@@ -225,7 +227,7 @@ impl Cluster {
         finish(self.command().args(arguments), input)
     }
 
-    /// Runs a command against this cluster while nobody reads its standard output.
+    /// Runs a command against this cluster, with the reading end of its standard output closed.
     pub(crate) fn run_unread(&self, arguments: &[&str]) -> Finished {
         let mut command = self.command();
         let piped = command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -240,18 +242,18 @@ impl Cluster {
         self.run_with(&["put", "-f", "-p", "-", path], content.as_ref()).ok();
     }
 
-    /// What is at `path`.
+    /// Returns the content of the file at `path`.
     #[track_caller]
     pub(crate) fn content(&self, path: &str) -> Vec<u8> {
         self.run(&["cat", path]).ok().stdout
     }
 
-    /// Its home, for local files.
+    /// Returns the home directory, where tests put local files.
     pub(crate) fn home(&self) -> &Home {
         &self.home
     }
 
-    /// Stops it as a user would; returns the home with all that it kept.
+    /// Stops the cluster gracefully with SIGTERM. Returns the home directory, which still contains the cluster's data.
     pub(crate) fn stop(mut self) -> Home {
         signal(&self.process, "TERM");
         let status = self.process.wait().unwrap();
@@ -260,7 +262,7 @@ impl Cluster {
         std::mem::replace(&mut self.home, Home::new())
     }
 
-    /// Kills it without a warning; returns the home with all that it kept.
+    /// Kills the cluster with SIGKILL. Returns the home directory, which still contains the cluster's data.
     pub(crate) fn kill(mut self) -> Home {
         self.process.kill().unwrap();
         self.process.wait().unwrap();
@@ -275,15 +277,15 @@ impl Drop for Cluster {
     }
 }
 
-/// A namenode or a datanode in a process of its own; stopped when dropped.
+/// A namenode or datanode process, which is killed on drop.
 pub(crate) struct Server {
-    /// Where it serves.
+    /// The `HOST:PORT` at which the server listens.
     pub(crate) address: String,
     process: Child,
 }
 
 impl Server {
-    /// Starts the one that `arguments` say, with its folders in `home`.
+    /// Starts the server subcommand given by `arguments` in `home`, and waits until it is ready.
     pub(crate) fn start(home: &Home, arguments: &[&str]) -> Self {
         let mut command = home.command();
         let piped = command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -296,20 +298,21 @@ impl Server {
         Self { address, process }
     }
 
-    /// Keeps it from doing anything. Its connections stay open, and others are still accepted.
+    /// Pauses the server with SIGSTOP. Its connections stay open, and the kernel still accepts new ones.
     pub(crate) fn freeze(&self) {
         signal(&self.process, "STOP");
-        // Its threads stop one after the other: until all have, an answer may slip out.
+        // Wait until all threads have stopped. They stop one by one, so the server could otherwise still send a
+        // response.
         let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         waitid(WaitId::Pid(Pid::from_child(&self.process)), stopped).unwrap();
     }
 
-    /// Lets it go on.
+    /// Resumes the paused server.
     pub(crate) fn thaw(&self) {
         signal(&self.process, "CONT");
     }
 
-    /// Stops it as a user would.
+    /// Stops the server gracefully with SIGTERM, and checks that it exits with 0.
     pub(crate) fn stop(mut self) {
         signal(&self.process, "TERM");
         assert_eq!(self.process.wait().unwrap().code(), Some(0));
@@ -329,7 +332,7 @@ pub(crate) fn signal(process: &Child, name: &str) {
     assert!(sent.unwrap().success());
 }
 
-/// Interrupts a command, as Ctrl-C does; returns what it says on standard error.
+/// Interrupts a command as Ctrl-C does, checks that it exits with 130, and returns its standard error.
 #[track_caller]
 pub(crate) fn interrupt(mut process: Child) -> String {
     signal(&process, "INT");
@@ -339,7 +342,7 @@ pub(crate) fn interrupt(mut process: Child) -> String {
     said
 }
 
-/// All that `stream` gives.
+/// Reads `stream` to its end as text.
 pub(crate) fn read_all(stream: impl Read) -> String {
     let mut stream = stream;
     let mut text = String::new();
@@ -347,14 +350,14 @@ pub(crate) fn read_all(stream: impl Read) -> String {
     text
 }
 
-/// `bytes` bytes that look like noise and are the same for the same `seed`.
+/// Returns `bytes` pseudo-random bytes that are determined by `seed`.
 pub(crate) fn noise(seed: u8, bytes: usize) -> Vec<u8> {
     let mut content = vec![0; bytes];
     blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut content);
     content
 }
 
-/// Everything below `folder` by relative path; directories end with a slash.
+/// Returns the relative path and content of every entry below `folder`. Directory paths end with a slash.
 pub(crate) fn tree(folder: &Path) -> Vec<(String, Vec<u8>)> {
     fn walk(folder: &Path, prefix: &str, found: &mut Vec<(String, Vec<u8>)>) {
         let mut names: Vec<_> =

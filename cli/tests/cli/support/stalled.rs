@@ -1,21 +1,21 @@
-//! A cluster that gives nothing, for what can happen to a command while it waits.
+//! A cluster whose datanode never responds, for testing signals and errors while a command waits for data.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use super::{Finished, Home, Server, noise, runs_until};
 
-/// It holds the files `/a`, of 1 MiB, and `/empty`. Its datanode is frozen.
+/// A cluster with a paused datanode and two files: `/a` (1 MiB) and `/empty`.
 pub(crate) struct Stalled {
-    /// The one there is.
+    /// The only datanode.
     pub(crate) datanode: Server,
     namenode: Server,
-    /// For local files; the folder `into` is there.
+    /// The directory for local files. It contains the download directory `into`.
     pub(crate) home: Home,
 }
 
 impl Stalled {
-    /// Starts it.
+    /// Starts the cluster, stores the two files and pauses the datanode.
     pub(crate) fn start() -> Self {
         let home = Home::of_servers("");
         let listen = ["--listen", "127.0.0.1:0"];
@@ -32,19 +32,19 @@ impl Stalled {
         stalled
     }
 
-    /// Runs a command against it to its end.
+    /// Runs a command against this cluster and waits for it to exit.
     pub(crate) fn run(&self, arguments: &[&str]) -> Finished {
         let at = ["--namenode", &self.namenode.address];
         self.home.run(&[&at, arguments].concat())
     }
 
-    /// Starts a command that writes to the folder `into`, and waits until there is a file more.
+    /// Starts a command that writes to the directory `into`, and waits until a new file appears there.
     pub(crate) fn begin(&self, arguments: &[&str]) -> Child {
         self.begin_by(self.home.command(), arguments)
     }
 
-    /// As [`begin`](Self::begin), with the `default` for the end of a terminal, or told to `ignore` it, whatever the
-    /// tests were told.
+    /// Like [`begin`](Self::begin), but sets the SIGHUP disposition to `default` or `ignore` instead of inheriting it
+    /// from the test process.
     pub(crate) fn begin_on_terminal(&self, disposition: &str, arguments: &[&str]) -> Child {
         let binary = self.home.command();
         let mut command = Command::new("env");
@@ -58,7 +58,7 @@ impl Stalled {
         self.spawn(command, arguments, || self.begun().len() != before)
     }
 
-    /// Starts a command, and waits until it `has_begun`.
+    /// Starts a command and waits until `has_begun` returns true.
     pub(crate) fn begin_until(&self, arguments: &[&str], has_begun: impl Fn() -> bool) -> Child {
         self.spawn(self.home.command(), arguments, has_begun)
     }
@@ -75,13 +75,13 @@ impl Stalled {
         process
     }
 
-    /// How many files and directories there are in the cluster, with files that are not finished.
+    /// Returns the number of files and directories in the cluster, including unfinished files.
     pub(crate) fn names(&self) -> u64 {
         let quotas = self.run(&["--json", "quota", "ls", "/"]).ok().json();
         quotas[0]["names"].as_u64().unwrap()
     }
 
-    /// The files in the folder `into`.
+    /// Returns the paths of the files in the local directory `into`.
     pub(crate) fn begun(&self) -> Vec<PathBuf> {
         let found = std::fs::read_dir(self.home.path("into")).unwrap();
         found.map(|entry| entry.unwrap().path()).collect()

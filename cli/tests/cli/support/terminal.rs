@@ -1,4 +1,4 @@
-//! A terminal with a command on it, for the one who sits in front of it.
+//! Runs a command on a pseudo-terminal, so that tests can type keys and read the screen output as a user would.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -9,18 +9,18 @@ use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 
 use super::Finished;
 
-/// Of 24 lines of 80 columns. Everything that was written to it is seen, however late somebody looks.
+/// A pseudo-terminal of 24 lines and 80 columns. All output is retained, however late the test reads it.
 pub(crate) struct Terminal {
     process: Child,
-    /// Where keys go in, and what is written comes out.
+    /// The master side of the pseudo-terminal, used to send keys and read output.
     front: File,
     shown: Vec<u8>,
-    /// How much was shown when something was typed last.
+    /// The length of `shown` when keys were last sent.
     typed_at: usize,
 }
 
 impl Terminal {
-    /// Starts `command` on a new one.
+    /// Starts `command` on a new pseudo-terminal.
     pub(crate) fn start(mut command: Command) -> Self {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let front = openpt(flags).unwrap();
@@ -31,11 +31,11 @@ impl Terminal {
         let end = || Stdio::from(back.try_clone().unwrap());
         command.env("TERM", "xterm").stdin(end()).stdout(end()).stderr(end());
         let process = command.spawn().unwrap();
-        // From here on the process alone has the back: what it writes ends when it does.
+        // After this returns, only the child has the slave side (`back`) open, so the output ends when the child exits.
         Self { process, front: front.into(), shown: Vec::new(), typed_at: 0 }
     }
 
-    /// Waits until `text` is shown. What was there before something was typed last does not count.
+    /// Waits until `text` appears in the output that was read since keys were last sent.
     #[track_caller]
     pub(crate) fn see(&mut self, text: &str) {
         while !String::from_utf8_lossy(&self.shown[self.typed_at..]).contains(text) {
@@ -44,29 +44,30 @@ impl Terminal {
         }
     }
 
-    /// Presses keys, `\r` to end a line.
+    /// Sends `keys` to the terminal. Use `\r` for Enter.
     pub(crate) fn press(&mut self, keys: &str) {
         self.typed_at = self.shown.len();
         self.front.write_all(keys.as_bytes()).unwrap();
     }
 
-    /// Whether it shows what is typed, and hands it over by the line, as those expect who find it.
+    /// Returns whether the terminal has echo and line buffering enabled, which is the state that a shell expects to get
+    /// back.
     pub(crate) fn takes_lines(&self) -> bool {
         let modes = tcgetattr(&self.front).unwrap().local_modes;
         modes.contains(LocalModes::ICANON | LocalModes::ECHO)
     }
 
-    /// Waits until the command has ended. All that was shown stands for its standard output.
+    /// Waits for the command to exit. All terminal output is returned as its standard output.
     pub(crate) fn finish(&mut self) -> Finished {
         while self.read() {}
         let code = self.process.wait().unwrap().code();
         Finished { code, stdout: self.shown.clone(), stderr: String::new() }
     }
 
-    /// Waits for more to be shown; false if nothing will be.
+    /// Waits for more output and appends it to `shown`. Returns false at the end of the output.
     fn read(&mut self) -> bool {
         let mut more = [0; 4096];
-        // Linux calls it an error that nobody has the back any more.
+        // On Linux, the read fails instead of returning 0 once the slave side is closed.
         let Ok(count @ 1..) = self.front.read(&mut more) else { return false };
         self.shown.extend_from_slice(&more[..count]);
         true

@@ -1,5 +1,5 @@
-//! A cluster behind a wire that can be held in the middle of a transfer, so that this can be ended there however fast
-//! the machine is.
+//! A cluster whose datanode is behind a TCP proxy that can pause after a given number of bytes. This lets tests
+//! interrupt a transfer midway, however fast the machine is.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, OnceLock};
@@ -15,26 +15,26 @@ use tokio::time::timeout;
 
 use super::{Finished, Home, Server, finish};
 
-/// Bytes that are passed on at once.
+/// The most bytes that the proxy forwards in one write.
 const PIECE_BYTES: usize = 16 << 10;
 
-/// Bytes that may still pass in one direction.
+/// The number of bytes that the proxy may still forward in one direction.
 type Room = watch::Sender<usize>;
 
-/// A namenode, and a datanode that is reached over the wire only.
+/// A namenode, and a datanode that clients reach only through the proxy.
 pub(crate) struct Wired {
     _servers: [Server; 2],
     /// `HOST:PORT` of the namenode.
     pub(crate) address: String,
-    /// For local files.
+    /// The directory for local files.
     pub(crate) home: Home,
-    /// To the datanode, and back.
+    /// The remaining byte budgets for traffic to and from the datanode, in that order.
     room: [Room; 2],
     runtime: Runtime,
 }
 
 impl Wired {
-    /// Starts it in `home`; everything passes.
+    /// Starts the cluster in `home`. The proxy initially forwards without limit.
     pub(crate) fn start(home: Home) -> Self {
         let runtime = Runtime::new().unwrap();
         let room = [(); 2].map(|()| watch::Sender::new(usize::MAX));
@@ -66,12 +66,12 @@ impl Wired {
         finish(self.command().args(arguments), b"")
     }
 
-    /// Starts a transfer of which `bytes` bytes pass, and waits until it has come so far. It goes no further until
-    /// [`let_through`](Self::let_through).
+    /// Starts a transfer command and waits until the proxy has forwarded `bytes` bytes in one direction. The transfer
+    /// then stays paused until [`let_through`](Self::let_through) is called.
     pub(crate) fn begin(&self, arguments: &[&str], bytes: usize) -> Child {
         self.set_room(bytes);
         let mut command = self.command();
-        // It must not time out before it is ended.
+        // The paused command must not time out before the test kills or resumes it.
         command.args(["--timeout", "1h"]).args(arguments);
         let process = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let held = async { timeout(Duration::from_mins(1), self.until_held()).await };
@@ -79,7 +79,7 @@ impl Wired {
         process
     }
 
-    /// Everything passes again.
+    /// Removes the proxy's byte limit, which resumes paused transfers.
     pub(crate) fn let_through(&self) {
         self.set_room(usize::MAX);
     }
@@ -113,7 +113,7 @@ async fn serve(listener: TcpListener, target: Arc<OnceLock<String>>, room: [Room
     }
 }
 
-/// One direction of one connection, until either end closes it.
+/// Forwards one direction of a connection until either end closes it. Pauses while the byte budget `room` is zero.
 async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, room: Room) {
     let (mut piece, mut left) = (vec![0; PIECE_BYTES], room.subscribe());
     while let Ok(count @ 1..) = from.read(&mut piece).await {
