@@ -40,104 +40,105 @@ use doldam_proto::id::Generation;
 use crate::engine::open_blocks::Refusal;
 use crate::engine::replica::ReplicaKey;
 
-/// Why the store did not do as asked.
+/// An error from a block store operation.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
-    /// Nothing of this block is here.
+    /// This datanode has no replica of the block.
     #[error("{key} is not on this datanode")]
     NotFound {
-        /// As asked for.
+        /// The requested replica.
         key: ReplicaKey,
     },
-    /// The block is here, or on its way in, under another generation.
+    /// The block is stored or being written here, but with a different generation stamp.
     #[error("{key} is not on this datanode, which has generation {found}")]
     OtherGeneration {
-        /// As asked for.
+        /// The requested replica.
         key: ReplicaKey,
-        /// What is here.
+        /// The generation stamp that this datanode has.
         found: Generation,
     },
-    /// It is here already.
+    /// The replica already exists on this datanode.
     #[error("{key} already exists on this datanode")]
     Exists {
-        /// As asked for.
+        /// The requested replica.
         key: ReplicaKey,
     },
-    /// Somebody else is writing it.
+    /// Another writer or operation has claimed the replica.
     #[error("{key} is already being written")]
     BeingWritten {
-        /// As asked for.
+        /// The requested replica.
         key: ReplicaKey,
     },
-    /// A part of it is here, left by its writer.
+    /// An unfinished replica with this generation stamp exists, and its writer has abandoned it.
     #[error("{key} was abandoned by its writer; resuming it requires a newer generation")]
     Left {
-        /// As asked for.
+        /// The requested replica.
         key: ReplicaKey,
     },
-    /// What is here of it has other bytes.
+    /// The local replica's prefix does not match the hash in the request.
     #[error("the first {length} bytes of {key} on this datanode differ from those requested")]
     OtherBytes {
-        /// As asked for.
+        /// The requested replica.
         key: ReplicaKey,
-        /// How many were asked for.
+        /// The length of the requested prefix, in bytes.
         length: u64,
     },
-    /// Less of it is here than asked for.
+    /// Every local replica of the block is shorter than the requested length.
     #[error("{length} bytes of {key} were requested, but no replica on this datanode is that long")]
     TooShort {
-        /// As asked for.
+        /// The requested replica.
         key: ReplicaKey,
-        /// How many were asked for.
+        /// The requested length, in bytes.
         length: u64,
     },
-    /// It is here, and known to be bad.
+    /// The replica was found corrupt earlier and is in quarantine.
     #[error("{key} is corrupt and quarantined")]
     Quarantined {
-        /// As asked for.
+        /// The requested replica.
         key: ReplicaKey,
     },
-    /// It was found to be bad just now.
+    /// This operation found the replica to be corrupt.
     #[error("{key} is corrupt: {what}")]
     Damaged {
-        /// As asked for.
+        /// The corrupt replica.
         key: ReplicaKey,
-        /// What is wrong.
+        /// A description of the corruption.
         what: String,
     },
-    /// No data folder has room.
+    /// No data directory has enough free space.
     #[error(
         "no data directory has {needed} bytes of free space beyond its reserve (the largest has {available})"
     )]
     NoSpace {
-        /// What the block needs at once.
+        /// The bytes that must be reserved for the write to proceed.
         needed: u64,
-        /// What the emptiest folder could give.
+        /// The usable free space of the emptiest data directory, in bytes.
         available: u64,
     },
     /// The only data directories with free space have no free inodes.
     #[error("the file system of {} has no free inodes", path.display())]
     NoInodes {
-        /// One of those directories.
+        /// One of the data directories that lack free inodes.
         path: PathBuf,
     },
-    /// Every data folder has failed.
+    /// Every data directory has failed.
     #[error("every data directory has failed")]
     NoFolder,
-    /// The disk failed.
+    /// A disk operation failed.
     #[error("{path}: {during} failed")]
     Disk {
-        /// File or folder.
+        /// The file or directory that was accessed.
         path: PathBuf,
-        /// Which operation.
+        /// The operation that failed, such as "reading a block".
         during: &'static str,
-        /// What the system says.
+        /// The error from the operating system.
         source: io::Error,
     },
 }
 
 impl StoreError {
-    /// For `map_err`: `during` failed on `path`.
+    /// Returns a closure for `map_err` that wraps an I/O error with the `path` and the operation (`during`) that
+    /// failed.
     pub(crate) fn disk(
         path: impl Into<PathBuf>,
         during: &'static str,
@@ -146,7 +147,7 @@ impl StoreError {
         move |source| Self::Disk { path, during, source }
     }
 
-    /// What it means that a block may not be had.
+    /// Converts the refusal of a claim on the replica `key` into an error.
     pub(crate) fn refused(key: ReplicaKey, refusal: Refusal) -> Self {
         match refusal {
             Refusal::Newer(found) => Self::OtherGeneration { key, found },
@@ -155,7 +156,7 @@ impl StoreError {
         }
     }
 
-    /// Whether the disk is full, rather than broken.
+    /// Returns whether the error means that the disk is full, as opposed to broken.
     pub(crate) fn is_full(&self) -> bool {
         match self {
             Self::NoSpace { .. } | Self::NoInodes { .. } => true,
@@ -165,13 +166,13 @@ impl StoreError {
     }
 }
 
-/// Whether an error means that there is no room, which harms nothing that is stored.
+/// Returns whether an I/O error means that the disk or its quota is full. Such an error does not harm stored data.
 pub(crate) fn is_full(cause: &io::Error) -> bool {
     matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Whether an error while changing a folder means that the folder can no longer be trusted with new
-/// blocks: all but a lack of room, of memory or of file handles, which pass.
+/// Returns whether a write error means that the data directory has failed and must get no new blocks. That is true of
+/// every error except transient ones, such as a lack of space, memory or file descriptors.
 pub(crate) fn is_folder_failure(cause: &io::Error) -> bool {
     use rustix::io::Errno;
     let passing = [Errno::NFILE, Errno::MFILE, Errno::NOMEM, Errno::INTR, Errno::AGAIN];
@@ -181,9 +182,8 @@ pub(crate) fn is_folder_failure(cause: &io::Error) -> bool {
     !is_full(cause) && !is_passing
 }
 
-/// Whether an error while reading means that this replica is damaged: a file is missing or too
-/// short, or the disk cannot read it. A lack of memory or file handles says nothing about the
-/// replica.
+/// Returns whether a read error means that the replica is corrupt: a file is missing or too short, or the disk cannot
+/// read it. A lack of memory or file descriptors is not corruption.
 pub(crate) fn is_damage(cause: &io::Error) -> bool {
     matches!(
         cause.kind(),

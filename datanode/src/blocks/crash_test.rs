@@ -1,7 +1,8 @@
-//! A fault at every single operation of the disk: a crash with each kind of loss, an I/O error, a full disk.
+//! Injects a fault at every disk operation of the block store: a crash with each kind of data loss, an I/O error, or a
+//! full disk.
 //!
-//! Each scenario is run once to count what it does to the disk, then again for every number with the fault there.
-//! Then the node starts on what is left, and whatever was promised must hold.
+//! Each scenario runs once to count its disk operations, and then once per operation with the fault injected there. The
+//! store is then restarted on the remaining files, and every durability guarantee given so far must hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -31,42 +32,42 @@ use crate::testing::cluster::key;
 use crate::testing::open::LOSSES;
 use crate::testing::{bytes, folder, healthy_disk, tree_of, try_store_block};
 
-/// Synced and acknowledged before anything happens.
+/// A block that is synced and acknowledged before the scenario starts.
 const HELD: u64 = 1;
-/// Acknowledged without a sync.
+/// A block that is acknowledged, but not synced, before the scenario starts.
 const UNSYNCED: u64 = 2;
-/// In quarantine; its bytes are whole all the same, so that they can be told from others.
+/// A block that starts in quarantine. Its bytes are intact, so that the test can recognize them.
 const BAD: u64 = 3;
-/// Nothing is there at first.
+/// A block that does not exist when the scenario starts.
 const NEW: u64 = 4;
-/// Synced and acknowledged, by the small-block log only.
+/// An acknowledged block that is durable only through the write-ahead log.
 const LOGGED: u64 = 1010;
-/// Small; nothing is there at first.
+/// A block small enough for the write-ahead log, which does not exist when the scenario starts.
 const NEW_SMALL: u64 = 1011;
-/// A full block of two groups; nothing is there at first.
+/// A full block of two 64 KiB groups, which does not exist when the scenario starts.
 const FULL: u64 = 2001;
-/// The same bytes.
+/// A clone of `FULL`, with the same bytes.
 const FULL_TWIN: u64 = 2002;
-/// The same bytes as `HELD`.
+/// A clone of `HELD`, with the same bytes.
 const HELD_TWIN: u64 = 2003;
-/// Length of a segment of that log: two records.
+/// The size of a write-ahead log segment, which fits two records.
 const SEGMENT_BYTES: u64 = 4 << 10;
 
-/// What must hold afterwards.
+/// The guarantees that must still hold after the fault.
 #[derive(Debug, Clone)]
 struct Promises {
-    /// Whole, whatever was lost.
+    /// Blocks that must be intact after any crash, including a power failure.
     durable: BTreeSet<u64>,
-    /// Whole, if only the process died.
+    /// Blocks that must be intact if only the process crashed.
     volatile: BTreeSet<u64>,
-    /// Still there, good or bad.
+    /// Blocks that must still be in the inventory, either healthy or quarantined.
     kept: BTreeSet<u64>,
-    /// The scrubber is at least so far.
+    /// The minimum number of completed passes in the block scanner's saved position.
     scrub_passes: u64,
 }
 
 struct Scenario {
-    /// What happens, and what it promises or takes back.
+    /// Runs the operations under test, and adds or removes guarantees according to their results.
     run: fn(&Arc<BlockStore>, &mut Promises),
 }
 
@@ -94,7 +95,7 @@ const REPLACEMENT: Scenario = Scenario {
     },
 };
 
-/// Repair copies that break once and are gone on with, of a block that is not here and of one that is bad here.
+/// Re-replication that is interrupted once and resumed, for both a new block and a quarantined one.
 const REPAIR_COPY: Scenario = Scenario {
     run: |store, promises| {
         for block in [NEW, BAD] {
@@ -112,7 +113,7 @@ fn copy_in_two_parts(store: &Arc<BlockStore>, block: u64) -> Result<(), StoreErr
     let (mut broken, _) = store.begin_copy(key(block), length, true)?;
     broken.write(0, &content[..group])?;
     broken.advance(&tree_of(0, &content[..group]).0, 0);
-    // The next frame does not come as a whole.
+    // The transfer is interrupted in the middle of the next frame.
     broken.write(group as u64, &content[group..group + 9])?;
     drop(broken);
     let (mut copy, here) = store.begin_copy(key(block), length, true)?;
@@ -125,7 +126,7 @@ fn copy_in_two_parts(store: &Arc<BlockStore>, block: u64) -> Result<(), StoreErr
 const DROP: Scenario = Scenario {
     run: |store, promises| {
         promises.take_back(HELD);
-        // One that says it failed has left the replica where it was, unless the process died of it.
+        // A deletion that reports failure must leave the replica intact, unless the failure was a crash.
         if let Err(failure) = store.drop_replica(key(HELD))
             && !has_crashed(store)
         {
@@ -185,11 +186,11 @@ const LOGGED_QUARANTINE: Scenario = Scenario {
     },
 };
 
-/// An append to what only the log makes durable, whose writer leaves.
+/// An append to a block that is durable only through the write-ahead log. The writer then abandons the block.
 const LOGGED_APPEND: Scenario = Scenario {
     run: |store, promises| {
         append_to_logged(store);
-        // What cannot be read is bad, whatever the reason.
+        // A replica that cannot be read is quarantined, whatever the cause of the error.
         if matches!(store.find(key(LOGGED)), Err(StoreError::Quarantined { .. })) {
             promises.take_back(LOGGED);
             promises.kept.insert(LOGGED);
@@ -209,14 +210,14 @@ fn append_to_logged(store: &Arc<BlockStore>) {
     }
 }
 
-/// The whole way: the log fills up, the late sync empties it, it is used again.
+/// A full cycle of the write-ahead log: it fills up, the deferred sync frees it, and it is reused.
 const LOGGED_AGAIN: Scenario = Scenario {
     run: |store, promises| {
         for block in NEW_SMALL..NEW_SMALL + 5 {
             if write(store, block, true).is_ok() {
                 promises.durable.insert(block);
             }
-            // By now both segments were full, and one block was synced by itself.
+            // Both segments are full by this point, so one block has bypassed the log and synced its own files.
             if block == NEW_SMALL + 3 {
                 store.sync_late();
             }
@@ -224,7 +225,7 @@ const LOGGED_AGAIN: Scenario = Scenario {
     },
 };
 
-/// A full block shares its file with its twin, and then goes itself; another is copied.
+/// Clones a full block by hard link and then deletes the original. Also clones a partial block, which requires a copy.
 const TWINS: Scenario = Scenario {
     run: |store, promises| {
         if write(store, FULL, true).is_ok() {
@@ -241,7 +242,7 @@ const TWINS: Scenario = Scenario {
         {
             promises.durable.insert(FULL);
         }
-        // What cannot be read is bad, whatever the reason.
+        // A replica that cannot be read is quarantined, whatever the cause of the error.
         for block in [FULL, HELD] {
             if matches!(store.find(key(block)), Err(StoreError::Quarantined { .. })) {
                 promises.take_back(block);
@@ -275,7 +276,7 @@ const SCRUB_SAVE: Scenario = Scenario {
     },
 };
 
-/// Whether nothing can be read any more.
+/// Returns whether the simulated crash has happened, after which every disk operation fails.
 fn has_crashed(store: &BlockStore) -> bool {
     let other = store.volumes()[store.volumes().len() - 1].as_ref();
     other.disk().list(other.layout().root()).is_err_and(|cause| cause.raw_os_error().is_none())
@@ -289,7 +290,7 @@ impl Promises {
     }
 }
 
-/// One or two data folders, of which the first is on a disk that can fail and has a replica of each kind.
+/// A store with one or two data directories. The first is on a disk that can fail, and holds a replica in each state.
 struct World {
     root: TempDir,
     disk: UnreliableDisk,
@@ -302,7 +303,7 @@ fn content(block: u64) -> Vec<u8> {
         return bytes(2 * GROUP_BYTES as usize);
     }
     let block = if block == HELD_TWIN { HELD } else { block };
-    // Those of the log are small.
+    // Blocks with ids from `LOGGED` on are small enough for the write-ahead log.
     bytes(if block < LOGGED { 70_000 } else { 0 } + block as usize)
 }
 
@@ -310,7 +311,7 @@ fn write(store: &Arc<BlockStore>, block: u64, sync: bool) -> Result<(), StoreErr
     try_store_block(store, key(block), &content(block), sync)
 }
 
-/// The data folders below `root`: those that exist, or `one`.
+/// Returns the data directories below `root`: `one`, and also `two` if it exists.
 fn dirs(root: &Path) -> Vec<PathBuf> {
     let [one, two] = ["one", "two"].map(|name| root.join(name));
     if two.exists() { vec![one, two] } else { vec![one] }
@@ -320,7 +321,7 @@ fn layouts(root: &Path) -> Vec<Layout> {
     dirs(root).into_iter().map(Layout::with_two_shards).collect()
 }
 
-/// As a node starts, in one thread.
+/// Opens the store as datanode start-up does, but on a single thread.
 fn start(disk: Arc<dyn Disk>, root: &Path) -> Result<Arc<BlockStore>, Refused> {
     let (volumes, _) = open_layouts(&Seams { disk, ..Seams::system() }, layouts(root), 0, true)?;
     let mut found = Vec::new();
@@ -366,7 +367,7 @@ fn world(folders: usize) -> World {
     World { root, disk, store, promises }
 }
 
-/// Operations of a scenario in which nothing goes wrong, and the changes among them.
+/// Runs a scenario without faults. Returns its number of disk operations, and how many of them modify the disk.
 fn operations_of(scenario: &Scenario, folders: usize) -> (u64, u64) {
     let mut world = world(folders);
     let before = (world.disk.operations(), world.disk.changes());
@@ -392,7 +393,7 @@ fn replicas(store: &BlockStore) -> BTreeMap<ReplicaKey, Replica> {
     found
 }
 
-/// All files of replicas, in any place of any folder.
+/// Returns all replica files in all data directories, including unfinished, quarantined and deleted ones.
 fn files(root: &Path) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
     for folder in layouts(root).iter().flat_map(Layout::folders) {
@@ -406,7 +407,8 @@ fn files(root: &Path) -> BTreeSet<PathBuf> {
     found
 }
 
-/// Every file belongs to a replica of the inventory, or is known as an open block, and each of these has its files.
+/// Checks that every file belongs to a replica in the inventory or to a known open block, and that none of these lacks
+/// its files.
 fn assert_accounted(store: &BlockStore, root: &Path, when: &str) {
     let mut left = files(root);
     for (key, replica) in replicas(store) {
@@ -431,13 +433,14 @@ fn assert_accounted(store: &BlockStore, root: &Path, when: &str) {
     assert_eq!(left, BTreeSet::new(), "{when}: files that belong to nothing");
 }
 
-/// Starts on what is left and compares it with what was promised; twice, for a start must not take anything back.
+/// Restarts the store on the remaining files and checks the guarantees. It does so twice, because start-up itself must
+/// not break any.
 fn check_after_start(root: &Path, promises: &Promises, process_only: bool, when: &str) {
     let mut before = None;
     for _ in 0..2 {
         let store = restart(root);
         assert!(load_position(&store.volumes()[0]).passes >= promises.scrub_passes, "{when}");
-        store.sync_late(); // It verifies what was never synced.
+        store.sync_late(); // This verifies the replicas that were never synced.
         promises.durable.iter().for_each(|block| assert_whole(&store, *block, when));
         if process_only {
             promises.volatile.iter().for_each(|block| assert_whole(&store, *block, when));
@@ -459,7 +462,7 @@ fn check_after_start(root: &Path, promises: &Promises, process_only: bool, when:
     }
 }
 
-/// What grew out of a replica has the bytes that were promised of it.
+/// Checks that an open block that was appended to a durable replica still starts with all of that replica's bytes.
 fn assert_open_is_not_less(store: &BlockStore, promises: &Promises, when: &str) {
     let state = store.state();
     for (key, file) in state.open.without_writer() {
@@ -489,7 +492,8 @@ fn crash_everywhere(scenario: &Scenario) {
     }
 }
 
-/// An error at each operation, alone and for good: what was promised holds while the node goes on, and after a start.
+/// Injects a one-time error and then a permanent error at each operation. The guarantees must hold both while the store
+/// keeps running and after a restart.
 fn fail_everywhere(scenario: &Scenario, errno: i32) {
     let (count, _) = operations_of(scenario, 2);
     for at in 0..count {
@@ -513,9 +517,9 @@ fn check_going_on(world: &World, errno: i32, when: &str) {
     }
     let failed: Vec<bool> = store.volumes().iter().map(|volume| volume.has_failed()).collect();
     assert!(!failed[1] && (errno != ENOSPC || !failed[0]), "{when}: {failed:?}");
-    // The node takes blocks all the same, on the other folder if need be.
+    // The datanode still accepts new blocks, using the other data directory if necessary.
     let next = key(77);
-    // One that the log does not take: a start would bring it back after it was dropped.
+    // This block is too large for the write-ahead log, whose replay would restore it after the deletion below.
     try_store_block(store, next, &content(77), true)
         .unwrap_or_else(|cause| panic!("{when}: {cause}"));
     let taken = store.state().inventory.get(next).unwrap();

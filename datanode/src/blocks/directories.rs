@@ -38,17 +38,18 @@ pub fn prepare_directory(disk: &dyn Disk, dir: &Path) -> Result<bool, FolderErro
     Ok(true)
 }
 
-/// What the data directories of a datanode remember of each other.
+/// The data directories that a datanode has used before, as recorded in the `DIRECTORIES` file of each.
 #[derive(Debug, Default)]
 pub(super) struct KnownDirectories {
-    /// The union of all lists. An outdated list can only make a directory count as missing, which is safe.
+    /// The paths from all `DIRECTORIES` files. An outdated file can only make a directory count as missing, which is
+    /// safe.
     paths: BTreeSet<PathBuf>,
-    /// Whether a list is damaged or its disk returns errors.
+    /// Whether a `DIRECTORIES` file is corrupt or its disk returns errors.
     has_unreadable_list: bool,
 }
 
 impl KnownDirectories {
-    /// Reads the lists in `layouts`.
+    /// Reads the `DIRECTORIES` file of each data directory in `layouts`.
     pub(super) fn read(disk: &dyn Disk, layouts: &[Layout]) -> Self {
         let mut known = Self::default();
         for layout in layouts {
@@ -61,7 +62,8 @@ impl KnownDirectories {
         known
     }
 
-    /// Why the directory must not be used, if it is missing. Writes nothing.
+    /// Returns the reason not to use the directory if its disk appears to be unmounted, and `None` otherwise. Writes
+    /// nothing.
     pub(super) fn why_missing(
         &self,
         disk: &dyn Disk,
@@ -97,8 +99,9 @@ impl KnownDirectories {
         ))
     }
 
-    /// Records the configured directories in each working one, and deletes the `FORMAT` markers. Call it after all
-    /// directories are formatted: one that is listed first would count as missing after a crash.
+    /// Writes the list of configured directories to each healthy one, and deletes the `FORMAT` markers. Call this only
+    /// after all directories are formatted: a directory that is listed but still empty would count as missing after a
+    /// crash.
     pub(super) fn record(&self, volumes: &[Arc<Volume>]) {
         let paths: BTreeSet<_> = volumes.iter().map(|it| absolute(it.layout().root())).collect();
         for removed in self.paths.difference(&paths) {
@@ -125,7 +128,7 @@ fn update(disk: &dyn Disk, layout: &Layout, paths: &BTreeSet<PathBuf>) -> Result
     }
     let is_current = match read_list(disk, layout) {
         Ok(listed) => listed == *paths,
-        // A single directory has no other directory to remember.
+        // A datanode with a single data directory needs no `DIRECTORIES` file.
         Err(cause) => cause.kind() == io::ErrorKind::NotFound && paths.len() == 1,
     };
     if is_current {
@@ -140,7 +143,7 @@ fn read_list(disk: &dyn Disk, layout: &Layout) -> io::Result<BTreeSet<PathBuf>> 
     decode(&bytes).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-/// Symbolic links are not resolved, because a link to a disk that is not mounted leads nowhere.
+/// Makes `path` absolute. Symbolic links are not resolved, because a link to an unmounted disk has no target.
 fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }

@@ -1,5 +1,5 @@
-//! One flipped bit anywhere in the files of a replica: it is found by whoever verifies the whole, and no reader ever
-//! gets a wrong byte.
+//! Flips single bits in the files of a replica. A full verification must detect every flip, and a reader must never get
+//! a wrong byte.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::store::BlockStore;
 use crate::testing::cluster::{TestNode, key, read_verified};
 use crate::testing::{bytes, open_store, store_block, tree_of};
 
-/// Verifies as the scrubber does, but leaves the replica where it is.
+/// Verifies the replica as the block scanner does, but does not quarantine it.
 fn verify(store: &Arc<BlockStore>) -> Result<(), StoreError> {
     let replica = store.find(key(1))?;
     let mut verification = Verification::begin(store.open_files(key(1), replica)?, None)?;
@@ -26,7 +26,8 @@ fn files(dir: &Path, length: usize) -> [PathBuf; 2] {
     ["data", "side"].map(|end| dir.join(format!("blocks/01/0000000000000001_1_{length}.{end}")))
 }
 
-/// Flips the chosen bits of both files, one after the other, and expects each to be noticed.
+/// Flips the selected bits of the data file and the sidecar one at a time, and checks that verification detects each
+/// flip.
 fn assert_found(length: usize, bits_of: impl Fn(u64, &Path) -> Vec<u8>) {
     let dir = tempfile::tempdir().unwrap();
     let store = open_store(Arc::new(RealDisk), &[dir.path()]);
@@ -51,7 +52,8 @@ fn every_flipped_bit_of_a_small_block_and_its_sidecar_is_found() {
     assert_found(700, |_, _| (0..8).collect());
 }
 
-/// Two groups, so that there are inner nodes: every bit of the sidecar, one bit of each byte of the block.
+/// Uses two groups, so that the hash tree has an inner node. Flips every bit of the sidecar, and one bit in each byte
+/// of the block.
 #[test]
 fn a_flipped_bit_in_every_byte_of_a_block_of_two_groups_is_found() {
     let is_side = |path: &Path| path.extension().is_some_and(|end| end == "side");
@@ -66,7 +68,7 @@ async fn no_flipped_bit_reaches_a_reader() {
     let (node, content) = (TestNode::start(1).await, bytes(LENGTH));
     let digest = tree_of(0, &content).1;
     store_block(&node.store, key(1), &content, true);
-    // A reader that finds a wrong byte leaves the rest where it is: each gets a connection of its own.
+    // Each read uses a new connection, because a reader that detects corruption leaves the rest of the response unread.
     let read = async || {
         let mut connection = node.connect().await;
         read_verified(&mut connection, key(1), &digest, 0, LENGTH as u64).await
@@ -81,7 +83,7 @@ async fn no_flipped_bit_reaches_a_reader() {
         flip_bit(&side, place, (place % 8) as u8).unwrap();
         let found = read().await;
         assert!(found.is_err() || found.unwrap() == content, "byte {place} of the sidecar");
-        // It may be in quarantine now.
+        // Store the replica again, because the read may have quarantined it.
         node.store.drop_replica(key(1)).unwrap();
         store_block(&node.store, key(1), &content, true);
     }

@@ -24,12 +24,12 @@ use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
 use crate::engine::startup_plan::Place;
 
 impl BlockStore {
-    /// Returns up to `max` quarantined replicas that were not checked again yet.
+    /// Returns up to `max` quarantined replicas that have not been rechecked yet.
     pub(crate) fn to_recheck(&self, max: usize) -> Vec<ReplicaKey> {
         let state = &mut *self.state();
         let inventory = &state.inventory;
         state.rechecked.retain(|key, _| inventory.get(*key).is_some_and(|it| !it.is_good()));
-        // Listing them walks the whole inventory.
+        // Return early if possible, because listing the quarantined replicas walks the whole inventory.
         if inventory.quarantined_count() == state.rechecked.len() as u64 {
             return Vec::new();
         }
@@ -42,7 +42,8 @@ impl BlockStore {
         self.state().rechecked.clear();
     }
 
-    /// Verifies a quarantined replica against its own sidecar, and reports it if it is intact. Blocks on the disk.
+    /// Verifies a quarantined replica against its own sidecar, and reports it to the namenode if it is intact. Performs
+    /// blocking I/O.
     pub(crate) fn recheck(&self, key: ReplicaKey) {
         let Some(replica) = self.in_quarantine(key) else { return };
         let hash = self.verify_quarantined(key, replica, None).ok();
@@ -52,23 +53,25 @@ impl BlockStore {
         }
     }
 
-    /// Returns a quarantined replica to service if it verifies against `expected`. Reports it as stored or as bad.
-    /// Blocks on the disk.
+    /// Returns a quarantined replica to service if it matches `expected`, and reports it to the namenode as stored or
+    /// as corrupt. Performs blocking I/O.
     ///
     /// # Errors
-    /// If the replica is being replaced or deleted, or its files cannot be moved. It stays in quarantine.
+    ///
+    /// Fails if the replica is being replaced or deleted, or its files cannot be moved. The replica then stays in
+    /// quarantine.
     pub(crate) fn reinstate(
         self: &Arc<Self>,
         key: ReplicaKey,
         expected: Ordered,
     ) -> Result<(), StoreError> {
-        // Keeps a repair copy from being published under the same names.
+        // Claim the replica, so that re-replication cannot finalize a new copy under the same file names.
         let taken = self.state().open.take(key, Claimed::Taken);
         taken.map_err(|refusal| StoreError::refused(key, refusal))?;
         let _claim = Claim::held(Arc::clone(self), key);
         let Some(replica) = self.in_quarantine(key) else { return Ok(()) };
         let Ok(value) = self.verify_quarantined(key, replica, Some(expected)) else {
-            // Without its hash, the report does not make the namenode send the same command again.
+            // Omit the hash from the report. Otherwise the namenode would send the same verify command again.
             if let Some(hash) = self.state().rechecked.get_mut(&key) {
                 hash.take_if(|hash| *hash == expected.value);
             }
@@ -80,7 +83,8 @@ impl BlockStore {
             return Ok(());
         }
         self.move_back(key, replica)?;
-        // A deletion that started meanwhile has removed it from the inventory, and looks in `quarantine/` only.
+        // A concurrent deletion has removed the replica from the inventory. Move the files back, because the deletion
+        // looks only in `quarantine/`.
         if !self.state().inventory.set_state(key, ReplicaState::Final) {
             let name = ReplicaName::whole(key, replica.length);
             return move_files(
@@ -109,7 +113,7 @@ impl BlockStore {
         if volume.has_failed() || volume.is_silent() {
             return Err(no_answer(volume));
         }
-        // Waits for the files to arrive in `quarantine/`.
+        // Taking this lock waits for any move of the files into `quarantine/` to finish.
         let moving = self.quarantining(replica.volume);
         let synced = Replica { state: ReplicaState::Final, ..replica };
         let open = self.open_files_in(Place::Quarantine, key, synced)?;

@@ -1,13 +1,13 @@
-//! Quarantine and drop: how replicas leave.
+//! Quarantines corrupt replicas and deletes (drops) replicas.
 //!
-//! A bad replica is moved to `quarantine/` and kept: its bytes may be the last there are. It goes
-//! when the namenode orders it dropped, or when a good copy was published in its place. One that verifies
-//! again [returns to service](super::reinstate).
+//! A corrupt replica is moved to `quarantine/` and kept, because it may be the last copy of its data. It is deleted on
+//! the namenode's command, or once a good replica has replaced it. If it passes a later verification, it [returns to
+//! service](super::reinstate).
 //!
-//! A dropped replica is first moved to `trash/`, then removed: a crash in between leaves no half of
-//! it among the replicas, and the next start finishes the removal. Nothing is synced here: if a
-//! crash of the machine brings a dropped replica back, the comparison of fingerprints finds it and
-//! it is dropped again.
+//! A replica is deleted by moving its files to `trash/` and then unlinking them. A crash in between therefore leaves no
+//! partial replica behind, and the next start-up finishes the deletion. Deletions are not synced: if a machine crash
+//! brings a deleted replica back, the namenode detects it by comparing fingerprints (hashes of the replica set) and
+//! deletes it again.
 
 use std::io;
 use std::sync::Arc;
@@ -24,22 +24,24 @@ use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
 use crate::engine::startup_plan::Place;
 
-/// The unsynced name first: a late sync may turn it into the other at any moment, and never back.
+/// The files of a replica, in the order in which they are moved. The unsynced sidecar precedes the synced one, because
+/// a deferred sync may rename the former to the latter at any moment, but never the reverse.
 pub(super) const KINDS: [FileKind; 3] = [FileKind::Data, FileKind::UnsyncedSide, FileKind::Side];
 
-/// Blocks whose room is given back in one go.
+/// Data files above this size are deleted by `remove_large_file`, which frees their space gradually. Smaller files are
+/// simply unlinked.
 const LARGE_BYTES: u64 = 8 << 20;
 
 impl BlockStore {
-    /// Takes a replica out of use because of `what`, and has the namenode told. Does nothing if it
-    /// is not here, or in quarantine already.
+    /// Quarantines a corrupt replica and reports it to the namenode. `what` describes the corruption. Does nothing if
+    /// the replica is missing or already quarantined.
     pub(crate) fn quarantine(&self, key: ReplicaKey, what: &str) {
         let found = self.state().inventory.get(key);
         let Some(Replica { volume, .. }) = found else { return };
         let moving = self.quarantining(volume);
         let replica = {
             let mut state = self.state();
-            // If it is in another folder by now, it is another.
+            // If the replica has moved to another data directory, it is a new copy and not the corrupt one.
             let is_it = |held: &Replica| held.is_good() && held.volume == volume;
             let Some(replica) = state.inventory.get(key).filter(is_it) else { return };
             state.inventory.set_state(key, ReplicaState::Quarantined);
@@ -52,7 +54,8 @@ impl BlockStore {
             folder = %volume.layout().root().display(), what, "quarantined a corrupt replica");
         let name = ReplicaName::whole(key, replica.length);
         if let Err(failure) = move_files(volume, &name, Place::Blocks, Place::Quarantine) {
-            // It is out of use all the same; a start will find out again.
+            // The inventory already marks the replica as corrupt. After a restart, the corruption will be detected
+            // again.
             volume.note_error(&failure);
             warn!(%failure, "cannot move a bad replica to quarantine");
         } else if let Err(cause) = volume.disk().sync_dir(&volume.layout().place(Place::Quarantine))
@@ -63,7 +66,8 @@ impl BlockStore {
         self.report_bad(key, what);
     }
 
-    /// Has the namenode told that a replica in quarantine is bad, unless a good one took its place.
+    /// Reports a quarantined replica to the namenode, with its hash if a recheck found it intact. Does nothing if a
+    /// good replica has replaced it.
     pub(crate) fn report_bad(&self, key: ReplicaKey, what: &str) {
         let state = self.state();
         if let Some(Replica { length, .. }) = state.inventory.get(key).filter(|it| !it.is_good()) {
@@ -75,12 +79,14 @@ impl BlockStore {
         }
     }
 
-    /// Removes the replica `key`, good or bad, by order of the namenode. Says whether it was here.
+    /// Deletes the replica `key` on the namenode's command, whether it is healthy or corrupt. Returns whether it
+    /// existed.
     ///
-    /// Blocks on the disk.
+    /// Performs blocking I/O.
     ///
     /// # Errors
-    /// If it cannot be removed; it is still here then.
+    ///
+    /// Fails if the replica cannot be deleted. It then remains in the store.
     pub(crate) fn drop_replica(self: &Arc<Self>, key: ReplicaKey) -> Result<bool, StoreError> {
         let key = if is_planted(Bug::ForgottenGeneration) { self.newest(key) } else { key };
         Ok(self.drop_if(key, |_| true)? || self.drop_open(key)?)
@@ -91,13 +97,15 @@ impl BlockStore {
         ReplicaKey { generation: newest.unwrap_or(key.generation), ..key }
     }
 
-    /// As [`drop_replica`](Self::drop_replica), but a good one stays. Says whether a bad one was here.
+    /// Like [`drop_replica`](Self::drop_replica), but deletes the replica only if it is corrupt or on a failed data
+    /// directory. Returns whether there was such a replica.
     ///
-    /// One that was withdrawn with its folder is forgotten, and its files stay: there are others, says the order,
-    /// and a start may still find it worth something.
+    /// A replica on a failed data directory is only removed from the inventory. The command implies that other replicas
+    /// exist, and the files may still be usable after a restart.
     ///
     /// # Errors
-    /// If it cannot be removed; it is still here then.
+    ///
+    /// Fails if the replica cannot be deleted. It then remains in the store.
     pub(crate) fn drop_bad_replica(self: &Arc<Self>, key: ReplicaKey) -> Result<bool, StoreError> {
         let forgotten = {
             let inventory = &mut self.state().inventory;
@@ -123,8 +131,8 @@ impl BlockStore {
             };
             let withdrawn = state.inventory.is_withdrawn(key);
             state.inventory.remove(key);
-            // Nobody may write it anew while its files go. If somebody does already, it is in
-            // quarantine.
+            // Claim the replica, so that it cannot be written again while its files are deleted. If a new copy is
+            // already being written, the old one is in quarantine.
             let claimed = state.open.take(key, Claimed::Taken).is_ok();
             (replica, withdrawn, claimed.then(|| Claim::held(Arc::clone(self), key)))
         };
@@ -135,11 +143,11 @@ impl BlockStore {
             self.take_back_in(key, replica, withdrawn);
             return Err(no_answer(volume));
         }
-        // Its files may be on their way to the quarantine just now.
+        // Wait for any concurrent move of the files into quarantine.
         let is_bad = replica.state == ReplicaState::Quarantined;
         let moving = is_bad.then(|| self.quarantining(replica.volume));
-        // A bad one may have stayed among the replicas if it could not be moved; not so while a new
-        // one is written.
+        // A corrupt replica may still be in `blocks/` if moving it failed. Look there only with the claim, because
+        // otherwise those files may belong to a new copy.
         let places: &[Place] = match (replica.state, &claim) {
             (ReplicaState::Quarantined, None) => &[Place::Quarantine],
             (ReplicaState::Quarantined, Some(_)) => &[Place::Quarantine, Place::Blocks],
@@ -147,7 +155,8 @@ impl BlockStore {
         };
         let mut is_whole_in_trash = true;
         for place in places {
-            // Without its data it is no replica any more, whatever becomes of the rest.
+            // Move the data file first. Once it is gone, the replica counts as deleted, even if moving the sidecar
+            // fails.
             let moved = move_file(volume, &name, FileKind::Data, *place, Place::Trash);
             if moved.as_ref().is_err_and(StoreError::is_full) {
                 remove_at_once(volume, &name, *place);
@@ -161,7 +170,7 @@ impl BlockStore {
                 Err(failure) => {
                     volume.note_error(&failure);
                     warn!(%failure, "cannot fully remove a deleted replica; the next start will retry");
-                    is_whole_in_trash = false; // What is there tells the start what to do.
+                    is_whole_in_trash = false; // The files in `trash/` tell the next start-up to finish the deletion.
                 }
                 Ok(()) => {}
             }
@@ -177,13 +186,14 @@ impl BlockStore {
         Ok(true)
     }
 
-    /// What lets a bad replica go lets those go too that a start found in other folders.
+    /// Deletes the additional corrupt copies of `key` that start-up found in other data directories. Called when the
+    /// main corrupt copy is deleted or replaced.
     fn remove_other_bad(&self, key: ReplicaKey) {
         let others = self.state().other_bad.remove(&key).unwrap_or_default();
         for other in others {
             let (volume, name) = (self.volume(other.volume), ReplicaName::whole(key, other.length));
             if volume.has_failed() || volume.is_silent() {
-                continue; // A start on which the folder works again finds it.
+                continue; // Start-up will find this copy once the data directory works again.
             }
             match move_files(volume, &name, Place::Quarantine, Place::Trash) {
                 Err(failure) if failure.is_full() => {
@@ -196,7 +206,7 @@ impl BlockStore {
         }
     }
 
-    /// Removes what a writer left of a block. Says whether there was something.
+    /// Deletes an open block that its writer has abandoned. Returns whether it existed.
     fn drop_open(self: &Arc<Self>, key: ReplicaKey) -> Result<bool, StoreError> {
         let (file, claim) = {
             let mut state = self.state();
@@ -207,7 +217,8 @@ impl BlockStore {
             let taken = state.open.take(key, Claimed::Taken);
             taken.map_err(|refusal| StoreError::refused(key, refusal))?;
             state.open.remove(key);
-            // Its own generation may not come again either, but nothing is here to say so.
+            // Reject older generation stamps from here on. Writers with this same stamp should not return either, but
+            // nothing remains to record that.
             state.fence(key);
             (file, Claim::held(Arc::clone(self), key))
         };
@@ -237,8 +248,8 @@ impl BlockStore {
         }
     }
 
-    /// Removes the files of a bad replica in whose place `good` was published. Those on a folder that failed are left
-    /// to a start on which it works again.
+    /// Deletes the files of a corrupt replica that `good` has replaced. Files on a failed data directory are left until
+    /// a start-up at which the directory works again.
     pub(crate) fn remove_bad_files(&self, key: ReplicaKey, bad: Replica, good: Replica) {
         let (volume, name) = (self.volume(bad.volume), ReplicaName::whole(key, bad.length));
         self.remove_other_bad(key);
@@ -246,7 +257,7 @@ impl BlockStore {
             return;
         }
         let _moving = self.quarantining(bad.volume);
-        // Among the replicas it can have stayed only where the good one is not.
+        // The corrupt files may still be in `blocks/`, unless the good replica has taken over the same paths.
         let same_files = (bad.volume, bad.length) == (good.volume, good.length);
         let places: &[Place] =
             if same_files { &[Place::Quarantine] } else { &[Place::Quarantine, Place::Blocks] };
@@ -259,8 +270,8 @@ impl BlockStore {
     }
 }
 
-/// Moves those files of a replica that are in `from`. Missing ones are passed over: they were moved
-/// before, or are what is wrong with it.
+/// Moves a replica's files from `from` to `to`. Missing files are skipped: they were moved earlier, or their absence is
+/// the corruption.
 pub(super) fn move_files(
     volume: &Volume,
     name: &ReplicaName,
@@ -286,8 +297,8 @@ fn move_file(
     }
 }
 
-/// Removes the files of a replica from where they are: on a disk so full that not even a name fits into `trash/`.
-/// A crash in between leaves a half, which a start quarantines and the namenode has dropped once more.
+/// Unlinks a replica's files in place, for a disk that is too full even for a new directory entry in `trash/`. A crash
+/// in between leaves a partial replica, which start-up quarantines and the namenode deletes again.
 fn remove_at_once(volume: &Volume, name: &ReplicaName, place: Place) {
     for kind in KINDS {
         let path = volume.layout().file(place, name, kind);
@@ -300,7 +311,7 @@ fn remove_at_once(volume: &Volume, name: &ReplicaName, place: Place) {
     }
 }
 
-/// Removes the files of a replica in `trash/`.
+/// Unlinks a replica's files in `trash/`.
 pub(super) fn empty_trash(volume: &Volume, name: &ReplicaName) {
     for kind in KINDS {
         let path = volume.layout().file(Place::Trash, name, kind);

@@ -1,9 +1,9 @@
-//! From data folders to the inventory: whose they are, what is in them, and the end of what a crash
-//! interrupted.
+//! Datanode start-up: identifies the data directories, builds the replica inventory from their files, and finishes
+//! operations that a crash interrupted.
 //!
-//! A start lists folders and reads no replica, for names carry all that the inventory needs. What
-//! the files of a replica mean is decided in [`startup_plan`](crate::engine::startup_plan) and only
-//! carried out here. What is none of ours is left alone, with a warning.
+//! Start-up lists directories but reads no replica, because file names contain everything that the inventory needs.
+//! [`startup_plan`](crate::engine::startup_plan) decides how to handle each replica's files, and this module carries
+//! out the decision. Unknown files are left in place, with a warning.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,33 +25,33 @@ use super::volume::{FolderError, Volume};
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 use crate::engine::startup_plan::{Found, Place, StartupState, plan};
 
-/// What is found in one data folder.
+/// The result of scanning one data directory.
 #[derive(Debug, Default)]
 pub(crate) struct Scan {
-    /// The replicas.
+    /// The finalized replicas, including quarantined ones.
     pub(crate) replicas: BTreeMap<ReplicaKey, Replica>,
-    /// Why some of them are bad, where that is known.
+    /// Descriptions of the corruption of those replicas that this scan quarantined.
     pub(crate) damage: Vec<(ReplicaKey, String)>,
-    /// Blocks that writers left.
+    /// Open blocks that their writers did not finish.
     pub(crate) open: Vec<FoundOpen>,
-    /// Blocks that nobody was told of and that were removed.
+    /// The number of incomplete or already deleted blocks whose leftover files were removed.
     pub(crate) removed: u64,
-    /// Files that are none of ours.
+    /// Unrecognized files, which are left in place.
     pub(crate) unknown: Vec<PathBuf>,
 }
 
-/// An open block, as it is found.
+/// An open (unfinished) block found at start-up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FoundOpen {
-    /// Which.
+    /// The block id and generation stamp.
     pub(crate) key: ReplicaKey,
-    /// Where the block starts in its file.
+    /// The block's offset in its file.
     pub(crate) file_offset: u64,
-    /// Length of its file: every byte was verified before it was written.
+    /// The length of the data file. Every byte in it was verified before it was written.
     pub(crate) length: u64,
 }
 
-/// The files of one replica, by place.
+/// The files found for one replica, keyed by subdirectory.
 #[derive(Debug, Default)]
 struct Files {
     found: Found,
@@ -66,10 +66,10 @@ struct Entry {
     bytes: u64,
 }
 
-/// A data folder, and why it cannot be served.
+/// The path of a data directory, and the reason why it cannot be used.
 pub(crate) type Refused = (PathBuf, FolderError);
 
-/// As [`open_layouts`], with the usual layout and automatic formatting.
+/// Like [`open_layouts`], with the default layout and automatic formatting.
 #[cfg(test)]
 pub(crate) fn open_folders(
     seams: &Seams,
@@ -79,13 +79,14 @@ pub(crate) fn open_folders(
     open_layouts(seams, dirs.iter().cloned().map(Layout::new), reserve_bytes, true)
 }
 
-/// Opens the data directories and assigns them to one datanode, a new one if all are empty.
+/// Opens the data directories and assigns them to one datanode, which gets a new identity if all are empty.
 ///
 /// A directory whose disk is broken or [missing](super::directories) is skipped and reported as failed.
 ///
 /// # Errors
-/// Names the first directory that cannot be served for another reason or belongs to another datanode or cluster, or
-/// the first directory if all have failed.
+///
+/// Returns the first directory that is unusable for another reason, or that belongs to another datanode or cluster. If
+/// all directories have failed, returns the first one.
 pub(crate) fn open_layouts(
     seams: &Seams,
     layouts: impl IntoIterator<Item = Layout>,
@@ -147,10 +148,11 @@ pub(crate) fn open_layouts(
     Ok((volumes, identity))
 }
 
-/// A node whose every folder failed has nothing to serve.
+/// Checks that at least one data directory works.
 ///
 /// # Errors
-/// Names the first folder.
+///
+/// If all have failed, returns the first directory and the cause of its failure.
 pub(crate) fn require_one(volumes: &[Arc<Volume>]) -> Result<(), Refused> {
     let Some(first) = volumes.first() else { return Ok(()) };
     match first.failure() {
@@ -161,16 +163,18 @@ pub(crate) fn require_one(volumes: &[Arc<Volume>]) -> Result<(), Refused> {
     }
 }
 
-/// Makes anew what the small-block log promises, lists a data folder, finishes what a crash interrupted and tells what
-/// is there. Blocks on the disk.
+/// Replays a data directory's write-ahead log, lists its files, finishes operations that a crash interrupted, and
+/// returns the replicas found. Performs blocking I/O.
 ///
 /// # Errors
-/// If the log cannot be read, or the folder cannot be listed.
+///
+/// Fails if the log cannot be replayed or the directory cannot be listed.
 pub(crate) fn scan(volume: &Volume) -> io::Result<Scan> {
-    // First: what follows takes torn files for damage, and moves them away.
+    // Replay first: the steps below would quarantine torn files that the log can restore.
     replay(volume)?;
     let mut scan = Scan::default();
-    // These are small. The shards may be large and are taken one by one.
+    // These directories are small and are listed up front. The shards may be large, so they are processed one at a
+    // time.
     let mut aside = BTreeMap::new();
     for place in [Place::Quarantine, Place::Writing, Place::Trash] {
         list(volume, place, &volume.layout().place(place), &mut aside, &mut scan)?;
@@ -204,7 +208,7 @@ fn list(
     for entry in volume.disk().list(folder)? {
         let path = folder.join(&entry.name);
         let parsed = ReplicaName::parse(&entry.name).filter(|(name, kind)| {
-            // A name in the wrong folder would not be found again.
+            // Treat a file in the wrong shard as unknown, because it could not be found again by its name.
             !entry.is_dir && volume.layout().file(place, name, *kind) == path
         });
         let Some((name, kind)) = parsed.filter(|(name, kind)| belongs(place, name, *kind)) else {
@@ -213,7 +217,7 @@ fn list(
         };
         let entry = Entry { name, kind, bytes: entry.bytes };
         if kind == FileKind::Copy {
-            // Nothing of a repair copy is worth more than copying it again.
+            // Discard an unfinished re-replication, which can simply be repeated.
             remove(volume, place, &entry);
             scan.removed += 1;
             continue;
@@ -226,15 +230,16 @@ fn list(
         found.insert(place);
         match entries.insert(place, entry) {
             None => {}
-            // Of a replica that was dropped twice before a loss of power brought both sidecars back.
+            // The replica was deleted twice, and a power failure brought back both sidecars.
             Some(other) if place == Place::Trash => remove(volume, place, &other),
-            Some(_) => scan.unknown.push(path), // Only damage from outside makes two of one kind.
+            Some(_) => scan.unknown.push(path), // Only outside interference creates two files of the same kind.
         }
     }
     Ok(())
 }
 
-/// Only what is being received has no length yet.
+/// Returns whether a file with this name and kind is valid in `place`. Only files that are still being received have no
+/// length in their name.
 fn belongs(place: Place, name: &ReplicaName, kind: FileKind) -> bool {
     let is_whole = name.file_offset.is_none()
         && name.length.is_some_and(|length| (1..=BLOCK_BYTES_MAX).contains(&length));
@@ -252,7 +257,7 @@ fn belongs(place: Place, name: &ReplicaName, kind: FileKind) -> bool {
     }
 }
 
-/// Carries out what is decided for the files of one replica.
+/// Carries out the start-up plan for the files of one replica, and records the result in `scan`.
 fn settle(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut Scan) {
     let plan = plan(files.found);
     let removed = plan.remove_data.iter().filter_map(|place| Some((place, files.data.get(place)?)));
@@ -277,7 +282,7 @@ fn settle(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut Scan) {
     }
 }
 
-/// Keeps an open block, unless there is nothing of it.
+/// Records an open block in `scan`, or deletes its file if it is empty.
 fn keep_open(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut Scan) {
     let Some(entry) = files.data.get(&Place::Writing) else { return };
     if entry.bytes == 0 {
@@ -289,12 +294,13 @@ fn keep_open(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut Scan) {
     scan.open.push(FoundOpen { key, file_offset, length });
 }
 
-/// Moves a sidecar to its data file. Whether either was synced nobody knows, so both are verified.
+/// Finishes an interrupted finalization by moving the sidecar next to its data file. The replica is marked as unsynced,
+/// so that it is verified, because it is unknown whether either file was synced.
 fn finish_publishing(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut Scan) {
     let (Some(data), Some(side)) =
         (files.data.get(&Place::Blocks), files.side.get(&Place::Writing))
     else {
-        return; // Half published means that both are there.
+        return; // Unreachable: a half-published replica has both files.
     };
     let moved = if side.name == data.name {
         let from = volume.layout().file(Place::Writing, &side.name, FileKind::Side);
@@ -317,11 +323,11 @@ fn finish_publishing(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut
 fn settle_published(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut Scan) {
     let (Some(data), Some(side)) = (files.data.get(&Place::Blocks), files.side.get(&Place::Blocks))
     else {
-        return; // Published means that both are there.
+        return; // Unreachable: a published replica has both files.
     };
     let length = data.name.length.unwrap_or_default();
     let expected = sidecar_bytes(length);
-    // It may be longer: what was appended to it is in the same file.
+    // The data file may be longer than the replica, because an append continues in the same file.
     let damage = if data.bytes < length {
         Some(format!("its data file has {} bytes instead of {length}", data.bytes))
     } else if side.name.length != data.name.length || side.bytes != expected {
@@ -364,7 +370,7 @@ fn settle_bad(
 }
 
 fn remove(volume: &Volume, place: Place, entry: &Entry) {
-    // What cannot be removed now does no harm, and is met again by the next start.
+    // A file that cannot be deleted is harmless, and the next start-up tries again.
     let path = volume.layout().file(place, &entry.name, entry.kind);
     if let Err(cause) = volume.disk().remove_file(&path) {
         warn!(path = %path.display(), %cause, "cannot remove files left by a crash");
@@ -383,20 +389,20 @@ impl Files {
     }
 }
 
-/// What to do with a replica that was found in two data folders.
+/// The action to take for a replica that was found in two data directories.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Duplicate {
     /// Keep the first, remove the second.
     RemoveSecond,
     /// Keep the second, remove the first.
     RemoveFirst,
-    /// Keep the first, leave the second where it is.
+    /// Use the first copy, and leave the files of the second on disk.
     LeaveSecond,
 }
 
-/// Judges a replica that was found in two data folders: a good one makes a bad one superfluous, and
-/// a verified one every other. Such pairs come from a folder that failed, was replaced by repair,
-/// and works again.
+/// Decides which copy to keep of a replica that was found in two data directories. A corrupt copy is deleted if the
+/// other is healthy, and a healthy copy only if the other passes verification. Duplicates arise when a data directory
+/// fails, its replicas are re-replicated, and it then works again.
 pub(crate) fn judge_duplicate(
     first: &Replica,
     second: &Replica,
@@ -412,7 +418,7 @@ pub(crate) fn judge_duplicate(
     }
 }
 
-/// Removes the files of a replica that another data folder holds too.
+/// Deletes the files of a replica that also exists in another data directory.
 pub(crate) fn remove_duplicate(volume: &Volume, key: ReplicaKey, replica: &Replica) {
     let name = ReplicaName::whole(key, replica.length);
     for place in [Place::Blocks, Place::Quarantine] {

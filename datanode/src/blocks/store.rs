@@ -1,8 +1,8 @@
-//! The replicas of all data folders: what may be read, written and dropped.
+//! The block store, which tracks the replicas of all data directories and controls reading, writing and deleting them.
 //!
-//! One lock guards the inventory and what is known of open blocks; it is never held during I/O.
-//! A replica is in the inventory only while both its files are whole and published (see
-//! [`publish`](super::write::publish)), so whoever finds it there may open it.
+//! One lock guards the inventory and the table of open blocks. It is never held during I/O. A replica is in the
+//! inventory only while both of its files are complete and published (see [`publish`](super::write::publish)), so any
+//! replica found there can be opened.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,53 +32,55 @@ use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 use crate::engine::startup_plan::Place;
 use crate::incremental_block_report::PendingReports;
 
-/// The replicas of a node.
+/// The replicas in all data directories of a datanode.
 pub(crate) struct BlockStore {
     volumes: Vec<Arc<Volume>>,
     state: Mutex<State>,
-    /// For each data folder: held while files go to its quarantine or out of it, so that none is left behind there.
+    /// One lock per data directory, held while files move into or out of its quarantine, so that no file is orphaned
+    /// there.
     quarantining: Vec<Mutex<()>>,
     late_syncs: DeferredSyncs,
     kept_copies: PartialCopies,
     pending_reports: Arc<PendingReports>,
-    /// Somebody gave back a block.
+    /// Notified whenever a claim on a block is released.
     released: Notify,
 }
 
-/// What the lock guards.
+/// The block store's in-memory state, guarded by one lock.
 pub(crate) struct State {
-    /// What is held.
+    /// The finalized replicas on this datanode.
     pub(crate) inventory: Inventory,
-    /// What is being received, was left by its writer, or is being removed.
+    /// Blocks that are being written, were abandoned by their writer, or are being deleted.
     pub(crate) open: OpenBlocks<Arc<OpenFile>, CancellationToken>,
-    /// Replicas that were read lately.
+    /// The open files of recently read replicas.
     pub(super) handle_cache: ReplicaHandleCache,
-    /// Long reads that bypassed the page cache.
+    /// A history of the long reads that bypassed the page cache.
     pub(crate) read_history: ReadHistory,
-    /// More bad copies of replicas, which a start found in other folders than the one that the inventory names.
+    /// Additional corrupt copies that start-up found in data directories other than the one in the replica's inventory
+    /// entry.
     pub(crate) other_bad: BTreeMap<ReplicaKey, Vec<Replica>>,
     /// Quarantined replicas that were checked again, with the hash of those that are intact.
     pub(super) rechecked: BTreeMap<ReplicaKey, Option<ChainingValue>>,
 }
 
-/// A replica, open to be read. It can be read to the end even if it is dropped meanwhile.
+/// A replica that is open for reading. It stays readable even if it is deleted in the meantime.
 pub(crate) struct OpenReplica {
-    /// Which.
+    /// The block id and generation stamp.
     pub(crate) key: ReplicaKey,
-    /// Bytes of the block.
+    /// The block's length in bytes.
     pub(crate) length: u64,
-    /// Its bytes.
+    /// The open data file.
     pub(crate) data: Box<dyn DiskFile>,
-    /// Path of its bytes, for errors.
+    /// The path of the data file, for error messages.
     pub(crate) data_path: PathBuf,
-    /// The data folder it lies in.
+    /// The data directory that holds the replica.
     pub(crate) volume: VolumeIndex,
-    /// Its sidecar.
+    /// The open sidecar, which holds the replica's hash tree.
     pub(crate) sidecar: Sidecar,
 }
 
 impl BlockStore {
-    /// Over the data folders and what was found in them.
+    /// Creates a store from the data directories and the inventory that start-up built from them.
     pub(crate) fn new(
         volumes: Vec<Arc<Volume>>,
         inventory: Inventory,
@@ -95,45 +97,47 @@ impl BlockStore {
         Self { volumes, state, quarantining, late_syncs, kept_copies, pending_reports, released }
     }
 
-    /// The data folders in the order of the configuration.
+    /// Returns the data directories in their configured order.
     pub(crate) fn volumes(&self) -> &[Arc<Volume>] {
         &self.volumes
     }
 
-    /// The data folder of a replica.
+    /// Returns the data directory at `index`.
     pub(crate) fn volume(&self, index: VolumeIndex) -> &Arc<Volume> {
         &self.volumes[usize::from(index.0)]
     }
 
-    /// The inventory and what is claimed. Not to be held during I/O.
+    /// Locks the inventory and the table of open blocks. Do not hold the guard during I/O.
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
 
-    /// To be held while files go to the quarantine of a data folder or out of it; taken before [`state`](Self::state).
+    /// Takes the lock that must be held while files move into or out of a data directory's quarantine. Take it before
+    /// [`state`](Self::state).
     pub(crate) fn quarantining(&self, volume: VolumeIndex) -> MutexGuard<'_, ()> {
         self.quarantining[usize::from(volume.0)].lock()
     }
 
-    /// The syncs that were not waited for.
+    /// Returns the queue of replicas that wait for a deferred sync.
     pub(crate) fn late_syncs(&self) -> &DeferredSyncs {
         &self.late_syncs
     }
 
-    /// What is kept of repair copies that broke.
+    /// Returns the prefixes that are kept from interrupted re-replications.
     pub(super) fn kept_copies(&self) -> &PartialCopies {
         &self.kept_copies
     }
 
-    /// Where the namenode is told from.
+    /// Returns the queue of incremental block reports for the namenode.
     pub(crate) fn pending_reports(&self) -> &PendingReports {
         &self.pending_reports
     }
 
-    /// The replica `key` if it may be read.
+    /// Returns the inventory entry of the replica `key` if it is readable.
     ///
     /// # Errors
-    /// If it is not here, is here under another generation, or is known to be bad.
+    ///
+    /// Fails if the replica is missing, has another generation stamp, or is quarantined.
     pub(crate) fn find(&self, key: ReplicaKey) -> Result<Replica, StoreError> {
         let state = self.state();
         match state.inventory.get(key) {
@@ -146,10 +150,11 @@ impl BlockStore {
         }
     }
 
-    /// Opens the replica `key`. If that shows that it is damaged, it goes to quarantine.
+    /// Opens the replica `key`, and quarantines it if that reveals corruption.
     ///
     /// # Errors
-    /// As [`find`](Self::find), or if it is damaged, or cannot be opened for another reason.
+    ///
+    /// Fails like [`find`](Self::find), or if the replica is corrupt or cannot be opened.
     pub(crate) fn open(&self, key: ReplicaKey) -> Result<OpenReplica, StoreError> {
         let replica = self.find(key)?;
         let volume = self.volume(replica.volume);
@@ -159,15 +164,15 @@ impl BlockStore {
         match self.open_files(key, replica) {
             Ok(open) => Ok(open),
             Err(failure) => {
-                // It may have been dropped since it was found: then that is the answer.
+                // If the replica was deleted after the lookup above, report that instead of corruption.
                 self.find(key)?;
                 Err(self.note_read_error(key, failure))
             }
         }
     }
 
-    /// Judges an error met while reading a replica: one that shows damage sends the replica to
-    /// quarantine.
+    /// Handles an error from reading a replica, and quarantines the replica if the error indicates corruption. Returns
+    /// the error to report.
     pub(crate) fn note_read_error(&self, key: ReplicaKey, failure: StoreError) -> StoreError {
         let what = match &failure {
             StoreError::Damaged { what, .. } => what.clone(),
@@ -180,7 +185,7 @@ impl BlockStore {
         StoreError::Damaged { key, what }
     }
 
-    /// As [`open`](Self::open), but whatever is found leaves the replica as it is.
+    /// Like [`open`](Self::open), but never quarantines the replica.
     pub(super) fn open_files(
         &self,
         key: ReplicaKey,
@@ -189,7 +194,7 @@ impl BlockStore {
         self.open_files_in(Place::Blocks, key, replica)
     }
 
-    /// As [`open_files`](Self::open_files), for a replica whose files are in `place`.
+    /// Like [`open_files`](Self::open_files), for a replica whose files are in `place`.
     pub(super) fn open_files_in(
         &self,
         place: Place,
@@ -204,12 +209,12 @@ impl BlockStore {
             .open(&data_path, OpenMode::Read)
             .map_err(StoreError::disk(&data_path, "opening a block"))?;
         let found = data.len().map_err(StoreError::disk(&data_path, "opening a block"))?;
-        // It may be longer: what was appended to it is in the same file.
+        // The data file may be longer than the replica, because an append continues in the same file.
         if found < replica.length {
             let what = format!("its data file has {found} bytes instead of {}", replica.length);
             return Err(StoreError::Damaged { key, what });
         }
-        // The sidecar may get its final name at this very moment.
+        // A deferred sync may be renaming the sidecar concurrently, so try its final name too.
         let open = |kind| Sidecar::open(volume.disk(), &path(kind), key, replica.length);
         let sidecar = match open(FileKind::side_of(replica.state)) {
             Err(StoreError::Disk { source, .. })
@@ -224,13 +229,15 @@ impl BlockStore {
         Ok(OpenReplica { key, length, data, data_path, volume, sidecar })
     }
 
-    /// Whether a block may be received under `key` from its first byte on; if so, nobody else may until the claim is
-    /// dropped. Writers under older generations are told to leave.
+    /// Claims the exclusive right to write the block `key` from its first byte, until the claim is dropped. Writers
+    /// with older generation stamps are fenced.
     ///
-    /// A bad replica does not stand in the way, nor one of a folder that failed: the new one takes its place.
+    /// An existing replica that is corrupt or on a failed data directory does not prevent this. The new replica
+    /// replaces it.
     ///
     /// # Errors
-    /// If it is here already, is being received, or something newer is here.
+    ///
+    /// Fails if the replica already exists or is being written, or if a newer generation stamp exists.
     pub(crate) fn claim_anew(
         self: &Arc<Self>,
         key: ReplicaKey,
@@ -246,10 +253,11 @@ impl BlockStore {
         Ok(Claim::held(Arc::clone(self), key))
     }
 
-    /// The same for a repair copy.
+    /// Claims the exclusive right to receive the replica `key` through re-replication.
     ///
     /// # Errors
-    /// As there, but what is open stands in the way of none.
+    ///
+    /// Fails like `claim_anew`, except that an abandoned open block does not prevent the claim.
     pub(crate) fn claim_copy(self: &Arc<Self>, key: ReplicaKey) -> Result<Claim, StoreError> {
         let mut state = self.state();
         state.check_absent(key)?;
@@ -260,13 +268,13 @@ impl BlockStore {
         Ok(Claim::held(Arc::clone(self), key))
     }
 
-    /// Waits until somebody gave back a block since `notified` was enabled. Cancel-safe.
+    /// Returns a future that completes when any claim is released after the future is enabled. Cancel-safe.
     pub(crate) fn released(&self) -> tokio::sync::futures::Notified<'_> {
         self.released.notified()
     }
 }
 
-/// What a folder that does not answer is taken to have answered: it is not asked again.
+/// Returns the timeout error that is reported for an unresponsive data directory instead of accessing it again.
 pub(super) fn no_answer(volume: &Volume) -> StoreError {
     StoreError::Disk {
         path: volume.layout().root().to_owned(),
@@ -276,11 +284,12 @@ pub(super) fn no_answer(volume: &Volume) -> StoreError {
 }
 
 impl State {
-    /// Whether a replica may be written under `key`: a bad one does not stand in the way, nor one of a folder that
-    /// failed.
+    /// Checks that a new replica may be written as `key`. An existing replica that is corrupt or on a failed data
+    /// directory may be replaced.
     ///
     /// # Errors
-    /// If a good one is here.
+    ///
+    /// Fails if a healthy replica already exists.
     pub(super) fn check_absent(&self, key: ReplicaKey) -> Result<(), StoreError> {
         match self.inventory.get(key) {
             Some(replica) if replica.is_good() && !self.inventory.is_withdrawn(key) => {
@@ -290,16 +299,16 @@ impl State {
         }
     }
 
-    /// Refuses generations of the block below `key`'s from now on, and tells writers under them to leave.
+    /// Rejects generation stamps older than `key`'s for this block from here on, and cancels the writers that use them.
     pub(crate) fn fence(&mut self, key: ReplicaKey) {
-        // Below the first there is none: most blocks are written once.
+        // Skip the common case of a block's first generation stamp, which has no older one to fence.
         if key.generation > Generation(1) {
             self.open.fence(key);
             self.open.writers_below(key).for_each(CancellationToken::cancel);
         }
     }
 
-    /// The newest generation of the block that was seen, if it is newer than `key`'s.
+    /// Returns the newest generation stamp seen for the block, if it is newer than `key`'s.
     pub(crate) fn newer_than(&self, key: ReplicaKey, purpose: Purpose) -> Option<Generation> {
         let stored = self.inventory.newest(key.block);
         match purpose {
@@ -309,14 +318,14 @@ impl State {
     }
 }
 
-/// The right to write or remove a replica, until it is dropped.
+/// The exclusive right to write or delete a replica. It is released on drop.
 pub(crate) struct Claim {
     store: Arc<BlockStore>,
     key: ReplicaKey,
 }
 
 impl Claim {
-    /// For a key that the caller has entered among the claimed ones.
+    /// Creates the guard for a key that the caller has already marked as claimed in the store's state.
     pub(super) fn held(store: Arc<BlockStore>, key: ReplicaKey) -> Self {
         Self { store, key }
     }

@@ -1,4 +1,4 @@
-//! One data folder: its identity, its space, its health.
+//! One data directory (a volume): its identity, free space and health.
 
 pub(crate) mod failure;
 mod file_system;
@@ -30,52 +30,52 @@ use crate::engine::scrub_plan::ScrubPosition;
 use crate::engine::startup_plan::Place;
 use crate::engine::volume_choice::Candidate;
 
-/// Length of the file that is written to see whether the disk still works.
+/// The length of the `CHECK` file, which is written to test that the disk still works.
 const CHECK_FILE_BYTES: usize = 8;
 
-/// Why a data folder cannot be served.
+/// The reason why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// Another process serves it.
+    /// Another process has locked the directory.
     #[error("another process is using this data directory")]
     InUse,
-    /// It cannot be read or written.
+    /// The directory cannot be read or written.
     #[error("{during} failed")]
     Io {
-        /// Which step.
+        /// The operation that failed.
         during: &'static str,
-        /// What the system says.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// Its identity cannot be told.
+    /// The directory's `VERSION` file is invalid.
     #[error(transparent)]
     Version(#[from] VersionFileError),
-    /// It holds replicas of nobody knows whom.
+    /// The directory has replicas but no `VERSION` file, so its owner is unknown.
     #[error(
         "the directory has replicas but no VERSION file; copy that file from another data directory of this \
          datanode, or start the datanode without this directory"
     )]
     NoVersion,
-    /// It is another node's.
+    /// The directory belongs to a different datanode than the other data directories.
     #[error("the directory belongs to datanode {found}, but the others belong to {expected}")]
     OtherNode {
-        /// The node of the folders before.
+        /// The datanode that owns the directories opened earlier.
         expected: NodeUuid,
-        /// The node of this one.
+        /// The datanode that owns this directory.
         found: NodeUuid,
     },
-    /// It failed, and so did all others.
+    /// This directory and all other data directories have failed.
     #[error("every data directory failed; this one with: {why}")]
     AllFailed {
-        /// What failed.
+        /// The cause of this directory's failure.
         why: String,
     },
-    /// It is of another cluster.
+    /// The directory belongs to a different cluster than the other data directories.
     #[error("the directory belongs to cluster {found}, but the others belong to {expected}")]
     OtherCluster {
-        /// The cluster of the folders before.
+        /// The cluster of the directories opened earlier.
         expected: ClusterId,
-        /// The cluster of this one.
+        /// The cluster of this directory.
         found: ClusterId,
     },
 }
@@ -85,8 +85,8 @@ impl FolderError {
         move |source| Self::Io { during, source }
     }
 
-    /// Whether the disk is broken, rather than the configuration wrong: then the other folders may
-    /// be served without this one.
+    /// Returns whether the error indicates a broken disk rather than a configuration mistake. If so, the datanode may
+    /// start with its other data directories.
     pub(crate) fn is_broken_disk(&self) -> bool {
         use io::ErrorKind::{
             AlreadyExists, InvalidInput, NotADirectory, NotFound, PermissionDenied,
@@ -99,44 +99,46 @@ impl FolderError {
     }
 }
 
-/// Why a data folder was given up.
+/// The reason why a data directory was marked as failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Failure {
     why: String,
-    /// It does not answer at all: whoever asks it anything may wait for ever.
+    /// Whether the directory is unresponsive, so that any I/O on it may block forever.
     silent: bool,
 }
 
-/// A data folder that is served.
+/// One data directory of a running datanode.
 pub(crate) struct Volume {
     index: VolumeIndex,
     layout: Layout,
     disk: Arc<dyn Disk>,
     reserve_bytes: u64,
     file_system_id: Option<u64>,
-    /// Promised to writers and not written yet.
+    /// Space that writers have reserved but not written yet.
     promised_bytes: Mutex<u64>,
     writers: AtomicU64,
     recent_publish: RecentTime,
-    /// Where its scrubber is.
+    /// The position of this directory's block scanner.
     scrub: Mutex<ScrubPosition>,
-    /// Times it was looked at without traffic.
+    /// The number of health checks so far. Each check writes it to the `CHECK` file.
     checks: AtomicU64,
-    /// Of its disk, as seen last.
+    /// The file system's usage at the last query.
     seen_usage: Mutex<Usage>,
     small_log: Wal,
-    /// Held while a large file is removed.
+    /// Held while a large file is deleted, so that such deletions run one at a time.
     removing: Mutex<()>,
     failure: Mutex<Option<Failure>>,
-    /// Of every folder that could be locked.
+    /// The lock on the directory, or `None` if the directory could not be opened.
     _lock: Option<DirLock>,
 }
 
 impl Volume {
-    /// Locks the folder, creates it if need be, and reads whose it is.
+    /// Creates the data directory if necessary, locks it, and reads its identity, which is `None` if it is not
+    /// formatted.
     ///
     /// # Errors
-    /// If it cannot be served.
+    ///
+    /// Fails if the directory is in use or inaccessible, or its `VERSION` file is invalid or missing despite replicas.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         layout: Layout,
@@ -157,12 +159,12 @@ impl Volume {
             _lock: Some(lock),
             ..Self::of(disk, layout, index, reserve_bytes)
         };
-        volume.space(); // So that it is known before anybody looks again.
+        volume.space(); // Fill the cached usage, so that it is valid before the first periodic query.
         Ok((volume, identity))
     }
 
-    /// Stands in for a folder whose disk is broken: it holds nothing and takes nothing,
-    /// and is reported as failed.
+    /// Creates a placeholder for a data directory whose disk is broken. It has no replicas, accepts none, and is
+    /// reported as failed.
     pub(crate) fn broken(
         disk: Arc<dyn Disk>,
         layout: Layout,
@@ -174,7 +176,7 @@ impl Volume {
         volume
     }
 
-    /// As [`broken`](Self::broken), for a directory whose disk is not mounted.
+    /// Like [`broken`](Self::broken), for a directory whose disk is not mounted.
     pub(crate) fn missing(
         disk: Arc<dyn Disk>,
         layout: Layout,
@@ -208,19 +210,20 @@ impl Volume {
         }
     }
 
-    /// Turns the folder off because of what was met at the start.
+    /// Marks the data directory as failed because of an I/O error at start-up.
     pub(crate) fn give_up(&self, cause: &FolderError) {
         if let FolderError::Io { during, source } = cause {
             self.fail(during, source);
         }
     }
 
-    /// Makes the folder `identity`'s: durable, with every folder below it, when this returns.
+    /// Formats the data directory for `identity`: durably creates its subdirectories and writes its `VERSION` file.
     ///
     /// # Errors
-    /// If it cannot be written.
+    ///
+    /// Fails if the directory cannot be written.
     pub(crate) fn adopt(&self, identity: &FolderIdentity) -> Result<(), FolderError> {
-        // The folders first: a VERSION file promises that they are there.
+        // Create the subdirectories first, because a `VERSION` file implies that they exist.
         for folder in self.layout.folders() {
             self.disk
                 .create_dir_all(&folder)
@@ -233,29 +236,30 @@ impl Volume {
             .map_err(FolderError::io("writing the VERSION file"))
     }
 
-    /// Position in the configuration.
+    /// Returns this directory's position in the configured list of data directories.
     pub(crate) fn index(&self) -> VolumeIndex {
         self.index
     }
 
-    /// The names below it.
+    /// Returns the layout, which builds the paths inside this directory.
     pub(crate) fn layout(&self) -> &Layout {
         &self.layout
     }
 
-    /// The disk it is on.
+    /// Returns the interface for this directory's disk I/O.
     pub(crate) fn disk(&self) -> &dyn Disk {
         &*self.disk
     }
 
-    /// Removes a file that may be large; of these one after the other, since every sync of the disk waits until the
-    /// room of all that are under way is given back.
+    /// Deletes a file that may be large. Such deletions run one at a time, because every sync on the disk waits until
+    /// all deletions in progress have freed their space.
     pub(super) fn remove_large_file(&self, path: &Path) -> io::Result<()> {
         let _alone = self.removing.lock();
         self.disk.remove_large_file(path)
     }
 
-    /// Size of the disk, and what new blocks may still take of it; nothing of a failed folder. Asks the disk.
+    /// Queries the disk, and returns its size and the space available for new blocks. A failed directory has no
+    /// available space.
     pub(crate) fn space(&self) -> Space {
         if !self.has_failed() {
             match self.disk.usage(self.layout.root()) {
@@ -266,14 +270,15 @@ impl Volume {
         self.seen_space()
     }
 
-    /// The same as seen last, without asking the disk, which may hang.
+    /// Returns the disk's size and available space from the last query. It does no I/O, so it cannot hang on a bad
+    /// disk.
     pub(crate) fn seen_space(&self) -> Space {
         let promised = *self.promised_bytes.lock();
         let space = self.space_beside(promised);
         if self.lacks_inodes() { Space { available: 0, ..space } } else { space }
     }
 
-    /// Usage of the whole file system, as seen last.
+    /// Returns the usage of the whole file system from the last query.
     pub(crate) fn seen_usage(&self) -> Usage {
         *self.seen_usage.lock()
     }
@@ -292,7 +297,7 @@ impl Volume {
         Space { total: space.total, available }
     }
 
-    /// The folder as the choice sees it.
+    /// Returns the state that is used to choose a data directory for a new block.
     pub(crate) fn candidate(&self) -> Candidate {
         Candidate {
             volume: self.index,
@@ -302,42 +307,42 @@ impl Volume {
         }
     }
 
-    /// The log of its small blocks.
+    /// Returns this directory's write-ahead log for small blocks.
     pub(crate) fn small_log(&self) -> &Wal {
         &self.small_log
     }
 
-    /// Why the folder takes no new blocks, if it returned errors.
+    /// Returns the cause of the data directory's failure, or `None` if it is healthy.
     pub(crate) fn failure(&self) -> Option<String> {
         self.failure.lock().as_ref().map(|failure| failure.why.clone())
     }
 
-    /// Whether the folder returned errors and takes no new blocks.
+    /// Returns whether the data directory has failed and accepts no new blocks.
     pub(crate) fn has_failed(&self) -> bool {
         self.failure.lock().is_some()
     }
 
-    /// How long it took of late to sync and publish a block here.
+    /// Returns the recent latency of syncing and finalizing a block in this directory.
     pub(crate) fn recent_publish(&self) -> &RecentTime {
         &self.recent_publish
     }
 
-    /// Where its scrubber is, for the pages.
+    /// Returns the block scanner's position, for status reports.
     pub(crate) fn scrub(&self) -> ScrubPosition {
         *self.scrub.lock()
     }
 
-    /// Notes where its scrubber is.
+    /// Records the block scanner's position.
     pub(crate) fn note_scrub(&self, position: ScrubPosition) {
         *self.scrub.lock() = position;
     }
 
-    /// Whether the folder was given up because it does not answer.
+    /// Returns whether the data directory was marked as failed because it is unresponsive.
     pub(crate) fn is_silent(&self) -> bool {
         self.failure.lock().as_ref().is_some_and(|failure| failure.silent)
     }
 
-    /// Gives the folder up because it has not answered for `waited`.
+    /// Marks the data directory as failed because it has not responded for `waited`.
     pub(crate) fn give_up_silent(&self, waited: Duration) {
         let mut failure = self.failure.lock();
         if !failure.as_ref().is_some_and(|failure| failure.silent) {
@@ -347,8 +352,8 @@ impl Volume {
         }
     }
 
-    /// Whether the folder is still `node`'s and can be written, synced and read: the look at a folder that has no
-    /// traffic. Gives it up if not. Blocks on the disk.
+    /// Runs the health check, which detects failures even on an idle data directory. Marks the directory as failed
+    /// unless it still belongs to `node` and can be written, synced and read. Performs blocking I/O.
     pub(crate) fn check(&self, node: NodeUuid) {
         if let Err((during, cause)) = self.try_check(node)
             && is_folder_failure(&cause)
@@ -369,10 +374,11 @@ impl Volume {
         self.write_check_file().map_err(during("writing to it"))
     }
 
-    /// Whether the folder can be read and is `node`'s.
+    /// Checks that the data directory is readable and belongs to `node`.
     ///
     /// # Errors
-    /// If not.
+    ///
+    /// Fails if the `VERSION` file is unreadable or invalid, or names another datanode.
     pub(crate) fn is_ours(&self, node: NodeUuid) -> io::Result<()> {
         let path = self.layout.version_file();
         let bytes = read_file_bounded(&*self.disk, &path, VERSION_FILE_BYTES as u64)?;
@@ -383,7 +389,8 @@ impl Volume {
         Err(io::Error::other(format!("it now belongs to datanode {found}")))
     }
 
-    /// Overwrites the same few bytes each time, so that it needs no room once the file is there.
+    /// Writes, syncs and reads back the `CHECK` file. It overwrites the same few bytes each time, so it needs no free
+    /// space once the file exists.
     fn write_check_file(&self) -> io::Result<()> {
         let path = self.layout.check_file();
         let file = match self.disk.open(&path, OpenMode::Write) {
@@ -404,8 +411,7 @@ impl Volume {
         Err(io::Error::other("it returned different data than was written"))
     }
 
-    /// Notes an error met while changing the folder; turns the folder off if it is one that will
-    /// not pass.
+    /// Handles an error from modifying the data directory. Marks the directory as failed unless the error is transient.
     pub(crate) fn note_error(&self, error: &StoreError) {
         if let StoreError::Disk { during, source, .. } = error
             && is_folder_failure(source)
@@ -423,7 +429,7 @@ impl Volume {
         }
     }
 
-    /// Enters a writer and promises it `bytes`, if so many are left.
+    /// Registers a writer and reserves `bytes` of disk space for it. Returns `None` if there is not enough free space.
     pub(crate) fn reserve(self: &Arc<Self>, bytes: u64) -> Option<Reservation> {
         self.writers.fetch_add(1, Ordering::Relaxed);
         let mut reservation = Reservation { volume: Arc::clone(self), outstanding: 0, sidecar: 0 };
@@ -431,18 +437,20 @@ impl Volume {
     }
 }
 
-/// Space that a writer was promised. Dropping it gives back what was not used.
+/// Disk space reserved for one writer. Dropping it releases the unused part.
 pub(crate) struct Reservation {
     volume: Arc<Volume>,
     outstanding: u64,
-    /// For the sidecar of what was promised so far; kept until the writer has ended.
+    /// The space reserved for the block's sidecar. It stays reserved until the writer finishes.
     sidecar: u64,
 }
 
 impl Reservation {
-    /// Promises `bytes` of a block more, and what its sidecar takes for them, if so many are left; says whether.
+    /// Reserves `bytes` more for the block, plus the corresponding space for its sidecar. Returns false if there is not
+    /// enough free space.
     pub(crate) fn extend(&mut self, bytes: u64) -> bool {
-        // Asked before the lock is taken, for the disk may be slow; what others write meanwhile is a frame or two.
+        // Refresh the free space before locking, because the disk may be slow. Other writers can write only a frame or
+        // two in the meantime.
         self.volume.space();
         let sidecar = sidecar_bytes(bytes);
         let mut promised = self.volume.promised_bytes.lock();
@@ -456,12 +464,12 @@ impl Reservation {
         fits
     }
 
-    /// Bytes promised and not written yet.
+    /// Returns the bytes that are reserved but not written yet.
     pub(crate) fn outstanding(&self) -> u64 {
         self.outstanding
     }
 
-    /// `bytes` of it are written: the file system counts them now.
+    /// Releases `bytes` of the reservation after they are written, because the file system's usage then includes them.
     pub(crate) fn used(&mut self, bytes: u64) {
         let used = bytes.min(self.outstanding);
         self.outstanding -= used;
@@ -476,7 +484,7 @@ impl Drop for Reservation {
     }
 }
 
-/// Reads whose directory it is. Returns `None` if it is empty or does not exist.
+/// Reads the datanode and cluster that own the directory. Returns `None` if it is empty or does not exist.
 pub(super) fn read_identity(
     disk: &dyn Disk,
     layout: &Layout,
@@ -497,7 +505,7 @@ pub(super) fn read_identity(
     }
 }
 
-/// Whether anything lies where replicas do.
+/// Returns whether any of the subdirectories for replicas contains a file.
 fn holds_replicas(disk: &dyn Disk, layout: &Layout) -> Result<bool, FolderError> {
     for folder in layout.folders() {
         match disk.list(&folder) {

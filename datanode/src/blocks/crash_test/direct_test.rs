@@ -9,7 +9,7 @@ use super::*;
 use crate::blocks::write::partial::PartialReplica;
 
 const GROUP: usize = GROUP_BYTES as usize;
-/// Much more than is written, so that unused preallocated space is noticed.
+/// The maximum block length. It is far more than the test writes, so that leaked preallocated space is noticed.
 const LENGTH_MAX: u64 = 4 << 20;
 
 fn write_direct(

@@ -1,8 +1,8 @@
-//! Crashes while a node starts, or sets up its folders.
+//! Tests of crashes while a datanode starts or formats its data directories.
 
 use super::*;
 
-/// A start that is itself cut short, with every kind of leftover to deal with.
+/// Crashes at every step of a start-up that has to clean up every kind of leftover file.
 #[test]
 fn a_crash_anywhere_in_a_start_is_made_up_for_by_the_next() {
     let leftovers = |world: &World| {
@@ -51,8 +51,8 @@ fn a_crash_anywhere_in_a_start_is_made_up_for_by_the_next() {
     }
 }
 
-/// An error at each operation of a late sync. Then the process starts anew while the system goes on, and after that the
-/// power fails: what a sync that failed left in memory only must not count as final.
+/// Fails each operation of a deferred sync, restarts the process without losing the page cache, and then cuts the
+/// power. Data that the failed sync left only in the page cache must not be treated as durable.
 #[test]
 fn what_is_final_after_a_failed_sync_and_a_start_survives_a_loss_of_power() {
     let (count, _) = operations_of(&LATE_SYNC, 1);
@@ -102,7 +102,8 @@ fn a_crash_anywhere_in_the_late_sync_of_what_a_start_found_keeps_every_promise()
     }
 }
 
-/// A store over another place: the one of a world is forgotten, and its locks with it.
+/// Returns a store in a temporary directory. Assigning it to a `World` drops the original store and releases its
+/// directory locks.
 fn restart_elsewhere() -> Arc<BlockStore> {
     let root = tempfile::tempdir().unwrap();
     restart(root.path())

@@ -1,4 +1,4 @@
-//! Starts with disks that are missing, replaced, added and removed.
+//! Tests of starting a datanode with disks that are missing, replaced, added or removed.
 
 use std::fs;
 
@@ -31,7 +31,7 @@ impl Machine {
         self.start_with(names, true).unwrap()
     }
 
-    /// Leaves an empty mount point.
+    /// Simulates an unmounted disk by replacing the directory with an empty one.
     fn unmount(&self, name: &str) {
         fs::rename(self.path(name), self.path("unmounted")).unwrap();
         fs::create_dir(self.path(name)).unwrap();

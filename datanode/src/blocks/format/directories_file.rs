@@ -17,7 +17,7 @@ pub(crate) const FILE_BYTES_MAX: u64 = 16 << 20;
 const HEADER: &[u8] = b"DLDD\x01\x00";
 const CHECKSUM_BYTES: usize = 8;
 
-/// The contents of a file that lists `paths`.
+/// Encodes `paths` as the contents of a `DIRECTORIES` file.
 pub(crate) fn encode(paths: &BTreeSet<PathBuf>) -> Vec<u8> {
     let mut bytes = HEADER.to_vec();
     for path in paths {
@@ -29,7 +29,7 @@ pub(crate) fn encode(paths: &BTreeSet<PathBuf>) -> Vec<u8> {
     bytes
 }
 
-/// The paths in a file, or `None` if it is damaged or has another version.
+/// Decodes the paths in a `DIRECTORIES` file. Returns `None` if it is corrupt or has another version.
 pub(crate) fn decode(bytes: &[u8]) -> Option<BTreeSet<PathBuf>> {
     let (checked, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
     if blake3::hash(checked).as_bytes()[..CHECKSUM_BYTES] != *checksum {

@@ -1,27 +1,29 @@
-//! Every name on disk.
+//! The names of all files and subdirectories in a data directory.
 //!
 //! ```text
-//! DIR/VERSION                              identity of the folder
+//! DIR/VERSION                              identity of the datanode and its cluster
 //! DIR/DIRECTORIES                          all data directories of the datanode, if it has several
 //! DIR/FORMAT                               created by the operator: this empty directory may be formatted
-//! DIR/LOCK                                 held by the process that serves the folder
-//! DIR/SCRUB                                how far the scrubber came
-//! DIR/CHECK                                written now and then, to see whether the disk still works
-//! DIR/LOG.0, LOG.1                         small blocks whose files are not on stable storage yet
-//! DIR/blocks/<shard>/<name>.data           bytes of a replica
-//! DIR/blocks/<shard>/<name>.side           its sidecar; .unsynced until both are on stable storage
-//! DIR/writing/<block>_<generation>@<offset>.data   an open block: being received, or left by its writer
-//! DIR/writing/<block>_<generation>.copy    a repair copy being received
-//! DIR/writing/<name>.side                  its sidecar, for the moment until it is published
-//! DIR/writing/<name>.copy                  a new file of a replica that is written anew
-//! DIR/quarantine/<name>.*                  replicas known to be bad
-//! DIR/trash/<name>.*                       replicas being removed
+//! DIR/LOCK                                 held by the process that uses the directory
+//! DIR/SCRUB                                the block scanner's position
+//! DIR/CHECK                                written periodically to check that the disk still works
+//! DIR/LOG.0, LOG.1                         write-ahead log of small blocks whose files are not synced yet
+//! DIR/blocks/<shard>/<name>.data           the bytes of a replica
+//! DIR/blocks/<shard>/<name>.side           its sidecar (checksum file); .unsynced until both are synced
+//! DIR/writing/<block>_<generation>@<offset>.data   an open block: being written, or abandoned by its writer
+//! DIR/writing/<block>_<generation>.copy    a replica being received through re-replication
+//! DIR/writing/<name>.side                  the sidecar of a replica that is about to be finalized
+//! DIR/writing/<name>.copy                  a temporary file of a replica that is being rewritten
+//! DIR/quarantine/<name>.*                  corrupt replicas
+//! DIR/trash/<name>.*                       replicas being deleted
 //! ```
-//! `<name>` is `<block>_<generation>_<length>`: the block id as 16 hexadecimal digits, the others
-//! decimal; `<shard>` the block id modulo 64 as two hexadecimal digits; `<offset>` where the block
-//! starts in its file, in decimal, without which the bytes of an open block could not be verified. So a
-//! name carries all that the inventory needs, and a start reads no file. That a replica is not synced yet is part of a
-//! name too, since a rename is atomic and a changed byte is not.
+//!
+//! `<name>` is `<block>_<generation>_<length>`, with the block id as 16 hexadecimal digits and the other two in
+//! decimal. `<shard>` is the block id modulo 64, as two hexadecimal digits. `<offset>` is the block's offset in its
+//! file, in decimal, which is needed to verify the bytes of an open block.
+//!
+//! File names therefore contain everything that the inventory needs, and start-up reads no replica file. The unsynced
+//! state is also part of a name, because a rename is atomic and overwriting a byte is not.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -31,25 +33,25 @@ use doldam_proto::id::BlockId;
 use crate::engine::replica::{ReplicaKey, ReplicaState};
 use crate::engine::startup_plan::Place;
 
-/// Number of folders below `blocks`: enough that a hundred thousand replicas make folders of a few
-/// thousand names, and few enough that setting up a data folder costs nothing.
+/// The number of subdirectories of `blocks`. It is large enough that 100,000 replicas put only a few thousand files in
+/// each, and small enough that formatting a data directory is fast.
 const SHARDS: u32 = 64;
 
-/// What a file of a replica holds.
+/// The kind of a replica's file, which determines its extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FileKind {
-    /// Bytes of the block.
+    /// The block's bytes.
     Data,
-    /// The same, of a repair copy being received.
+    /// The bytes of a block that is being received through re-replication.
     Copy,
-    /// The tree over them.
+    /// The sidecar, which holds the block's hash tree.
     Side,
-    /// The same, of a replica that is not on stable storage yet.
+    /// The sidecar of a replica whose files are not synced yet.
     UnsyncedSide,
 }
 
 impl FileKind {
-    /// The sidecar of a replica in this state.
+    /// Returns the kind of sidecar that a replica in `state` has.
     pub(crate) fn side_of(state: ReplicaState) -> Self {
         match state {
             ReplicaState::Final | ReplicaState::Quarantined => Self::Side,
@@ -67,39 +69,39 @@ impl FileKind {
     }
 }
 
-/// Name of a replica's files, without their kind.
+/// The file name that a replica's files share, without the extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReplicaName {
-    /// Whose files.
+    /// The replica's block id and generation stamp.
     pub(crate) key: ReplicaKey,
-    /// Bytes of the block; `None` as long as it is being received.
+    /// The block's length in bytes, or `None` while it is being received.
     pub(crate) length: Option<u64>,
-    /// Of an open block: where it starts in its file.
+    /// The block's offset in its file. Only the names of open blocks include it.
     pub(crate) file_offset: Option<u64>,
 }
 
 impl ReplicaName {
-    /// Of a replica of `length` bytes.
+    /// Returns the name of a finalized replica of `length` bytes.
     pub(crate) fn whole(key: ReplicaKey, length: u64) -> Self {
         Self { key, length: Some(length), file_offset: None }
     }
 
-    /// Of a block that is open.
+    /// Returns the name of an open (unfinished) block.
     pub(crate) fn open(key: ReplicaKey, file_offset: u64) -> Self {
         Self { key, length: None, file_offset: Some(file_offset) }
     }
 
-    /// Of a repair copy being received.
+    /// Returns the name of a replica that is being received through re-replication.
     pub(crate) fn copy(key: ReplicaKey) -> Self {
         Self { key, length: None, file_offset: None }
     }
 
-    /// The name of one of its files.
+    /// Returns the full file name, with the extension of `kind`.
     pub(crate) fn file(&self, kind: FileKind) -> String {
         format!("{self}.{}", kind.extension())
     }
 
-    /// Reads a file name; `None` if it is none of ours.
+    /// Parses a file name. Returns `None` if it is not the name of a replica file.
     pub(crate) fn parse(file: &str) -> Option<(Self, FileKind)> {
         let (stem, extension) = file.split_once('.')?;
         let kinds = [FileKind::Data, FileKind::Copy, FileKind::Side, FileKind::UnsyncedSide];
@@ -114,7 +116,7 @@ impl ReplicaName {
         let generation = parts.next()?.parse().ok()?;
         let length = parts.next().map(str::parse).transpose().ok()?;
         let name = Self { key: ReplicaKey::new(block, generation), length, file_offset };
-        // Another spelling of the same numbers would be another file.
+        // Accept only the canonical spelling of the numbers, because the file could not be found again under any other.
         (name.file(kind) == file).then_some((name, kind))
     }
 }
@@ -127,7 +129,7 @@ impl fmt::Display for ReplicaName {
     }
 }
 
-/// The paths below one data folder.
+/// Builds the paths inside one data directory.
 #[derive(Debug, Clone)]
 pub(crate) struct Layout {
     root: PathBuf,
@@ -135,53 +137,55 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// Of the data folder `root`.
+    /// Creates the layout of the data directory `root`.
     pub(crate) fn new(root: PathBuf) -> Self {
         Self { root, shards: SHARDS }
     }
 
-    /// For tests that set up thousands of data folders, and would spend their time on empty shards.
+    /// Creates a layout with only two shards. Tests that format thousands of data directories would otherwise spend
+    /// most of their time creating empty shards.
     #[cfg(test)]
     pub(crate) fn with_two_shards(root: PathBuf) -> Self {
         Self { root, shards: 2 }
     }
 
-    /// The data folder.
+    /// Returns the path of the data directory.
     pub(crate) fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Its identity.
+    /// Returns the path of the file that identifies the directory's datanode and cluster.
     pub(crate) fn version_file(&self) -> PathBuf {
         self.root.join("VERSION")
     }
 
-    /// The list of all data directories of the datanode.
+    /// Returns the path of the file that lists all data directories of the datanode.
     pub(crate) fn directories_file(&self) -> PathBuf {
         self.root.join("DIRECTORIES")
     }
 
-    /// The operator's permission to format this directory. Its content is ignored.
+    /// Returns the path of the marker with which an operator permits formatting this directory. Its content is ignored.
     pub(crate) fn format_marker(&self) -> PathBuf {
         self.root.join("FORMAT")
     }
 
-    /// How far the scrubber came.
+    /// Returns the path of the file that stores the block scanner's position.
     pub(crate) fn scrub_file(&self) -> PathBuf {
         self.root.join("SCRUB")
     }
 
-    /// Written now and then to see whether the disk still works; its content means nothing.
+    /// Returns the path of the file that is written periodically to check that the disk works. Its content has no
+    /// meaning.
     pub(crate) fn check_file(&self) -> PathBuf {
         self.root.join("CHECK")
     }
 
-    /// A segment of the small-block log.
+    /// Returns the path of a segment of the write-ahead log for small blocks.
     pub(crate) fn log_file(&self, segment: usize) -> PathBuf {
         self.root.join(format!("LOG.{segment}"))
     }
 
-    /// The folder of a place; replicas lie in shards below it.
+    /// Returns the subdirectory for `place`. In `blocks`, replicas are one level deeper, in shard directories.
     pub(crate) fn place(&self, place: Place) -> PathBuf {
         self.root.join(match place {
             Place::Blocks => "blocks",
@@ -191,7 +195,7 @@ impl Layout {
         })
     }
 
-    /// The folders of replicas.
+    /// Returns the shard directories, which hold the finalized replicas.
     pub(crate) fn shards(&self) -> impl Iterator<Item = PathBuf> {
         (0..self.shards).map(|shard| self.shard(shard))
     }
@@ -200,7 +204,7 @@ impl Layout {
         self.place(Place::Blocks).join(format!("{shard:02x}"))
     }
 
-    /// The folder in which the files of a block lie in a place.
+    /// Returns the directory that holds the files of `block` while they are in `place`.
     pub(crate) fn folder(&self, place: Place, block: BlockId) -> PathBuf {
         match place {
             Place::Blocks => self.shard((block.0 % u64::from(self.shards)) as u32),
@@ -208,12 +212,12 @@ impl Layout {
         }
     }
 
-    /// A file of a replica.
+    /// Returns the path of one file of a replica.
     pub(crate) fn file(&self, place: Place, name: &ReplicaName, kind: FileKind) -> PathBuf {
         self.folder(place, name.key.block).join(name.file(kind))
     }
 
-    /// Every folder that must exist, parents first.
+    /// Returns every subdirectory that must exist, with parents before their children.
     pub(crate) fn folders(&self) -> Vec<PathBuf> {
         let places = [Place::Blocks, Place::Quarantine, Place::Writing, Place::Trash];
         let places = places.map(|place| self.place(place)).into_iter();

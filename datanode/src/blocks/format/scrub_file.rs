@@ -1,22 +1,22 @@
-//! `SCRUB`: how far the scrubber of a folder came. 64 bytes, all numbers little-endian:
+//! The `SCRUB` file, which stores the position of a data directory's block scanner (the scrubber). It has 64 bytes, and
+//! all numbers are little-endian:
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 4 | magic `DLDC` |
 //! | 4 | 2 | version, 2 |
-//! | 6 | 2 | flags: bit 0, a pass is under way; bit 1, a replica was verified in it |
-//! | 8 | 8 | block verified last; 0 without bit 1 |
-//! | 16 | 8 | its generation; 0 without bit 1 |
+//! | 6 | 2 | flags: bit 0, a pass is in progress; bit 1, the pass has verified a replica |
+//! | 8 | 8 | id of the last verified block; 0 without bit 1 |
+//! | 16 | 8 | its generation stamp; 0 without bit 1 |
 //! | 24 | 8 | passes completed |
 //! | 32 | 8 | start of the pass, in milliseconds since the Unix epoch |
-//! | 40 | 8 | start of the last completed pass, likewise; 0 if there is none |
+//! | 40 | 8 | start of the last completed pass, in the same unit; 0 if there is none |
 //! | 48 | 8 | bytes verified in the pass |
-//! | 56 | 8 | checksum: the first bytes of the BLAKE3 hash of all before |
+//! | 56 | 8 | checksum: the first bytes of the BLAKE3 hash of all preceding bytes |
 //!
-//! Version 1 had one file for all folders of a node, without the two numbers before the checksum.
+//! Version 1 used one file for all data directories of a datanode, and lacked the two numbers before the checksum.
 //!
-//! Nothing depends on it but the scrubber's own time: one that cannot be read costs a pass from the
-//! beginning.
+//! Correctness does not depend on this file. If it is unreadable, the scanner starts its pass from the beginning.
 
 use std::io;
 
@@ -27,7 +27,7 @@ use crate::blocks::volume::Volume;
 use crate::engine::replica::ReplicaKey;
 use crate::engine::scrub_plan::ScrubPosition;
 
-/// Length of the file.
+/// The length of the `SCRUB` file.
 pub(crate) const SCRUB_FILE_BYTES: usize = 64;
 const MAGIC: [u8; 4] = *b"DLDC";
 const VERSION: u16 = 2;
@@ -35,7 +35,7 @@ const FLAG_UNDER_WAY: u16 = 1;
 const FLAG_HAS_LAST: u16 = 2;
 const CHECKED_BYTES: usize = 56;
 
-/// The bytes of the file.
+/// Encodes `position` as the contents of a `SCRUB` file.
 pub(crate) fn encode_position(position: &ScrubPosition) -> [u8; SCRUB_FILE_BYTES] {
     let mut bytes = [0; SCRUB_FILE_BYTES];
     bytes[..4].copy_from_slice(&MAGIC);
@@ -56,7 +56,7 @@ pub(crate) fn encode_position(position: &ScrubPosition) -> [u8; SCRUB_FILE_BYTES
     bytes
 }
 
-/// Reads what [`encode_position`] wrote; `None` if it is anything else.
+/// Decodes the output of [`encode_position`]. Returns `None` for any other input.
 pub(crate) fn decode_position(bytes: &[u8]) -> Option<ScrubPosition> {
     let bytes: &[u8; SCRUB_FILE_BYTES] = bytes.try_into().ok()?;
     let hash = blake3::hash(&bytes[..CHECKED_BYTES]);
@@ -82,8 +82,8 @@ pub(crate) fn decode_position(bytes: &[u8]) -> Option<ScrubPosition> {
     })
 }
 
-/// The position that is saved in a folder; that of one never verified if there is none, or it cannot be read. Blocks
-/// on the disk.
+/// Loads the block scanner's position from a data directory. Returns the initial position if the file is missing or
+/// unreadable. Performs blocking I/O.
 pub(crate) fn load_position(volume: &Volume) -> ScrubPosition {
     let path = volume.layout().scrub_file();
     let decoded = match read_file_bounded(volume.disk(), &path, SCRUB_FILE_BYTES as u64) {
@@ -100,10 +100,11 @@ pub(crate) fn load_position(volume: &Volume) -> ScrubPosition {
     })
 }
 
-/// Saves the position in its folder. Blocks on the disk.
+/// Durably saves the block scanner's position in its data directory. Performs blocking I/O.
 ///
 /// # Errors
-/// If the disk is full or fails; the position saved before is still there.
+///
+/// Fails if the disk is full or returns an error. The previously saved position is kept.
 pub(crate) fn save_position(volume: &Volume, position: &ScrubPosition) -> io::Result<()> {
     let bytes = encode_position(position);
     write_file_durably(volume.disk(), &volume.layout().scrub_file(), &bytes)

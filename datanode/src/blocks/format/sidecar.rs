@@ -1,4 +1,5 @@
-//! The sidecar: what a block is, and the tree over its groups. All numbers little-endian:
+//! The sidecar file, which holds a replica's identity and the hash tree over its 64 KiB groups. It corresponds to the
+//! `.meta` file in HDFS. All numbers are little-endian:
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
@@ -6,18 +7,18 @@
 //! | 4 | 2 | version, 1 |
 //! | 6 | 2 | reserved, 0 |
 //! | 8 | 8 | block id |
-//! | 16 | 8 | generation |
+//! | 16 | 8 | generation stamp |
 //! | 24 | 8 | length of the block in bytes, 1 to 1 GiB |
-//! | 32 | 8 | where the block starts in its file, a multiple of 64 KiB |
-//! | 40 | 32 | the block's value |
-//! | 72 | 32 | BLAKE3 hash of all nodes |
-//! | 104 | 24 | checksum: the first bytes of the BLAKE3 hash of all before |
+//! | 32 | 8 | offset of the block in its file, a multiple of 64 KiB |
+//! | 40 | 32 | the block's hash |
+//! | 72 | 32 | BLAKE3 hash of all tree nodes |
+//! | 104 | 24 | checksum: the first bytes of the BLAKE3 hash of all preceding bytes |
 //! | 128 | 32 × (2 × groups − 1) | the nodes of the tree, in the order of [`node_count`] |
 //!
-//! The header comes first and is checked by itself, so that a small read looks at 128 bytes and a
-//! few nodes; the nodes it needs prove themselves to the reader, who knows the block's value. The
-//! hash of all nodes is for whoever reads them all: a damaged node is found even where no read
-//! would need it. Inner nodes are kept so that a proof is a lookup.
+//! The header comes first and has its own checksum, so a small read needs only 128 bytes and a few tree nodes. The
+//! client verifies those nodes against the block's hash, which it already knows. The hash of all nodes is checked when
+//! the whole tree is read, which detects a corrupt node even if no read has needed it. Inner nodes are stored so that
+//! building a Merkle proof takes lookups but no hashing.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -32,66 +33,67 @@ use doldam_runtime::disk::{Disk, DiskFile, OpenMode};
 use crate::blocks::StoreError;
 use crate::engine::replica::ReplicaKey;
 
-/// Length of the header.
+/// The length of the sidecar's header.
 pub(crate) const SIDECAR_HEADER_BYTES: usize = 128;
-/// Version of the format.
+/// The version of the sidecar format.
 pub(crate) const SIDECAR_VERSION: u16 = 1;
 const MAGIC: [u8; 4] = *b"DLDS";
 const CHECKED_BYTES: usize = 104;
-/// Nodes closer than this are fetched by one read: as cheap as a second call, at most.
+/// Tree nodes at most this far apart are fetched by a single read, because reading the gap costs no more than a second
+/// system call.
 const GAP_NODES_MAX: usize = 128;
-/// Largest tree that is kept in memory of a sidecar that stays open: that of a block of 128 MiB.
+/// The size of the largest hash tree that an open sidecar caches in memory. It fits the tree of a 128 MiB block.
 const KEPT_NODES_BYTES_MAX: usize = 128 << 10;
 
-/// What the header of a sidecar says.
+/// The decoded header of a sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SidecarHeader {
-    /// Whose sidecar.
+    /// The replica that the sidecar belongs to.
     pub(crate) key: ReplicaKey,
-    /// Bytes of the block.
+    /// The block's length in bytes.
     pub(crate) length: u64,
-    /// Where the block starts in its file.
+    /// The block's offset in its file.
     pub(crate) file_offset: u64,
-    /// The block's value.
+    /// The block's hash, which is the top of its hash tree.
     pub(crate) value: ChainingValue,
-    /// Hash of all nodes.
+    /// The BLAKE3 hash of all stored tree nodes.
     pub(crate) nodes_hash: [u8; 32],
 }
 
-/// Why a sidecar is not accepted.
+/// The reason why a sidecar is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SidecarError {
-    /// Not one of ours.
+    /// The file does not start with the sidecar's magic number.
     #[error("its sidecar is not a sidecar file")]
     NotOurs,
-    /// Written by another release.
+    /// The file was written by a release with a different format version.
     #[error("its sidecar has version {found}, but this release reads {SIDECAR_VERSION}")]
     OtherVersion {
-        /// What the file says.
+        /// The format version in the file.
         found: u16,
     },
-    /// Its bytes are not what was written.
+    /// The header fails its checksum or has an invalid field.
     #[error("the header of its sidecar is damaged")]
     Damaged,
-    /// It is another replica's.
+    /// The header names a different block, generation stamp or length.
     #[error("its sidecar belongs to another replica")]
     OtherReplica,
-    /// Nodes are not what was written.
+    /// The tree nodes do not match their hash in the header.
     #[error("the tree in its sidecar is damaged")]
     DamagedNodes,
 }
 
-/// How many groups a block has.
+/// Returns the number of 64 KiB groups in a block of `length` bytes.
 pub(crate) fn groups_of(length: u64) -> usize {
     length.div_ceil(GROUP_BYTES) as usize
 }
 
-/// How long the sidecar of a block is.
+/// Returns the size of the sidecar for a block of `length` bytes.
 pub(crate) fn sidecar_bytes(length: u64) -> u64 {
     (SIDECAR_HEADER_BYTES + VALUE_BYTES * node_count(groups_of(length))) as u64
 }
 
-/// The sidecar of a block, ready to be written.
+/// Encodes the complete sidecar of a block: the header, followed by the tree nodes.
 pub(crate) fn encode_sidecar(key: ReplicaKey, tree: &BlockTree, digest: &BlockDigest) -> Vec<u8> {
     let nodes = tree.nodes();
     let mut bytes = vec![0; SIDECAR_HEADER_BYTES];
@@ -111,7 +113,7 @@ pub(crate) fn encode_sidecar(key: ReplicaKey, tree: &BlockTree, digest: &BlockDi
 }
 
 impl SidecarHeader {
-    /// The bytes of the header.
+    /// Encodes the header, including its checksum.
     pub(crate) fn encode(&self) -> [u8; SIDECAR_HEADER_BYTES] {
         let mut bytes = [0; SIDECAR_HEADER_BYTES];
         bytes[..4].copy_from_slice(&MAGIC);
@@ -127,10 +129,11 @@ impl SidecarHeader {
         bytes
     }
 
-    /// Reads what [`encode`](Self::encode) wrote.
+    /// Decodes a header written by [`encode`](Self::encode).
     ///
     /// # Errors
-    /// If it is anything else.
+    ///
+    /// Fails if the magic number, version or checksum is wrong, or a field is out of range.
     pub(crate) fn decode(bytes: &[u8; SIDECAR_HEADER_BYTES]) -> Result<Self, SidecarError> {
         if bytes[..4] != MAGIC {
             return Err(SidecarError::NotOurs);
@@ -167,22 +170,24 @@ impl SidecarHeader {
     }
 }
 
-/// The sidecar of a replica, open to be read.
+/// A replica's sidecar (checksum file), opened for reading.
 pub(crate) struct Sidecar {
     path: PathBuf,
     file: Box<dyn DiskFile>,
     header: SidecarHeader,
-    /// Whether nodes were asked for before.
+    /// Whether tree nodes have been requested at least once.
     was_asked: AtomicBool,
-    /// All nodes, once they were asked for twice.
+    /// A cache of all tree nodes, filled on the second request.
     nodes: OnceLock<Vec<u8>>,
 }
 
 impl Sidecar {
-    /// Opens the sidecar of the replica `key` of `length` bytes, and checks that it is.
+    /// Opens a sidecar, and checks that it belongs to the replica `key` of `length` bytes.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] if it is not, [`StoreError::Disk`] if it cannot be read.
+    ///
+    /// Returns [`StoreError::Damaged`] if the header is invalid or names another replica, and [`StoreError::Disk`] if
+    /// the file cannot be read.
     pub(crate) fn open(
         disk: &dyn Disk,
         path: &Path,
@@ -203,16 +208,17 @@ impl Sidecar {
         Ok(Self { path: path.to_owned(), file, header, was_asked, nodes })
     }
 
-    /// What it says of the replica.
+    /// Returns the decoded header.
     pub(crate) fn header(&self) -> &SidecarHeader {
         &self.header
     }
 
-    /// Appends the nodes at `places` (in any order) to `buffer`. They are not checked: whoever gets
-    /// them does, against the block's value.
+    /// Appends the tree nodes at the indexes `places`, which may be in any order, to `buffer`. The nodes are not
+    /// verified here: the recipient verifies them against the block's hash.
     ///
     /// # Errors
-    /// If they cannot be read.
+    ///
+    /// Fails if the sidecar cannot be read.
     pub(crate) fn read_nodes(
         &self,
         places: &[usize],
@@ -227,7 +233,7 @@ impl Sidecar {
         }
         let mut sorted = places.to_vec();
         sorted.sort_unstable();
-        // Runs of places with small gaps, each fetched by one read.
+        // Group nearby indexes into runs, and fetch each run with a single read.
         let mut runs: Vec<(usize, Vec<u8>)> = Vec::new();
         for run in sorted.chunk_by(|place, next| next - place <= GAP_NODES_MAX) {
             let (first, last) = (run[0], run[run.len() - 1]);
@@ -244,7 +250,8 @@ impl Sidecar {
         Ok(())
     }
 
-    /// All nodes in memory, if they are asked for again and are not too many.
+    /// Returns all tree nodes from the in-memory cache, loading them if necessary. Returns `None` on the first request,
+    /// or if the tree is too large to cache.
     fn kept_nodes(&self) -> Result<Option<&[u8]>, StoreError> {
         let bytes = node_count(groups_of(self.header.length)) * VALUE_BYTES;
         if !self.was_asked.swap(true, Ordering::Relaxed) || bytes > KEPT_NODES_BYTES_MAX {
@@ -258,10 +265,11 @@ impl Sidecar {
         Ok(Some(self.nodes.get_or_init(|| nodes)))
     }
 
-    /// All nodes, checked against their hash.
+    /// Reads all tree nodes and verifies them against their hash in the header.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] if they are not what was written, [`StoreError::Disk`] if they
+    ///
+    /// Returns [`StoreError::Damaged`] if the file's length or the hash is wrong, and [`StoreError::Disk`] if the file
     /// cannot be read.
     pub(crate) fn read_all_nodes(&self) -> Result<Vec<u8>, StoreError> {
         let (found, expected) = (self.file.len(), sidecar_bytes(self.header.length));

@@ -1,54 +1,55 @@
-//! `VERSION`: whose data folder this is. 48 bytes, all numbers little-endian:
+//! The `VERSION` file, which identifies the datanode and cluster that own a data directory. It has 48 bytes, and all
+//! numbers are little-endian:
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 4 | magic `DLDV` |
 //! | 4 | 2 | version, 1 |
-//! | 6 | 2 | flags: bit 0, the node has joined a cluster |
-//! | 8 | 16 | uuid of the node |
+//! | 6 | 2 | flags: bit 0, the datanode has joined a cluster |
+//! | 8 | 16 | UUID of the datanode |
 //! | 24 | 16 | id of the cluster; zeros without bit 0 |
-//! | 40 | 8 | checksum: the first bytes of the BLAKE3 hash of all before |
+//! | 40 | 8 | checksum: the first bytes of the BLAKE3 hash of all preceding bytes |
 
 use doldam_proto::id::{ClusterId, NodeUuid};
 
-/// Length of the file.
+/// The length of the `VERSION` file.
 pub(crate) const VERSION_FILE_BYTES: usize = 48;
-/// Version of the whole layout of a data folder.
+/// The version of the on-disk layout of a whole data directory.
 pub(crate) const LAYOUT_VERSION: u16 = 1;
 const MAGIC: [u8; 4] = *b"DLDV";
 const FLAG_JOINED: u16 = 1;
 const CHECKED_BYTES: usize = 40;
 
-/// Whose data folder it is.
+/// The datanode and cluster that own a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FolderIdentity {
-    /// The node, as it knows itself.
+    /// The datanode's self-assigned UUID.
     pub(crate) node: NodeUuid,
-    /// Its cluster, once it has joined one; it never joins another.
+    /// The datanode's cluster, once it has joined one. It never joins another.
     pub(crate) cluster: Option<ClusterId>,
 }
 
-/// Why a `VERSION` file is not accepted.
+/// The reason why a `VERSION` file is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VersionFileError {
-    /// Not one of ours.
+    /// The file was not written by a Doldam datanode.
     #[error("not the VERSION file of a Doldam data directory")]
     NotOurs,
-    /// Written by another release.
+    /// The file was written by a release with a different layout version.
     #[error("the data directory has layout version {found}, but this release reads {expected}")]
     OtherVersion {
-        /// What this release reads.
+        /// The layout version that this release supports.
         expected: u16,
-        /// What the file says.
+        /// The layout version in the file.
         found: u16,
     },
-    /// Its bytes are not what was written.
+    /// The file has a wrong length, a wrong checksum or an invalid field.
     #[error("the VERSION file is damaged")]
     Damaged,
 }
 
 impl FolderIdentity {
-    /// The bytes of the file.
+    /// Encodes the identity as the contents of a `VERSION` file.
     pub(crate) fn encode(&self) -> [u8; VERSION_FILE_BYTES] {
         let mut bytes = [0; VERSION_FILE_BYTES];
         bytes[..4].copy_from_slice(&MAGIC);
@@ -63,16 +64,17 @@ impl FolderIdentity {
         bytes
     }
 
-    /// Reads what [`encode`](Self::encode) wrote.
+    /// Decodes a `VERSION` file written by [`encode`](Self::encode).
     ///
     /// # Errors
-    /// If it is anything else.
+    ///
+    /// Fails if the magic number, version, length, checksum or flags are wrong.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, VersionFileError> {
         if bytes.len() < 6 || bytes[..4] != MAGIC {
             return Err(VersionFileError::NotOurs);
         }
         let found = u16::from_le_bytes([bytes[4], bytes[5]]);
-        // Before the checksum: another version may have another length.
+        // Check the version before the checksum, because another version may have a different length.
         if found != LAYOUT_VERSION {
             return Err(VersionFileError::OtherVersion { expected: LAYOUT_VERSION, found });
         }

@@ -14,10 +14,11 @@ use crate::blocks::StoreError;
 use crate::blocks::store::{BlockStore, OpenReplica};
 use crate::engine::replica::{Replica, ReplicaKey};
 
-/// Replicas that are kept open, each with two files; of more the one that was read longest ago is closed.
+/// The default number of replicas that are kept open, with two files each. Beyond it, the least recently read replica
+/// is closed.
 pub(crate) const KEPT_MAX: usize = 64;
 
-/// The replicas that are kept open.
+/// An LRU cache of open replicas.
 pub(crate) struct ReplicaHandleCache {
     capacity: usize,
     replicas: BTreeMap<ReplicaKey, Kept>,
@@ -36,7 +37,7 @@ struct Kept {
 }
 
 impl ReplicaHandleCache {
-    /// What is open of the replica that is held as `held`.
+    /// Returns the cached open replica, if it still matches the inventory entry `held`.
     fn get(&mut self, key: ReplicaKey, held: Replica) -> Option<Arc<OpenReplica>> {
         let kept = self.replicas.get_mut(&key)?;
         self.reads += 1;
@@ -44,7 +45,7 @@ impl ReplicaHandleCache {
         is_of(&kept.replica, held).then(|| Arc::clone(&kept.replica))
     }
 
-    /// Keeps a replica open; returns what is to be closed for it.
+    /// Inserts an open replica. Returns the entry that it replaces or evicts, which the caller closes after unlocking.
     fn keep(&mut self, replica: Arc<OpenReplica>) -> Option<Arc<OpenReplica>> {
         self.reads += 1;
         let kept = Kept { last_read: self.reads, replica };
@@ -57,7 +58,7 @@ impl ReplicaHandleCache {
         self.forget(oldest)
     }
 
-    /// No longer keeps a replica open; returns it, to be closed without the lock.
+    /// Removes a replica from the cache and returns it, so that the caller can close it after unlocking.
     fn forget(&mut self, key: ReplicaKey) -> Option<Arc<OpenReplica>> {
         self.replicas.remove(&key).map(|kept| kept.replica)
     }
@@ -73,10 +74,12 @@ impl BlockStore {
         self.state().handle_cache.capacity = replicas;
     }
 
-    /// As [`open`](Self::open), for a reader: it may be open already, and stays so for the next one.
+    /// Like [`open`](Self::open), but reuses the replica's files from the handle cache, or adds them to it for the next
+    /// reader.
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails if the replica is missing, is corrupt or cannot be opened.
     pub(crate) fn open_for_reader(&self, key: ReplicaKey) -> Result<Arc<OpenReplica>, StoreError> {
         let replica = self.find(key)?;
         let kept = self.state().handle_cache.get(key, replica);
@@ -86,18 +89,18 @@ impl BlockStore {
         let open = Arc::new(self.open(key)?);
         let _oldest = {
             let state = &mut *self.state();
-            // It may have been dropped meanwhile.
+            // Cache the replica only if it was not deleted while it was being opened.
             let is_held = state.inventory.get(key).is_some_and(|held| is_of(&open, held));
             is_held.then(|| state.handle_cache.keep(Arc::clone(&open)))
         };
         Ok(open)
     }
 
-    /// Closes a replica that is kept open. To be called once the inventory says that it is not to be read any more, or
-    /// if it may not be what the inventory says.
+    /// Evicts a replica from the handle cache. Call this after the inventory has marked the replica as deleted or
+    /// corrupt, or when the cached files may be stale.
     pub(crate) fn close_kept(&self, key: ReplicaKey) {
         let closed = self.state().handle_cache.forget(key);
-        drop(closed); // The lock is given back by now.
+        drop(closed); // The files are closed here, after the lock has been released.
     }
 }
 

@@ -1,7 +1,8 @@
-//! What a reader is given: a replica, or the verified start of a block that is open.
+//! The source of a read: either a finalized replica, or the verified prefix of an open (unfinished) block.
 //!
-//! A block moves while it is read: from open to replica, from one generation to the next. Both are found under one
-//! lock, so one of them always is; and what was opened can be read to the end, whatever becomes of its names.
+//! A block can change state during a read: it may be finalized, or get a new generation stamp. Open blocks and replicas
+//! are looked up under the same lock, so a reader always finds one of them. Once opened, a file can be read to its end
+//! even if it is renamed or deleted.
 
 use std::sync::Arc;
 
@@ -19,20 +20,20 @@ use crate::blocks::write::open::OpenFile;
 use crate::engine::open_blocks::to_read;
 use crate::engine::replica::{ReplicaKey, ReplicaState};
 
-/// Attempts at opening what was found, if it is gone by then.
+/// How often a read looks up and opens a replica, in case the replica disappears between these two steps.
 const ATTEMPTS_MAX: usize = 8;
 
-/// Something that can be read.
+/// A finalized replica or an open block that can serve a read.
 #[derive(Clone)]
 pub(crate) enum Readable {
-    /// A replica.
+    /// A finalized replica.
     Whole(Arc<OpenReplica>),
-    /// What is verified of an open block.
+    /// The verified prefix of an open (unfinished) block.
     Open(ReplicaKey, Arc<OpenFile>),
 }
 
 impl Readable {
-    /// Which generation it is.
+    /// Returns the generation stamp.
     pub(crate) fn generation(&self) -> Generation {
         match self {
             Self::Whole(replica) => replica.key.generation,
@@ -40,7 +41,7 @@ impl Readable {
         }
     }
 
-    /// Bytes that it has.
+    /// Returns the number of readable bytes.
     pub(crate) fn length(&self) -> u64 {
         match self {
             Self::Whole(replica) => replica.length,
@@ -48,7 +49,7 @@ impl Readable {
         }
     }
 
-    /// Where the block starts in its file.
+    /// Returns the block's offset in its file.
     pub(crate) fn file_offset(&self) -> u64 {
         match self {
             Self::Whole(replica) => replica.sidecar.header().file_offset,
@@ -56,7 +57,7 @@ impl Readable {
         }
     }
 
-    /// Its bytes.
+    /// Returns the data file.
     pub(crate) fn data(&self) -> &dyn DiskFile {
         match self {
             Self::Whole(replica) => &*replica.data,
@@ -64,10 +65,11 @@ impl Readable {
         }
     }
 
-    /// The values of the groups of its first `length` bytes.
+    /// Returns the hash of each 64 KiB group in the first `length` bytes.
     ///
     /// # Errors
-    /// If it cannot be read, or has fewer bytes.
+    ///
+    /// Fails if the files cannot be read, or the block is shorter than `length`.
     pub(crate) fn groups(&self, length: u64) -> Result<Vec<ChainingValue>, StoreError> {
         match self {
             Self::Whole(replica) => replica.groups(length),
@@ -75,7 +77,8 @@ impl Readable {
         }
     }
 
-    /// Whether its values are at hand. If not, a proof takes as long as reading the whole block.
+    /// Returns whether the group hashes are available without reading the data. If not, building a proof reads the
+    /// whole block.
     pub(crate) fn is_known(&self) -> bool {
         match self {
             Self::Whole(_) => true,
@@ -83,7 +86,7 @@ impl Readable {
         }
     }
 
-    /// For errors: a disk failed `during` something.
+    /// Wraps an I/O error from the operation `during` in an error that names the data file.
     pub(crate) fn failed(&self, during: &'static str, cause: std::io::Error) -> StoreError {
         match self {
             Self::Whole(replica) => StoreError::disk(&replica.data_path, during)(cause),
@@ -91,10 +94,11 @@ impl Readable {
         }
     }
 
-    /// Proves the groups `groups` of the block's first `length` bytes.
+    /// Builds the Merkle proof for the range `groups`, in the hash tree over the block's first `length` bytes.
     ///
     /// # Errors
-    /// If it cannot be read, or has fewer bytes.
+    ///
+    /// Fails if the files cannot be read, or the block is shorter than `length`.
     pub(crate) fn proof(
         &self,
         length: u64,
@@ -119,8 +123,8 @@ impl Readable {
 }
 
 impl BlockStore {
-    /// Judges an error met while reading: a replica that shows itself damaged goes to quarantine. What is open may be
-    /// all there is, and stays.
+    /// Handles a read error, and quarantines a finalized replica if the error indicates corruption. An open block is
+    /// never quarantined, because it may be the only copy of its data.
     pub(crate) fn judge(&self, readable: &Readable, failure: StoreError) -> StoreError {
         match readable {
             Readable::Whole(replica) => self.note_read_error(replica.key, failure),
@@ -128,16 +132,17 @@ impl BlockStore {
         }
     }
 
-    /// Whether the disk has all of the replica. If not, the page cache may have the only good copy.
+    /// Returns whether the replica is fully synced to disk. If not, the page cache may have the only good copy.
     pub(crate) fn is_synced(&self, key: ReplicaKey) -> bool {
         self.find(key).is_ok_and(|replica| replica.state == ReplicaState::Final)
     }
 
-    /// What the first `length` bytes of a block can be read from: under `key`'s generation if that has them, else
-    /// under the newest that has.
+    /// Opens a replica or open block that has the block's first `length` bytes. Prefers `key`'s generation stamp, and
+    /// otherwise uses the newest one that is long enough.
     ///
     /// # Errors
-    /// If there is none, or what there is cannot be opened.
+    ///
+    /// Fails if no local copy is long enough, or the copy cannot be opened.
     pub(crate) fn open_to_read(
         &self,
         key: ReplicaKey,
@@ -161,7 +166,7 @@ impl BlockStore {
             }
             match self.open_for_reader(found) {
                 Ok(replica) => return Ok(Readable::Whole(replica)),
-                // Dropped meanwhile, or found bad: another may be here.
+                // The replica was just deleted or found corrupt. Retry, because another generation may have the bytes.
                 Err(failure) => refusal = failure,
             }
         }

@@ -1,4 +1,4 @@
-//! Whether a replica is what it should be: every byte of the block and of its sidecar.
+//! Full verification of a replica: every byte of its data file and of its sidecar.
 
 use std::sync::Arc;
 
@@ -11,27 +11,28 @@ use crate::blocks::store::{BlockStore, OpenReplica};
 use crate::engine::receive::Ordered;
 use crate::engine::replica::ReplicaKey;
 
-/// Bytes read and hashed in one step.
+/// The number of bytes that are read and hashed in one step.
 pub(crate) const STEP_BYTES: usize = 1 << 20;
 
-/// The verification of one replica, in steps, so that it can be slowed down or given up between any
-/// two.
+/// An in-progress verification of one replica. It runs in steps, so that the caller can throttle or cancel it between
+/// them.
 pub(crate) struct Verification {
     replica: OpenReplica,
     nodes: Vec<u8>,
     tree: BlockTree,
     buffer: Vec<u8>,
-    /// The first aligned position in `buffer`.
+    /// The first offset in `buffer` that is aligned for direct I/O.
     start: usize,
     is_direct: bool,
 }
 
 impl Verification {
-    /// Begins, and checks the sidecar by itself; `expected` is what the namenode knows of the
-    /// block.
+    /// Starts a verification by checking the sidecar. `expected` is the block's length and hash according to the
+    /// namenode, if known.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] if the replica is bad, others if it cannot be told.
+    ///
+    /// Returns [`StoreError::Damaged`] if the replica is corrupt. Other errors mean that it could not be checked.
     pub(crate) fn begin(
         replica: OpenReplica,
         expected: Option<Ordered>,
@@ -52,15 +53,17 @@ impl Verification {
         Ok(Self { replica, nodes, tree, buffer, start, is_direct: false })
     }
 
-    /// With `is_direct`, verifies the bytes on the disk instead of those in the page cache, and caches none.
+    /// Enables or disables direct I/O, which verifies the bytes on the disk instead of those in the page cache, and
+    /// caches nothing.
     pub(crate) fn direct(self, is_direct: bool) -> Self {
         Self { is_direct, ..self }
     }
 
-    /// Reads and hashes the next bytes. Returns how many; 0 once all is verified.
+    /// Reads and verifies the next chunk of the block. Returns its length, or 0 once the whole block is verified.
     ///
     /// # Errors
-    /// As [`begin`](Self::begin).
+    ///
+    /// Fails in the same way as [`begin`](Self::begin).
     pub(crate) fn step(&mut self) -> Result<u64, StoreError> {
         let (offset, left) = (self.tree.length(), self.replica.length - self.tree.length());
         let count = left.min(STEP_BYTES as u64);
@@ -88,18 +91,18 @@ impl Verification {
         Ok(count)
     }
 
-    /// What [`step`](Self::step) read last, if it said that these were `count` bytes.
+    /// Returns the bytes that the last call of [`step`](Self::step) read. `count` must be that call's result.
     fn last_bytes(&self, count: u64) -> &[u8] {
         &self.buffer[self.start..][..count as usize]
     }
 
-    /// All bytes of the sidecar, which are verified once the steps are done.
+    /// Returns the contents of the sidecar. They are fully verified only after the last step.
     pub(crate) fn sidecar(&self) -> Vec<u8> {
         [&self.replica.sidecar.header().encode()[..], &self.nodes[..]].concat()
     }
 
-    /// The inner nodes and the block's value follow from the groups, which are known to be right
-    /// here.
+    /// Checks the stored inner nodes and block hash by recomputing them from the group hashes, which are already
+    /// verified.
     fn check_tree(&self) -> Result<(), StoreError> {
         let nodes = self.tree.nodes();
         let stored = self.nodes.chunks_exact(VALUE_BYTES).filter_map(ChainingValue::from_slice);
@@ -113,13 +116,13 @@ impl Verification {
 }
 
 impl BlockStore {
-    /// Verifies a replica in full, against `expected` if that is known. A bad one goes to
-    /// quarantine.
+    /// Verifies a whole replica, and compares it with `expected` if given. Quarantines the replica if it is corrupt.
     ///
-    /// Blocks on the disk for as long as reading the block takes.
+    /// Blocks while it reads the whole replica.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] if it is bad, others if that cannot be told.
+    ///
+    /// Returns [`StoreError::Damaged`] if the replica is corrupt. Other errors mean that it could not be checked.
     pub(crate) fn verify(
         self: &Arc<Self>,
         key: ReplicaKey,
@@ -128,17 +131,18 @@ impl BlockStore {
         self.verify_each(key, expected, |_offset, _bytes| Ok(())).map(drop)
     }
 
-    /// The same, and hands `each` the bytes with their offset as they are verified.
+    /// Verifies a whole replica like `verify`, and passes each verified chunk with its offset to `each`.
     ///
     /// # Errors
-    /// As there, and as `each`, whose errors say nothing of the replica.
+    ///
+    /// Fails like `verify`, or with an error from `each`. Errors from `each` do not quarantine the replica.
     pub(crate) fn verify_each(
         self: &Arc<Self>,
         key: ReplicaKey,
         expected: Option<Ordered>,
         mut each: impl FnMut(u64, &[u8]) -> Result<(), StoreError>,
     ) -> Result<Verification, StoreError> {
-        self.close_kept(key); // Somebody may doubt just what is open.
+        self.close_kept(key); // The cached open files may be the ones that are suspected to be corrupt.
         let judged = |failure| self.note_read_error(key, failure);
         let begun = self.open(key).and_then(|replica| Verification::begin(replica, expected));
         let mut verification = begun.map_err(judged)?;

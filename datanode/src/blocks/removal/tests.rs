@@ -1,4 +1,4 @@
-//! How replicas leave, and that nothing leaves by half.
+//! Tests of quarantining and deleting replicas. No failure may leave a replica half deleted.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ fn a_dropped_replica_is_gone_and_reported_once() {
         !fixture.exists(&format!("blocks/01/{DATA}")) && !fixture.exists(&format!("trash/{DATA}"))
     );
     assert_eq!(fixture.store.state().inventory.len(), 0);
-    // Its place is free again.
+    // The same block can be stored again.
     store_block(&fixture.store, key(1), &bytes(100), true);
 }
 

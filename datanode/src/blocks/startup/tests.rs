@@ -1,4 +1,4 @@
-//! What a start makes of every state a crash can leave.
+//! Tests of start-up on every state that a crash can leave behind.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,7 +19,7 @@ fn folder() -> TempDir {
     tempfile::tempdir().unwrap()
 }
 
-/// A folder with one replica of 100 bytes, and the paths of its files.
+/// Returns a data directory with one 100-byte replica, and the paths of its data file and sidecar.
 fn with_replica() -> (TempDir, PathBuf, PathBuf) {
     let folder = folder();
     store_block(
@@ -49,7 +49,7 @@ fn move_to(file: &Path, root: &Path, place: &str) {
 #[test]
 fn a_replica_is_found_again_without_reading_it() {
     let (folder, data, side) = with_replica();
-    // Its bytes are not looked at: the scrubber's business.
+    // Start-up does not notice this corruption, because it reads no file contents. That is the block scanner's job.
     fs::write(&data, [0; 100]).unwrap();
     let length = fs::metadata(&side).unwrap().len();
     fs::write(&side, vec![0; length as usize]).unwrap();
@@ -65,7 +65,7 @@ fn a_block_that_was_being_received_is_kept_open_and_its_sidecar_removed() {
     let writing = folder.path().join("writing");
     fs::write(writing.join("00000000000001ab_4@131072.data"), b"some").unwrap();
     fs::write(writing.join("00000000000001ab_4_100.side"), b"more").unwrap();
-    // Nothing of it, and a repair copy.
+    // An empty open block and an unfinished re-replication, both of which must be deleted.
     fs::write(writing.join("00000000000001ac_4@0.data"), b"").unwrap();
     fs::write(writing.join("00000000000001ad_4.copy"), b"some").unwrap();
     for removed in [2, 0] {
@@ -81,7 +81,7 @@ fn a_block_that_was_being_received_is_kept_open_and_its_sidecar_removed() {
 fn a_publication_that_was_interrupted_is_finished_or_undone_and_no_byte_is_lost() {
     let (folder, data, side) = with_replica();
     move_to(&side, folder.path(), "writing");
-    // Whoever syncs what is found unsynced verifies it first.
+    // The replica is marked as unsynced, so the deferred sync will verify it first.
     assert_eq!(state_of(&rescan(folder.path())), Some(ReplicaState::Unsynced));
     let whole = ["data", "unsynced"].map(|end| format!("blocks/2b/00000000000001ab_4_100.{end}"));
     assert_eq!(files(folder.path()), BTreeSet::from(whole));
@@ -200,7 +200,7 @@ fn a_replica_without_its_sync_is_found_as_such_and_verified_before_it_is_confirm
         store_block(&store, other, &bytes(100_000), false);
         assert_eq!(disk.syncs(), files_synced_by_setting_up());
     }
-    // What a loss of power may do to bytes that were never synced.
+    // Simulate a power failure that zeroes data that was never synced.
     fs::write(folder.path().join("blocks/03/0000000000000003_1_100000.data"), vec![0; 100_000])
         .unwrap();
     let store = open_store(disk.handle(), &[folder.path()]);
@@ -219,7 +219,8 @@ fn a_replica_without_its_sync_is_found_as_such_and_verified_before_it_is_confirm
     assert!(matches!(&events[..], [(bad, ReplicaEvent::Bad { .. })] if *bad == other));
 }
 
-/// Setting up a folder syncs its VERSION file, and the three folders that got names.
+/// Returns the number of syncs in formatting a data directory: one for `VERSION`, and one for each of the three
+/// directories that get new entries.
 fn files_synced_by_setting_up() -> u64 {
     4
 }
@@ -310,8 +311,8 @@ fn of_two_copies_in_two_folders_a_verified_one_is_kept() {
     assert_eq!(other_length, Duplicate::LeaveSecond);
 }
 
-/// The process dies at each single step of publishing: the files as they are at this step are made by hand, with the
-/// store forgotten rather than dropped.
+/// Simulates a process crash at each step of finalizing a replica. The test creates the files of each step itself, and
+/// restarts on a copy of the directory, so that no destructor has cleaned them up.
 #[test]
 fn a_crash_at_any_step_of_publishing_leaves_the_whole_replica_or_an_open_block() {
     let content = bytes(70_000);

@@ -25,58 +25,60 @@ use crate::blocks::volume::Volume;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 use crate::engine::startup_plan::Place;
 
-/// Replicas that may wait; beyond it writers sync at once.
+/// The most unsynced replicas that may be queued. Beyond this, writers sync immediately.
 const WAITING_MAX: usize = 1024;
 
-/// Replicas that wait for their sync.
+/// The queue of replicas that wait for a deferred sync.
 #[derive(Debug, Default)]
 pub(crate) struct DeferredSyncs {
     waiting: Mutex<VecDeque<DeferredSync>>,
-    /// Of those that wait, the ones that are in no log and that no start found.
+    /// The number of queued replicas that count against `WAITING_MAX`: those neither in the write-ahead log nor found
+    /// at start-up.
     bare: AtomicUsize,
-    /// Those found at the start that are not verified yet.
+    /// Unsynced replicas that were found at start-up and are not verified yet.
     unverified: Mutex<BTreeSet<ReplicaKey>>,
-    /// Those of which a sync failed, or may have before this process was there. Of their files no later one proves
-    /// anything.
+    /// Replicas whose sync failed, or may have failed before this process started. A later successful sync of the same
+    /// files does not prove that they are durable.
     doubtful: Mutex<BTreeSet<ReplicaKey>>,
     arrived: Notify,
 }
 
-/// A replica that waits for its sync.
+/// A replica that waits for a deferred sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DeferredSync {
-    /// Which.
+    /// The replica to sync.
     key: ReplicaKey,
-    /// It was found at a start.
+    /// Whether the replica was found unsynced at start-up, and so must be verified first.
     verify_first: bool,
-    /// A log has it.
+    /// Whether the replica is recorded in the write-ahead log.
     is_logged: bool,
 }
 
 impl DeferredSync {
-    /// Whether writers are held to how many of these there are.
+    /// Returns whether this entry counts against `WAITING_MAX`.
     fn is_bare(&self) -> bool {
         !self.is_logged && !self.verify_first
     }
 }
 
 impl DeferredSyncs {
-    /// Whether another replica may wait.
+    /// Returns whether another replica may be queued instead of being synced immediately.
     pub(crate) fn has_room(&self) -> bool {
         self.bare.load(Ordering::Relaxed) < WAITING_MAX
     }
 
-    /// Whether a sync of the replica failed, or may have: it is to be written anew.
+    /// Returns whether a sync of the replica failed or may have failed, in which case it must be rewritten to new
+    /// files.
     pub(crate) fn is_doubtful(&self, key: ReplicaKey) -> bool {
         self.doubtful.lock().contains(&key)
     }
 
-    /// The replica has new files.
+    /// Clears the replica's failed-sync mark after it has been rewritten to new files.
     pub(crate) fn trust(&self, key: ReplicaKey) {
         self.doubtful.lock().remove(&key);
     }
 
-    /// Adds a replica; with `verify_first` one that was found at a start.
+    /// Queues a replica. Set `verify_first` for a replica that was found unsynced at start-up.
     pub(crate) fn push(&self, key: ReplicaKey, verify_first: bool) {
         if verify_first {
             self.unverified.lock().insert(key);
@@ -84,7 +86,7 @@ impl DeferredSyncs {
         self.add(DeferredSync { key, verify_first, is_logged: false });
     }
 
-    /// Adds a replica that a log has.
+    /// Queues a replica that is recorded in the write-ahead log.
     pub(crate) fn push_logged(&self, key: ReplicaKey) {
         self.add(DeferredSync { key, verify_first: false, is_logged: true });
     }
@@ -95,14 +97,15 @@ impl DeferredSyncs {
         self.arrived.notify_one();
     }
 
-    /// Waits until something waits here. Cancel-safe.
+    /// Waits until a replica is queued. Cancel-safe.
     pub(crate) async fn arrived(&self) {
         if self.waiting.lock().is_empty() {
             self.arrived.notified().await;
         }
     }
 
-    /// Replicas that a loss of power may have spoiled: they were found at the start, and not verified since.
+    /// Returns the number of replicas that a power failure may have corrupted: they were found unsynced at start-up and
+    /// are not verified yet.
     pub(crate) fn unverified(&self) -> u64 {
         self.unverified.lock().len() as u64
     }
@@ -113,7 +116,7 @@ impl DeferredSyncs {
         std::mem::take(&mut *waiting)
     }
 
-    /// Replicas that were taken and have to wait on.
+    /// Requeues replicas that were taken from the queue but have to keep waiting.
     pub(crate) fn put_back(&self, mut batch: VecDeque<DeferredSync>) {
         let bare = batch.iter().filter(|late| late.is_bare()).count();
         self.bare.fetch_add(bare, Ordering::Relaxed);
@@ -122,7 +125,7 @@ impl DeferredSyncs {
 }
 
 impl BlockStore {
-    /// Has those replicas synced that a start found without their sync.
+    /// Queues the replicas that start-up found unsynced, to be verified and synced.
     pub(crate) fn sync_found(&self, found: impl IntoIterator<Item = ReplicaKey>) {
         let anew: Vec<BTreeSet<ReplicaKey>> =
             self.volumes().iter().map(|volume| volume.small_log().written_anew()).collect();
@@ -135,13 +138,14 @@ impl BlockStore {
         let found = found.into_iter().filter(is_unsynced);
         let (logged, others): (Vec<_>, Vec<_>) = found.partition(is_new);
         self.late_syncs().doubtful.lock().extend(&others);
-        // The log takes nothing more before what it holds is synced, and that is small.
+        // Queue the replicas restored from the write-ahead log first. They are small, and the log accepts no new
+        // records until they are synced.
         for key in logged.into_iter().chain(others) {
             self.late_syncs().push(key, true);
         }
     }
 
-    /// Syncs everything that waits, one after the other.
+    /// Syncs all queued replicas sequentially.
     #[cfg(test)]
     pub(crate) fn sync_late(self: &Arc<Self>) {
         for (index, batch) in self.take_late(u64::MAX, true) {
@@ -150,9 +154,12 @@ impl BlockStore {
         }
     }
 
-    /// Takes what waits, by data folder: nothing of one in whose log something may have become free. What is no longer
-    /// here needs no sync. Of what a start found, so much of each folder that `found_bytes` are reached; of what a log
-    /// has, without `all_logged` only what is in its way. The rest waits on.
+    /// Takes queued replicas and groups them by data directory. A directory whose write-ahead log is in use always gets
+    /// a batch, even an empty one, so that its segments can be released.
+    ///
+    /// Deleted replicas are discarded. Replicas found at start-up are taken until their lengths reach `found_bytes` per
+    /// directory. Unless `all_logged` is set, logged replicas are taken only if their log segment is full. All others
+    /// stay queued.
     pub(crate) fn take_late(
         &self,
         found_bytes: u64,
@@ -196,8 +203,8 @@ impl BlockStore {
         batches
     }
 
-    /// Syncs the files of a part of what was taken, and returns those that may be [confirmed](Self::confirm). Blocks on
-    /// the disk.
+    /// Syncs the files of the replicas in `part`, and returns those that are ready to be [confirmed](Self::confirm).
+    /// Performs blocking I/O.
     pub(crate) fn sync_part(
         self: &Arc<Self>,
         part: VecDeque<DeferredSync>,
@@ -207,17 +214,18 @@ impl BlockStore {
             let key = late.key;
             let on_silent = |held: Replica| self.volume(held.volume).is_silent();
             let verified = if self.find(key).is_ok_and(on_silent) {
-                None // It would wait for ever.
+                None // I/O on an unresponsive data directory could block forever.
             } else if late.verify_first || self.late_syncs().is_doubtful(key) {
                 Some(self.renew(key))
             } else {
                 Some(Ok(()))
             };
             if let Some(Err(StoreError::BeingWritten { .. })) = &verified {
-                self.late_syncs().add(late); // Somebody has it in hand, and lets go of it again.
+                self.late_syncs().add(late); // Another operation has claimed the replica, so retry later.
                 continue;
             }
-            // Whatever came out is known from here on: a bad one is in quarantine, a folder that failed is told of.
+            // Whatever the result, the namenode will learn it: a corrupt replica is quarantined, and a failed data
+            // directory is reported.
             self.late_syncs().unverified.lock().remove(&key);
             match verified {
                 Some(Ok(())) => {}
@@ -227,7 +235,7 @@ impl BlockStore {
                 }
                 None => continue,
             }
-            // Dropped or quarantined meanwhile, it needs no sync.
+            // A replica that was deleted or quarantined in the meantime needs no sync.
             let Ok(replica) = self.find(key) else { continue };
             match self.sync_files(key, replica) {
                 Ok(()) => synced.push((key, replica)),
@@ -237,7 +245,7 @@ impl BlockStore {
         synced
     }
 
-    /// Verifies a replica, and writes it anew if its files are not to be believed.
+    /// Verifies a replica, and rewrites it to new files if an earlier sync may have failed.
     fn renew(self: &Arc<Self>, key: ReplicaKey) -> Result<(), StoreError> {
         if !self.late_syncs().is_doubtful(key) {
             return self.verify(key, None);
@@ -245,7 +253,8 @@ impl BlockStore {
         match self.rewrite_after_failed_sync(key) {
             Err(failure) if failure.is_full() => {
                 self.verify(key, None)?;
-                // Most often this is all that is missing. It proves nothing, so the next start looks again.
+                // Without space to rewrite it, sync the old files, which is usually enough. That proves nothing, so the
+                // replica stays marked as unsynced for the next start-up.
                 let replica = self.find(key)?;
                 if self.sync_files(key, replica).is_ok() {
                     let volume = self.volume(replica.volume);
@@ -257,14 +266,15 @@ impl BlockStore {
         }
     }
 
-    /// Makes a replica durable by its own files, before anything is made of them: what grows out of them must not be
-    /// less than what was promised of it, and a file that two share must not lose the one's bytes by a sync of the
-    /// other's that fails.
+    /// Syncs an unsynced replica immediately, before another block reuses its files. A block that is appended to it
+    /// must be as durable as the replica was promised to be. Also, if two blocks share a file, a failed sync of one
+    /// must not lose the other's bytes.
     ///
-    /// Blocks on the disk.
+    /// Performs blocking I/O.
     ///
     /// # Errors
-    /// If its files cannot be synced.
+    ///
+    /// Fails if the replica's files cannot be synced.
     pub(crate) fn settle(self: &Arc<Self>, key: ReplicaKey) -> Result<(), StoreError> {
         let replica = self.find(key)?;
         if replica.state != ReplicaState::Unsynced {
@@ -281,7 +291,7 @@ impl BlockStore {
             self.rewrite_after_failed_sync(key)?;
         }
         let synced = sync_file(volume, &path(FileKind::Data)).and_then(|()| {
-            // The late sync may be giving it its final name just now.
+            // The deferred sync may be renaming the sidecar concurrently, so try its final name too.
             match sync_file(volume, &path(FileKind::UnsyncedSide)) {
                 Err(failure) if is_gone(&failure) => sync_file(volume, &path(FileKind::Side)),
                 synced => synced,
@@ -304,7 +314,7 @@ impl BlockStore {
         Ok(())
     }
 
-    /// Its files and names are on stable storage.
+    /// Marks a replica as synced in the inventory, once its files and their directory entries are durable.
     fn set_final(&self, key: ReplicaKey) {
         let mut state = self.state();
         let unsynced = |held: Replica| held.state == ReplicaState::Unsynced;
@@ -321,11 +331,13 @@ impl BlockStore {
         Ok(())
     }
 
-    /// Syncs the folders of replicas whose files are synced, each once, then gives the sidecars their final names. What
-    /// the log has of them, and nothing else, may be let go then. Blocks on the disk.
+    /// Finishes the sync of replicas whose files are already synced: syncs each of their directories once, and then
+    /// renames the sidecars to their final names. Only then may their write-ahead log records be released. Performs
+    /// blocking I/O.
     ///
-    /// In this order a final name is one that the power cannot take from its bytes, and a start may believe it whenever
-    /// the process before ended. If the power takes the final name itself, the old one has the replica looked at again.
+    /// This order ensures that a final name always implies durable data, so start-up can trust the name however the
+    /// previous process ended. If a power failure undoes the rename, the `.unsynced` name only causes the replica to be
+    /// verified again.
     pub(crate) fn confirm(
         self: &Arc<Self>,
         index: VolumeIndex,
@@ -373,7 +385,7 @@ impl BlockStore {
     }
 
     fn note_late_failure(&self, key: ReplicaKey, replica: Replica, failure: &StoreError) {
-        // One that was dropped meanwhile has no files; nothing is wrong with the folder then.
+        // Missing files mean that the replica was deleted in the meantime, not that the data directory has failed.
         if !is_gone(failure) {
             warn!(%failure, "a deferred sync failed");
             let volume = self.volume(replica.volume);
@@ -384,7 +396,7 @@ impl BlockStore {
     }
 }
 
-/// Puts a file of a replica on stable storage, but not its name.
+/// Syncs the contents of a replica's file, but not its directory entry.
 fn sync_file(volume: &Volume, path: &Path) -> Result<(), StoreError> {
     let opened = volume.disk().open(path, OpenMode::Read);
     let file = opened.map_err(StoreError::disk(path, "opening a replica to sync it"))?;
@@ -417,7 +429,7 @@ mod tests {
         store_block(&store, key(1), &bytes(10), false);
         assert_eq!(state_of(&store, 1), Some(ReplicaState::Final));
         assert_eq!(disk.syncs() - before, 3);
-        store.sync_late(); // Those that are not here need none.
+        store.sync_late(); // This empties the queue, because replicas that do not exist need no sync.
         store_block(&store, key(2), &bytes(10), false);
         assert_eq!(state_of(&store, 2), Some(ReplicaState::Unsynced));
     }
@@ -464,7 +476,7 @@ mod tests {
             assert_eq!(state_of(&store, 1), Some(ReplicaState::Unsynced), "{operation:?}");
             assert!(store.volumes()[0].has_failed());
             disk.heal();
-            // The bytes are still there to be read, whatever became of them on the disk.
+            // The replica is still readable from the page cache, even if it did not reach the disk.
             store.verify(key(1), None).unwrap();
         }
     }

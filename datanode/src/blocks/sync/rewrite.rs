@@ -21,16 +21,17 @@ use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
 use crate::engine::startup_plan::Place;
 
 impl BlockStore {
-    /// Verifies a [doubtful](super::deferred::LateSyncs::is_doubtful) replica, and puts new files in the place of its
-    /// own. They are on stable storage then, but for their names.
+    /// Verifies a [doubtful](super::deferred::LateSyncs::is_doubtful) replica, whose earlier sync may have failed, and
+    /// replaces its files with new copies. The new files are synced, but their directory entries are not.
     ///
-    /// It is not done without room beside the reserve: a file that is shared with a twin gives none back, and after a
-    /// kill there may be many.
+    /// The rewrite requires free space beyond the reserve, because replacing a file that is shared with a clone frees
+    /// no space, and after a kill there may be many such files.
     ///
-    /// Blocks on the disk.
+    /// Performs blocking I/O.
     ///
     /// # Errors
-    /// If somebody has the replica in hand, if it is bad or was dropped, or if the disk is full or fails.
+    ///
+    /// Fails if the replica is claimed, corrupt or deleted, or if the disk is full or returns an error.
     pub(crate) fn rewrite_after_failed_sync(
         self: &Arc<Self>,
         key: ReplicaKey,
@@ -43,12 +44,12 @@ impl BlockStore {
             (replica, Claim::held(Arc::clone(self), key))
         };
         if replica.state != ReplicaState::Unsynced || !self.late_syncs().is_doubtful(key) {
-            return Ok(()); // Somebody did it just before.
+            return Ok(()); // Another thread has just rewritten the replica.
         }
         let volume = self.volume(replica.volume);
         let (needed, available) = (replica.length, volume.space().available);
         let _room = volume.reserve(needed).ok_or(StoreError::NoSpace { needed, available })?;
-        // No repair copy has a length in its name, so this is nobody else's.
+        // This temporary name includes the length, so it cannot collide with a re-replication's `.copy` file.
         let name = ReplicaName::whole(key, replica.length);
         let aside = volume.layout().file(Place::Writing, &name, FileKind::Copy);
         let failed = |cause| {
@@ -67,12 +68,12 @@ impl BlockStore {
             self.put_in_place(key, replica, &aside, FileKind::UnsyncedSide)
         });
         written.inspect_err(|_| remove_unfinished(volume, &aside))?;
-        self.close_kept(key); // Its readers have the old files.
+        self.close_kept(key); // The handle cache still refers to the old files.
         self.late_syncs().trust(key);
         Ok(())
     }
 
-    /// Gives a new file of a replica the name of the old one. The caller has claimed the replica.
+    /// Renames the file `new` over the replica's existing file of `kind`. The caller must have claimed the replica.
     fn put_in_place(
         &self,
         key: ReplicaKey,
@@ -83,7 +84,7 @@ impl BlockStore {
         let (volume, name) = (self.volume(replica.volume), ReplicaName::whole(key, replica.length));
         let old = volume.layout().file(Place::Blocks, &name, kind);
         let is_held = || self.state().inventory.get(key) == Some(replica);
-        let _moving = self.quarantining(replica.volume); // Nobody finds it bad before this is done.
+        let _moving = self.quarantining(replica.volume); // Blocks quarantining until the rename is done.
         if !is_held() {
             return Err(StoreError::NotFound { key });
         }
@@ -94,7 +95,7 @@ impl BlockStore {
         if is_held() {
             return Ok(());
         }
-        // A drop waits for nobody, and may have looked for the old file before the new one was there.
+        // A deletion takes no lock, and may have removed the old file just before the rename. Remove the new file too.
         remove_unfinished(volume, &old);
         Err(StoreError::NotFound { key })
     }

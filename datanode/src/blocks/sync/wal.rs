@@ -29,50 +29,51 @@ use crate::blocks::write::partial::remove_unfinished;
 use crate::engine::replica::{ReplicaKey, ReplicaState};
 use crate::engine::wal_segments::{SEGMENTS, WalSegments};
 
-/// A disk has clearly room for the log if that takes no more than one part in so many of what is free.
+/// The log is created only if it takes at most `1 / FREE_PARTS` of the disk's free space.
 const FREE_PARTS: u64 = 16;
 
-/// The log of one data folder.
+/// The write-ahead log for the small blocks of one data directory.
 pub(crate) struct Wal {
     state: Mutex<State>,
-    /// A batch was written, or failed.
+    /// Signalled when the write of a batch has finished or failed.
     written: Condvar,
 }
 
 struct State {
-    /// Of segments that are made; 0 if nothing is to be logged.
+    /// The size of newly created segments, or 0 if logging is disabled.
     segment_bytes: u64,
     phase: Phase,
     segments: WalSegments,
     files: [Option<Arc<dyn DiskFile>>; SEGMENTS],
-    /// What is to be written next.
+    /// The records to be written next.
     batch: Batch,
     is_writing: bool,
-    /// The number of the last batch that is on stable storage.
+    /// The number of the last batch that was synced.
     batches_written: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Nobody needed it so far.
+    /// No writer has needed the log yet.
     Unused,
-    /// Its segments are being made.
+    /// The segment files are being created.
     Making,
-    /// It takes records.
+    /// The log accepts records.
     Open,
-    /// It failed, or could not be made.
+    /// The log has failed or could not be created, and is disabled until the next start-up.
     Off,
 }
 
-/// Records that are written together.
+/// Records that are written with a single write and sync.
 struct Batch {
     number: u64,
-    /// Segment and offset of the first.
+    /// The segment index and offset of the first record.
     place: Option<(usize, u64)>,
     bytes: Vec<u8>,
 }
 
-/// A block is in the log, on stable storage. To be dropped when its replica is in the inventory.
+/// A guard for a block that is durable in the log. It keeps the segment from being reused, so drop it only after the
+/// replica is in the inventory.
 pub(crate) struct Logged {
     volume: Arc<Volume>,
     segment: usize,
@@ -99,55 +100,57 @@ impl Default for Wal {
     }
 }
 
-/// A segment as a start found it.
+/// An existing log segment that was found at start-up.
 pub(crate) struct FoundSegment {
-    /// Which.
+    /// The segment's index.
     pub(crate) index: usize,
-    /// Its file, to be written.
+    /// The segment's file, open for writing.
     pub(crate) file: Box<dyn DiskFile>,
-    /// Length of the file.
+    /// The length of the file.
     pub(crate) bytes: u64,
-    /// The newest epoch and sequence in it.
+    /// The highest epoch and sequence number in the segment.
     pub(crate) newest: (u64, u64),
-    /// Replicas that need it until they are durable.
+    /// The replicas that depend on this segment until their own files are synced.
     pub(crate) keys: Vec<ReplicaKey>,
-    /// It holds what could not be made a replica.
+    /// Whether a record could not be restored to new replica files, so the segment must be kept until the next
+    /// start-up.
     pub(crate) is_stuck: bool,
 }
 
 impl Wal {
-    /// Small blocks are logged from now on, in segments of so many bytes; 0 for not at all.
+    /// Sets the size of new log segments, which enables the logging of small blocks. 0 disables it.
     pub(crate) fn set_segment_bytes(&self, bytes: u64) {
         self.state.lock().segment_bytes = bytes;
     }
 
-    /// Whether a record of the replica is kept.
+    /// Returns whether the log has a record of the replica.
     #[cfg(test)]
     pub(crate) fn covers(&self, key: ReplicaKey) -> bool {
         self.state.lock().segments.covers(key)
     }
 
-    /// The files of a recorded replica could not be synced: its record stays, whatever is said of it from here on.
+    /// Keeps the replica's record until the next start-up, because the replica's own files could not be synced.
     pub(crate) fn keep(&self, key: ReplicaKey) {
         self.state.lock().segments.keep(key);
     }
 
-    /// After a start, the replicas that it wrote anew from here, but for those beside which one had no room.
+    /// Returns the replicas that start-up restored from the log, except those in a segment that could not be fully
+    /// restored for lack of space.
     pub(crate) fn written_anew(&self) -> BTreeSet<ReplicaKey> {
         self.state.lock().segments.sound()
     }
 
-    /// The replicas that are in the way of new records.
+    /// Returns the replicas in full segments. They must be synced before those segments can be reused.
     pub(crate) fn full(&self) -> BTreeSet<ReplicaKey> {
         self.state.lock().segments.full()
     }
 
-    /// Whether anything is recorded that may be let go one day.
+    /// Returns whether any segment holds records that have not been released yet.
     pub(crate) fn is_used(&self) -> bool {
         self.state.lock().segments.is_used()
     }
 
-    /// Takes in what a start found.
+    /// Registers a segment that was found at start-up.
     pub(crate) fn found(&self, found: FoundSegment) {
         let FoundSegment { index, file, bytes, newest, keys, is_stuck } = found;
         let mut state = self.state.lock();
@@ -157,10 +160,10 @@ impl Wal {
 }
 
 impl Volume {
-    /// Appends a block to the log. On stable storage when this returns; `None` if it is not, for any reason: then its
-    /// own files are to be synced.
+    /// Appends a block to the log and syncs it. Returns `None` if the block could not be logged for any reason, in
+    /// which case the caller must sync the block's own files.
     ///
-    /// Blocks on the disk.
+    /// Performs blocking I/O.
     pub(crate) fn log_small(
         self: &Arc<Self>,
         key: ReplicaKey,
@@ -187,7 +190,8 @@ impl Volume {
                 log.written.wait(&mut state);
                 continue;
             }
-            // Nobody writes, so this one does, for all whose records came since the last began.
+            // No write is in progress, so this thread writes the batch for all writers that have queued records since
+            // the last write began.
             let next = Batch { number: state.batch.number + 1, place: None, bytes: Vec::new() };
             let batch = std::mem::replace(&mut state.batch, next);
             let file = batch.place.and_then(|(segment, _)| state.files[segment].clone());
@@ -213,7 +217,7 @@ impl Volume {
         Phase::Off
     }
 
-    /// Makes the segments that are missing, if nobody did or does.
+    /// Creates the missing segment files, unless another thread has already done so or is doing so.
     fn make_log(&self) {
         let log = self.small_log();
         let (bytes, missing) = {
@@ -272,8 +276,8 @@ impl Volume {
         Ok(files)
     }
 
-    /// Gives each released segment the header of its new epoch. That is not synced: if it is lost, a start finds
-    /// records that nobody needs, and at worst makes a replica of one that was dropped.
+    /// Writes a header with a new epoch to each released segment. The header is not synced: if it is lost, start-up
+    /// finds obsolete records, and at worst restores a deleted replica.
     fn reset_segments(&self, released: Vec<(usize, u64)>) {
         for (index, epoch) in released {
             let file = self.small_log().state.lock().files[index].clone();
@@ -287,10 +291,12 @@ impl Volume {
         }
     }
 
-    /// Removes the log of a folder that is set up anew: it is of whoever had the folder before.
+    /// Deletes the log of a data directory that is being formatted, because it belongs to the directory's previous
+    /// owner.
     ///
     /// # Errors
-    /// If it cannot be removed.
+    ///
+    /// Fails if a segment cannot be deleted.
     pub(crate) fn discard_log(&self) -> io::Result<()> {
         for index in 0..SEGMENTS {
             match self.disk().remove_file(&self.layout().log_file(index)) {
@@ -303,9 +309,9 @@ impl Volume {
 }
 
 impl BlockStore {
-    /// Lets the segments of a folder's log be used again in which nothing is needed any more.
+    /// Releases for reuse those segments of a data directory's log whose replicas are all synced or deleted.
     pub(crate) fn release_log(&self, volume: &Volume) {
-        // Of a folder that failed nothing is certain, least of all that its files are durable.
+        // Keep the records of a failed data directory, because its replica files may not be durable.
         if volume.has_failed() {
             return;
         }
@@ -332,7 +338,7 @@ fn no_file() -> io::Result<()> {
     Err(io::Error::other("a segment of the small-block log has no file"))
 }
 
-/// Opens a segment of the log that is there, to be read and written.
+/// Opens a log segment for reading and writing. Returns its file and length, or `None` if it does not exist.
 pub(crate) fn open_segment(
     volume: &Volume,
     index: usize,

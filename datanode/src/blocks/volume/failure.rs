@@ -11,11 +11,11 @@ use crate::blocks::StoreError;
 use crate::blocks::store::BlockStore;
 use crate::engine::replica::{Replica, ReplicaKey, VolumeIndex};
 
-/// Replicas withdrawn under one lock.
+/// The number of inventory entries that are processed each time the lock is taken.
 const SLICE: usize = 1000;
 
 impl BlockStore {
-    /// Withdraws every replica of a folder; returns how many.
+    /// Withdraws every replica of a failed data directory from block reports. Returns how many were withdrawn.
     pub(crate) fn take_out(&self, volume: VolumeIndex) -> u64 {
         let (mut after, mut count) = (None, 0);
         loop {
@@ -31,7 +31,7 @@ impl BlockStore {
         }
     }
 
-    /// The withdrawn replica of a folder that follows `after`.
+    /// Returns the data directory's first withdrawn replica whose key is greater than `after`.
     pub(crate) fn next_withdrawn(
         &self,
         volume: VolumeIndex,
@@ -50,11 +50,12 @@ impl BlockStore {
         }
     }
 
-    /// Vouches again for a withdrawn replica if every byte of it can be read and is right. Blocks on the disk for
-    /// as long as that takes.
+    /// Verifies a withdrawn replica and, if it is intact, includes it in block reports again. Blocks while it reads the
+    /// whole replica.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] if it is bad, others if that cannot be told.
+    ///
+    /// Returns [`StoreError::Damaged`] if the replica is corrupt. Other errors mean that it could not be checked.
     pub(crate) fn vouch_again(self: &Arc<Self>, key: ReplicaKey) -> Result<(), StoreError> {
         self.verify(key, None)?;
         self.state().inventory.vouch_again(key);

@@ -6,14 +6,14 @@ use super::Volume;
 use crate::blocks::store::BlockStore;
 use crate::config::RESERVE_PERCENT_MAX;
 
-/// Inodes that new blocks leave free, unless that exceeds [`RESERVE_PERCENT_MAX`] of all inodes.
+/// The number of inodes that new blocks must leave free, capped at [`RESERVE_PERCENT_MAX`] percent of all inodes.
 const INODE_RESERVE: u64 = 1024;
 /// A replica is a data file and a sidecar.
 const INODES_PER_REPLICA: u64 = 2;
 
 impl BlockStore {
-    /// The space that `volume` reports. Working directories on one file system report equal shares of it, so that the
-    /// datanode's total counts it once.
+    /// Returns the space to report for `volume`. Healthy directories on the same file system report equal shares of it,
+    /// so that the datanode's total counts it once.
     pub(crate) fn reported_space(&self, volume: &Volume) -> Space {
         let space = volume.seen_space();
         let Some(id) = volume.file_system_id else { return space };
@@ -23,7 +23,8 @@ impl BlockStore {
     }
 }
 
-/// Whether one more replica fits, after a sidecar for each of `writers` and the reserve.
+/// Returns whether there are enough free inodes for one more replica, beyond the reserve and one sidecar for each of
+/// `writers`.
 pub(super) fn fits_replica(inodes: Inodes, writers: u64) -> bool {
     let reserve = INODE_RESERVE.min(inodes.total / 100 * RESERVE_PERCENT_MAX);
     inodes.available >= reserve + writers + INODES_PER_REPLICA

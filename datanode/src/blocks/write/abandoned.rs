@@ -18,7 +18,7 @@ use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 use crate::engine::startup_plan::Place;
 
 impl State {
-    /// What is here of `key`'s block that is not known to be bad.
+    /// Returns all local copies of `key`'s block, open or finalized, except quarantined ones.
     pub(crate) fn held(&self, key: ReplicaKey) -> Vec<Held> {
         let open = self.open.of_block(key.block).map(|(key, file)| Held {
             generation: key.generation,
@@ -34,7 +34,8 @@ impl State {
         .collect()
     }
 
-    /// The same with what is known to be bad: its bytes may be the last there are, and are not changed either.
+    /// Returns all local copies of `key`'s block, including quarantined ones. These must not be overwritten either,
+    /// because they may be the last copy of their data.
     pub(crate) fn all_held(&self, key: ReplicaKey) -> Vec<Held> {
         let mut held = self.held(key);
         let bad = self.inventory.of_block(key.block).filter(|(_, held)| !held.is_good());
@@ -48,7 +49,8 @@ impl State {
 }
 
 impl BlockStore {
-    /// Takes in what a start found of a block that a writer left. Of two in two folders the first stands.
+    /// Registers an unfinished block that start-up found. If it exists in two data directories, the first one found is
+    /// used.
     pub(crate) fn take_in_open(&self, volume: &Arc<Volume>, found: FoundOpen) {
         let FoundOpen { key, file_offset, length } = found;
         let name = ReplicaName::open(key, file_offset);
@@ -73,25 +75,25 @@ impl BlockStore {
         }
     }
 
-    /// Removes what a writer left of a block under the very generation of a replica that is here, durable and whole:
-    /// a repair copy had taken its place, and a loss of power brought its name back. No order can name it, for an
-    /// order would name the replica.
+    /// Deletes an abandoned open block if a durable, intact replica with the same generation stamp exists. This happens
+    /// when re-replication replaced the open block and a power failure then undid its deletion. The namenode cannot
+    /// delete it, because a command for this key would delete the replica.
     ///
-    /// Blocks on the disk for as long as reading the block takes, if there is something to remove.
+    /// If there is such an open block, this blocks while it verifies the whole replica.
     pub(crate) fn remove_left_beside(self: &Arc<Self>, key: ReplicaKey) {
         let is_durable = |state: &State| {
             state.inventory.get(key).is_some_and(|held| held.state == ReplicaState::Final)
         };
         {
             let state = self.state();
-            // A folder that does not answer would be waited for without end; the next start looks again.
+            // Skip an unresponsive data directory, where I/O could block forever. The next start-up tries again.
             let is_here = state.open.get(key).is_some_and(|file| !file.volume.is_silent());
             if !is_here || !is_durable(&state) {
                 return;
             }
         }
         if self.verify(key, None).is_err() {
-            return; // What was left may be worth more.
+            return; // Keep the open block, which may be the better copy.
         }
         let (file, _claim) = {
             let mut state = self.state();
@@ -106,7 +108,7 @@ impl BlockStore {
         remove_unfinished(&file.volume, &file.path());
     }
 
-    /// What writers left here: to be told to the namenode, which orders dropped what it has no use for.
+    /// Reports all abandoned open blocks to the namenode, which deletes those that it does not need.
     pub(crate) fn tell_open(&self) {
         let left: Vec<(ReplicaKey, u64)> = {
             let state = self.state();
@@ -117,14 +119,14 @@ impl BlockStore {
         }
     }
 
-    /// The block with the highest id of which anything is here, or was lately. A namenode that never gave this id is an
-    /// old copy.
+    /// Returns the highest block id that this datanode has or recently had. A namenode that never allocated this id was
+    /// restored from outdated metadata.
     pub(crate) fn last_block(&self) -> Option<BlockId> {
         let state = self.state();
         state.inventory.last_block().max(state.open.last_block())
     }
 
-    /// Bytes of blocks on one data folder, open ones too.
+    /// Returns the total length of the blocks in one data directory, including open blocks.
     pub(crate) fn used_bytes(&self, volume: VolumeIndex) -> u64 {
         let state = self.state();
         let open = state.open.iter().filter(|(_, file)| file.volume.index() == volume);

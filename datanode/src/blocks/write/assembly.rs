@@ -1,5 +1,5 @@
-//! A block that is put together of bytes from elsewhere, in order. They are verified before they come here, at the
-//! place that they had; here they get the values of their new place.
+//! Assembles a new block by appending bytes read from other blocks. The caller has verified the bytes at their old file
+//! offsets. They are hashed again here, because hashes depend on the offset.
 
 use std::sync::Arc;
 
@@ -14,30 +14,31 @@ use crate::blocks::read::verify::STEP_BYTES;
 use crate::blocks::store::BlockStore;
 use crate::engine::replica::ReplicaKey;
 
-/// A block on its way in.
+/// A block that is being assembled.
 pub(crate) struct Assembly {
     partial: PartialReplica,
     tree: BlockTree,
-    /// Not hashed and written yet.
+    /// Buffered bytes that are not hashed and written yet.
     waiting: Vec<u8>,
 }
 
-/// What it has become.
+/// The finalized replica that results from assembling or cloning a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Assembled {
-    /// In bytes.
+    /// The block's length in bytes.
     pub(crate) length: u64,
-    /// What they are.
+    /// The block's hash.
     pub(crate) digest: BlockDigest,
-    /// Whether it is on stable storage.
+    /// Whether the replica is already durable.
     pub(crate) durable: bool,
 }
 
 impl Assembly {
-    /// Begins a block that starts at `file_offset` of its file.
+    /// Starts assembling a block at `file_offset` of its file.
     ///
     /// # Errors
-    /// If it is here already, somebody else writes it, or no folder can take it.
+    ///
+    /// Fails if the replica already exists or is being written, or no data directory can store it.
     pub(crate) fn begin(
         store: &Arc<BlockStore>,
         key: ReplicaKey,
@@ -48,20 +49,21 @@ impl Assembly {
         Ok(Self { partial, tree: BlockTree::new(file_offset), waiting: Vec::new() })
     }
 
-    /// Cancelled when this is to end, for the block is given up.
+    /// Returns a token that is cancelled when this writer is fenced and must abandon the block.
     pub(crate) fn fenced(&self) -> CancellationToken {
         self.partial.fenced()
     }
 
-    /// Bytes so far.
+    /// Returns the number of bytes appended so far.
     pub(crate) fn length(&self) -> u64 {
         self.tree.length() + self.waiting.len() as u64
     }
 
-    /// Appends bytes.
+    /// Appends bytes to the block.
     ///
     /// # Errors
-    /// If the disk is full or fails.
+    ///
+    /// Fails if the disk is full or returns an error.
     pub(crate) fn push(&mut self, mut bytes: &[u8]) -> Result<(), StoreError> {
         while !bytes.is_empty() {
             let room = STEP_BYTES - self.waiting.len();
@@ -75,12 +77,13 @@ impl Assembly {
         Ok(())
     }
 
-    /// Makes the block a replica, with `sync` on stable storage.
+    /// Finalizes the block as a replica. With `sync`, the replica is durable on return.
     ///
-    /// Blocks on the disk.
+    /// Performs blocking I/O.
     ///
     /// # Errors
-    /// If it has no bytes, or the disk is full or fails.
+    ///
+    /// Fails if the block is empty, or the disk is full or returns an error.
     pub(crate) fn publish(mut self, sync: bool) -> Result<Assembled, StoreError> {
         self.store_waiting()?;
         let (key, length) = (self.partial.key(), self.tree.length());

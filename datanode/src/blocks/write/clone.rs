@@ -27,30 +27,33 @@ use crate::blocks::store::{BlockStore, OpenReplica};
 use crate::engine::replica::{ReplicaKey, ReplicaState};
 use crate::engine::startup_plan::Place;
 
-/// A replica that is to be made.
+/// A request to clone a local replica under a new block id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CloneRequest {
-    /// The new one.
+    /// The replica to create.
     pub(crate) key: ReplicaKey,
-    /// The one that is here.
+    /// The local replica to clone.
     pub(crate) original: ReplicaKey,
-    /// Where both blocks start in their files.
+    /// The offset of both blocks in their respective files.
     pub(crate) file_offset: u64,
-    /// Bytes that they have in common.
+    /// The length of the original's prefix to clone.
     pub(crate) length: u64,
-    /// Their value.
+    /// The expected hash of that prefix.
     pub(crate) value: ChainingValue,
-    /// The most that the new block may have.
+    /// The block size of the new block's file.
     pub(crate) block_bytes: u64,
 }
 
 impl BlockStore {
-    /// Makes `twin`, with `sync` on stable storage. `done` follows the bytes that are copied.
+    /// Creates the clone described by `twin`. With `sync`, it is durable on return. `done` is updated with the number
+    /// of bytes copied so far.
     ///
-    /// Blocks on the disk.
+    /// Performs blocking I/O.
     ///
     /// # Errors
-    /// If the original is not here, has other bytes or is damaged, or the disk is full or fails.
+    ///
+    /// Fails if the original is missing, is corrupt or does not match the hash, or if the disk is full or returns an
+    /// error.
     pub(crate) fn clone_replica(
         self: &Arc<Self>,
         twin: &CloneRequest,
@@ -77,13 +80,15 @@ impl BlockStore {
         Ok(Assembled { length: twin.length, digest, durable })
     }
 
-    /// The file of `replica` under the name of its twin; `None` if they cannot share it.
+    /// Starts the clone as a hard link to the data file of `replica`. Returns `None` if the file cannot be shared and
+    /// must be copied.
     fn link(
         self: &Arc<Self>,
         twin: &CloneRequest,
         replica: &OpenReplica,
     ) -> Result<Option<PartialReplica>, StoreError> {
-        // Of a single group the digest needs the bytes, and nothing is saved.
+        // A block of a single 64 KiB group is always copied: its digest requires reading its bytes, so a link saves
+        // nothing.
         let is_full = replica.length == twin.length
             && twin.length == twin.block_bytes
             && twin.length > GROUP_BYTES;
@@ -92,14 +97,15 @@ impl BlockStore {
         if !is_full || !is_final || volume.has_failed() {
             return Ok(None);
         }
-        // Another folder may have room for all of it.
+        // If this data directory is full, fall back to a copy, which may fit in another directory.
         let Some(reservation) = volume.reserve(sidecar_bytes(twin.length)) else { return Ok(None) };
         let fenced = CancellationToken::new();
         let claim = self.claim_anew(twin.key, &fenced)?;
         let name = ReplicaName::open(twin.key, twin.file_offset);
         let link = volume.layout().file(Place::Writing, &name, FileKind::Data);
         let linked = link_anew(volume, &replica.data_path, &link);
-        // Not every file system has second names, or has any left for this file; or the original is dropped just now.
+        // Fall back to a copy if the file system lacks hard links, the file has too many links, or the original was
+        // just deleted.
         let Ok(data) = linked.and_then(|()| volume.disk().open(&link, OpenMode::Read)) else {
             remove_unfinished(volume, &link);
             return Ok(None);
@@ -114,7 +120,7 @@ impl BlockStore {
         Ok(Some(partial))
     }
 
-    /// Copies the bytes, which must have the values `groups`.
+    /// Copies the original's bytes to the new block, and verifies them against the hashes in `groups`.
     fn copy_verified(
         self: &Arc<Self>,
         twin: &CloneRequest,

@@ -1,4 +1,5 @@
-//! Lease recovery on disk: reports what exists of a dead writer's block, and finalizes it on command.
+//! The datanode's side of lease recovery: reports the local copy of a dead writer's block, and finalizes it on the
+//! namenode's command.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,44 +20,45 @@ use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::ReplicaKey;
 use crate::engine::startup_plan::Place;
 
-/// What was found of a block whose writer is gone.
+/// The result of inspecting the local copies of a block for lease recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Recovered {
-    /// What is here; `None` if nothing is.
+    /// The best local copy, or `None` if there is none.
     pub(crate) copy: Option<RecoveredCopy>,
-    /// Whether it has what readers see.
+    /// Whether that copy has all bytes that were made visible to readers (`hflush`).
     pub(crate) has_shown: bool,
-    /// Whether it has what is on stable storage somewhere.
+    /// Whether that copy has all bytes that were made durable on some datanode (`hsync`).
     pub(crate) has_floor: bool,
 }
 
-/// What there is of a block.
+/// A local copy of a block under lease recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RecoveredCopy {
-    /// Whether it is a replica, not what a writer left.
+    /// Whether the copy is a finalized replica rather than an abandoned open block.
     pub(crate) is_replica: bool,
-    /// Under which generation it was written.
+    /// The block id and the generation stamp with which the bytes were written.
     pub(crate) written_under: ReplicaKey,
-    /// Verified bytes.
+    /// The number of verified bytes.
     pub(crate) length: u64,
-    /// The values of their groups.
+    /// The hash of each 64 KiB group of the verified bytes.
     pub(crate) groups: Vec<ChainingValue>,
-    /// Of a block at the start of its file: the digest of a file of its first group.
+    /// For a file's first block, the digest that the file would have if it ended with the block's first group.
     pub(crate) first_root: Option<FileDigest>,
 }
 
-/// One of several copies that may be told of.
+/// A local copy of a block that lease recovery may report: an open block or a finalized replica.
 enum Copy {
     Open(Arc<OpenFile>),
     Replica(Box<OpenReplica>),
 }
 
 impl BlockStore {
-    /// Claims a block to find out what there is of it; it may be a replica under this generation already. Older
-    /// generations are refused from then on.
+    /// Claims a block for lease recovery, and rejects older generation stamps from here on. A replica with this
+    /// generation stamp may already exist.
     ///
     /// # Errors
-    /// If it is in hand, or something newer is here.
+    ///
+    /// Fails if the block is already claimed, or a newer generation stamp exists.
     pub(crate) fn begin_recovery(
         self: &Arc<Self>,
         key: ReplicaKey,
@@ -64,17 +66,18 @@ impl BlockStore {
         self.begin(key, &mut self.state())
     }
 
-    /// Finds what there is of a block whose writers are out, and keeps it from older generations than the order's, also
-    /// over a restart. Of several copies it is the newest that has what readers see; else the newest that has what is
-    /// on stable storage; else the newest.
+    /// Inspects the local copies of a block whose writers have stopped, and durably fences generation stamps older than
+    /// the command's. Of several copies, it reports the newest that has all visible bytes, or else the newest that has
+    /// all durable bytes, or else the newest.
     ///
-    /// That nothing here has what readers see may make the namenode give that up. So it is said only if nothing can be
-    /// here that is not known of.
+    /// A report that no copy has the visible bytes may make the namenode discard those bytes. It is therefore made only
+    /// if this datanode is certain to have no unreadable or unknown copy.
     ///
-    /// Blocks on the disk, for as long as reading the block takes if it was found at a start.
+    /// Performs blocking I/O, and may read the whole block.
     ///
     /// # Errors
-    /// If something newer is here, or what is here cannot be read.
+    ///
+    /// Fails if a newer generation stamp exists, or a local copy cannot be read.
     pub(crate) fn recover(
         self: &Arc<Self>,
         take: &TakeOver,
@@ -116,7 +119,7 @@ impl BlockStore {
             }
             self.check_all_known(key)?;
         }
-        // Whichever is told of, nobody goes on with what was open.
+        // Fence the newest open block, whichever copy is reported, so that no old writer can resume it.
         if let Some(from) = newest_open {
             self.fence_durably(from, key)?;
         }
@@ -129,7 +132,8 @@ impl BlockStore {
 
     fn copy(self: &Arc<Self>, key: ReplicaKey, is_open: bool) -> Result<Copy, StoreError> {
         if !is_open {
-            // Its sidecar says what it was, and not what a loss of power or the disk has made of it.
+            // Verify the data, because a power failure or the disk may have corrupted it even though the sidecar is
+            // intact.
             self.verify(key, None)?;
             return Ok(Copy::Replica(Box::new(self.open(key)?)));
         }
@@ -142,7 +146,8 @@ impl BlockStore {
         Ok(Copy::Open(file))
     }
 
-    /// Whether everything there may be here of a block is known: no data folder failed, and every file could be opened.
+    /// Checks that no copy of the block can have been overlooked: no data directory has failed, and start-up loaded all
+    /// of the block's open files.
     fn check_all_known(&self, key: ReplicaKey) -> Result<(), StoreError> {
         if let Some(volume) = self.volumes().iter().find(|volume| volume.has_failed()) {
             return Err(StoreError::Disk {
@@ -161,7 +166,7 @@ impl BlockStore {
         }
     }
 
-    /// Gives an open block the name of the generation that fences its writers off, durably.
+    /// Durably renames an open block to a new generation stamp, so that its old writers stay fenced after a restart.
     fn fence_durably(self: &Arc<Self>, from: ReplicaKey, to: ReplicaKey) -> Result<(), StoreError> {
         let (file, _taken) = self.take_in_hand(from, to)?;
         self.rename_open(&file, from, to)?;
@@ -172,12 +177,14 @@ impl BlockStore {
             .inspect_err(|failure| file.volume.note_error(failure))
     }
 
-    /// Makes the first bytes of what is here of a block a replica, on stable storage, and has the namenode told.
+    /// Finalizes a prefix of the local copy as a durable replica, with the length and hash in `order`, and reports it
+    /// to the namenode.
     ///
-    /// Blocks on the disk.
+    /// Performs blocking I/O.
     ///
     /// # Errors
-    /// If nothing here has those bytes, or the disk fails.
+    ///
+    /// Fails if no local copy has that prefix, or the disk returns an error.
     pub(crate) fn finish(
         self: &Arc<Self>,
         take: TakeOver,
@@ -209,7 +216,7 @@ impl Copy {
         }
     }
 
-    /// Whether its first bytes are these.
+    /// Returns whether this copy has a prefix with the length and hash in `start`.
     fn leads_to(&self, start: Option<BlockStart>) -> Result<bool, StoreError> {
         match start {
             Some(start) if start.length <= self.length() => {

@@ -1,8 +1,8 @@
-//! The file of a block that is open: its writer and its readers share it.
+//! The data file of an open (unfinished) block, shared by its writer and its readers.
 //!
-//! One writer appends, and only behind what is verified; a byte that is verified is never written again in this file.
-//! So whoever read-locks nothing and knows how far the file is verified may read up to there at any time, whatever
-//! becomes of the file's name meanwhile.
+//! A single writer appends after the verified prefix, and verified bytes are never overwritten in this file. A reader
+//! that knows the verified length can therefore read up to it at any time without a lock, even if the file is renamed
+//! or deleted.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,37 +23,38 @@ use crate::blocks::volume::Volume;
 use crate::engine::replica::ReplicaKey;
 use crate::engine::startup_plan::Place;
 
-/// The file of an open block.
+/// The data file of an open (unfinished) block.
 pub(crate) struct OpenFile {
-    /// The data folder it lies in.
+    /// The data directory that holds the file.
     pub(crate) volume: Arc<Volume>,
-    /// Where the block starts in its file.
+    /// The block's offset in its file.
     pub(crate) file_offset: u64,
-    /// Under which generation its bytes were written, as far as that is known.
+    /// The generation stamp with which the bytes were written, as far as it is known.
     pub(crate) written_under: Generation,
     data: Box<dyn DiskFile>,
     view: Mutex<View>,
 }
 
-/// How far the file is, and under which name.
+/// The mutable state of an open file: its current path, verified length and sync status.
 struct View {
     path: PathBuf,
     length: u64,
-    /// The value of each group of the first `length` bytes; unknown of a file that was found at a start, until
-    /// somebody needs it.
+    /// The hash of each 64 KiB group in the first `length` bytes. For a file found at start-up, it is `None` until
+    /// first needed.
     groups: Option<Vec<ChainingValue>>,
-    /// Whether the name is on stable storage.
+    /// Whether the directory entry for `path` has been synced.
     is_name_synced: bool,
-    /// Whether it was ever put on stable storage: then a reader or writer may rely on it. Of a file that was found at a
-    /// start nobody knows, so it counts as one.
+    /// Whether the file was ever synced, in which case clients may rely on its durability. This is unknown for a file
+    /// found at start-up, so it is assumed to be true.
     was_synced: bool,
-    /// A sync that failed proves that bytes may be lost; one that succeeds later proves nothing. A file that was found
-    /// at a start counts as one of these, too.
+    /// Whether a sync has failed. Data may then be lost even if a later sync succeeds. This is assumed to be true for a
+    /// file found at start-up.
     sync_failed: bool,
 }
 
 impl OpenFile {
-    /// A file at `path` whose first bytes have the values `groups`.
+    /// Wraps the file at `path`, whose first `length` bytes have the hashes `groups`. `groups` is `None` for a file
+    /// found at start-up.
     pub(crate) fn new(
         volume: Arc<Volume>,
         path: PathBuf,
@@ -68,57 +69,58 @@ impl OpenFile {
         Self { volume, file_offset, written_under, data, view: Mutex::new(view) }
     }
 
-    /// Its bytes. Only the writer may write, and behind [`length`](Self::length) only.
+    /// Returns the underlying file. Only the writer may write to it, and only after [`length`](Self::length).
     pub(crate) fn data(&self) -> &dyn DiskFile {
         &*self.data
     }
 
-    /// Where it is now.
+    /// Returns the file's current path.
     pub(crate) fn path(&self) -> PathBuf {
         self.view.lock().path.clone()
     }
 
-    /// It has another name now.
+    /// Records that the file was renamed to `path`, and that the new directory entry is not synced.
     pub(crate) fn moved(&self, path: PathBuf) {
         let mut view = self.view.lock();
         view.path = path;
         view.is_name_synced = false;
     }
 
-    /// Verified bytes.
+    /// Returns the number of verified bytes.
     pub(crate) fn length(&self) -> u64 {
         self.view.lock().length
     }
 
-    /// Whether the values of its groups are known without reading it.
+    /// Returns whether the group hashes are available without reading the file.
     pub(crate) fn is_known(&self) -> bool {
         self.view.lock().groups.is_some()
     }
 
-    /// Whether any of its bytes was put on stable storage while it was open, or may have been before this process was
-    /// there.
+    /// Returns whether the open block was ever synced, or may have been before this process started.
     pub(crate) fn was_synced(&self) -> bool {
         self.view.lock().was_synced
     }
 
-    /// It has bytes of `other` and is gone on with in its place: who relies on that relies on this.
+    /// Records that this file is a copy that replaces `other`. If `other` was synced, this file inherits its durability
+    /// guarantee.
     pub(crate) fn stand_in_for(&self, other: &Self) {
         let was_synced = other.was_synced();
         self.view.lock().was_synced |= was_synced;
     }
 
-    /// Whether a sync of it failed, or may have before this process was there. Then it is never synced again: whoever
-    /// goes on with it does so with a copy.
+    /// Returns whether a sync of the file failed, or may have failed before this process started. Such a file is never
+    /// synced again, so a writer that resumes the block must copy it.
     pub(crate) fn is_doubtful(&self) -> bool {
         self.view.lock().sync_failed
     }
 
-    /// The first `tree.length()` bytes are written and verified: of the groups those from `first` on are new.
+    /// Records that the first `tree.length()` bytes are written and verified. The groups from index `first` on are new.
     pub(crate) fn advance(&self, tree: &BlockTree, first: usize) {
         self.extend(tree.length(), first, &tree.groups()[first.min(tree.groups().len())..]);
     }
 
-    /// The first `length` bytes are written and verified. `new` has the hashes of the groups from `first` on.
+    /// Records that the first `length` bytes are written and verified. `new` has the hashes of the groups from index
+    /// `first` on.
     pub(crate) fn extend(&self, length: u64, first: usize, new: &[ChainingValue]) {
         let mut view = self.view.lock();
         view.length = length;
@@ -136,7 +138,7 @@ impl OpenFile {
         }
     }
 
-    /// Forgets all behind the first `length` bytes, of which these are the values. Nobody may be writing.
+    /// Truncates the file to `length` bytes, whose group hashes are `groups`. No write may be in progress.
     pub(crate) fn cut(&self, length: u64, groups: Vec<ChainingValue>) -> Result<(), StoreError> {
         let path = self.path();
         let cutting = |cause| StoreError::disk(&path, "truncating a block")(cause);
@@ -149,10 +151,12 @@ impl OpenFile {
         Ok(())
     }
 
-    /// The values of the groups of the first `length` bytes. Reads the file if they are not known.
+    /// Returns the hash of each 64 KiB group in the first `length` bytes. Reads the file if the hashes are not known
+    /// yet.
     ///
     /// # Errors
-    /// If there are fewer bytes, or they cannot be read.
+    ///
+    /// Fails if the file is shorter than `length` or cannot be read.
     pub(crate) fn groups(&self, length: u64) -> Result<Vec<ChainingValue>, StoreError> {
         self.learn()?;
         let view = self.view.lock();
@@ -169,17 +173,18 @@ impl OpenFile {
         Ok(found)
     }
 
-    /// Reads again what was verified when it was written: the disk may have spoiled it since. From the first group that
-    /// is not what it was, the file counts as not written. Nobody may be writing.
+    /// Rereads and verifies the file, because the disk may have corrupted it since it was written. The verified length
+    /// is reduced to the start of the first corrupt group. No write may be in progress.
     ///
     /// # Errors
-    /// If it cannot be read.
+    ///
+    /// Fails if the file cannot be read.
     pub(crate) fn verify_again(&self) -> Result<(), StoreError> {
         let (path, length, known) = {
             let view = self.view.lock();
             (view.path.clone(), view.length, view.groups.clone())
         };
-        // Of a file that was found at a start nothing is known but what is read of it.
+        // A file found at start-up has no recorded hashes to compare with.
         let Some(known) = known else { return Ok(()) };
         let found = read_groups(&*self.data, self.file_offset, length);
         let found = found.map_err(StoreError::disk(&path, "reading a block"))?;
@@ -194,10 +199,12 @@ impl OpenFile {
         Ok(())
     }
 
-    /// The tree over the first `length` bytes, to be gone on with; `groups` are its values.
+    /// Rebuilds the hash tree over the first `length` bytes from their group hashes `groups`, so that a writer can
+    /// append to it.
     ///
     /// # Errors
-    /// If the last group cannot be read, or is not what its value says.
+    ///
+    /// Fails if the last group cannot be read or does not match its hash.
     pub(crate) fn tree(
         &self,
         key: ReplicaKey,
@@ -207,12 +214,13 @@ impl OpenFile {
         tree_of(key, &*self.data, &self.path(), self.file_offset, length, groups)
     }
 
-    /// Puts all that is written on stable storage, but not its name.
+    /// Syncs the file's contents, but not its directory entry.
     ///
-    /// Blocks on the disk.
+    /// Performs blocking I/O.
     ///
     /// # Errors
-    /// If that fails, or failed before.
+    ///
+    /// Fails if this sync fails, or an earlier one may have failed.
     pub(crate) fn sync_data(&self) -> Result<(), StoreError> {
         let path = self.path();
         if self.view.lock().sync_failed {
@@ -226,17 +234,18 @@ impl OpenFile {
         })
     }
 
-    /// Puts all that is written on stable storage, and its name.
+    /// Syncs the file's contents and its directory entry.
     ///
-    /// Blocks on the disk.
+    /// Performs blocking I/O.
     ///
     /// # Errors
-    /// If that fails, or failed before.
+    ///
+    /// Fails if this sync fails, or an earlier one may have failed.
     pub(crate) fn sync(&self) -> Result<(), StoreError> {
         self.sync_data()?;
         let (path, is_name_synced) = {
             let mut view = self.view.lock();
-            // From here on somebody may be told so, and what becomes of it must keep to that.
+            // A client may now be told that the data is durable, so later operations on the block must keep it durable.
             view.was_synced = true;
             (view.path.clone(), view.is_name_synced)
         };
@@ -249,12 +258,12 @@ impl OpenFile {
             .map_err(StoreError::disk(folder, "syncing the directory of open blocks"))
             .inspect_err(|failure| self.volume.note_error(failure))?;
         let mut view = self.view.lock();
-        // It may have got another name meanwhile.
+        // If the file was renamed in the meantime, its new directory entry is not synced.
         view.is_name_synced |= view.path == path;
         Ok(())
     }
 
-    /// Reads a file that was found at a start, so that its values are known.
+    /// Computes the group hashes of a file found at start-up by reading it. Does nothing if they are known.
     fn learn(&self) -> Result<(), StoreError> {
         if self.is_known() {
             return Ok(());
@@ -263,7 +272,7 @@ impl OpenFile {
         let groups = read_groups(&*self.data, self.file_offset, length);
         let mut view = self.view.lock();
         if view.groups.is_some() {
-            return Ok(()); // Somebody else was faster, and may have gone on since.
+            return Ok(()); // Another thread computed them first, and may have appended since.
         }
         view.groups = Some(groups.map_err(StoreError::disk(path, "reading a block"))?);
         Ok(())
@@ -293,7 +302,7 @@ fn read_groups(
     Ok(groups)
 }
 
-/// The bytes of the last group of a block of `length` bytes that ends inside it.
+/// Reads the incomplete last group of a block of `length` bytes.
 fn partial_bytes(
     data: &dyn DiskFile,
     path: &std::path::Path,
@@ -306,7 +315,7 @@ fn partial_bytes(
     Ok(bytes)
 }
 
-/// The value of the last group of a block of `length` bytes that ends inside it.
+/// Returns the hash of the incomplete last group of a block of `length` bytes.
 pub(crate) fn partial_value(
     data: &dyn DiskFile,
     path: &std::path::Path,
@@ -317,7 +326,7 @@ pub(crate) fn partial_value(
     Ok(group_chaining_value(file_offset + length / GROUP_BYTES * GROUP_BYTES, &bytes))
 }
 
-/// The tree over a block of `length` bytes whose groups have these values, to be gone on with.
+/// Rebuilds the hash tree of a block of `length` bytes from its group hashes, so that a writer can append to it.
 pub(crate) fn tree_of(
     key: ReplicaKey,
     data: &dyn DiskFile,
@@ -326,7 +335,8 @@ pub(crate) fn tree_of(
     length: u64,
     groups: &[ChainingValue],
 ) -> Result<BlockTree, StoreError> {
-    // The root hash of a file of one group cannot be derived from that group's value, so it is hashed again too.
+    // The digest of a file of exactly one group cannot be derived from that group's hash, so that group is reread as
+    // well.
     let is_whole_file = file_offset == 0 && length == GROUP_BYTES;
     let full = if is_whole_file { 0 } else { (length / GROUP_BYTES) as usize };
     let mut tree = BlockTree::from_full_groups(file_offset, groups[..full].to_vec(), None);
@@ -343,16 +353,17 @@ pub(crate) fn tree_of(
     Ok(tree)
 }
 
-/// Whether these groups lead to a value.
+/// Returns whether the group hashes `groups` combine to the block hash `value`.
 pub(crate) fn lead_to(groups: &[ChainingValue], value: &ChainingValue) -> bool {
     subtree_value(groups).as_ref() == Some(value)
 }
 
 impl OpenReplica {
-    /// The values of the groups of its first `length` bytes.
+    /// Returns the hash of each 64 KiB group in the replica's first `length` bytes.
     ///
     /// # Errors
-    /// If they cannot be read.
+    ///
+    /// Fails if the sidecar is corrupt or a file cannot be read.
     pub(crate) fn groups(&self, length: u64) -> Result<Vec<ChainingValue>, StoreError> {
         let nodes = self.sidecar.read_all_nodes()?;
         let leaves = nodes.chunks_exact(VALUE_BYTES).step_by(2);

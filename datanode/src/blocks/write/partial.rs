@@ -1,12 +1,13 @@
-//! A block on its way in: a file in `writing/` that becomes a replica when it is published.
+//! A block that is being received: a file in `writing/` that becomes a finalized replica when it is published.
 //!
-//! If its writer leaves before, what is verified of it stays, as an open block without a writer, and the namenode is
-//! told. What came of a repair copy is kept for a while for the next one ([`partial_copies`](super::partial_copies)),
-//! unless the copy was found to be wrong; and a block of which nothing is verified vanishes with its writer.
+//! If the writer stops before that, the verified prefix remains as an abandoned open block and is reported to the
+//! namenode. The prefix of an interrupted re-replication is kept briefly for the next attempt
+//! ([`partial_copies`](super::partial_copies)), unless it was found to be wrong. A block with no verified bytes is
+//! deleted when its writer stops.
 //!
-//! Whoever has a [`PartialReplica`] is the only one that writes its file: a writer that is to leave is told so
-//! ([`fenced`](PartialReplica::fenced)), and nobody gets the block before it has dropped this. So of a writer that was
-//! overtaken no write can be under way when the next one begins.
+//! The owner of a [`PartialReplica`] is the only writer of its file. A writer that must stop is signalled through
+//! [`fenced`](PartialReplica::fenced), and no other writer gets the block until the value is dropped. So no write of a
+//! fenced writer can be in progress when the next writer starts.
 
 use std::io;
 use std::ops::Range;
@@ -29,17 +30,17 @@ use crate::engine::replica::ReplicaKey;
 use crate::engine::startup_plan::Place;
 use crate::engine::volume_choice;
 
-/// Space that a writer is promised at a time. A whole block is not: most are asked for at full size
-/// and many stay small, and a disk of a few hundred MiB would seem full with nothing on it. The
-/// reserve of the folder is what keeps writers that grow together from filling the disk.
+/// The disk space that a writer reserves at a time. Whole blocks are not reserved, because most are requested at full
+/// size but many stay small, and an empty disk of a few hundred MiB would appear full. The data directory's reserve
+/// keeps concurrent writers from filling the disk.
 pub(crate) const PROMISE_BYTES: u64 = 16 << 20;
 
-/// What becomes of a block whose writer leaves.
+/// The reason why a block is being received. It determines how an interrupted block is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// A client's block: what is verified stays.
+    /// A client's write. If it is interrupted, the verified prefix remains as an open block.
     Write,
-    /// A repair copy: what came is kept for the next one for a while.
+    /// A re-replication. If it is interrupted, the received prefix is kept briefly for the next attempt.
     Copy,
 }
 
@@ -50,28 +51,29 @@ pub(crate) struct PartialReplica {
     pub(crate) key: ReplicaKey,
     pub(crate) file: Arc<OpenFile>,
     pub(crate) purpose: Purpose,
-    /// Set once the files are where a start finds a replica.
+    /// Set once the files are in `blocks/`, where start-up treats them as a finalized replica.
     pub(crate) published: bool,
-    /// Of a copy: it is not what was ordered, or could not be published, and nothing of it is to be kept.
+    /// Set if a re-replicated block has the wrong hash or could not be finalized, so that its prefix must not be kept.
     pub(crate) spoiled: bool,
     reservation: Reservation,
     length_max: u64,
-    /// Where the preallocated space ends. `None` if preallocation was never tried.
+    /// The offset at which the preallocated space ends, or `None` if preallocation was never tried.
     preallocated_to: Option<u64>,
-    /// The file may have bytes that are only in the page cache.
+    /// Whether the file may have bytes that are only in the page cache.
     has_cached_bytes: bool,
     fenced: CancellationToken,
-    /// Last, so that all is done before somebody else may have the block.
+    /// Declared last, so that all other fields are dropped before another writer can claim the block.
     _claim: Claim,
 }
 
 impl BlockStore {
-    /// Begins to receive a block of at most `length_max` bytes, which starts at `file_offset` of its file. Writers of
-    /// older generations are told to leave.
+    /// Starts receiving a block of at most `length_max` bytes at `file_offset` of its file. Writers with older
+    /// generation stamps are fenced.
     ///
     /// # Errors
-    /// If it is here already, somebody else is writing it, it is out of date, or no folder can take
-    /// it.
+    ///
+    /// Fails if the replica already exists or is being written, its generation stamp is stale, or no data directory can
+    /// store it.
     pub(crate) fn begin_write(
         self: &Arc<Self>,
         key: ReplicaKey,
@@ -88,11 +90,12 @@ impl BlockStore {
         Ok(partial)
     }
 
-    /// Begins to receive a repair copy of `length` bytes. If it may go on behind what is kept of one that broke, the
-    /// values of the groups that are here are returned, too.
+    /// Starts receiving a block of `length` bytes through re-replication. With `may_resume`, it continues after the
+    /// prefix kept from an interrupted attempt, if any, and also returns the group hashes of that prefix.
     ///
     /// # Errors
-    /// As [`begin_write`](Self::begin_write).
+    ///
+    /// Fails in the same way as [`begin_write`](Self::begin_write).
     pub(crate) fn begin_copy(
         self: &Arc<Self>,
         key: ReplicaKey,
@@ -160,7 +163,7 @@ impl BlockStore {
         self.create(key, &ReplicaName::open(key, file_offset), FileKind::Data, needed)
     }
 
-    /// Creates the file of a block in the folder that suits best.
+    /// Chooses a data directory, reserves `needed` bytes in it, and creates the block's file there.
     fn create(
         &self,
         key: ReplicaKey,
@@ -168,7 +171,7 @@ impl BlockStore {
         kind: FileKind,
         needed: u64,
     ) -> Result<(Arc<OpenFile>, Reservation), StoreError> {
-        // A folder that fails now is passed over at the next attempt.
+        // If the chosen data directory fails, the next iteration chooses another.
         loop {
             let (volume, reservation) = self.choose_volume(needed)?;
             let path = volume.layout().file(Place::Writing, name, kind);
@@ -212,25 +215,26 @@ impl BlockStore {
 }
 
 impl PartialReplica {
-    /// Which block.
+    /// Returns the block id and generation stamp.
     pub(crate) fn key(&self) -> ReplicaKey {
         self.key
     }
 
-    /// Its file, as its readers know it.
+    /// Returns the open file, which is shared with the block's readers.
     pub(crate) fn file(&self) -> &Arc<OpenFile> {
         &self.file
     }
 
-    /// Cancelled when the writer is to leave, for the block is gone on with under a newer generation.
+    /// Returns a token that is cancelled when this writer is fenced by a newer generation stamp and must stop.
     pub(crate) fn fenced(&self) -> CancellationToken {
         self.fenced.clone()
     }
 
-    /// Writes `bytes` at `offset`, into the page cache.
+    /// Writes `bytes` at `offset`, through the page cache.
     ///
     /// # Errors
-    /// If the disk is full or fails. This takes no more bytes then.
+    ///
+    /// Fails if the disk is full or returns an error. The caller must not write any more after that.
     pub(crate) fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), StoreError> {
         let new = self.reserve(offset..offset + bytes.len() as u64)?;
         self.has_cached_bytes = true;
@@ -239,12 +243,13 @@ impl PartialReplica {
         Ok(())
     }
 
-    /// Writes aligned `parts` one after another from `offset`, with `direct` bypassing the page cache.
+    /// Writes the aligned `parts` consecutively, starting at `offset`. With `direct`, the writes bypass the page cache.
     ///
-    /// Blocks on the disk.
+    /// Performs blocking I/O.
     ///
     /// # Errors
-    /// As [`write`](Self::write).
+    ///
+    /// Fails in the same way as [`write`](Self::write).
     pub(crate) fn write_bulk(
         &mut self,
         mut offset: u64,
@@ -309,22 +314,24 @@ impl PartialReplica {
         self.note(written.map_err(failed))
     }
 
-    /// All of `tree` is verified and written; what is behind the full groups of the first `before` bytes is new.
+    /// Records that all bytes of `tree` are written and verified, which makes them readable. `before` is the previous
+    /// verified length.
     pub(crate) fn advance(&self, tree: &BlockTree, before: u64) {
         self.file.advance(tree, (before / GROUP_BYTES) as usize);
     }
 
-    /// What came is not what was ordered: nothing of a copy is kept.
+    /// Marks a re-replicated block as not matching the command, so that its prefix is deleted instead of kept.
     pub(crate) fn spoil(&mut self) {
         self.spoiled = true;
     }
 
-    /// Passes a result on, and notes on the folder what it says of it.
+    /// Returns `result` unchanged, after marking the data directory as failed if the error indicates a disk failure.
     pub(crate) fn note<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         result.inspect_err(|failure| self.volume.note_error(failure))
     }
 
-    /// Leaves the block open: a part of a frame may be written behind what is verified.
+    /// Keeps the block as an abandoned open block. Truncates it to the verified `length`, because part of a frame may
+    /// follow.
     fn leave_open(&self, length: u64) {
         let data = self.file.data();
         let cut =
@@ -333,7 +340,7 @@ impl PartialReplica {
             let path = self.file.path();
             warn!(path = %path.display(), %cause, "cannot truncate an open block to its verified length");
         }
-        // Who overtook the writer has it in hand from here on.
+        // A fenced writer does not report the block, because the newer writer has taken it over.
         if !self.fenced.is_cancelled() {
             self.store.pending_reports().event(self.key, ReplicaEvent::Open { length });
         }
@@ -359,9 +366,9 @@ impl Drop for PartialReplica {
     }
 }
 
-/// Removes the file of a block that came to nothing.
+/// Deletes the file of an unfinished block. A failure is only logged.
 pub(crate) fn remove_unfinished(volume: &Volume, path: &Path) {
-    // What cannot be removed now is removed by the next start.
+    // A file that cannot be deleted is left for the next start-up to clean up.
     if let Err(cause) = volume.disk().remove_file(path)
         && cause.kind() != io::ErrorKind::NotFound
     {
@@ -369,7 +376,7 @@ pub(crate) fn remove_unfinished(volume: &Volume, path: &Path) {
     }
 }
 
-/// Gives the file at `path` a second name; a file of that name, left there by a removal that failed, is replaced.
+/// Creates a hard link to `path` at `link`, replacing any file that a failed deletion left there.
 pub(crate) fn link_anew(volume: &Volume, path: &Path, link: &Path) -> io::Result<()> {
     match volume.disk().hard_link(path, link) {
         Err(cause) if cause.kind() == io::ErrorKind::AlreadyExists => {
@@ -380,7 +387,7 @@ pub(crate) fn link_anew(volume: &Volume, path: &Path, link: &Path) -> io::Result
     }
 }
 
-/// Creates the file at `path`; one that was left there by a removal that failed is replaced.
+/// Creates a file at `path`, replacing any file that a failed deletion left there.
 pub(crate) fn create_anew(volume: &Volume, path: &Path) -> io::Result<Box<dyn DiskFile>> {
     match volume.disk().open(path, OpenMode::CreateNew) {
         Err(cause) if cause.kind() == io::ErrorKind::AlreadyExists => {

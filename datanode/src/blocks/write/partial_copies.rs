@@ -18,12 +18,13 @@ use super::partial::remove_unfinished;
 use crate::blocks::store::BlockStore;
 use crate::engine::replica::{ReplicaKey, VolumeIndex};
 
-/// How long a part is kept: some attempts of the namenode, which waits 1, 2, 4, ... seconds between them.
+/// How long a prefix is kept. This covers several retries by the namenode, which waits 1, 2, 4, ... seconds between
+/// them.
 const KEPT_FOR: Duration = Duration::from_secs(30);
-/// Parts that are kept at once; of more the oldest goes.
+/// The most prefixes that are kept. Beyond this, the oldest is deleted.
 const KEPT_MAX: usize = 4;
 
-/// The parts that are kept, the oldest first.
+/// The prefixes kept from interrupted re-replications, oldest first.
 #[derive(Default)]
 pub(crate) struct PartialCopies {
     parts: Mutex<VecDeque<Kept>>,
@@ -32,7 +33,7 @@ pub(crate) struct PartialCopies {
 struct Kept {
     key: ReplicaKey,
     file: Arc<OpenFile>,
-    /// When it was first seen by who looks for old ones; it has no clock of its own.
+    /// When the expiry check first saw this entry. The store has no clock, so it cannot record the time of insertion.
     seen: Option<Uptime>,
 }
 
@@ -43,7 +44,7 @@ impl PartialCopies {
         parts.remove(place).map(|kept| kept.file)
     }
 
-    /// Adds a part; returns what goes for it.
+    /// Adds a prefix. Returns the oldest entry if it was evicted to stay within `KEPT_MAX`.
     fn push(&self, key: ReplicaKey, file: Arc<OpenFile>) -> Option<Kept> {
         let mut parts = self.parts.lock();
         parts.push_back(Kept { key, file, seen: None });
@@ -66,9 +67,9 @@ impl PartialCopies {
 }
 
 impl BlockStore {
-    /// Keeps the file of a copy that broke for the next one. Nobody may be writing it.
+    /// Keeps the file of an interrupted re-replication for the next attempt. No write may be in progress.
     pub(crate) fn keep_copy(&self, key: ReplicaKey, file: Arc<OpenFile>) {
-        // What cannot be removed from a folder that does not answer is removed by the next start.
+        // An evicted file on an unresponsive data directory is left for the next start-up to delete.
         if let Some(oldest) = self.kept_copies().push(key, file)
             && !oldest.file.volume.is_silent()
         {
@@ -76,15 +77,15 @@ impl BlockStore {
         }
     }
 
-    /// What is kept of a copy of `length` bytes, as far as its groups are full: its file, cut to that, and their
-    /// values. The caller has claimed the block. A part that cannot be used is removed.
+    /// Takes the prefix kept for a block of `length` bytes. Returns its file, truncated to whole 64 KiB groups, and the
+    /// hashes of those groups. An unusable prefix is deleted. The caller must have claimed the block.
     pub(crate) fn take_kept(
         &self,
         key: ReplicaKey,
         length: u64,
     ) -> Option<(Arc<OpenFile>, Vec<ChainingValue>)> {
         let file = self.kept_copies().take(key)?;
-        // Less than the whole: its last frame is still to come.
+        // Keep less than the whole block, so that the resumed transfer still has a last frame to send.
         let kept = file.length().min(length.saturating_sub(1)) / GROUP_BYTES * GROUP_BYTES;
         let usable = (kept > 0 && !file.volume.has_failed()).then(|| {
             let groups = file.groups(kept)?;
@@ -98,15 +99,15 @@ impl BlockStore {
         None
     }
 
-    /// Removes what is kept of a copy, if anything is.
+    /// Deletes the prefix kept from an interrupted re-replication of `key`, if there is one.
     pub(crate) fn forget_kept(&self, key: ReplicaKey) {
         if let Some(file) = self.kept_copies().take(key) {
             remove_unfinished(&file.volume, &file.path());
         }
     }
 
-    /// Removes what was kept in a folder for long enough. Blocks on the disk: of that folder only, for one that hangs
-    /// must not hold up who looks after another.
+    /// Deletes the expired prefixes in one data directory. Performs blocking I/O on that directory only, so that a hung
+    /// disk does not stall the maintenance of the others.
     pub(crate) fn expire_kept(&self, folder: VolumeIndex, now: Uptime) {
         for kept in self.kept_copies().take_old(folder, now) {
             remove_unfinished(&kept.file.volume, &kept.file.path());

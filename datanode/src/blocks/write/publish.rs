@@ -1,34 +1,37 @@
-//! The moment a block becomes a replica.
+//! Publishes (finalizes) a fully written block as a replica.
 //!
-//! The order, and why each step is where it is:
+//! The steps, and the reasons for their order:
 //!
 //! 1. Unused preallocated space is freed, and the sidecar is written to `writing/`.
-//! 2. `fdatasync` of the data file and of the sidecar: a name must never be durable before the
-//!    bytes it stands for.
-//! 3. The data file is renamed into `blocks/`, then the sidecar. Only a pair counts as a replica,
-//!    so a crash between the two leaves a half, of which the next start makes the whole, and verifies it
+//! 2. The data file and the sidecar are synced with `fdatasync`, because a final name must never be durable before the
+//!    file's contents.
+//! 3. The data file is renamed into `blocks/`, and then the sidecar. Only the pair counts as a replica. After a crash
+//!    between the two renames, start-up completes the pair and has it verified
 //!    ([`startup_plan`](crate::engine::startup_plan)).
-//! 4. The folder of both is synced: names are not durable before.
-//! 5. The replica enters the inventory, and the writer gets its acknowledgement.
+//! 4. The directory of both files is synced, which makes the renames durable.
+//! 5. The replica is added to the inventory, and the writer gets its acknowledgement.
 //!
-//! So an acknowledged replica needs two `fdatasync` and one folder sync. Not synced: `writing/`,
-//! which the files leave (if a crash brings their old names back, the block is open again, or has both
-//! names); the folders above, which exist since the data folder was set up; attributes such as times,
-//! which nothing depends on.
+//! An acknowledged replica therefore costs two `fdatasync` calls and one directory sync. The following are not synced:
 //!
-//! A writer that does not wait for stable storage skips 2 and 4. Its sidecar is named `.unsynced`
-//! until a late sync has made up for both ([`deferred`](crate::blocks::sync::deferred)), and a start that finds
-//! such a name verifies every byte.
+//! - `writing/`, which the files leave. If a crash brings their old names back, the block is open again or has both
+//!   names.
+//! - The parent directories, which have existed since the data directory was formatted.
+//! - Attributes such as timestamps, on which nothing depends.
 //!
-//! A small block of a client that waits for stable storage skips 2 and 4 too. Before 5 all of it goes to the folder's
-//! log, whose one sync serves all that wait at the time ([`wal`](crate::blocks::sync::wal)); then it is durable, and
-//! its own files become so by the late sync. If the log does not take it, its files are synced at once and its sidecar
-//! gets its final name. Not logged is what stands in the place of a bad replica, or may once have: a start could not
-//! tell which of the two came last.
+//! A writer that does not wait for durability skips steps 2 and 4. Its sidecar is named `.unsynced` until a deferred
+//! sync has performed both steps ([`deferred`](crate::blocks::sync::deferred)). If start-up finds such a name, it
+//! verifies every byte of the replica.
 //!
-//! A block that was put on stable storage while it was open must be found again whatever a crash does to names: it is
-//! published with all syncs, and `writing/` is synced too before step 3, so that its sidecar has a name as well. Nor is
-//! one that grew out of a durable replica left to a late sync.
+//! A small block whose client does wait for durability also skips steps 2 and 4. Before step 5, the whole block is
+//! appended to the data directory's write-ahead log, where concurrent writers share one sync
+//! ([`wal`](crate::blocks::sync::wal)). That makes the block durable, and the deferred sync later syncs its own files.
+//! If the log does not accept the block, its files are synced immediately and its sidecar gets its final name. A block
+//! that replaces a corrupt replica, or may have done so, is never logged, because start-up could not tell which of the
+//! two is newer.
+//!
+//! A block that was synced while it was open must survive a crash, whichever renames the crash undoes. It is published
+//! with all syncs, and `writing/` is also synced before step 3, so that the sidecar's directory entry is durable too. A
+//! block that continues a durable replica is not left to the deferred sync either.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -48,19 +51,20 @@ use crate::blocks::sync::wal::format::LOGGED_BYTES_MAX;
 use crate::engine::replica::{Replica, ReplicaState};
 use crate::engine::startup_plan::Place;
 
-/// How a block is published.
+/// How a block is made durable when it is finalized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SyncMode {
-    /// Its files are synced before it is acknowledged.
+    /// The block's files are synced before it is acknowledged.
     Synced,
-    /// It is in the log before it is acknowledged, if that takes it.
+    /// The block is appended to the write-ahead log before it is acknowledged. If the log does not accept it, its files
+    /// are synced.
     Logged,
-    /// It is durable some time after it is acknowledged.
+    /// The block is acknowledged first, and synced later by the deferred sync.
     Unsynced,
 }
 
 impl SyncMode {
-    /// The replica's state once its files are in place.
+    /// Returns the replica's state once its files are in `blocks/`.
     fn state(self) -> ReplicaState {
         match self {
             Self::Synced => ReplicaState::Final,
@@ -70,21 +74,22 @@ impl SyncMode {
 }
 
 impl PartialReplica {
-    /// Makes the block, whose bytes are all written and verified, a replica. With `sync` it is on
-    /// stable storage when this returns, in its own files or in the log; without, a late sync will follow, unless too
-    /// many wait already. Says whether it is durable.
+    /// Finalizes the block, whose bytes must all be written and verified, as a replica. With `sync`, it is durable on
+    /// return, either in its own files or in the write-ahead log. Without `sync`, the sync is deferred, unless too many
+    /// replicas are already waiting for one. Returns whether the replica is durable.
     ///
-    /// Blocks on the disk. After an error the block is as it was before.
+    /// Performs blocking I/O. On an error, the block stays unfinished.
     ///
     /// # Errors
-    /// If the disk is full or fails, or a newer generation of the block came meanwhile.
+    ///
+    /// Fails if the disk is full or returns an error, or a newer generation stamp has fenced this writer.
     pub(crate) fn publish(
         mut self,
         tree: &BlockTree,
         digest: &BlockDigest,
         sync: bool,
     ) -> Result<bool, StoreError> {
-        self.spoiled = true; // Of a copy that cannot be published nothing is kept.
+        self.spoiled = true; // If finalizing a re-replicated block fails, its data is not kept for a retry.
         self.release_preallocated();
         let way = self.way(tree.length(), sync);
         let sync = way == SyncMode::Synced;
@@ -127,11 +132,11 @@ impl PartialReplica {
         };
         self.published = true;
         self.enter(name, state, logged.is_some());
-        drop(logged); // From here on the inventory says whether the record is needed.
+        drop(logged); // From here on, the inventory entry keeps the log record from being released.
         Ok(way != SyncMode::Unsynced)
     }
 
-    /// How a block of `length` bytes is published.
+    /// Chooses how to make a block of `length` bytes durable.
     fn way(&self, length: u64, sync: bool) -> SyncMode {
         let is_logged = || {
             let inventory = &self.store.state().inventory;
@@ -151,15 +156,16 @@ impl PartialReplica {
         }
     }
 
-    /// Whether some of the block is durable here under an older generation: that is dropped once this one is committed,
-    /// which may be before a late sync.
+    /// Returns whether a durable replica of this block with an older generation stamp exists. That replica is deleted
+    /// once this one is committed, which can happen before a deferred sync.
     fn replaces_durable(&self) -> bool {
         let state = self.store.state();
         let mut older = state.inventory.of_block(self.key.block);
         older.any(|(_, held)| held.state == ReplicaState::Final)
     }
 
-    /// Makes a block whose files are in place durable: by the log, or by its own files.
+    /// Makes a block whose files are already in `blocks/` durable: through the write-ahead log if possible, and
+    /// otherwise by syncing its files.
     fn log_or_sync(
         &self,
         name: &ReplicaName,
@@ -182,7 +188,7 @@ impl PartialReplica {
         Ok((ReplicaState::Final, None))
     }
 
-    /// All bytes of a small block, if they can be read and are right.
+    /// Reads back the bytes of a small block. Returns `None` if they cannot be read or do not match `digest`.
     fn content(&self, name: &ReplicaName, digest: &BlockDigest) -> Option<Vec<u8>> {
         let mut data = vec![0; name.length? as usize];
         self.file.data().read_exact_at(&mut data, 0).ok()?;
@@ -205,7 +211,8 @@ impl PartialReplica {
         self.file.sync_data()
     }
 
-    /// If somebody relies on the block as it is open, its sidecar must not be lost with the name of the folder's.
+    /// Syncs `writing/` if the open block was ever synced. A client then relies on its durability, so a crash must not
+    /// lose the new sidecar's directory entry.
     fn sync_names_of_open(&self) -> Result<(), StoreError> {
         if !self.file.was_synced() {
             return Ok(());
@@ -215,7 +222,7 @@ impl PartialReplica {
         synced.map_err(StoreError::disk(folder, "syncing the directory of open blocks"))
     }
 
-    /// A writer that was overtaken must not publish: its generation is fenced off.
+    /// Checks that no newer generation stamp has fenced this writer, which must not finalize the block in that case.
     fn check_newest(&self) -> Result<(), StoreError> {
         match self.store.state().newer_than(self.key, self.purpose) {
             Some(found) => Err(StoreError::OtherGeneration { key: self.key, found }),
@@ -237,14 +244,15 @@ impl PartialReplica {
     fn enter(&self, name: ReplicaName, state: ReplicaState, is_logged: bool) {
         let length = name.length.unwrap_or_default();
         let replica = Replica { length, volume: self.volume.index(), state };
-        // In one step: a reader finds the one or the other.
+        // Swap the open block for the replica under one lock, so that a reader always finds one of them.
         let (replaced, superseded) = {
             let mut state = self.store.state();
             let open = state.open.remove(self.key);
             (state.inventory.insert(self.key, replica), open)
         };
         if let Some(open) = superseded.filter(|open| !Arc::ptr_eq(open, &self.file)) {
-            // A repair copy came where a writer of the same generation had left: it is the whole of that.
+            // Re-replication has delivered the complete block, so delete the abandoned prefix with the same generation
+            // stamp.
             remove_unfinished(&open.volume, &open.path());
         }
         match state {
@@ -253,8 +261,8 @@ impl PartialReplica {
             ReplicaState::Final | ReplicaState::Quarantined => {}
         }
         if let Some(bad) = replaced {
-            // Only a bad one can have been here: see `claim`. The good one is in place, so it may
-            // go.
+            // The replaced replica was corrupt or withdrawn (see `check_absent`). Its files can be deleted, because the
+            // good replica is in place.
             self.store.remove_bad_files(self.key, bad, replica);
         }
     }

@@ -1,15 +1,16 @@
-//! Who goes on with a block: with what another writer left of it, or with a replica.
+//! Lets a new writer take over a block, to resume an abandoned open block or to append to a finalized replica.
 //!
-//! 1. [`begin_take_over`](BlockStore::begin_take_over) claims the block under its new generation. From then on older
-//!    ones are refused, and their writers are told to leave.
-//! 2. [`writers_out`](BlockStore::writers_out) waits until they have: until each has dropped its
-//!    [`PartialReplica`], without which nobody writes.
-//! 3. [`take_over`](BlockStore::take_over) looks for the newest copy that has the bytes, compares their value with what
-//!    is asked for, cuts what is behind them, and gives the file its new name.
+//! 1. [`begin_take_over`](BlockStore::begin_take_over) claims the block with its new generation stamp. From then on,
+//!    older stamps are rejected and their writers are fenced.
+//! 2. [`writers_out`](BlockStore::writers_out) waits until each of those writers has dropped its [`PartialReplica`],
+//!    without which it cannot write.
+//! 3. [`take_over`](BlockStore::take_over) finds the newest copy that has the requested prefix, checks the prefix
+//!    against the requested hash, truncates the rest, and renames the file to the new generation stamp.
 //!
-//! A file may have several names: an append to a replica goes on in the replica's own file, behind its end, and both
-//! are right, for each knows its length. So no byte of a file is changed, and none cut off, that is below the length of
-//! any other copy of the block here; where that is asked for, the bytes before are copied to a new file.
+//! A data file may have several hard links. An append continues in the replica's own file, after the replica's end.
+//! Both blocks stay valid, because each records its own length. For that reason, bytes below the length of any other
+//! local copy of the block are never overwritten or truncated. If a takeover would require that, the prefix is copied
+//! to a new file instead.
 
 use std::io;
 use std::path::Path;
@@ -35,31 +36,32 @@ use crate::engine::open_blocks::{Claimed, Held, may_share_file, sources};
 use crate::engine::replica::ReplicaKey;
 use crate::engine::startup_plan::Place;
 
-/// A block claimed under a new generation, to be gone on with.
+/// A claim on a block with a new generation stamp, held while the block is taken over.
 pub(crate) struct TakeOver {
     pub(crate) key: ReplicaKey,
     fenced: CancellationToken,
     claim: Claim,
 }
 
-/// What is gone on with.
+/// The prefix of a block that a new writer resumes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Start {
-    /// Where the block starts in its file.
+    /// The block's offset in its file.
     pub(crate) file_offset: u64,
-    /// Bytes to keep.
+    /// The length of the prefix to keep.
     pub(crate) length: u64,
-    /// Their value.
+    /// The expected hash of the prefix.
     pub(crate) value: ChainingValue,
-    /// Bytes that the block may have in the end.
+    /// The maximum final length of the block.
     pub(crate) length_max: u64,
 }
 
 impl BlockStore {
-    /// Claims a block to be gone on with under `key`'s generation.
+    /// Claims a block so that writing can resume with `key`'s generation stamp, and fences older writers.
     ///
     /// # Errors
-    /// If it is a replica here already, is being received, or something newer is here.
+    ///
+    /// Fails if the replica already exists or is being written, or if a newer generation stamp exists.
     pub(crate) fn begin_take_over(
         self: &Arc<Self>,
         key: ReplicaKey,
@@ -82,10 +84,11 @@ impl BlockStore {
         Ok(TakeOver { key, fenced, claim: Claim::held(Arc::clone(self), key) })
     }
 
-    /// Waits until nobody has `key`'s block in hand under an older generation.
+    /// Waits until all claims on `key`'s block with older generation stamps are released.
     ///
     /// # Errors
-    /// If somebody still has after `timeouts`.
+    ///
+    /// Fails if such a claim is still held after `timeouts`.
     pub(crate) async fn writers_out(
         &self,
         key: ReplicaKey,
@@ -94,10 +97,11 @@ impl BlockStore {
         self.until(key, timeouts, |state| !state.open.is_claimed_below(key)).await
     }
 
-    /// Tells the writer of `key`, if there is one, to leave, and waits until it has.
+    /// Cancels the writer of `key`, if there is one, and waits until it has released the block.
     ///
     /// # Errors
-    /// If it still writes after `timeouts`.
+    ///
+    /// Fails if the writer still holds the block after `timeouts`.
     pub(crate) async fn end_writer(
         &self,
         key: ReplicaKey,
@@ -119,7 +123,7 @@ impl BlockStore {
         let waiting = async {
             loop {
                 let mut released = std::pin::pin!(self.released());
-                released.as_mut().enable(); // Before looking, so that no change is missed.
+                released.as_mut().enable(); // Register before checking, so that no release is missed.
                 if is_so(&self.state()) {
                     return;
                 }
@@ -130,13 +134,14 @@ impl BlockStore {
         waited.map_err(|_elapsed| StoreError::BeingWritten { key })
     }
 
-    /// Makes the first bytes of what is here of the block an open one under the new generation. The tree is that over
-    /// them, to be gone on with.
+    /// Turns the prefix `start` of a local copy into an open block with the new generation stamp. Also returns the
+    /// prefix's hash tree, for the writer to extend.
     ///
-    /// Blocks on the disk.
+    /// Performs blocking I/O.
     ///
     /// # Errors
-    /// If nothing here has those bytes, or the disk fails.
+    ///
+    /// Fails if no local copy has that prefix, or the disk returns an error.
     pub(crate) fn take_over(
         self: &Arc<Self>,
         take: TakeOver,
@@ -181,7 +186,7 @@ impl BlockStore {
         Err(refusal)
     }
 
-    /// Goes on with what a writer left.
+    /// Takes over an open block that its writer has abandoned.
     fn take_open(
         self: &Arc<Self>,
         key: ReplicaKey,
@@ -208,12 +213,14 @@ impl BlockStore {
             return Ok((copied, tree));
         }
         let file = if file.is_doubtful() {
-            // Under its own name first, where a copy is synced: somebody may rely on what is there.
+            // A sync of this file may have failed, so it must be copied. Copy it under its old name, which makes
+            // `copy_to` sync the copy: a client may rely on these bytes being durable.
             let (data, path) = (file.data(), file.path());
             let bytes = Bytes { key: from, data, path: &path, groups: &groups };
             self.copy_to(&file.volume, from, start, bytes)?
         } else {
-            // Cut first: a crash in between leaves the old name with what everybody has.
+            // Truncate before renaming: a crash in between leaves the old generation stamp with the prefix that all
+            // replicas share.
             file.cut(start.length, groups)?;
             file
         };
@@ -221,7 +228,7 @@ impl BlockStore {
         Ok((file, tree))
     }
 
-    /// Goes on behind a replica, which stays as it is.
+    /// Starts an open block from the prefix of a finalized replica, which itself stays unchanged.
     fn take_replica(
         self: &Arc<Self>,
         key: ReplicaKey,
@@ -229,8 +236,8 @@ impl BlockStore {
         start: Start,
     ) -> Result<(Arc<OpenFile>, BlockTree), StoreError> {
         let from = ReplicaKey { generation: source.generation, ..key };
-        // Its sidecar says what it was, and not what the disk has made of it; and others drop theirs for what comes of
-        // it.
+        // Verify the data, which may be corrupt even though the sidecar is intact. Other datanodes will delete their
+        // old replicas in favour of the result.
         self.verify(from, None)?;
         self.settle(from)?;
         let replica = self.open(from)?;
@@ -252,7 +259,7 @@ impl BlockStore {
         let opened = link_anew(&volume, path, &link)
             .and_then(|()| volume.disk().open(&link, OpenMode::Write));
         let data = match opened {
-            // Not every file system has second names, or has any left for this file.
+            // Fall back to a copy if the file system lacks hard links or the file has too many links.
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
                 let bytes = Bytes { key: from, data, path, groups: &groups };
                 return Ok((self.copy_to(&volume, key, start, bytes)?, tree));
@@ -261,13 +268,14 @@ impl BlockStore {
         };
         let known = (start.length, Some(groups.clone()));
         let file = OpenFile::new(volume, link, file_offset, key.generation, data, known);
-        file.cut(start.length, groups)?; // What an earlier append left behind the replica's end.
+        file.cut(start.length, groups)?; // Remove any bytes that an earlier append left after the replica's end.
         let file = Arc::new(file);
         self.state().open.insert(key, Arc::clone(&file));
         Ok((file, tree))
     }
 
-    /// The file of an open block, that nobody else touches until the claim is dropped; `by` has claimed its own key.
+    /// Claims the open block `key`, and returns its file and the claim. The caller already holds a claim on `by`, so no
+    /// new claim is returned if the two keys are equal.
     pub(crate) fn take_in_hand(
         self: &Arc<Self>,
         key: ReplicaKey,
@@ -285,7 +293,7 @@ impl BlockStore {
         Ok((file, Some(Claim::held(Arc::clone(self), key))))
     }
 
-    /// Gives an open block the name of its new generation.
+    /// Renames an open block to its new generation stamp, on disk and in the table of open blocks.
     pub(crate) fn rename_open(
         &self,
         file: &Arc<OpenFile>,
@@ -309,8 +317,9 @@ impl BlockStore {
         Ok(())
     }
 
-    /// Copies the first bytes of a block to a new file beside, verifying them. It gets its name once it is whole, and
-    /// on stable storage if a file of that name is there: somebody may rely on what it takes the place of.
+    /// Copies a block's prefix to a new open block in the same data directory, and verifies it on the way. The copy
+    /// gets its final name only when it is complete. If it replaces a file of that name, it is synced first, because a
+    /// client may rely on that file being durable.
     fn copy_to(
         &self,
         volume: &Arc<Volume>,
@@ -322,7 +331,7 @@ impl BlockStore {
         let path = file_of(ReplicaName::open(key, start.file_offset), FileKind::Data);
         let aside = file_of(ReplicaName::copy(key), FileKind::Copy);
         let replaced = self.state().open.get(key).cloned();
-        // What it takes the place of gives its room back.
+        // Replacing a file needs no reservation, because the old file's space is freed.
         let needed = if replaced.is_some() { 0 } else { start.length };
         let available = volume.space().available;
         let mut reservation =
@@ -349,7 +358,7 @@ impl BlockStore {
     }
 }
 
-/// Bytes of a block, to be copied.
+/// The source of a copy: a block's data file and its expected group hashes.
 struct Bytes<'a> {
     key: ReplicaKey,
     data: &'a dyn DiskFile,
@@ -358,7 +367,8 @@ struct Bytes<'a> {
 }
 
 impl Bytes<'_> {
-    /// Only what fails in writing speaks against the folder.
+    /// Copies and verifies the prefix `start`. Only write errors, not read errors, can mark the data directory as
+    /// failed.
     fn copy(
         &self,
         volume: &Volume,
@@ -392,7 +402,7 @@ impl Bytes<'_> {
     }
 }
 
-/// A folder that failed takes no more bytes.
+/// Rejects writes to a failed data directory, as if it were full.
 fn check_usable(volume: &Volume, needed: u64) -> Result<(), StoreError> {
     if volume.has_failed() {
         return Err(StoreError::NoSpace { needed, available: 0 });

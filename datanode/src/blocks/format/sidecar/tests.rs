@@ -1,4 +1,4 @@
-//! The sidecar is read back as it was written, and no flipped bit passes.
+//! Tests that a sidecar round-trips, and that every flipped bit is detected.
 
 use doldam_proto::digest::proof::{proof_places, verify_proof};
 use doldam_runtime::disk::RealDisk;
@@ -48,14 +48,14 @@ fn what_is_written_is_read_back_at_every_length_around_the_boundaries() {
 
 #[test]
 fn a_proof_is_a_lookup_for_every_range() {
-    // More groups than one run of nodes covers, so that a proof takes several reads.
+    // The tree is larger than a single read of nodes covers, so a proof takes several reads.
     let groups = 300;
     let (tree, bytes) = written(groups * GROUP_BYTES as usize - 1);
     let value = tree.digest().unwrap().chaining_value;
     for range in [0..1, 0..300, 7..8, 128..300, 299..300, 150..190] {
         let places = proof_places(groups, range.clone()).unwrap();
         let sidecar = open(&bytes, tree.length()).unwrap();
-        // First from the file, then from memory.
+        // The first iteration reads the file, and the second uses the in-memory cache.
         for _ in 0..2 {
             let mut proof = BytesMut::new();
             sidecar.read_nodes(&places, &mut proof).unwrap();

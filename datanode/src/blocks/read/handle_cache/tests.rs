@@ -1,4 +1,4 @@
-//! What is read again is not opened again, and nothing stays open that is not to be read.
+//! Tests that repeated reads reuse open files, and that the files of deleted or corrupt replicas are closed.
 
 use std::sync::Weak;
 
@@ -23,7 +23,7 @@ fn with_blocks(count: u64) -> Fixture {
 }
 
 impl Fixture {
-    /// Reads a replica to its end; what is returned lives as long as it is kept open.
+    /// Reads a whole replica. The returned reference stays valid for as long as the cache keeps the replica open.
     fn read(&self, block: u64) -> Weak<OpenReplica> {
         let open = self.store.open_for_reader(key(block)).unwrap();
         let mut found = vec![0; 100];

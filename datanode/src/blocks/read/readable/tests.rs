@@ -1,4 +1,4 @@
-//! A block that moves while it is read.
+//! Tests of reading a block while its state and generation stamp change.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -6,8 +6,8 @@ use super::*;
 use crate::blocks::write::takeover::Start;
 use crate::testing::{FaultyDisk, bytes, open_store, tree_of};
 
-/// Written, taken over, appended to, published, dropped, over and over: a reader that knows the first bytes finds them
-/// at every moment.
+/// The block is repeatedly taken over with a new generation stamp and sometimes finalized, and its old generation is
+/// deleted. A concurrent reader must always find its first bytes.
 #[test]
 fn a_reader_never_misses_a_block_that_moves() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! What becomes of a replica that a start finds without its sync.
+//! Tests of rewriting a replica that start-up finds unsynced.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -19,7 +19,7 @@ struct Found {
     store: Arc<BlockStore>,
 }
 
-/// As a node is after its start, the late sync still to come.
+/// Returns a freshly restarted store with one unsynced replica, whose deferred sync has not run yet.
 fn found() -> Found {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     store_block(&open_store(disk.handle(), &[dir.path()]), key(1), &bytes(LENGTH), false);
@@ -37,7 +37,7 @@ impl Found {
         self.dir.path().join(format!("blocks/01/0000000000000001_1_{LENGTH}.{end}"))
     }
 
-    /// What is there of the replica, when its late sync was tried.
+    /// Runs the deferred sync, checks that the replica is intact and has no leftover files, and returns its state.
     fn after_sync(&self) -> ReplicaState {
         self.store.sync_late();
         self.store.verify(key(1), None).unwrap();
@@ -49,7 +49,7 @@ impl Found {
 #[test]
 fn it_gets_new_files_of_the_same_bytes_and_is_final() {
     let found = found();
-    // It must not get the number of the one that goes.
+    // Keep the old file open, so that the new file cannot reuse its inode number.
     let old = fs::File::open(found.file("data")).unwrap();
     let sidecar = fs::read(found.file("unsynced")).unwrap();
     assert_eq!(found.after_sync(), ReplicaState::Final);

@@ -1,42 +1,44 @@
-//! A segment of the small-block log, `LOG.0` and `LOG.1`. All numbers little-endian.
+//! The format of `LOG.0` and `LOG.1`, the segments of the write-ahead log for small blocks. All numbers are
+//! little-endian.
 //!
-//! A segment is sectors of 512 bytes. The first is its header:
+//! A segment consists of 512-byte sectors. The first sector is its header:
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 4 | magic `DLDL` |
 //! | 4 | 2 | version, 1 |
 //! | 6 | 2 | 0 |
-//! | 8 | 8 | epoch |
-//! | 16 | 16 | checksum: the first bytes of the BLAKE3 hash of all before |
+//! | 8 | 8 | epoch, which increases each time the segment is reused |
+//! | 16 | 16 | checksum: the first bytes of the BLAKE3 hash of all preceding bytes |
 //!
-//! Each record begins in a sector of its own, so that nothing that is written later shares one with it:
+//! Each record starts in a new sector, so that later writes never touch the sectors of earlier records:
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 4 | magic `DLDR` |
 //! | 4 | 4 | length of the block, 1 to 64 KiB |
 //! | 8 | 8 | epoch |
-//! | 16 | 8 | sequence, one more than that of the record before |
-//! | 24 | 32 | BLAKE3 hash of all before and of the body |
-//! | 56 | | the body: sidecar, which says whose block it is, then the block |
+//! | 16 | 8 | sequence number, one more than that of the previous record |
+//! | 24 | 32 | BLAKE3 hash of all preceding bytes and of the body |
+//! | 56 | | the body: the sidecar, which identifies the block, and then the block's bytes |
 //!
-//! Every further sector of a record begins with `+`, which is no part of it. So no sector of a block's bytes can be
-//! taken for the start of a record, whatever a client wrote: a reader that met damage looks for the next start at each
-//! sector.
+//! Every further sector of a record starts with the marker `+`, which is not part of the record. After corruption, the
+//! reader searches each following sector for the next record. The marker ensures that it cannot mistake block data for
+//! the start of a record, whatever bytes a client wrote.
 //!
-//! Only records of the segment's newest epoch count; others are left from before it was used again. The epoch is the
-//! larger of the header's and those of the records, for the header is written without a sync of its own.
+//! Only records of the segment's newest epoch are valid. The others are left over from before the segment was reused.
+//! The newest epoch is the highest among the header and the records, because the header is written without its own
+//! sync.
 
 use doldam_proto::limits::GROUP_BYTES;
 
 use crate::blocks::format::sidecar::{SIDECAR_HEADER_BYTES, SidecarHeader, sidecar_bytes};
 
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 pub(crate) const SECTOR_BYTES: usize = 512;
-/// Longest block that a record holds.
+/// The length of the largest block that fits in a log record.
 pub(crate) const LOGGED_BYTES_MAX: u64 = GROUP_BYTES;
-/// Version of the format.
+/// The version of the log format.
 const VERSION: u16 = 1;
 const SEGMENT_MAGIC: [u8; 4] = *b"DLDL";
 const SEGMENT_CHECKED_BYTES: usize = 16;
@@ -44,36 +46,36 @@ const SEGMENT_CHECK_BYTES: usize = 16;
 const RECORD_MAGIC: [u8; 4] = *b"DLDR";
 const RECORD_CHECKED_BYTES: usize = 24;
 const RECORD_HEADER_BYTES: usize = 56;
-/// First byte of a sector in which a record goes on.
+/// The first byte of every sector of a record except its first.
 const CONTINUED: u8 = b'+';
 
-/// A record, as it is read.
+/// A decoded log record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Record {
-    /// Its place in the order of all records of the log.
+    /// The record's sequence number, which orders records across both segments.
     pub(crate) sequence: u64,
-    /// Whose block, and how long.
+    /// The decoded sidecar header, which identifies the block and gives its length.
     pub(crate) header: SidecarHeader,
-    /// The sidecar.
+    /// The contents of the sidecar file.
     pub(crate) sidecar: Vec<u8>,
-    /// The block.
+    /// The block's bytes.
     pub(crate) data: Vec<u8>,
 }
 
-/// What a segment holds.
+/// The decoded contents of a log segment.
 #[derive(Debug, Default)]
 pub(crate) struct Segment {
-    /// The newest epoch in it; 0 if there is none.
+    /// The highest epoch in the segment, or 0 if there is none.
     pub(crate) epoch: u64,
-    /// The records of that epoch, in the order in which they stand.
+    /// The records of that epoch, in file order.
     pub(crate) records: Vec<Record>,
-    /// Records of any epoch that begin and are not whole: torn by a crash, or damaged.
+    /// The number of torn or corrupt records, of any epoch.
     pub(crate) broken: usize,
-    /// Whether the header is damaged.
+    /// Whether the segment's header is corrupt.
     pub(crate) is_header_bad: bool,
 }
 
-/// The header of a segment.
+/// Encodes the header sector of a segment.
 pub(crate) fn encode_segment_header(epoch: u64) -> [u8; SECTOR_BYTES] {
     let mut bytes = [0; SECTOR_BYTES];
     bytes[..4].copy_from_slice(&SEGMENT_MAGIC);
@@ -85,7 +87,7 @@ pub(crate) fn encode_segment_header(epoch: u64) -> [u8; SECTOR_BYTES] {
     bytes
 }
 
-/// The epoch in a segment's header, if that is whole.
+/// Returns the epoch in a segment's header, or `None` if the header is invalid.
 fn decode_segment_header(bytes: &[u8]) -> Option<u64> {
     let header = bytes.get(..SEGMENT_CHECKED_BYTES + SEGMENT_CHECK_BYTES)?;
     let (checked, check) = header.split_at(SEGMENT_CHECKED_BYTES);
@@ -94,14 +96,14 @@ fn decode_segment_header(bytes: &[u8]) -> Option<u64> {
     (is_ours && hash.as_bytes()[..SEGMENT_CHECK_BYTES] == *check).then(|| number(checked, 8))
 }
 
-/// Bytes that the record of a block of `length` bytes takes.
+/// Returns the size of the record for a block of `length` bytes, rounded up to whole sectors.
 pub(crate) fn record_bytes(length: u64) -> u64 {
     let content = RECORD_HEADER_BYTES as u64 + sidecar_bytes(length) + length;
     let sectors = 1 + content.saturating_sub(SECTOR_BYTES as u64).div_ceil(SECTOR_BYTES as u64 - 1);
     sectors * SECTOR_BYTES as u64
 }
 
-/// Appends a record to `bytes`, which end where a sector does.
+/// Appends an encoded record to `bytes`, which must end at a sector boundary.
 pub(crate) fn encode_record(
     bytes: &mut Vec<u8>,
     epoch: u64,
@@ -133,7 +135,7 @@ fn record_hash(header: &[u8], sidecar: &[u8], data: &[u8]) -> blake3::Hash {
     hasher.finalize()
 }
 
-/// Reads a segment, whatever is in it. Passes over what is damaged and goes on behind it.
+/// Decodes a segment. Accepts any input: corrupt records are skipped, and reading continues after them.
 pub(crate) fn read_segment(bytes: &[u8]) -> Segment {
     let header_epoch = decode_segment_header(bytes);
     let mut segment = Segment {
@@ -163,7 +165,7 @@ pub(crate) fn read_segment(bytes: &[u8]) -> Segment {
     segment
 }
 
-/// The record at the start of `bytes`, and its epoch, if it is whole.
+/// Decodes the record at the start of `bytes`. Returns its epoch and the record, or `None` if it is torn or corrupt.
 fn read_record(bytes: &[u8]) -> Option<(u64, Record)> {
     let length = u64::from(u32::from_le_bytes(bytes.get(4..8)?.try_into().ok()?));
     if !(1..=LOGGED_BYTES_MAX).contains(&length) {

@@ -25,21 +25,22 @@ use crate::engine::replica::ReplicaKey;
 use crate::engine::startup_plan::Place;
 use crate::engine::wal_segments::SEGMENTS;
 
-/// What is to be done for a block in the log.
+/// The action that replay takes for a block in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReplayAction {
-    /// Nothing: it was dropped or is known to be bad.
+    /// Do nothing, because the replica was deleted or quarantined.
     Settled,
-    /// Its files were synced; their names may not be.
+    /// Sync only the directory. The files were synced, but their directory entries may not have been.
     Synced,
-    /// It is to be written anew.
+    /// Recreate the replica's files from the log record.
     Owed,
 }
 
-/// Makes anew what the log of a folder promises. Blocks on the disk.
+/// Restores the replicas recorded in a data directory's write-ahead log. Performs blocking I/O.
 ///
 /// # Errors
-/// If the log cannot be read, or what is in it cannot be written for another reason than a lack of room.
+///
+/// Fails if the log cannot be read, or a replica cannot be written for a reason other than a full disk.
 pub(crate) fn replay(volume: &Volume) -> io::Result<()> {
     let mut segments = Vec::new();
     for index in 0..SEGMENTS {
@@ -95,13 +96,13 @@ pub(crate) fn replay(volume: &Volume) -> io::Result<()> {
     Ok(())
 }
 
-/// What was dropped, or is known to be bad.
+/// Returns the replicas in `trash/` and `quarantine/`, which replay must not restore.
 fn settled(volume: &Volume) -> io::Result<BTreeSet<ReplicaKey>> {
     let mut found = BTreeSet::new();
     for place in [Place::Quarantine, Place::Trash] {
         let names = volume.disk().list(&volume.layout().place(place))?;
         let names = names.iter().filter_map(|entry| ReplicaName::parse(&entry.name));
-        // What was dropped of an open block is none of this.
+        // Ignore deleted open blocks, whose names have no length.
         found.extend(names.filter(|(name, _)| name.length.is_some()).map(|(name, _)| name.key));
     }
     Ok(found)
@@ -129,8 +130,8 @@ fn name_of(record: &Record) -> ReplicaName {
     ReplicaName::whole(record.header.key, record.header.length)
 }
 
-/// Makes a replica of a record, never synced by its name. Says whether its files are new: on a disk without room that
-/// may have to wait, and the record with it.
+/// Recreates a replica from its log record, marked as unsynced. Returns whether new files were written. If the disk is
+/// full, it returns false, and the record must be kept for the next start-up.
 fn make(volume: &Volume, record: &Record) -> io::Result<bool> {
     match rewrite_after_failed_sync(volume, record) {
         Err(cause) if is_full(&cause) => {}
@@ -139,7 +140,7 @@ fn make(volume: &Volume, record: &Record) -> io::Result<bool> {
     if is_same(volume, record) {
         return Ok(false);
     }
-    // What is there is neither right nor the last copy, and takes room.
+    // Delete the existing files to free space. They are corrupt, and the log still has the data.
     remove(volume, record)?;
     match rewrite_after_failed_sync(volume, record) {
         Err(cause) if is_full(&cause) => {
@@ -160,13 +161,13 @@ fn rewrite_after_failed_sync(volume: &Volume, record: &Record) -> io::Result<()>
     let side = file(Place::Writing, &name, FileKind::Side);
     create_anew(volume, &data)?.write_all_at(&record.data, 0)?;
     create_anew(volume, &side)?.write_all_at(&record.sidecar, 0)?;
-    // A sidecar that says the files were synced must not stand beside these.
+    // Remove any sidecar with the final name, which would claim that the new files are synced.
     remove_if_there(volume, &name, FileKind::Side)?;
     volume.disk().rename(&data, &file(Place::Blocks, &name, FileKind::Data))?;
     volume.disk().rename(&side, &file(Place::Blocks, &name, FileKind::UnsyncedSide))
 }
 
-/// Whether the files hold what the record does.
+/// Returns whether the replica's existing files match the log record.
 fn is_same(volume: &Volume, record: &Record) -> bool {
     let name = name_of(record);
     let holds = |kind, expected: &[u8]| {

@@ -1,4 +1,5 @@
-//! What goes into the log, what it costs, and what happens when it is full or fails.
+//! Tests of the write-ahead log: which blocks it takes, how many syncs it costs, and its behaviour when it is full or
+//! fails.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ fn is_logged(store: &BlockStore, block: u64) -> bool {
     is_unsynced
 }
 
-/// A disk and a store on it that has its log.
+/// Returns a disk and a store whose write-ahead log has already been created.
 fn ready(dir: &Path) -> (FaultyDisk, Arc<BlockStore>) {
     let disk = FaultyDisk::default();
     let store = store(&disk, dir);
@@ -163,7 +164,8 @@ fn a_failed_sync_of_the_log_is_final_and_costs_no_block() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, store) = ready(dir.path());
         disk.fail(Fault { operation, path: "LOG.", after: 0, errno: 5 });
-        // Received by the time the folder is known to have failed, as those of others may be.
+        // Both blocks are received before the data directory is marked as failed, as can happen with concurrent
+        // writers.
         let partials = [2, 3].map(|block| {
             let mut partial = store.begin_write(key(block), 0, 10).unwrap();
             partial.write(0, &bytes(10)).unwrap();
@@ -180,7 +182,7 @@ fn a_failed_sync_of_the_log_is_final_and_costs_no_block() {
             assert_eq!(held(&store, block).state, ReplicaState::Final);
         }
         assert!(store.volumes()[0].has_failed());
-        // What was recorded before stays recorded.
+        // Records written before the failure are kept.
         store.sync_late();
         assert!(store.volumes()[0].small_log().covers(key(1)));
     }

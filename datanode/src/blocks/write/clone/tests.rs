@@ -1,4 +1,4 @@
-//! Twins of full blocks and of others, and what becomes of one when the other changes.
+//! Tests of cloning full and partial blocks, and that a clone and its original are independent.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -32,7 +32,7 @@ fn make(store: &Arc<BlockStore>, twin: &CloneRequest) -> Result<Assembled, Store
     store.clone_replica(twin, true, &AtomicU64::new(0))
 }
 
-/// How many names the file of a replica has.
+/// Returns the number of hard links to a replica's data file.
 fn names(fixture: &Fixture, key: ReplicaKey, length: usize) -> u64 {
     let name = ReplicaName::whole(key, length as u64);
     let path = fixture.store.volumes()[0].layout().file(Place::Blocks, &name, FileKind::Data);

@@ -1,5 +1,5 @@
-//! Blocks that are recovered and finished by order; and whatever is done with an open block, a crash at every step of
-//! it, with each kind of loss.
+//! Tests of recovering and finalizing blocks on the namenode's command. They also crash every operation on an open
+//! block at each step, with each kind of data loss.
 
 use doldam_proto::id::Generation;
 use doldam_runtime::disk::unreliable::{self, Bytes, EIO, Names, UnreliableDisk};
@@ -33,7 +33,7 @@ fn a_block_is_recovered_and_its_start_finished_also_over_restarts() {
             if restarts > 1 {
                 fixture = restarted(fixture);
             }
-            // Fenced, and remembered.
+            // Older generation stamps are rejected, even after a restart.
             let late = fixture.store.begin_take_over(key(4)).err().unwrap();
             assert!(matches!(late, StoreError::OtherGeneration { .. }), "{late}");
             assert_eq!(recover(&fixture.store, 5).unwrap().groups, tree.groups());
@@ -47,7 +47,7 @@ fn a_block_is_recovered_and_its_start_finished_also_over_restarts() {
             fixture.store.verify(key(5), None).unwrap();
             let replica = fixture.store.state().inventory.get(key(5)).unwrap();
             assert_eq!((replica.length, replica.state), (length, ReplicaState::Final));
-            // Asked again, it says what it is.
+            // A repeated recovery reports the finalized length.
             assert_eq!(recover(&fixture.store, 5).unwrap().length, length);
         }
     }
@@ -74,7 +74,7 @@ fn of_several_copies_one_is_told_of_that_has_what_readers_see_or_what_is_on_stab
     let store = &fixture.store;
     let content = content();
     let torn = [&content[..GROUP + 5], &[0; 50]].concat();
-    // A power loss left of what was written beside the replica less than the replica has.
+    // After a power failure, the newer open block has fewer valid bytes than the older replica.
     store_block(store, key(1), &content, true);
     drop(writer(store, key(2), &torn));
     let told = |generation, shown, floor| {
@@ -91,7 +91,8 @@ fn of_several_copies_one_is_told_of_that_has_what_readers_see_or_what_is_on_stab
     let [lost, other] = [[&content[..], &[1]].concat(), bytes(4 * GROUP)];
     assert_eq!(told(7, Some(&lost), Some(start)), (long, key(1), false, true));
     assert_eq!(told(8, Some(&lost), Some(&other)), (short, key(2), false, false));
-    // Whichever was told of, what was open has the last order's generation, and nobody goes on with it.
+    // Whichever copy was reported, the open block has the last command's generation stamp, so older writers are
+    // rejected.
     let late = store.begin_take_over(key(7)).err().unwrap();
     assert!(matches!(late, StoreError::OtherGeneration { found: Generation(8), .. }), "{late}");
     assert!(restarted(fixture).store.begin_take_over(key(7)).is_err());
@@ -102,7 +103,7 @@ fn a_replica_that_lost_its_bytes_with_the_power_does_not_have_what_readers_see()
     let Fixture { dir, store, .. } = fixture();
     let content = bytes(2 * GROUP);
     store_block(&store, key(1), &content, false);
-    // Its sidecar reached the disk, and its bytes did not.
+    // Simulate a power failure in which the sidecar reached the disk but the data did not.
     let data = dir.path().join("blocks/2b/00000000000001ab_1_131072.data");
     std::fs::write(data, vec![0; 2 * GROUP]).unwrap();
     let failed = recover_from(&store, 2, Some(&content), None).unwrap_err();
@@ -160,12 +161,12 @@ fn content() -> Vec<u8> {
     bytes(2 * GROUP + 100)
 }
 
-/// Wherever it stopped, these bytes are there, to be gone on with.
+/// Checks that the block still starts with `content` and can be resumed, wherever the crash happened.
 fn still_has(store: &Arc<BlockStore>, content: &[u8], stop: Stop) {
     store.sync_late();
     let length = content.len();
-    // With the power a file may lose its bytes and keep its name; then the bytes are somewhere else, and a reader knows
-    // by their value.
+    // Check reads only after a process crash. After a power failure, a file may keep its name but lose its data.
+    // Another copy then has the data, and the reader detects the bad one by its hash.
     if stop.is_of_process() {
         let held = store.state().held(key(9));
         assert!(held.iter().any(|it| it.length >= length as u64), "{stop}: {held:?}");
@@ -179,7 +180,7 @@ fn still_has(store: &Arc<BlockStore>, content: &[u8], stop: Stop) {
     assert!(read(store, key(9), length) == content, "{stop}");
 }
 
-/// What a writer left, synced.
+/// Creates an open block with `content`, syncs it, and abandons it.
 fn leave_synced(store: &Arc<BlockStore>, key: ReplicaKey, content: &[u8]) {
     let partial = writer(store, key, content);
     partial.file().sync().unwrap();
@@ -221,7 +222,7 @@ fn bytes_survive_a_crash_at_every_step_of_a_sync_and_a_loss_of_power_once_it_is_
     });
 }
 
-/// After a sync that failed a file reads as it should, and the power takes it whatever is synced later.
+/// After a failed sync, a file still reads correctly, but a power failure loses its data even if a later sync succeeds.
 #[test]
 fn what_a_failed_sync_left_open_is_made_durable_after_a_start() {
     let (dir, content) = (tempfile::tempdir().unwrap(), content());
@@ -241,7 +242,7 @@ fn what_a_failed_sync_left_open_is_made_durable_after_a_start() {
     store.verify(key(2), None).unwrap();
 }
 
-/// What was there before goes once the new generation is committed, which may be before a late sync.
+/// The old generation is deleted once the new one is committed, which can happen before the deferred sync.
 #[test]
 fn what_was_durable_stays_so_when_it_is_published_without_a_sync() {
     for was_whole in [false, true] {
@@ -266,7 +267,7 @@ fn what_was_durable_stays_so_when_it_is_published_without_a_sync() {
     }
 }
 
-/// What is there, and durable, is gone on with behind its first `there` bytes, synced and published.
+/// Crashes at every step of resuming a durable block after its first `there` bytes, syncing it and finalizing it.
 fn check_going_on(setup: impl Fn(&Arc<BlockStore>), there: usize) {
     let content = content();
     let whole = [&content[..there], &[5; 100]].concat();
@@ -312,7 +313,7 @@ fn bytes_survive_a_crash_at_every_step_of_recovering_and_finishing() {
     for was_cut in [false, true] {
         let setup = |store: &Arc<BlockStore>| {
             if was_cut {
-                // Of a longer replica, so that to make a shorter one of it takes a copy.
+                // The open block continues a longer replica, so truncating it requires a copy.
                 let longer = [&content[..], &[1; 9]].concat();
                 store_block(store, key(1), &longer, true);
                 take_over(store, key(2), &content).unwrap().0.file().sync().unwrap();
@@ -329,7 +330,7 @@ fn bytes_survive_a_crash_at_every_step_of_recovering_and_finishing() {
         at_every_step(setup, work, |store, finished, stop| {
             store.sync_late();
             assert!(!finished || store.find(key(3)).is_ok(), "{stop}: it was finished");
-            // The same orders come again, and end as they would have.
+            // The namenode repeats its commands, which must have the same result as without the crash.
             let found = recover(store, 3).unwrap();
             assert!(found.length >= kept.len() as u64, "{stop}");
             assert!(found.written_under.generation >= key(2).generation, "{stop}");

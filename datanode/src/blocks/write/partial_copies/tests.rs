@@ -1,4 +1,4 @@
-//! Parts of repair copies: how long, how many, and which.
+//! Tests of the prefixes kept from interrupted re-replications: which are kept, how many, and for how long.
 
 use doldam_proto::digest::BlockTree;
 
@@ -28,7 +28,7 @@ impl Fixture {
         std::fs::read_dir(self.dir.path().join("writing")).unwrap().count()
     }
 
-    /// A copy of `length` bytes of which `content` comes.
+    /// Starts re-replicating a block of `length` bytes, and writes `content` as its prefix.
     fn begun(&self, block: u64, content: &[u8], length: usize) -> PartialReplica {
         let (mut copy, here) = self.store.begin_copy(key(block), length as u64, true).unwrap();
         assert!(here.is_empty());

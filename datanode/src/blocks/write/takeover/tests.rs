@@ -1,4 +1,4 @@
-//! What a writer left, gone on with or dropped.
+//! Tests of taking over or deleting abandoned open blocks, and of appending to replicas.
 
 use std::fs;
 use std::path::PathBuf;
@@ -25,7 +25,7 @@ fn what_is_verified_stays_when_its_writer_leaves_and_the_namenode_is_told() {
     let Fixture { dir, store, .. } = fixture();
     let content = bytes(GROUP + 9);
     let mut partial = writer(&store, key(1), &content);
-    // A part of a frame that was never verified as a whole.
+    // Write part of a frame, which is never completed and verified.
     partial.write(content.len() as u64, b"unverified").unwrap();
     drop(partial);
     let left = ReplicaEvent::Open { length: content.len() as u64 };
@@ -94,7 +94,7 @@ fn other_bytes_too_few_bytes_and_nothing_are_refused_each_by_its_name_and_stay_a
     let other = take_over(store, key(3), &vec![1; GROUP]).err().unwrap();
     assert!(matches!(other, StoreError::OtherBytes { length: 65_536, .. }), "{other}");
     assert_eq!(open_keys(store), [key(1)]);
-    // What was refused was seen all the same: nobody goes back behind it.
+    // Even a failed takeover fences older generation stamps.
     let late = store.begin_write(key(2), 0, MIB).err().unwrap();
     assert!(matches!(late, StoreError::OtherGeneration { found: Generation(3), .. }), "{late}");
 }
@@ -115,7 +115,7 @@ fn an_append_shares_the_file_of_the_replica_and_neither_changes_the_other() {
     assert!(read(store, key(2), written) == content[..written]);
     drop(partial);
 
-    // A start finds the replica in a longer file, and both are what they were.
+    // After a restart, the replica's data file is longer than the replica. Both it and the open block are intact.
     let fixture = restarted(fixture);
     let store = &fixture.store;
     store.verify(key(1), None).unwrap();
@@ -143,7 +143,7 @@ fn where_a_file_has_no_second_name_its_bytes_are_copied() {
     let fixture = fixture();
     let content = bytes(GROUP + 5);
     store_block(&fixture.store, key(1), &content[..GROUP], true);
-    // As the system says it where it has no links, or too many of this file.
+    // `EOPNOTSUPP` (no hard links on this file system) and `EMLINK` (too many links to this file).
     for (errno, of) in [(95, 2), (31, 3)] {
         fixture.disk.fail(Fault { operation: Operation::Link, path: "writing", after: 0, errno });
         append(&fixture.store, key(of), &content, GROUP);
@@ -159,7 +159,7 @@ fn an_append_does_not_write_into_the_file_of_a_longer_replica() {
     let (content, other) = (bytes(2 * GROUP), vec![7; GROUP]);
     store_block(store, key(1), &content[..100], true);
     append(store, key(2), &content, 100);
-    // The shorter one is gone on with, as if the longer one had never been.
+    // Append different bytes to the shorter replica, ignoring the longer one.
     let divergent = [&content[..100], &other].concat();
     append(store, key(3), &divergent, 100);
     for key in [key(1), key(2), key(3)] {
@@ -220,7 +220,7 @@ fn a_replica_that_lost_its_bytes_with_the_power_is_not_gone_on_with() {
     let Fixture { dir, store, .. } = fixture();
     let content = bytes(2 * GROUP);
     store_block(&store, key(1), &content, false);
-    // Its sidecar reached the disk, and its bytes did not.
+    // Simulate a power failure in which the sidecar reached the disk but the data did not.
     fs::write(dir.path().join("blocks/2b/00000000000001ab_1_131072.data"), vec![0; 2 * GROUP])
         .unwrap();
     let refused = take_over(&store, key(2), &content).err().unwrap();

@@ -1,4 +1,4 @@
-//! What was written to a log is read back, whatever else is in it, and nothing else is.
+//! Tests that decoding a log segment returns exactly the intact records, even next to stale or corrupt data.
 
 use proptest::prelude::*;
 
@@ -12,7 +12,8 @@ fn sidecar_of(block: u64, data: &[u8]) -> Vec<u8> {
     encode_sidecar(ReplicaKey::new(block, 1), &tree, &digest)
 }
 
-/// A segment of 64 KiB with records of blocks of these lengths; block and sequence are their number.
+/// Builds a segment of at least 64 KiB with one record per entry of `lengths`. Block ids and sequence numbers count
+/// from 1.
 fn segment(epoch: u64, lengths: &[usize]) -> Vec<u8> {
     let mut segment = encode_segment_header(epoch).to_vec();
     for (number, length) in (1..).zip(lengths) {
@@ -49,12 +50,13 @@ fn what_an_earlier_epoch_left_behind_does_not_count() {
     let mixed = [&new[..end], &old[end..]].concat();
     let read = read_segment(&mixed);
     assert_eq!((read.epoch, blocks(&read)), (5, vec![1, 2]));
-    // Nor when the new header was lost, or damaged, and only the records tell.
+    // Old records are also ignored if the new header was lost or corrupted, so that only the records show the new
+    // epoch.
     for header in [encode_segment_header(4), [9; SECTOR_BYTES]] {
         let read = read_segment(&[&header, &mixed[SECTOR_BYTES..]].concat());
         assert_eq!((read.epoch, blocks(&read)), (5, vec![1, 2]));
     }
-    // After the header of a new epoch nothing counts.
+    // A header with a newer epoch invalidates all records.
     let emptied = [&encode_segment_header(6), &old[SECTOR_BYTES..]].concat();
     assert_eq!(blocks(&read_segment(&emptied)), Vec::<u64>::new());
 }
@@ -70,7 +72,7 @@ fn damage_in_the_middle_costs_the_record_that_it_struck_and_no_other() {
             let mut damaged = whole.clone();
             damaged[place] ^= 1 << (place % 8);
             let found = blocks(&read_segment(&damaged));
-            // Behind its last byte a record has zeros, which mean nothing.
+            // A flip in the zero padding after a record is harmless. Any other flip loses that record only.
             let others: Vec<u64> = [1, 2, 3].into_iter().filter(|it| *it != number).collect();
             assert!(
                 found == others || found == [1, 2, 3] && whole[place] == 0,
@@ -94,7 +96,7 @@ fn a_torn_tail_ends_the_segment() {
     }
 }
 
-/// A client's file that holds a log of its own, and damage right before it.
+/// A block's data contains valid log records, and the header of the enclosing record is corrupt.
 #[test]
 fn no_bytes_of_a_block_are_taken_for_a_record() {
     let mut forged = Vec::new();

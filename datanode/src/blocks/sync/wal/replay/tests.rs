@@ -1,4 +1,4 @@
-//! What a start makes of a log, and of what it finds beside it.
+//! Tests of replaying the write-ahead log, with the replica files in various states.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use crate::testing::{Fault, FaultyDisk, Operation, bytes, store_block};
 
 const SEGMENT: u64 = 32 << 10;
 
-/// As a node starts.
+/// Opens the store as datanode start-up does, which replays the log.
 fn start(disk: &FaultyDisk, dir: &Path) -> io::Result<Arc<BlockStore>> {
     let seams = Seams { disk: disk.handle(), ..Seams::system() };
     let (volumes, _) = open_folders(&seams, &[dir.to_owned()], 0).unwrap();
@@ -32,7 +32,7 @@ fn content(block: u64) -> Vec<u8> {
     bytes(1000 + block as usize)
 }
 
-/// A folder in whose log are blocks 1 to 3, whose node is gone.
+/// Returns the data directory of a stopped datanode whose log holds blocks 1 to 3.
 fn logged() -> (TempDir, FaultyDisk) {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let store = start(&disk, dir.path()).unwrap();
@@ -67,7 +67,7 @@ fn state(store: &BlockStore, block: u64) -> Option<ReplicaState> {
     store.state().inventory.get(key(block)).map(|held| held.state)
 }
 
-/// What a loss of power may do to files that were not synced.
+/// Each case simulates a kind of damage that a power failure can do to unsynced files.
 #[test]
 fn whatever_was_lost_of_the_files_is_made_anew() {
     let overwrite = |path: PathBuf, bytes: &[u8]| fs::write(path, bytes).unwrap();
@@ -83,7 +83,7 @@ fn whatever_was_lost_of_the_files_is_made_anew() {
         &|dir| overwrite(in_blocks(dir, 2, data), &[0; 1002]),
         &|dir| overwrite(in_blocks(dir, 2, data), &[]),
         &|dir| overwrite(in_blocks(dir, 2, side), &[]),
-        // The name of the one that says it was synced came through, the other did not.
+        // The sidecar's rename to its final name survived, but the data file's directory entry did not.
         &|dir| {
             fs::rename(in_blocks(dir, 2, side), in_blocks(dir, 2, FileKind::Side)).unwrap();
             fs::remove_file(in_blocks(dir, 2, data)).unwrap();
@@ -115,13 +115,13 @@ fn whatever_was_lost_of_the_files_is_made_anew() {
     }
 }
 
-/// After a sync that failed a file reads as it should and may not be on the disk.
+/// After a failed sync, a file reads correctly from the page cache but may not be on the disk.
 #[test]
 fn files_that_look_right_and_were_never_synced_are_replaced() {
     use std::os::unix::fs::MetadataExt;
     let (dir, disk) = logged();
     let inode = || fs::metadata(in_blocks(&dir, 1, FileKind::Data)).unwrap().ino();
-    // It must not get the number of the one that goes.
+    // Keep the old file open, so that the new file cannot reuse its inode number.
     let _held = fs::File::open(in_blocks(&dir, 1, FileKind::Data)).unwrap();
     let before = inode();
     drop(start(&disk, dir.path()).unwrap());
@@ -159,7 +159,8 @@ fn what_is_known_to_be_bad_stays_in_quarantine_and_what_is_being_dropped_goes() 
     assert_whole(&store, 3..=3);
 }
 
-/// Dropped by order, then gone on with under newer generations: what comes back stands beside them, and is older.
+/// A replica is deleted, and its block is then written with newer generation stamps. Replay restores the old replica
+/// without affecting the newer ones.
 #[test]
 fn what_was_dropped_and_comes_back_touches_nothing_newer() {
     let (dir, disk) = logged();
