@@ -6,13 +6,14 @@ mod membership;
 use doldam_client::{ClusterReport, DatanodeReport, NodeMode, NodeState, RepairReport};
 use serde::Serialize;
 
-/// Room is short when less than one part of so many is left.
+/// Free space raises an alarm when it falls below `1 / ROOM_PARTS` of the capacity.
 const ROOM_PARTS: u64 = 10;
-/// So much is enough on the namenode's own disk, however large that is.
+/// This much free space on the namenode's disk never raises an alarm, however large the disk is.
 const NAMENODE_BYTES_ENOUGH: u64 = 10_000_000_000;
-/// Every change waits for the journal: this is what a loaded disk takes, in microseconds.
+/// The journal sync latency, in microseconds, above which an alarm is raised. Every metadata change waits for this
+/// sync.
 const JOURNAL_US_MAX: u64 = 100_000;
-/// Names in one text.
+/// The most names that one alarm lists.
 const NAMES_MAX: usize = 5;
 const NO_DATANODES: &str = "no datanode has registered";
 
@@ -28,10 +29,10 @@ pub enum Severity {
     Notice,
 }
 
-/// One thing to know.
+/// A problem in the cluster, with its severity and a suggested next step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Alarm {
-    /// Severity.
+    /// How urgent the problem is.
     pub severity: Severity,
     /// Description of the problem.
     pub what: String,
@@ -39,7 +40,7 @@ pub struct Alarm {
     pub next_step: String,
 }
 
-/// What is to be said, the worst first.
+/// Returns the alarms about blocks, datanodes, free space and the namenode's disk, the most severe first.
 pub fn alarms(report: &ClusterReport, repair: &RepairReport) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     let mut say = |severity, what: String, next_step: &str| {
@@ -110,7 +111,8 @@ fn blocks(
     }
 }
 
-/// Blocks with too few replicas, though every datanode that is there or comes back has one.
+/// Counts the under-replicated blocks that cannot be repaired, because every datanode that is available or expected to
+/// return already has a replica.
 fn everywhere(report: &ClusterReport, repair: &RepairReport) -> u64 {
     let is_gone = |node: &DatanodeReport| match node.mode {
         NodeMode::InService => node.node.state == NodeState::Dead,
@@ -128,7 +130,7 @@ fn datanodes(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str
             "start one with `doldam datanode`; until then only empty files can be stored";
         say(Severity::Danger, NO_DATANODES.to_owned(), next_step);
     }
-    // Who was told to go, or may go for a while, is not missed.
+    // Raise no alarm for datanodes that are decommissioned or in maintenance.
     let missed = |node: &&DatanodeReport| match node.mode {
         NodeMode::InService => true,
         NodeMode::Draining => !node.safe_to_stop,
@@ -189,12 +191,12 @@ fn journal(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str))
     }
 }
 
-/// Some addresses; none if there are no nodes.
+/// Lists the addresses of the first few `nodes`. Returns `None` if there are no nodes.
 fn names<'a>(nodes: impl Iterator<Item = &'a DatanodeReport>) -> Option<String> {
     listed(nodes.map(|node| node.node.address.clone()))
 }
 
-/// The first few items; `None` if there are none.
+/// Joins the first `NAMES_MAX` items with commas and counts the rest. Returns `None` if there are no items.
 fn listed(items: impl Iterator<Item = String>) -> Option<String> {
     let names: Vec<String> = items.collect();
     let shown = names.get(..NAMES_MAX).unwrap_or(&names).join(", ");

@@ -1,7 +1,7 @@
-//! Decides as whom a request acts on a secured cluster.
+//! Authenticates HTTP requests on a secured cluster.
 //!
-//! The server has no authority of its own. It passes the caller's access key on to the namenode, which checks it for
-//! every request. The key comes from an `Authorization` header, a browser's [session](crate::sessions) or a WebHDFS
+//! The web server has no privileges of its own. It forwards the caller's access key to the namenode, which checks it
+//! for every request. The key comes from an `Authorization` header, a browser's [session](crate::sessions) or a WebHDFS
 //! token.
 
 use std::collections::VecDeque;
@@ -19,7 +19,7 @@ use crate::Web;
 use crate::error::HttpError;
 use crate::gateway::forwarding;
 
-/// The most access keys whose clients are kept. Each is a writer that the namenode remembers for some time.
+/// The most access keys whose clients are cached. The namenode keeps state for each client for some time.
 const CLIENTS_MAX: usize = 1024;
 const SEND_A_KEY: &str =
     "log in, or send the `key` of a credentials file in the header `Authorization: Bearer KEY`";
@@ -34,13 +34,13 @@ pub struct Caller {
     pub(crate) client: Client,
 }
 
-/// The clients of the keys that were valid recently, the most recent first. They share their connections.
+/// A cache of one client per recently valid access key, most recently used first. The clients share their connections.
 #[derive(Default)]
 pub(crate) struct Clients(Mutex<Known>);
 
 #[derive(Default)]
 struct Known {
-    /// The CAs that the connections trust.
+    /// The root certificates that the cached clients trust. The cache is cleared when they change.
     roots: Vec<Bytes>,
     clients: VecDeque<(AccessKey, Client)>,
 }
@@ -50,7 +50,8 @@ impl Clients {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The client of `key` and `true`, or that of any other key and `false`.
+    /// Returns the cached client of `key` and `true`. Otherwise returns any other client, whose connections can be
+    /// reused, and `false`.
     fn find(&self, key: &AccessKey, roots: &[Bytes]) -> Option<(Client, bool)> {
         let mut known = self.lock();
         if known.roots != roots {
@@ -89,11 +90,13 @@ pub(crate) fn unauthorized(error: impl Into<String>) -> HttpError {
 }
 
 impl Web {
-    /// Checks the credentials of `request`, and adds its [`Caller`] unless it needs none. `token` is an access key
-    /// that the protocol carries elsewhere than in a header.
+    /// Checks the credentials of `request` and adds its [`Caller`] as an extension, unless the request needs no
+    /// credentials. `token` is an access key that the protocol sends outside the headers.
     ///
     /// # Errors
-    /// 401 if the credentials are missing or invalid, 403 over plain HTTP, and 503 if no leader can check them.
+    ///
+    /// Returns status 401 if the credentials are missing or invalid, 403 for plain HTTP, and 503 if no leader can check
+    /// them.
     pub async fn authenticate(
         &self,
         request: &mut Parts,
@@ -102,7 +105,7 @@ impl Web {
         let Transport { is_encrypted, mode, identity } = transport(request);
         let header = request.headers.get(header::AUTHORIZATION);
         let header = header.map(|value| value.to_str().ok().and_then(bearer).unwrap_or_default());
-        // A proxy may use the header for credentials of its own.
+        // A header that is not an access key is not an error yet, because a proxy may use it for its own credentials.
         let header = header.map(str::parse::<AccessKey>);
         let has_key = token.is_some() || matches!(header, Some(Ok(_)));
         if mode == Mode::Open || (is_open(request) && !has_key) {
@@ -161,7 +164,7 @@ impl Web {
                 self.shared.clients.keep(&key, &client, &roots);
                 Ok(Caller { key, is_superuser, client })
             }
-            // The error names the members, which a stranger must not learn.
+            // Replace the error, because it names the namenodes, which an unauthenticated caller must not learn.
             Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE && !was_valid => {
                 let why = "cannot check the access key, because no leader responds";
                 Err(HttpError::new(

@@ -1,4 +1,4 @@
-//! `/api/cluster`: the state of the cluster and what is to be said about it, in one answer.
+//! `/api/cluster`: returns the cluster's status, its re-replication progress and its alarms in one response.
 
 use std::time::Duration;
 
@@ -16,32 +16,32 @@ use crate::Web;
 use crate::alarms::Alarm;
 use crate::error::HttpError;
 
-/// How long an answer is given again: many viewers cost the namenode no more than one.
+/// How long a response is cached, so that many viewers load the namenode no more than a single viewer.
 const FRESH_FOR: Duration = Duration::from_millis(500);
-/// Waiting blocks and running copies that are told one by one.
+/// The most blocks awaiting repair, and the most running re-replications, that the response lists individually.
 const ITEMS_MAX: u32 = 100;
 
-/// The answer.
+/// The JSON body of the `/api/cluster` response.
 #[derive(Debug, Serialize)]
 struct ClusterState {
-    /// As `doldam admin report --json`.
+    /// The cluster status, as printed by `doldam admin report --json`.
     report: ClusterStatus,
-    /// As `doldam admin repair --json`.
+    /// The re-replication status, as printed by `doldam admin repair --json`.
     repair: RepairReport,
-    /// What needs attention, the worst first.
+    /// The current alarms, the most severe first.
     alarms: Vec<Alarm>,
 }
 
-/// An answer that may be given again.
+/// A cached `/api/cluster` response.
 pub(crate) struct Snapshot {
     taken: Instant,
     /// Errors are reused too: otherwise each waiting request would wait for its own timeout in turn.
     json: Result<Bytes, HttpError>,
 }
 
-/// Answers `GET /api/cluster`.
+/// Responds to `GET /api/cluster`.
 pub(crate) async fn answer(State(web): State<Web>, request: Parts) -> Result<Response, HttpError> {
-    // The namenode would refuse too, but the response may come from the snapshot.
+    // Check here, because a cached response bypasses the namenode's own superuser check.
     if request.extensions.get::<Caller>().is_some_and(|caller| !caller.is_superuser) {
         let error = "only a superuser may see the state of the cluster";
         return Err(HttpError::new(StatusCode::FORBIDDEN, error, "ask an administrator"));

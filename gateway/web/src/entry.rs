@@ -1,12 +1,12 @@
-//! A file or directory in JSON, with the fields of `doldam --json ls`.
+//! The JSON form of a file or directory, with the same fields as `doldam --json ls`.
 
 use doldam_client::{Durability, FileKind, FileStatus};
 use serde::Serialize;
 
-/// What is at a path.
+/// The status of a file or directory in a JSON response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Entry {
-    /// The whole path; in a listing the name only.
+    /// The absolute path, or only the name in a directory listing.
     path: String,
     kind: FileKind,
     /// Length in bytes; 0 for a directory.
@@ -18,23 +18,23 @@ pub(crate) struct Entry {
     inode: u64,
     owner: String,
     group: String,
-    /// In octal.
+    /// The permission bits as four octal digits.
     permissions: String,
-    /// Last read; absent if the cluster does not note it.
+    /// The access time. Omitted if the cluster does not record it.
     #[serde(skip_serializing_if = "Option::is_none")]
     accessed_ms: Option<u64>,
-    /// What `b3sum` prints; absent for a directory.
+    /// The file's BLAKE3 digest, as `b3sum` prints it. Omitted for a directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     digest: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     durability: Option<Durability>,
-    /// Absent if nobody writes it.
+    /// Whether the file is open for writing. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     being_written: bool,
     /// Number of files below a directory, recursively; absent for a file.
     #[serde(skip_serializing_if = "Option::is_none")]
     total_files: Option<u64>,
-    /// Their total length.
+    /// The total length of the files below a directory, recursively; absent for a file.
     #[serde(skip_serializing_if = "Option::is_none")]
     total_bytes: Option<u64>,
 }

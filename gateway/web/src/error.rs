@@ -11,22 +11,22 @@ use serde::Serialize;
 
 use crate::alarms::Alarm;
 
-/// Seconds after which something that may go better is to be tried again.
+/// The `Retry-After` header for temporary errors, in seconds.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("2");
-/// The next step if there is no better one.
+/// The default `next_step`, for errors that have no more specific advice.
 const SEE_MANUAL: &str = "see docs/http.md for the supported requests";
 
 /// The body of an error response.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct HttpError {
-    /// The status.
+    /// The HTTP status code.
     #[serde(serialize_with = "as_number")]
     pub status: StatusCode,
-    /// What is wrong, with the path and all causes.
+    /// The error message, including the path and the chain of causes.
     pub error: String,
     /// The suggested next step.
     pub next_step: String,
-    /// The namenodes, if they have no leader.
+    /// The state of the namenode group. Present only if the error is that it has no leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) group: Option<Box<Group>>,
 }
@@ -37,31 +37,33 @@ fn as_number<S: serde::Serializer>(status: &StatusCode, to: S) -> Result<S::Ok, 
 }
 
 impl HttpError {
-    /// What is wrong, and what to do about it.
+    /// Creates an error with a status, a message and a suggested next step.
     pub fn new(status: StatusCode, error: impl Into<String>, next_step: impl Into<String>) -> Self {
         Self { status, error: error.into(), next_step: next_step.into(), group: None }
     }
 
-    /// `group` has no leader, as `alarm` explains.
+    /// Returns the 503 error for a `group` without a leader, with the text of `alarm`.
     pub(crate) fn no_leader(alarm: Alarm, group: Group) -> Self {
         let error = Self::new(StatusCode::SERVICE_UNAVAILABLE, alarm.what, alarm.next_step);
         Self { group: Some(Box::new(group)), ..error }
     }
 
-    /// The namenode is not there yet.
+    /// Returns the 503 error for requests that arrive while the namenode is starting.
     pub(crate) fn starting() -> Self {
         let next_step = "try again shortly; it may still be replaying its journal";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "the namenode is starting", next_step)
     }
 
-    /// All places for `what` are taken.
+    /// Returns the 503 error for exceeding a concurrency limit. `places` is the limit, and `what` names the limited
+    /// operations.
     pub(crate) fn busy(places: usize, what: &str) -> Self {
         let error = format!("the server is at its limit of {places} concurrent {what}");
         let next_step = "try again later, or run another `doldam web`";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error, next_step)
     }
 
-    /// The same for a request that makes something: what is missing is then a directory above it.
+    /// Adapts the error to a request that creates a path: 404 then means that a parent directory is missing, and
+    /// becomes 409.
     pub(crate) fn for_new(mut self) -> Self {
         if self.status == StatusCode::NOT_FOUND {
             self.status = StatusCode::CONFLICT;
@@ -77,7 +79,7 @@ impl HttpError {
     }
 }
 
-/// Status 400.
+/// Returns an error with status 400.
 pub(crate) fn bad_request(error: impl fmt::Display) -> HttpError {
     HttpError::new(StatusCode::BAD_REQUEST, error.to_string(), SEE_MANUAL)
 }
@@ -102,7 +104,8 @@ impl From<ClientError> for HttpError {
     }
 }
 
-/// The status and the next step, where HTTP has another one than the command line.
+/// Returns the HTTP status and next step for a namespace error, where they differ from the generic status or the CLI's
+/// advice.
 fn of_refusal(refusal: &FsError) -> (Option<StatusCode>, Option<&'static str>) {
     match refusal {
         FsError::NotFound { .. } => {

@@ -24,11 +24,11 @@ use crate::error::{HttpError, bad_request};
 use crate::gateway::discard_body;
 use crate::{Web, query};
 
-/// What a request is about.
+/// A request below `/files`, with its decoded path and preconditions.
 struct Target<'a> {
     web: &'a Web,
     parts: &'a Parts,
-    /// In the cluster, as typed.
+    /// The path in the cluster, percent-decoded but not validated.
     path: String,
     conditions: Conditions,
 }
@@ -57,7 +57,8 @@ fn reads(parts: &Parts) -> bool {
     parts.method == Method::GET || parts.method == Method::HEAD
 }
 
-/// Strangers take none of the places for file requests.
+/// Checks a request's origin and credentials, and then takes a file request permit. In this order, unauthenticated
+/// requests use no permits.
 async fn admit(web: &Web, parts: &mut Parts) -> Result<OwnedSemaphorePermit, HttpError> {
     web.check_origin(parts, !reads(parts))?;
     web.authenticate(parts, None).await?;
@@ -93,8 +94,8 @@ async fn answer_parts(web: &Web, parts: &Parts, body: &mut Body) -> Result<Respo
 }
 
 impl Target<'_> {
-    /// Evaluates the preconditions of a change. Returns what they were evaluated against, if there are any and it
-    /// exists.
+    /// Evaluates the preconditions of a modifying request. Returns the status that they were checked against, or `None`
+    /// if there are no preconditions or the path does not exist.
     async fn check_change(&self) -> Result<Option<FileStatus>, HttpError> {
         if !self.conditions.guard_a_change() {
             return Ok(None);
@@ -104,8 +105,8 @@ impl Target<'_> {
         Ok(current)
     }
 
-    /// Evaluates the preconditions of a change to something that must exist, and returns its status. A missing path is
-    /// 404, whatever the preconditions are.
+    /// Evaluates the preconditions of a request whose path must exist, and returns the path's status. A missing path
+    /// yields 404, regardless of the preconditions.
     async fn check_source(&self) -> Result<FileStatus, HttpError> {
         let source = self.client().await?.stat(&self.path).await?;
         self.conditions.check(&self.path, Some(&Validators::from(&source)))?;
@@ -120,14 +121,15 @@ impl Target<'_> {
         query(self.parts)
     }
 
-    /// A header's value. One that is no text is an error: without its condition a request would do more than was meant.
+    /// Returns a header's value. A value that is not ASCII text is an error, because ignoring a condition could make
+    /// the request do more than intended.
     fn header(&self, name: header::HeaderName) -> Result<Option<&str>, HttpError> {
         let value = self.parts.headers.get(&name).map(HeaderValue::to_str).transpose();
         value.map_err(|_| bad_request(format!("the {name} header is not ASCII text")))
     }
 }
 
-/// The path in the cluster that `/files...` stands for.
+/// Converts a URL path below `/files` to a path in the cluster.
 fn cluster_path(path: &str) -> Result<String, HttpError> {
     let encoded = path.strip_prefix("/files").unwrap_or(path);
     let decoded = percent_decode_str(encoded).decode_utf8();
@@ -148,7 +150,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_condition_that_is_not_understood_is_refused_and_not_passed_over() {
-        // There is no cluster yet: who gets as far as that is told 503.
+        // No cluster is configured, so a request that passed validation would get 503 instead of 400.
         let web = Web::new(Vec::new(), ClientConfig::default());
         for method in [Method::PUT, Method::DELETE] {
             for name in [header::IF_MATCH, header::IF_NONE_MATCH] {

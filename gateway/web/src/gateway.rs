@@ -1,5 +1,5 @@
-//! What the file API shares with other protocols on the same HTTP address, such as WebHDFS: the connection to the
-//! cluster, authentication, the browser protections, the limits and the metrics.
+//! The facilities that the file API shares with other protocols on the same HTTP address, such as WebHDFS: the
+//! connection to the cluster, authentication, the browser protections, the limits and the metrics.
 
 mod download;
 mod upload;
@@ -25,11 +25,12 @@ pub use crate::error::HttpError;
 use crate::guard::check_site;
 use crate::{FILE_REQUESTS_MAX, TRANSFERS_MAX, Web};
 
-/// How long the unread rest of a request body is discarded. Most clients read the response only after they have sent
-/// everything, and would otherwise see a connection reset.
+/// The longest time spent reading and discarding the rest of a request body. Most clients read the response only after
+/// they have sent everything, and would otherwise see a connection reset.
 const DISCARD_FOR: Duration = Duration::from_secs(5);
 
-/// Sent with every response: a stored file must not run as a page of this server, nor be embedded in another site's.
+/// Security headers for every response. They keep a stored file from running as a page of this server, and from being
+/// embedded in another site.
 const PROTECTION: [(HeaderName, HeaderValue); 3] = [
     (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; sandbox")),
     (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
@@ -53,23 +54,26 @@ impl Drop for Transfer {
 }
 
 impl Web {
-    /// Checks the host name and, if the request `changes` something, that no other site's page sent it.
+    /// Checks the request's `Host` header. If the request `changes` something, also checks that it is not a cross-site
+    /// request.
     ///
     /// # Errors
-    /// 421 for an unknown host name, 403 for a cross-site change.
+    ///
+    /// Returns status 421 for an unknown host name, and 403 for a cross-site change.
     pub fn check_origin(&self, request: &Parts, changes: bool) -> Result<(), HttpError> {
-        // Another site cannot take this server's name, because the browser checks the certificate.
+        // DNS rebinding is impossible over TLS, because the browser checks the certificate.
         if !transport(request).is_encrypted {
             self.shared.names.check(&request.headers)?;
         }
         if changes { check_site(&request.headers) } else { Ok(()) }
     }
 
-    /// The client of the [`Caller`] of `request`, or the server's own on an open cluster. Its calls appear in the audit
-    /// log with the address that `request` came from.
+    /// Returns the client of the request's [`Caller`], or the server's own client on an unsecured cluster. The audit
+    /// log records its calls with the remote address of `request`.
     ///
     /// # Errors
-    /// If the cluster cannot be reached.
+    ///
+    /// Fails if the request lacks required credentials, or the cluster cannot be reached.
     pub async fn client_for(&self, request: &Parts) -> Result<Client, HttpError> {
         if let Some(Caller { client, .. }) = request.extensions.get() {
             return Ok(forwarding(client, request));
@@ -85,7 +89,8 @@ impl Web {
     /// never aborted once it has started.
     ///
     /// # Errors
-    /// Those of `request`, or 503 with the unreachable members.
+    ///
+    /// Returns the error of `request`, or status 503 with a list of the unreachable namenodes.
     pub async fn unless_leaderless<T>(
         &self,
         changes: bool,
@@ -98,19 +103,21 @@ impl Web {
         }
     }
 
-    /// Starts a transfer that buffers little data, so that only the limit on file requests applies to it.
+    /// Starts a transfer that buffers little data, so that only the limit on concurrent file requests applies to it.
     ///
     /// # Errors
-    /// 503 if no request ends `within` this time.
+    ///
+    /// Returns status 503 if no permit becomes free `within` the timeout.
     pub async fn start_transfer(&self, within: Duration) -> Result<Transfer, HttpError> {
         let permit = acquire(&self.shared.file_requests, within).await;
         Ok(self.count(permit.ok_or_else(|| HttpError::busy(FILE_REQUESTS_MAX, "file requests"))?))
     }
 
-    /// Waits for one of the permits that bound the memory and the processor time of all transfers.
+    /// Waits for one of the permits that bound the memory and CPU time of all transfers.
     ///
     /// # Errors
-    /// 503 if no transfer ends `within` this time.
+    ///
+    /// Returns status 503 if no permit becomes free `within` the timeout.
     pub async fn transfer_permit(
         &self,
         within: Duration,
@@ -119,7 +126,7 @@ impl Web {
         permit.ok_or_else(|| HttpError::busy(TRANSFERS_MAX, "transfers"))
     }
 
-    /// Adds the protective headers to the `response` to `request`, and counts it.
+    /// Adds the security headers to `response`, and records it in the metrics.
     pub fn finish_response(&self, request: &Parts, response: &mut Response) {
         response.headers_mut().extend(PROTECTION);
         self.shared.metrics.answered(&request.method, response.status());
@@ -152,6 +159,6 @@ pub async fn discard_body(request: &Parts, body: Body) {
     }
     let mut body = body.into_data_stream();
     let rest = async { while let Some(Ok(_bytes)) = body.next().await {} };
-    // After a timeout the connection is closed.
+    // On a timeout, the rest stays unread and the connection is closed.
     let _ = timeout(DISCARD_FOR, rest).await;
 }

@@ -1,33 +1,34 @@
-//! Protections against other web sites. A browser reaches this server, with its user's session, on behalf of every
-//! site that the user visits. So:
+//! Protections against malicious web sites. Any site that a user visits can make the browser send requests to this
+//! server, with that user's session. Two checks prevent abuse:
 //!
-//! * **Another site cannot change anything.** Browsers name the page that sends a changing request (`Origin`,
-//!   `Sec-Fetch-Site`); it must be one of this server's own. What is not a browser sends neither and is answered.
-//! * **Another site cannot become this one** by having its own name resolve to this server (DNS rebinding), which would
-//!   let it read, too. The name by which a server is called (`Host`) must be an address, a name that nobody else can
-//!   own, or one that the operator gave.
+//! * **Cross-site changes are rejected.** Browsers identify the page that sends a modifying request (`Origin`,
+//! `Sec-Fetch-Site`), and that page must belong to this server. Other clients send neither header and are accepted.
+//! * **DNS rebinding is rejected.** A site could make its own name resolve to this server, which would let it read as
+//! well. The `Host` header must therefore be an IP address, a name that cannot be registered publicly, or a name that
+//! the operator has configured.
 
 use axum::http::{HeaderMap, StatusCode, header};
 
 use crate::error::HttpError;
 
-/// Ends of names that the public name system does not give away.
+/// Domain suffixes that cannot be registered in the public DNS.
 const PRIVATE_ENDS: &[&str] = &[".localhost", ".local", ".internal", ".home.arpa"];
 
-/// By what names this server may be called.
+/// The configured host names that requests may use in their `Host` header.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct OwnNames(Vec<String>);
 
 impl OwnNames {
-    /// `names` besides those that cannot be anybody else's.
+    /// Allows `names`, in addition to IP addresses and names that cannot be registered publicly.
     pub(crate) fn new(names: Vec<String>) -> Self {
         Self(names.into_iter().map(|name| name.to_ascii_lowercase()).collect())
     }
 
-    /// Checks the name by which a request addresses this server.
+    /// Checks the `Host` header of a request.
     ///
     /// # Errors
-    /// 421 if this server is not known by that name.
+    ///
+    /// Returns status 421 if the host name is not allowed.
     pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), HttpError> {
         let called = text(headers, header::HOST.as_str()).unwrap_or_default();
         if !self.contains(called) {
@@ -45,17 +46,18 @@ impl OwnNames {
 
     fn contains(&self, called: &str) -> bool {
         let name = host(called).to_ascii_lowercase();
-        // No name at all: a browser always sends one.
+        // A missing `Host` header also passes, because browsers always send one.
         let nobody_elses =
             !name.contains('.') || PRIVATE_ENDS.iter().any(|end| name.ends_with(end));
         nobody_elses || name.parse::<std::net::Ipv4Addr>().is_ok() || self.0.contains(&name)
     }
 }
 
-/// Checks that no other site's page sent a request that changes something.
+/// Checks that a modifying request was not sent by another site's page.
 ///
 /// # Errors
-/// 403 if one did.
+///
+/// Returns status 403 for a cross-site request.
 pub(crate) fn check_site(headers: &HeaderMap) -> Result<(), HttpError> {
     let called = text(headers, header::HOST.as_str()).unwrap_or_default();
     let other_site =
@@ -78,8 +80,8 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
-/// `HOST:PORT` without the port, and without the dot that may end a name. An IPv6 address has no dot, or is in
-/// brackets.
+/// Strips the port and any trailing dot from `HOST:PORT`. A bracketed IPv6 address becomes `[]`, which is allowed like
+/// any other name without a dot.
 fn host(called: &str) -> &str {
     let name = called.rsplit_once(':').map_or(called, |(name, _port)| name);
     if name.starts_with('[') { "[]" } else { name.trim_end_matches('.') }

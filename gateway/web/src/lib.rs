@@ -1,18 +1,18 @@
-//! The files and the state of a cluster over HTTP, and the page that shows them. `docs/http.md` is what users read.
+//! The HTTP API for a cluster's files and status, and the web UI. `docs/http.md` is the user documentation.
 //!
-//! Everything goes through the client library, so that every byte is verified before it is sent, and what is stored
-//! appears whole or not at all. [`Web`] is mounted at the HTTP address of a namenode or runs alone; it holds no state
-//! but a connection to the cluster.
+//! All access goes through the client library, so every byte is verified before it is sent, and uploads appear
+//! atomically. [`Web`] is mounted at the HTTP address of a namenode or runs standalone. It has no persistent state, and
+//! only needs a connection to the cluster.
 //!
-//! * `/files/PATH`: [`files`]. Transfers are limited in number, each in memory, and in how long it may stand still.
-//! * `/api/cluster`: [`cluster`], with [`alarms`] in words.
+//! * `/files/PATH`: [`files`]. Transfers are limited in number, in memory per transfer, and in how long they may stall.
+//! * `/api/cluster`: [`cluster`], including human-readable [`alarms`].
 //! * `/api/trash`: [`trash`]. `/api/server` reports whether the server is read-only.
 //! * `/`: [`page`], the web UI: static files that use the routes above.
 //!
-//! While a group of namenodes has no leader, these routes respond with 503 and the members: [`outage`].
+//! While a group of namenodes has no leader, these routes respond with 503 and the state of its members: [`outage`].
 //!
-//! On a secured cluster, each request acts as its user: [`authentication`] and [`sessions`]. On any cluster, a browser
-//! must not be made to act for another site: [`guard`].
+//! On a secured cluster, each request runs as its authenticated user: [`authentication`] and [`sessions`]. On any
+//! cluster, cross-site changes from browsers are rejected: [`guard`].
 //!
 //! Other protocols on the same address build on [`gateway`].
 
@@ -60,19 +60,19 @@ use crate::guard::OwnNames;
 use crate::metrics::Metrics;
 use crate::outage::Outage;
 
-/// Requests for files that are served at once. The other connections are for the page, and for monitors, who would take
-/// the server for dead.
+/// The most concurrent file requests. The remaining connections are reserved for the web UI and for monitoring, which
+/// would otherwise report a busy server as down.
 const FILE_REQUESTS_MAX: usize = CONNECTIONS_MAX - 16;
-/// Files that are read and written at once.
+/// The most concurrent uploads, downloads and copies.
 const TRANSFERS_MAX: usize = 16;
-/// Sorted or filtered listings that are computed concurrently. Each reads a whole directory from the namenode.
+/// The most sorted or filtered listings that are computed concurrently. Each reads a whole directory from the namenode.
 const SCANS_MAX: usize = 4;
-/// How long a transfer or a scan waits for another one to end.
+/// How long a transfer or a directory scan waits for a free permit.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// What is kept of each file that is written, until enough datanodes have it.
+/// The most data that each upload buffers until enough datanodes have acknowledged it.
 const RETAINED_BYTES_MAX: u64 = 16 << 20;
 
-/// A cluster over HTTP. Clones share everything.
+/// The HTTP API and web UI of one cluster. Clones share all state.
 #[derive(Clone)]
 pub struct Web {
     shared: Arc<Shared>,
@@ -83,11 +83,11 @@ struct Shared {
     names: OwnNames,
     config: ClientConfig,
     namenodes: OnceLock<Vec<String>>,
-    /// For requests without credentials.
+    /// The client for requests without credentials.
     client: OnceCell<Client>,
     clients: Clients,
     sessions: Sessions,
-    /// The server's, once a request has presented an access key.
+    /// The server's TLS identity. It is set when the first request presents an access key.
     identity: OnceLock<Arc<Identity>>,
     file_requests: Arc<Semaphore>,
     transfers: Arc<Semaphore>,
@@ -98,12 +98,13 @@ struct Shared {
 }
 
 impl Web {
-    /// Of a cluster that is still to be named, by [`serve`](Self::serve); until then requests are told to come again.
+    /// Creates a server that has no cluster yet. Requests get status 503 until [`serve`](Self::serve) is called.
     ///
-    /// Browsers may call this server by an address, a name that cannot be anybody else's, or by one of `names`.
+    /// Browsers may address this server by an IP address, by a name that cannot be registered publicly, or by one of
+    /// `names`.
     pub fn new(names: Vec<String>, mut config: ClientConfig) -> Self {
         config.retained_bytes_max = config.retained_bytes_max.min(RETAINED_BYTES_MAX);
-        // Every visitor would act with them.
+        // Discard any configured credentials, because every anonymous visitor would otherwise act with them.
         config.credentials = None;
         let shared = Shared {
             names: OwnNames::new(names),
@@ -123,13 +124,14 @@ impl Web {
         Self { shared: Arc::new(shared), read_only: false }
     }
 
-    /// Serves the cluster of `namenodes`, each `HOST:PORT`, from now on. It is connected to when somebody asks.
+    /// Starts serving the cluster of `namenodes`, each given as `HOST:PORT`. The connection is made on the first
+    /// request.
     pub fn serve(&self, namenodes: Vec<String>) {
-        // Named once, at the start.
+        // The namenodes are set once at start-up, and later calls are ignored.
         let _ = self.shared.namenodes.set(namenodes);
     }
 
-    /// The paths, to be mounted at the root of a server, and what is counted there.
+    /// Returns the routes, to be mounted at the root of an HTTP server, together with their metrics.
     pub fn router(&self) -> Router {
         let paths = axum::Router::new()
             .route("/api/cluster", get(cluster::answer))
@@ -148,13 +150,13 @@ impl Web {
         Router { paths, registry: Arc::new(registry) }
     }
 
-    /// As [`router`](Self::router), but every request that would change something is rejected.
+    /// Like [`router`](Self::router), but rejects every modifying request.
     pub fn read_only_router(&self) -> Router {
         Self { read_only: true, ..self.clone() }.router()
     }
 
-    /// Tells the cluster of what was given up half-way; see [`Client::wait_for_cleanup`]. For a server that is about to
-    /// end.
+    /// Waits until aborted writes have been released on the namenode; see [`Client::wait_for_cleanup`]. Call this
+    /// before the server shuts down.
     pub async fn settle(&self, within: Duration) {
         for client in self.shared.client.get().cloned().into_iter().chain(self.shared.clients.any())
         {
@@ -169,18 +171,18 @@ impl Web {
             .config(self.shared.config.clone()))
     }
 
-    /// A place among the requests for files. Nobody waits for one: that would take a connection.
+    /// Takes a permit for a file request, or fails immediately. Waiting for one would occupy a connection.
     fn file_request(&self) -> Result<OwnedSemaphorePermit, HttpError> {
         let place = Arc::clone(&self.shared.file_requests).try_acquire_owned();
         place.map_err(|_| HttpError::busy(FILE_REQUESTS_MAX, "file requests"))
     }
 
-    /// A place among the transfers.
+    /// Waits for a transfer permit, and counts the transfer as in progress.
     async fn transfer(&self) -> Result<Transfer, HttpError> {
         Ok(self.count(self.transfer_permit(TRANSFER_TIMEOUT).await?))
     }
 
-    /// A permit to scan a whole listing.
+    /// Waits for a permit to scan a whole directory for a sorted or filtered listing.
     async fn scan(&self) -> Result<OwnedSemaphorePermit, HttpError> {
         acquire(&self.shared.scans, TRANSFER_TIMEOUT)
             .await

@@ -1,4 +1,4 @@
-//! What is counted of files over HTTP, for Prometheus.
+//! Prometheus metrics for HTTP file requests.
 
 use axum::http::{Method, StatusCode};
 use prometheus_client::encoding::EncodeLabelSet;
@@ -7,7 +7,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
-/// Methods that have a name of their own: whoever asks may invent others, and each would stay for ever.
+/// The methods that get their own label value. Clients can invent arbitrary methods, and each would otherwise add a
+/// permanent time series.
 const METHODS: [&str; 8] = ["GET", "HEAD", "PUT", "POST", "DELETE", "MKCOL", "MOVE", "COPY"];
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -16,7 +17,7 @@ struct RequestLabels {
     status: &'static str,
 }
 
-/// Handles to all counters.
+/// The counters and gauges of the web server.
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
     requests: Family<RequestLabels, Counter>,
@@ -26,7 +27,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// Registers them.
+    /// Returns a registry that contains all of these metrics.
     pub(crate) fn registry(&self) -> Registry {
         let mut registry = Registry::with_prefix("doldam_web");
         let help = "Responses to /files and /webhdfs requests, by method and status class";
@@ -40,7 +41,7 @@ impl Metrics {
         registry
     }
 
-    /// A request for a file or directory is answered; its bytes may still be on their way.
+    /// Counts a response to a file or directory request. Its body may still be streaming.
     pub(crate) fn answered(&self, method: &Method, status: StatusCode) {
         let known = METHODS.into_iter().find(|known| *known == method.as_str());
         let status = match status.as_u16() {
@@ -53,12 +54,12 @@ impl Metrics {
         self.requests.get_or_create(&labels).inc();
     }
 
-    /// Bytes of a file came in.
+    /// Counts file bytes received in an upload.
     pub(crate) fn received(&self, bytes: usize) {
         self.received_bytes.inc_by(bytes as u64);
     }
 
-    /// Bytes of a file go out.
+    /// Counts file bytes sent in a download.
     pub(crate) fn sent(&self, bytes: usize) {
         self.sent_bytes.inc_by(bytes as u64);
     }

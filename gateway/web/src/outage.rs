@@ -18,26 +18,28 @@ use crate::Web;
 use crate::alarms::group::no_leader;
 use crate::error::HttpError;
 
-/// How long a group must be seen without a leader. A failover takes less.
+/// How long the namenode group must be without a leader to count as an outage. A normal failover is faster.
 const OUTAGE_AFTER: Duration = Duration::from_secs(4);
-/// How long a view of the group is reused, and the time between two queries of a slow read.
+/// How long the group's status is cached. It is also the polling interval during a slow read.
 const FRESH_FOR: Duration = Duration::from_millis(500);
 /// The longest wait for the members to respond.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the server knows about the group.
+/// Tracks whether the namenode group is without a leader.
 #[derive(Default)]
 pub(crate) struct Outage {
     is_known: AtomicBool,
-    /// The members of the latest view, which may outlive the configured namenodes.
+    /// The member addresses from the latest group status. They may stay valid after the configured namenodes have been
+    /// replaced.
     addresses: Mutex<Vec<String>>,
     /// The result of the latest query, and when it ended.
     latest: tokio::sync::Mutex<Option<(Instant, Option<Group>)>>,
 }
 
-/// Queries the members.
+/// A source of the namenode group's status, which tests can replace.
 pub(crate) trait Members {
-    /// The newest view among the configured namenodes and `known`; `None` if none responds.
+    /// Queries the configured namenodes and the `known` addresses. Returns the newest group status, or `None` if no
+    /// namenode responds.
     fn view(&self, known: Vec<String>) -> impl Future<Output = Option<Group>> + Send;
 }
 
@@ -56,7 +58,7 @@ impl Members for Web {
 }
 
 impl Outage {
-    /// Runs a request that changes nothing, and aborts it in an outage.
+    /// Runs a read-only request, and aborts it if an outage is detected.
     pub(crate) async fn read<T>(
         &self,
         members: &impl Members,
@@ -69,7 +71,7 @@ impl Outage {
         }
     }
 
-    /// Runs a request to its end, unless an outage is already known.
+    /// Runs a request without ever aborting it. Fails before starting it if an outage is already known.
     pub(crate) async fn change<T>(
         &self,
         members: &impl Members,
@@ -89,7 +91,7 @@ impl Outage {
         };
         let Some(mut error) = self.query(members).await else { return Err(failure) };
         self.is_known.store(true, Ordering::Relaxed);
-        // The original text names the call that failed, and may warn that its outcome is unknown.
+        // Keep the original message, which names the failed call and may warn that its outcome is unknown.
         error.error = format!("{}; {}", error.error, failure.error);
         Err(error)
     }
@@ -106,7 +108,7 @@ impl Outage {
         }
     }
 
-    /// Completes in an outage.
+    /// Polls the group, and returns an error once it has had no leader for `OUTAGE_AFTER`.
     async fn detect(&self, members: &impl Members) -> HttpError {
         let mut since = None;
         loop {
@@ -123,7 +125,7 @@ impl Outage {
         }
     }
 
-    /// The error to respond with, if a member responds and none leads.
+    /// Returns the 503 error if some member responds but the group has no leader, and `None` otherwise.
     async fn query(&self, members: &impl Members) -> Option<HttpError> {
         let mut latest = self.latest.lock().await;
         if latest.as_ref().is_none_or(|(at, _)| at.elapsed() >= FRESH_FOR) {
@@ -144,7 +146,7 @@ mod tests {
     use super::*;
     use crate::alarms::group::tests::group;
 
-    /// A group that has no quorum until this time.
+    /// A fake group that has no leader until the given time.
     struct LeaderAt(Instant);
 
     impl LeaderAt {

@@ -1,6 +1,6 @@
-//! `/` and what belongs to it: plain HTML, CSS and JavaScript modules from the folder `page`, a part of the binary.
+//! Serves the web UI at `/`: plain HTML, CSS and JavaScript modules from the `page` directory, embedded in the binary.
 //!
-//! The page takes nothing from elsewhere and runs nothing but its own files, which the browser is told to see to.
+//! The UI loads no external resources and runs only its own scripts, which a Content Security Policy enforces.
 
 use crate::authentication::transport;
 use axum::Router;
@@ -28,11 +28,11 @@ const PROTECTION: [(HeaderName, HeaderValue); 4] = [
     ),
     (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
-    // Another release may serve the next one.
+    // Make browsers revalidate, because the server may be upgraded between requests.
     (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
 ];
 
-/// Path, kind and content of each file.
+/// Builds the table of embedded files: the URL path, content type and content of each.
 macro_rules! files {
     ($(($path:literal, $kind:ident, $file:literal)),* $(,)?) => {
         &[$(($path, $kind, include_str!(concat!("../page/", $file)))),*]
@@ -65,7 +65,7 @@ const FILES: &[(&str, &str, &str)] = files![
     ("/page/trash.js", SCRIPT, "trash.js"),
 ];
 
-/// A route for each file.
+/// Returns a route for each embedded file of the web UI.
 pub(crate) fn routes() -> Router<Web> {
     FILES.iter().fold(Router::new(), |routes, (path, kind, content)| {
         let answer = move |request: Parts| async move {
@@ -76,7 +76,8 @@ pub(crate) fn routes() -> Router<Web> {
     })
 }
 
-/// Nobody must be asked for an access key on a page that came unencrypted.
+/// Redirects plain HTTP to HTTPS if the cluster requires authentication, so that no user enters an access key on an
+/// unencrypted page.
 fn to_https(request: &Parts) -> Option<Redirect> {
     let Transport { is_encrypted: false, mode: Mode::Required, .. } = transport(request) else {
         return None;

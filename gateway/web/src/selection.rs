@@ -29,7 +29,7 @@ pub(crate) enum Order {
 /// An entry's sort key, which contains no colon, and its unique name.
 type Position = (String, String);
 
-/// A sort key that orders like `number`.
+/// Returns a zero-padded sort key whose string order matches the numeric order.
 pub(crate) fn number_key(number: u64) -> String {
     format!("{number:020}")
 }
@@ -41,9 +41,9 @@ pub(crate) struct Page<T> {
     /// The value of `after` for the next page; absent on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
-    /// Entries of the whole listing that match the filter.
+    /// The number of entries in the whole listing that match the filter.
     matches: u64,
-    /// Matching entries that come before this page.
+    /// The number of matching entries before this page.
     offset: u64,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Page<T> {
 #[derive(Debug)]
 pub(crate) struct Selection<T> {
     order: Order,
-    /// In lower case.
+    /// The text that entries must contain, converted to lower case.
     filter: String,
     after: Option<Position>,
     limit: usize,
@@ -62,10 +62,11 @@ pub(crate) struct Selection<T> {
 }
 
 impl<T> Selection<T> {
-    /// Selects at most `limit` entries after the cursor `after`, which is empty for the first page.
+    /// Starts selecting at most `limit` entries after the cursor `after`, which is empty for the first page.
     ///
     /// # Errors
-    /// Status 400, if `after` is not a cursor.
+    ///
+    /// Returns status 400 if `after` is not a valid cursor.
     pub(crate) fn new(
         order: Order,
         filter: &str,
@@ -89,10 +90,11 @@ impl<T> Selection<T> {
         })
     }
 
-    /// Considers an entry. It matches if `text` contains the filter, ignoring case.
+    /// Offers an entry for the page. It matches if `text` contains the filter, ignoring case.
     ///
     /// # Errors
-    /// Status 422, if the listing is too long. A page of a partial scan would look complete.
+    ///
+    /// Returns status 422 if the listing is too long to scan, because a page from a partial scan would look complete.
     pub(crate) fn offer(
         &mut self,
         position: Position,
@@ -129,7 +131,7 @@ impl<T> Selection<T> {
         Ok(())
     }
 
-    /// The page, once every entry was offered.
+    /// Returns the page. Call this after all entries have been offered.
     pub(crate) fn finish(self) -> Page<T> {
         let mut kept: Vec<_> = self.kept.into_iter().collect();
         if self.order == Order::Desc {

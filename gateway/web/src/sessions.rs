@@ -20,7 +20,7 @@ use crate::error::{HttpError, bad_request};
 
 const LIFETIME: Duration = Duration::from_hours(12);
 const SESSIONS_MAX: usize = 4096;
-/// So that one user cannot end the sessions of all others.
+/// The most sessions per user, so that one user cannot evict the sessions of all others.
 const USER_SESSIONS_MAX: usize = 32;
 const ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Strict";
 
@@ -31,7 +31,7 @@ struct Session {
     ends: Instant,
 }
 
-/// The oldest session is the first.
+/// The active browser sessions, oldest first.
 #[derive(Default)]
 pub(crate) struct Sessions(Mutex<VecDeque<Session>>);
 
@@ -43,13 +43,13 @@ impl Sessions {
         sessions
     }
 
-    /// The access key behind the cookie of `request`.
+    /// Returns the access key of the session that the request's cookie identifies.
     pub(crate) fn key_of(&self, request: &Parts) -> Option<AccessKey> {
         let id = session_id(request)?;
         self.current().iter().find(|session| session.id == id).map(|session| session.key.clone())
     }
 
-    /// Returns the value of the new session's cookie.
+    /// Starts a session for `key`, and returns the value of its cookie.
     fn start(&self, key: AccessKey) -> String {
         let random = Seams::system().random;
         let value = blake3::hash([random.next_id(), random.next_id()].as_flattened()).to_hex();
@@ -65,7 +65,7 @@ impl Sessions {
     }
 }
 
-/// Browsers share cookies between the ports of a host, so the name includes the port.
+/// Returns the session cookie's name. It includes the port, because browsers share cookies between the ports of a host.
 fn cookie_name(request: &Parts) -> String {
     let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let port = host.and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
@@ -87,7 +87,7 @@ pub(crate) async fn login(State(web): State<Web>, request: Parts) -> Result<Resp
             "there is no login: the cluster is not secured, or the request is not HTTPS",
         ));
     };
-    // A session must not extend itself.
+    // Require the key in the header, so that an existing session cannot renew itself with its cookie alone.
     let sent = request.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     if sent.and_then(doldam_proto::security::bearer).and_then(|it| it.parse().ok()).as_ref()
         != Some(key)

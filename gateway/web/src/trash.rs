@@ -22,7 +22,7 @@ struct TrashOptions {
 /// A deleted file or directory.
 #[derive(Debug, Serialize)]
 pub(crate) struct TrashEntry {
-    /// Its `path` is the one in the trash.
+    /// The entry's status. Its `path` is the current path inside the trash.
     #[serde(flatten)]
     entry: Entry,
     original_path: String,

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-/// How long the file API waits for a sender, in all, for each [`PIECE_BYTES`].
+/// The total time that the file API waits for a client to send each [`PIECE_BYTES`] of an upload.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Somebody sends too little.
+/// The error for an upload that is sent too slowly.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TooSlow;
 
-/// The time that one sender has left.
+/// Tracks the time that a client has left to send the next 64 KiB of its upload.
 #[derive(Debug)]
 pub(crate) struct UploadTimeout {
     per_piece: Duration,
@@ -21,12 +21,13 @@ pub(crate) struct UploadTimeout {
 }
 
 impl UploadTimeout {
-    /// At the start of a transfer.
+    /// Creates a timeout that allows `per_piece` for each 64 KiB.
     pub(crate) fn new(per_piece: Duration) -> Self {
         Self { per_piece, left: per_piece, received: 0 }
     }
 
-    /// Waits for `next`. Time that passes between two calls is not the sender's fault.
+    /// Waits for `next`, or fails when the client's remaining time runs out. Time between calls is spent by the server,
+    /// and does not count.
     pub(crate) async fn wait<T>(&mut self, next: impl Future<Output = T>) -> Result<T, TooSlow> {
         let started = Instant::now();
         let item = timeout(self.left, next).await.map_err(|_elapsed| TooSlow)?;
@@ -34,7 +35,7 @@ impl UploadTimeout {
         Ok(item)
     }
 
-    /// So much has come.
+    /// Records received bytes, and resets the timeout once a whole piece has arrived.
     pub(crate) fn received(&mut self, bytes: usize) {
         self.received += bytes;
         if self.received >= PIECE_BYTES {
@@ -55,7 +56,7 @@ mod tests {
         for _ in 0..1000 {
             slow.wait(sleep(TIMEOUT * 9 / 10)).await.unwrap();
             slow.received(PIECE_BYTES);
-            sleep(2 * TIMEOUT).await; // Ours to answer for.
+            sleep(2 * TIMEOUT).await; // Time spent by the server does not count against the client.
         }
         for _ in 0..9 {
             trickle.wait(sleep(TIMEOUT / 10)).await.unwrap();

@@ -1,4 +1,5 @@
-//! As whom a request acts: the owner of its access key on a secured cluster, and otherwise the user that it names.
+//! Determines the user of a WebHDFS request: the owner of its access key on a secured cluster, and otherwise the user
+//! named in its parameters.
 
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -26,7 +27,7 @@ pub(crate) async fn authenticate(web: &Web, request: &mut Parts) -> Result<(), E
     let is_malformed = token.is_some() && key.is_none();
     match web.authenticate(request, key).await {
         Ok(()) => Ok(()),
-        // Hadoop's client shows nothing of a response with status 401.
+        // Report an invalid token instead of status 401, because Hadoop's client hides the body of a 401 response.
         Err(error) if error.status == StatusCode::UNAUTHORIZED && token.is_some() => {
             let cause = if is_malformed { "the token is not one of Doldam" } else { &error.error };
             Err(Error::new(INVALID_TOKEN, format!("{cause}; {NEW_TOKEN}")))
@@ -45,7 +46,8 @@ pub(crate) async fn authenticate(web: &Web, request: &mut Parts) -> Result<(), E
     }
 }
 
-/// The user of `request`, and a client that acts as that user. `client` is the one that the gateway gave it.
+/// Returns the user of `request`, and a client that acts as that user. `client` is the gateway's client for the
+/// request.
 pub(crate) fn act_as(
     client: &Client,
     request: &Parts,

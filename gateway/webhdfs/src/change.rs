@@ -11,9 +11,9 @@ use crate::json::{boolean, empty};
 use crate::namenode::invoke;
 use crate::parameters::{missing, rights};
 
-/// Leaves a quota unchanged.
+/// The quota value that means "leave unchanged".
 const SAME_QUOTA: i64 = i64::MAX;
-/// Leaves a time unchanged.
+/// The time value that means "leave unchanged".
 const SAME_TIME: i64 = -1;
 
 /// Calls a `method` that takes only the path.
@@ -25,14 +25,14 @@ pub(crate) fn no_acls() -> Error {
     Error::new(class::ACL, "Doldam does not support ACLs; use SETPERMISSION and SETOWNER")
 }
 
-/// The namenode accepts only the three entries that stand for the permission bits.
+/// Handles `SETACL`. The namenode accepts only the three base entries, which correspond to the permission bits.
 pub(crate) async fn set_acl(call: &Call<'_>) -> Result<Response, Error> {
     let entries = call.parameters.required("aclspec")?.split(',').map(base_entry);
     let entries = entries.collect::<Option<_>>().ok_or_else(no_acls)?;
     call.change("setAcl", wire::SetAclRequest { path: call.path.clone(), entries }).await.map(empty)
 }
 
-/// An ACL entry without a name, such as `group::r-x`.
+/// Parses an ACL entry that names no user or group, such as `group::r-x`.
 fn base_entry(text: &str) -> Option<wire::set_acl_request::Entry> {
     let (kind, action) = text.split_once("::")?;
     let kind = ["user", "group", "mask", "other"].iter().position(|known| *known == kind)? as u32;

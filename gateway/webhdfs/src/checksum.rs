@@ -20,10 +20,11 @@ use crate::error::Error;
 use crate::json::{hex, respond};
 use crate::{Call, QUEUE_TIMEOUT, download, redirect};
 
-/// The longest silence towards the client. Hadoop's gives up after 60 s.
+/// The longest time without sending anything to the client. Hadoop's client times out after 60 s.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
 const MD5_BYTES: u64 = 16;
-/// The initial size of the buffers that Hadoop fills. It uses their unfilled rest as well.
+/// The initial size of Hadoop's checksum buffer. Hadoop also hashes the buffer's unused zero bytes, so this code must
+/// do the same.
 const BUFFER_BYTES_MIN: u64 = 32;
 /// The length of an encoded checksum: the chunk size, the CRCs per block and the MD5.
 const CHECKSUM_BYTES: usize = 28;
@@ -37,7 +38,7 @@ pub(crate) async fn get(call: &Call<'_>) -> Result<Response, Error> {
     if let Ok(result) = timeout(KEEP_ALIVE, &mut checksum).await {
         return result.map(respond);
     }
-    // Spaces before the JSON keep the client waiting. An error now closes the connection.
+    // Send spaces before the JSON to keep the client from timing out. From here on, an error closes the connection.
     let text = stream::try_unfold(Some(checksum), |checksum| async move {
         let Some(mut checksum) = checksum else { return Ok(None) };
         match timeout(KEEP_ALIVE, &mut checksum).await {

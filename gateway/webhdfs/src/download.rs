@@ -17,7 +17,8 @@ pub(crate) async fn open(call: &Call<'_>) -> Result<Response, Error> {
         format!("Offset={offset} out of the range [0, {length}); OPEN, path={}", call.path)
     };
     if !redirect::is_followed(call.parameters)? {
-        // Report as much as possible here, because fsspec ignores the status of the second step.
+        // Report errors before the redirect where possible, because fsspec ignores the status of the redirected
+        // request.
         let length = reader(call).await?.status().length;
         if offset > 0 && offset >= length {
             return Err(Error::new(class::IO, outside(length)));
@@ -28,7 +29,7 @@ pub(crate) async fn open(call: &Call<'_>) -> Result<Response, Error> {
     let transfer = web.start_transfer(QUEUE_TIMEOUT).await?;
     let file = reader(call).await?;
     let length = file.status().length;
-    // Hadoop's client repeats only this step after a seek, which may be to the end.
+    // Allow an offset at the end of the file: after a seek, Hadoop's client repeats only the redirected request.
     let rest =
         length.checked_sub(offset).ok_or_else(|| Error::new(END_OF_FILE, outside(length)))?;
     let bytes = rest.min(wanted);

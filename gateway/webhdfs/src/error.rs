@@ -30,7 +30,8 @@ impl Error {
         Exception::new(class, message).into()
     }
 
-    /// Hadoop's client recognises an unknown operation by the first words.
+    /// Returns the error for an invalid parameter. Hadoop's client detects unsupported operations by the start of this
+    /// message.
     pub(crate) fn invalid_parameter(name: &str, why: impl Display) -> Self {
         let message = format!("Invalid value for webhdfs parameter \"{name}\": {why}");
         Self::new(INVALID_PARAMETER, message)
@@ -44,8 +45,8 @@ impl Error {
         Exception::from(&FsError::NotFound { path: path.to_owned() }).into()
     }
 
-    /// No leader was reached. A `StandbyException` makes clients repeat the request at another server, which is wrong
-    /// if it `may_have_applied`.
+    /// Returns the error for a request that reached no leader. It is a `StandbyException` unless the request
+    /// `may_have_applied`, because that exception makes clients repeat the request at another server.
     pub(crate) fn without_leader(error: &HttpError, may_have_applied: bool) -> Self {
         let HttpError { error: cause, next_step, .. } = error;
         if may_have_applied {

@@ -1,4 +1,4 @@
-//! Hadoop's messages in the JSON schemas of WebHDFS.
+//! Converts Hadoop RPC messages to the JSON schemas of WebHDFS.
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
@@ -58,7 +58,7 @@ pub(crate) fn storage_policy(policy: &wire::StoragePolicy) -> Value {
     })
 }
 
-/// A block for `GETFILEBLOCKLOCATIONS`.
+/// Converts a block to the JSON of `GETFILEBLOCKLOCATIONS`.
 pub(crate) fn block_location(block: &wire::LocatedBlock) -> Value {
     let each = |text: fn(&wire::Datanode) -> String| -> Vec<String> {
         block.locations.iter().map(text).collect()
@@ -76,7 +76,7 @@ pub(crate) fn block_location(block: &wire::LocatedBlock) -> Value {
     })
 }
 
-/// A block for `GET_BLOCK_LOCATIONS`.
+/// Converts a block to the JSON of `GET_BLOCK_LOCATIONS`.
 pub(crate) fn located_block(block: &wire::LocatedBlock) -> Value {
     json!({
         "block": {

@@ -47,14 +47,14 @@ const QUEUE_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long a client may take to send or read each 64 KiB. Hadoop programs keep streams open while they compute.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// What all requests share.
+/// The state that all WebHDFS requests share.
 struct Server {
     web: Web,
     read_only: bool,
     writers: Writers,
 }
 
-/// A request that passed the checks.
+/// An authenticated WebHDFS request with parsed parameters.
 struct Call<'a> {
     server: &'a Server,
     parts: &'a Parts,
@@ -62,11 +62,12 @@ struct Call<'a> {
     /// The decoded path in the cluster.
     path: String,
     user: String,
-    /// Acts as `user`.
+    /// A client that acts as `user`.
     client: Client,
 }
 
-/// The routes below `/webhdfs/v1`, for the cluster that `web` serves. If `read_only`, they reject every change.
+/// Returns the routes below `/webhdfs/v1` for the cluster that `web` serves. If `read_only` is set, they reject every
+/// change.
 pub fn routes(web: Web, read_only: bool) -> axum::Router {
     let server = Server { web, read_only, writers: Writers::default() };
     axum::Router::new()
@@ -82,7 +83,8 @@ async fn respond(State(server): State<Arc<Server>>, request: Request) -> Respons
     discard_body(&parts, body).await;
     let mut response = result.unwrap_or_else(IntoResponse::into_response);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-    // The client jars of Hadoop 3.5, as in Spark 4, lack the class that parses a content type. No version needs one.
+    // Omit the JSON content type for Hadoop's Java client. The client jars of Hadoop 3.5, as in Spark 4, lack the class
+    // that parses it, and no version needs it.
     let headers = response.headers_mut();
     if parts.headers.contains_key(JAVA_CLIENT_HEADER)
         && headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json")
@@ -107,7 +109,7 @@ impl Server {
         let op = parameters.required("op")?.to_ascii_uppercase();
         let effect = operation::effect(&op, changes, &parameters)?;
         let mut may_have_applied = false;
-        // The outer error makes the gateway look for the leader.
+        // Return a `StandbyException` as the outer error, which makes the gateway check whether the group has a leader.
         let request = async {
             let client = self.web.client_for(parts).await?;
             match Box::pin(self.run(client, parts, &parameters, &op, body)).await {

@@ -1,4 +1,4 @@
-//! Directory listings. A whole listing is streamed, one page of the namenode at a time.
+//! Directory listings. A full listing is streamed while its pages are fetched from the namenode.
 
 use std::io;
 
@@ -22,7 +22,7 @@ use crate::namenode::{find, invoke};
 /// The parent of all home directories.
 pub(crate) const HOMES: &str = "/user";
 
-/// Where Hadoop's client keeps the trash of `user`.
+/// Returns the trash directory that Hadoop's client uses for `user`.
 pub(crate) fn trash_root(user: &str) -> String {
     format!("{HOMES}/{user}/.Trash")
 }
@@ -108,8 +108,8 @@ fn pages(client: Client, path: String) -> BoxStream<'static, Result<Vec<wire::Fi
     pages.boxed()
 }
 
-/// Responds with the items of `pages` between `start` and `end`. An error in the first page is the response. A later
-/// one closes the connection, and leaves both the body and its JSON unterminated.
+/// Streams the items of `pages` as a JSON array between `start` and `end`. An error in the first page becomes an error
+/// response. A later error closes the connection, leaving both the body and its JSON unterminated.
 async fn stream_array(
     start: &'static str,
     mut pages: BoxStream<'static, Result<Vec<Value>, Error>>,

@@ -14,7 +14,7 @@ use crate::{
 const NO_ERASURE_CODING: &str = "Doldam has no erasure coding";
 const ONE_STORAGE_TYPE: &str = "Doldam has only one storage type";
 
-/// What a request does to the cluster, which decides whether a client may repeat it when its outcome is unknown.
+/// A request's effect on the cluster, which determines whether a client may repeat it when its outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
     None,
@@ -22,7 +22,7 @@ pub(crate) enum Effect {
     NotRepeatable,
 }
 
-/// The effect of `op`, sent with a method that `changes` something or not.
+/// Returns the effect of the operation `op`. `changes` is whether its HTTP method is a modifying one.
 pub(crate) fn effect(op: &str, changes: bool, parameters: &Parameters) -> Result<Effect, Error> {
     Ok(match op {
         _ if !changes => Effect::None,
@@ -79,7 +79,7 @@ async fn get(call: &Call<'_>, op: &str) -> Result<Response, Error> {
         "GETECPOLICY" => call.status().await.map(|_| Value::Null)?,
         "GETECPOLICIES" => json!({"ErasureCodingPolicies": {"ErasureCodingPolicyInfo": []}}),
         "GETECCODECS" => json!({"ErasureCodingCodecs": {}}),
-        // This class of exception makes Hadoop's client fall back.
+        // This exception class makes Hadoop's client fall back to `GETSNAPSHOTDIFF`.
         "GETSNAPSHOTDIFFLISTING" => return Err(Error::unsupported(op, "use GETSNAPSHOTDIFF")),
         "GETSNAPSHOTTABLEDIRECTORYLIST" => {
             return Err(Error::unsupported(op, "every directory can have snapshots"));

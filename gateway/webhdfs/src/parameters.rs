@@ -12,11 +12,11 @@ use percent_encoding::percent_decode_str;
 use crate::PREFIX;
 use crate::error::Error;
 
-/// The decoded names, in lower case, and their non-empty values.
+/// The decoded query parameters of a request. Names are in lower case, and empty values are omitted.
 #[derive(Debug)]
 pub(crate) struct Parameters(Vec<(String, String)>);
 
-/// The path in the cluster that the path of a URL stands for.
+/// Converts a URL path below `/webhdfs/v1` to a path in the cluster.
 pub(crate) fn decode_path(path: &str) -> Result<String, Error> {
     let encoded = path.strip_prefix(PREFIX).unwrap_or(path);
     let path = percent_decode_str(encoded).decode_utf8().map_err(|_| {
@@ -69,13 +69,13 @@ impl Parameters {
         text.parse().map(Some).map_err(|_| Error::invalid_parameter(name, why()))
     }
 
-    /// A number of bytes. It must fit Java's `long`.
+    /// Parses a parameter as a number of bytes, which must fit in Java's `long`.
     pub(crate) fn size(&self, name: &'static str) -> Result<Option<u64>, Error> {
         let size = self.number::<i64>(name)?.map(u64::try_from).transpose();
         size.map_err(|_| Error::invalid_parameter(name, "it must not be negative"))
     }
 
-    /// A number for which -1 has a special meaning, as Hadoop's messages encode it.
+    /// Parses a number that may be -1, and returns it as the unsigned value that Hadoop's messages use.
     pub(crate) fn signed(&self, name: &'static str, default: i64) -> Result<u64, Error> {
         match self.number(name)?.unwrap_or(default) {
             ..-1 => Err(Error::invalid_parameter(name, "it must be at least -1")),
@@ -93,7 +93,7 @@ impl Parameters {
         })
     }
 
-    /// A comma-separated set of the `known` upper-case words.
+    /// Parses a parameter as a comma-separated set of the `known` upper-case words.
     pub(crate) fn words(
         &self,
         name: &'static str,
@@ -115,7 +115,7 @@ pub(crate) fn one_of(
     })
 }
 
-/// The three bits of text such as `r-x`.
+/// Parses permissions such as `r-x` into their three bits.
 pub(crate) fn rights(text: &str) -> Option<u32> {
     let forms = ["---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx"];
     forms.iter().position(|form| *form == text).map(|bits| bits as u32)

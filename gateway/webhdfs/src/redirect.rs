@@ -18,12 +18,12 @@ use crate::parameters::Parameters;
 const UNSAFE: &AsciiSet =
     &CONTROLS.add(b'"').add(b'\\').add(b'^').add(b'`').add(b'{').add(b'|').add(b'}');
 
-/// Whether a request is the second step.
+/// Returns whether the request follows a redirect, and so is the second step that transfers data.
 pub(crate) fn is_followed(parameters: &Parameters) -> Result<bool, Error> {
     parameters.flag("data", false)
 }
 
-/// Sends the caller to the second step, under the host name by which it reached this server.
+/// Redirects the caller to the data transfer step, using the host name by which it reached this server.
 pub(crate) fn to_data(call: &Call<'_>) -> Result<Response, Error> {
     let header = |name: &str| call.parts.headers.get(name).and_then(|value| value.to_str().ok());
     let host = header("host").and_then(|host| host.parse::<Authority>().ok()).ok_or_else(|| {

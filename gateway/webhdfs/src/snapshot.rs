@@ -34,7 +34,7 @@ pub(crate) async fn rename(call: &Call<'_>) -> Result<Response, Error> {
     call.change("renameSnapshot", request).await.map(empty)
 }
 
-/// A missing name stands for the current state.
+/// Handles `GETSNAPSHOTDIFF`. A missing snapshot name means the directory's current state.
 pub(crate) async fn diff(call: &Call<'_>) -> Result<Value, Error> {
     let [from, to] =
         [OLD_NAME, NAME].map(|name| call.parameters.text(name).unwrap_or_default().to_owned());

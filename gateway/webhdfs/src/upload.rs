@@ -25,7 +25,7 @@ use crate::{Call, IDLE_TIMEOUT, QUEUE_TIMEOUT, redirect};
 /// The most bytes that are buffered without a transfer permit, apart from the last piece received.
 const SMALL_BYTES_MAX: usize = 1 << 20;
 const IDLE_WRITERS_MAX: usize = 1024;
-/// The values of `createflag`. The last four ask for what Doldam does anyway, or are hints.
+/// The accepted values of `createflag`. The last four are hints, or request behaviour that Doldam always has.
 const CREATE_FLAGS: [&str; 7] = [
     "CREATE",
     "OVERWRITE",
@@ -36,8 +36,8 @@ const CREATE_FLAGS: [&str; 7] = [
     "IGNORE_CLIENT_LOCALITY",
 ];
 
-/// Idle clients with a lease of their own. Uploads that shared a lease would abort each other's writes of a path, and
-/// the namenode would have to remember a new client for every upload if they were not reused.
+/// A pool of idle clients, each with its own lease. Uploads of the same path would abort each other if they shared a
+/// lease. Clients are reused, because the namenode would otherwise have to track a new client for every upload.
 #[derive(Default)]
 pub(crate) struct Writers(Mutex<VecDeque<Writer>>);
 
@@ -87,7 +87,7 @@ pub(crate) async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response,
         return Err(Error::invalid_parameter("createflag", "APPEND excludes overwriting"));
     }
     if !redirect::is_followed(parameters)? {
-        // Clients can fail over only in this step, so it must reach the leader.
+        // Contact the leader before redirecting, because clients can fail over only in this first step.
         find(&call.client, &call.path).await?;
         return redirect::to_data(call);
     }
@@ -106,7 +106,7 @@ pub(crate) async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response,
 
 /// Creates the missing parents with the permissions that Hadoop RPC would give them.
 async fn make_parents(call: &Call<'_>) -> Result<(), Error> {
-    // The upload reports an invalid path.
+    // Ignore an invalid path here, because the upload itself reports it.
     let Some(parent) = FsPath::parse(&call.path).ok().and_then(|path| path.parent()) else {
         return Ok(());
     };
@@ -153,7 +153,8 @@ async fn store(call: &Call<'_>, mode: Mode, body: &mut Body) -> Result<(), Error
         client = client.forwarding_for(*caller);
     }
     let written = Box::pin(write(&client, &call.path, mode, start, rest)).await;
-    // Without a response the namenode may still have the write, whose lease must be left to expire.
+    // Do not reuse the client if the namenode did not respond: the write may still be open there, and its lease must
+    // expire.
     if !written.as_ref().is_err_and(|error| error.is_unanswered) {
         call.server.writers.put_back(writer);
     }
@@ -174,7 +175,8 @@ async fn write(
         Mode::Append => client.append(path).open().await.map_err(not_written)?,
     };
     if let Err(error) = fill(&mut file, start, rest).await {
-        // Frees the path before the client sees the response. The first error is the one to report.
+        // Release the path before the client sees the response. A failure is ignored, so that the original error is
+        // reported.
         let _ = file.abandon().await;
         return Err(error);
     }

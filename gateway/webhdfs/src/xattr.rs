@@ -54,11 +54,11 @@ pub(crate) async fn get(call: &Call<'_>) -> Result<Value, Error> {
 pub(crate) async fn list(call: &Call<'_>) -> Result<Value, Error> {
     let wire::XattrsResponse { xattrs } = call.read("listXAttrs", call.path_request()).await?;
     let names: Value = xattrs.iter().map(full_name).collect();
-    // The schema has a string that contains a JSON array.
+    // The WebHDFS schema requires a string that contains a JSON array.
     Ok(json!({"XAttrNames": names.to_string()}))
 }
 
-/// An attribute without a value.
+/// Parses a name such as `user.a` into an extended attribute without a value.
 fn named(full_name: &str) -> Result<wire::Xattr, Error> {
     let parts = full_name.split_once('.').filter(|(_, name)| !name.is_empty());
     let xattr = parts.and_then(|(prefix, name)| {

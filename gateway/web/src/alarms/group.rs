@@ -4,16 +4,18 @@ use doldam_client::{Group, Member, MemberRole};
 
 use super::{Alarm, Severity, counted, listed};
 
-/// A follower that lacks more committed log entries is lagging. `DoldamMemberLagging` uses the same number.
+/// A follower that is more than this many committed log entries behind counts as lagging. The Prometheus alert
+/// `DoldamMemberLagging` uses the same threshold.
 const LAG_MAX: u64 = 10_000;
 /// The smallest number of voters that tolerates a failure.
 const VOTERS_MIN: usize = 3;
 const JOIN: &str = "start another namenode with `doldam namenode --join HOST:PORT`";
 
 impl Alarm {
-    /// The problems of a group of namenodes, the most severe first. A lone namenode has none.
+    /// Returns the alarms for a group of namenodes, the most severe first. A single namenode outside a group has none.
     ///
-    /// Without a leader the result is that one alarm, because the rest of the view may be out of date.
+    /// If the group has no leader, only that alarm is returned, because the rest of the group's status may be out of
+    /// date.
     pub fn for_group(group: &Group) -> Vec<Self> {
         if group.group_id.is_none() {
             return Vec::new();
@@ -28,7 +30,8 @@ impl Alarm {
     }
 }
 
-/// The alarm for a group without a leader; `None` if it has one, and for a lone namenode.
+/// Returns the alarm for a group without a leader. Returns `None` if there is a leader, or the namenode is not in a
+/// group.
 pub(crate) fn no_leader(group: &Group) -> Option<Alarm> {
     if group.group_id.is_none() || group.leader().is_some() {
         return None;
@@ -77,7 +80,7 @@ fn size(group: &Group) -> Option<Alarm> {
         );
         return Some(alarm(Severity::Warning, what, JOIN));
     }
-    // A promotion is about to change the number.
+    // Do not warn about the number of voters while a joining member is about to change it.
     if group.members.iter().any(is_joining) {
         None
     } else if voters < VOTERS_MIN {
@@ -130,7 +133,8 @@ fn is_joining(member: &Member) -> bool {
     member.role == MemberRole::Learner && member.reachable
 }
 
-/// One voter never becomes two, so a single learner waits for another.
+/// Returns whether the only learner is waiting for a third member. A group grows from one voter directly to three,
+/// never to two.
 fn waits_for_third(group: &Group) -> bool {
     group.voters() == 1 && group.members.iter().filter(|member| is_joining(member)).count() == 1
 }
@@ -155,7 +159,8 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A member per letter: `L` leader, `F` follower, `N` learner. Lowercase members are unreachable.
+    /// Builds a group with one member per letter of `roles`: `L` leader, `F` follower, `N` learner. Lowercase members
+    /// are unreachable.
     pub(crate) fn group(roles: &str) -> Group {
         let member = |(id, letter): (u64, char)| wire::Member {
             id,

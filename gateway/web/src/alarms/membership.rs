@@ -5,13 +5,14 @@ use doldam_client::{ClusterStatus, NodeMode, NodeState, RefusalCause, RepairRepo
 use super::{Alarm, NAMES_MAX, NO_DATANODES, Severity, alarms, listed};
 
 impl Alarm {
-    /// Everything that needs attention, the most severe first: [`alarms`], [`for_group`](Self::for_group), and refused,
-    /// replaced and retired datanodes.
+    /// Returns all alarms, the most severe first: those of [`alarms`] and [`for_group`](Self::for_group), and those
+    /// about refused, replaced and decommissioned datanodes.
     pub fn for_cluster(status: &ClusterStatus, repair: &RepairReport) -> Vec<Self> {
         let mut found = Self::for_group(&status.group);
         found.extend(foreign(status));
         found.extend(conflicts(status));
-        // A replaced datanode cannot be started again, which is the advice for a dead one.
+        // Exclude replaced datanodes. The alarm for a dead datanode advises restarting it, which is impossible for
+        // them.
         let mut report = status.report.clone();
         let replaced = &status.replaced_datanodes;
         report.datanodes.retain(|node| replaced.iter().all(|former| former.id != node.node.id));
@@ -34,7 +35,8 @@ impl Alarm {
     }
 }
 
-/// One alarm for all datanodes of other clusters: usually the namenode started on the wrong directory.
+/// Returns one alarm for all refused datanodes that belong to another cluster. The usual cause is a namenode that was
+/// started on the wrong directory.
 fn foreign(status: &ClusterStatus) -> Option<Alarm> {
     let refused = status.refused_datanodes.iter();
     let foreign = refused.filter(|node| node.cause == RefusalCause::ForeignCluster);

@@ -1,4 +1,4 @@
-//! Tests of what is said about a cluster.
+//! Tests of the alarms that each cluster state raises.
 
 use doldam_client::{AtRisk, BalanceReport, ClusterStatus, NodeAddress, NodeId};
 use doldam_proto::wire;
@@ -176,7 +176,7 @@ fn a_long_list_of_names_is_cut() {
     assert_eq!(none, [(Severity::Danger, "no datanode has registered".to_owned())]);
 }
 
-/// The alarms of a cluster with these datanodes and the refused and replaced ones of `response`.
+/// Returns the alarms of a cluster that has `nodes`, plus the refused and replaced datanodes in `response`.
 fn with_membership(response: wire::ReportResponse, nodes: Vec<DatanodeReport>) -> Vec<Alarm> {
     let response = wire::ReportResponse { cluster_id: vec![1; 16].into(), ..response };
     let mut status = ClusterStatus::try_from(response).unwrap();

@@ -37,7 +37,7 @@ struct MoveOptions {
     parents: bool,
 }
 
-/// The directory and the name of the snapshot at `path`, if that is `DIRECTORY/.snapshot/NAME`.
+/// Splits a path of the form `DIRECTORY/.snapshot/NAME` into the directory and the snapshot's name.
 fn snapshot_at(path: &FsPath) -> Option<(FsPath, &str)> {
     let snapshots = path.parent().filter(|parent| parent.name() == Some(SNAPSHOT_DIR))?;
     Some((snapshots.parent()?, path.name()?))
@@ -59,7 +59,8 @@ pub(super) async fn create(target: &Target<'_>) -> Result<Response, HttpError> {
     Ok((status, Json(json!({ "created": created }))).into_response())
 }
 
-/// Responds to `DELETE`. Like `doldam rm`, it moves to the trash, and permanently deletes what is already there.
+/// Responds to `DELETE`. Like `doldam rm`, it moves the path to the trash, or permanently deletes a path that is
+/// already in the trash.
 pub(super) async fn delete(target: &Target<'_>) -> Result<Response, HttpError> {
     let options: DeleteOptions = target.options()?;
     let (path, client) = (parse_path(&target.path)?, target.client().await?);
@@ -88,7 +89,7 @@ pub(super) async fn delete(target: &Target<'_>) -> Result<Response, HttpError> {
 pub(super) async fn rename(target: &Target<'_>) -> Result<Response, HttpError> {
     let options: MoveOptions = target.options()?;
     let (to, client) = (parse_path(&options.to)?, target.client().await?);
-    // Afterwards, a missing path is the parent of `to`.
+    // Check that the source exists first, so that a later "not found" error must refer to the parent of `to`.
     target.check_source().await?;
     if let Some(parent) = to.parent().filter(|_| options.parents) {
         client.mkdir(&parent, true).await.map_err(without_overwrite)?;
@@ -103,7 +104,7 @@ pub(super) async fn rename(target: &Target<'_>) -> Result<Response, HttpError> {
     Ok(Json(json!({ "path": to.as_str() })).into_response())
 }
 
-/// Converts the error of a request that has no `overwrite` parameter.
+/// Converts the error of a request that has no `overwrite` parameter, so that the next step does not suggest one.
 pub(super) fn without_overwrite(error: ClientError) -> HttpError {
     match error.refusal() {
         Some(FsError::AlreadyExists { .. }) => {

@@ -15,7 +15,7 @@ pub(super) const FETCH_AGAIN: &str = "fetch the current version, and try again";
 /// The first second that an HTTP date cannot express: the year 10000.
 const DATE_SECONDS_MAX: u64 = 253_402_300_800;
 
-/// What an existing resource is compared by. A directory has neither validator.
+/// The entity tag and modification time that preconditions are compared with. A directory has neither.
 #[derive(Debug, Default)]
 pub(super) struct Validators {
     /// The entity tag, without quotes.
@@ -63,7 +63,7 @@ impl Conditions {
         })
     }
 
-    /// Whether a request that changes something has any precondition.
+    /// Returns whether the request has any precondition that applies to a modification.
     pub(super) fn guard_a_change(&self) -> bool {
         self.if_match.is_some()
             || self.if_none_match.is_some()
@@ -75,11 +75,12 @@ impl Conditions {
         self.if_match.is_some()
     }
 
-    /// Evaluates the preconditions against `current`, which is `None` if nothing exists. Returns whether a read is to
-    /// be answered with 304.
+    /// Evaluates the preconditions against `current`, which is `None` if the path does not exist. Returns whether a
+    /// read should get 304 (Not Modified).
     ///
     /// # Errors
-    /// Status 412.
+    ///
+    /// Returns status 412 if a precondition fails.
     pub(super) fn check(
         &self,
         path: &str,
@@ -109,7 +110,8 @@ impl Conditions {
     }
 }
 
-/// Middleware for read-only routes whose responses have no validators, so that only `*` can match them.
+/// Middleware that evaluates preconditions for read-only routes. Their responses have no entity tag or modification
+/// time, so only `*` can match.
 pub(crate) async fn without_validators(
     request: Request,
     next: Next,
@@ -139,7 +141,8 @@ mod tests {
     const BEFORE: &str = "Thu, 01 Jan 1970 00:00:09 GMT";
     const THEN: &str = "Thu, 01 Jan 1970 00:00:10 GMT";
 
-    /// The status for a file with the tag `a` that was modified at [`THEN`], or for a missing one.
+    /// Returns the response status for a request with the headers `lines`. If the file `exists`, it has the entity tag
+    /// `a` and was modified at [`THEN`].
     fn status(method: Method, exists: bool, lines: &[(&'static str, &str)]) -> u16 {
         let mut headers = HeaderMap::new();
         for (name, value) in lines {
@@ -158,7 +161,7 @@ mod tests {
     fn each_precondition_has_the_result_and_precedence_of_the_rfc() {
         type Case = (&'static [(&'static str, &'static str)], [u16; 3]);
         let cases: &[Case] = &[
-            // The statuses of GET, of PUT, and of PUT without a file.
+            // The expected statuses of GET, PUT on an existing file, and PUT on a missing file.
             (&[], [200, 200, 200]),
             (&[("if-match", "\"b\", \"a\"")], [200, 200, 412]),
             (&[("if-match", "\"b\""), ("if-match", "\"a\"")], [200, 200, 412]),

@@ -31,7 +31,7 @@ struct Copied {
     path: String,
     files: u64,
     directories: u64,
-    /// Copies whose owner or group differs from the source's, because the server's user may not set it.
+    /// The number of copied entries whose owner or group differs from the source's, because the user may not set it.
     ownership_not_kept: u64,
 }
 
@@ -132,7 +132,8 @@ impl Copier {
             || is_allowed(self.client.set_owner(path, None, Some(&source.group)).await)?;
         let mut bits = source.permissions.bits();
         if !has_group {
-            // The members of this other group get no more rights than they had as "others".
+            // The copy has a different group, so limit the group's permissions to those that the source gives to
+            // others.
             bits &= !0o070 | ((bits & 0o007) << 3);
         }
         self.client.set_modified(path, source.modified_ms).await?;
@@ -145,7 +146,7 @@ impl Copier {
     }
 }
 
-/// Whether a change was made. Only a denial is not an error.
+/// Returns whether a change succeeded. A permission error yields `false`, and any other error is propagated.
 fn is_allowed(result: Result<(), ClientError>) -> Result<bool, ClientError> {
     match result {
         Err(error) if error.kind() == ErrorKind::Denied => Ok(false),

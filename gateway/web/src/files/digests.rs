@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256, Sha512};
 
 use crate::error::HttpError;
 
-/// RFC 9651, section 4.2.7, asks parsers to accept missing padding.
+/// A Base64 engine that accepts missing padding, as RFC 9651, section 4.2.7, asks of parsers.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
@@ -30,11 +30,11 @@ const HEADERS: [(&str, Syntax); 4] = [
 
 #[derive(Debug, Clone, Copy)]
 enum Syntax {
-    /// `sha-256=:BASE64:, md5=:BASE64:`
+    /// A structured-field dictionary, as in `sha-256=:BASE64:, md5=:BASE64:`.
     Dictionary,
-    /// `SHA-256=BASE64, MD5=BASE64`
+    /// A comma-separated list, as in `SHA-256=BASE64, MD5=BASE64`.
     List,
-    /// `BASE64`
+    /// A single MD5 digest in Base64.
     Md5,
 }
 
@@ -47,7 +47,7 @@ impl Syntax {
             Self::List => members.map(|member| member.split_once('=')).collect(),
             Self::Dictionary => members
                 .map(|member| {
-                    // Parameters follow a semicolon. None are defined.
+                    // Ignore any parameters after a semicolon, because RFC 9530 defines none.
                     let (name, value) = member.split(';').next()?.split_once("=:")?;
                     Some((name, value.strip_suffix(':')?))
                 })
@@ -143,10 +143,11 @@ pub(super) struct Digests {
 }
 
 impl Digests {
-    /// Reads the headers.
+    /// Parses the digest headers of a request.
     ///
     /// # Errors
-    /// Status 400, if a header is malformed or names no supported algorithm.
+    ///
+    /// Returns status 400 if a header is malformed or names no supported algorithm.
     pub(super) fn of(headers: &HeaderMap) -> Result<Self, HttpError> {
         let mut stated = Vec::new();
         for (header, syntax) in HEADERS {
@@ -183,7 +184,8 @@ impl Digests {
     /// Compares every stated digest with the received bytes. Returns the names of the algorithms that were checked.
     ///
     /// # Errors
-    /// Status 400, if one differs.
+    ///
+    /// Returns status 400 if a digest does not match.
     pub(super) fn verify(self, path: &str) -> Result<Vec<&'static str>, HttpError> {
         let mut verified = Vec::new();
         for (algorithm, hasher) in self.hashers {
@@ -205,10 +207,12 @@ impl Digests {
     }
 }
 
-/// Rejects a digest in a trailer: its algorithm is known only after the bytes have passed.
+/// Rejects a digest in an HTTP trailer. It cannot be verified, because its algorithm is known only after the body has
+/// been consumed.
 ///
 /// # Errors
-/// Status 400.
+///
+/// Returns status 400 if the trailers contain a digest.
 pub(crate) fn check_trailers(trailers: &HeaderMap) -> Result<(), HttpError> {
     match HEADERS.iter().find(|(header, _)| trailers.contains_key(*header)) {
         Some((header, _)) => {
@@ -218,7 +222,7 @@ pub(crate) fn check_trailers(trailers: &HeaderMap) -> Result<(), HttpError> {
     }
 }
 
-/// The digests with a supported algorithm in one header line. Returns `None` if the line is malformed.
+/// Parses the digests in one header line, skipping unsupported algorithms. Returns `None` if the line is malformed.
 fn parse(header: &'static str, syntax: Syntax, line: &str) -> Option<Vec<Stated>> {
     let mut stated = Vec::new();
     for (name, encoded) in syntax.members(line)? {

@@ -1,8 +1,8 @@
-//! Reading: a file's bytes, or a part of them, each verified before it is sent.
+//! `GET` and `HEAD`: sends a file or a byte range of it, verifying all data before it is sent.
 //!
-//! The first bytes are read before anything is answered, so that a file that cannot be read is an error and no broken
-//! answer. If it breaks later, the connection ends before the length that was promised: nobody takes a part for the
-//! whole.
+//! The first bytes are read before the response starts, so an unreadable file yields an error status rather than a
+//! truncated body. If a later read fails, the connection closes before `Content-Length` is reached, so that the client
+//! cannot mistake partial data for the whole file.
 
 use std::ops::Range;
 
@@ -28,7 +28,7 @@ const REPR_DIGEST: header::HeaderName = header::HeaderName::from_static("repr-di
 #[serde(default, deny_unknown_fields)]
 pub(super) struct ReadOptions {
     show: Show,
-    /// The `next` of the previous page of a listing.
+    /// The pagination cursor: the `next` field of the previous page of a listing.
     pub(super) after: String,
     /// The most entries of a listing, up to 1000.
     pub(super) limit: u32,
@@ -44,27 +44,27 @@ impl ReadOptions {
     }
 }
 
-/// What of a file or directory.
+/// The `show` query parameter, which selects the information to return about a path.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Show {
-    /// Its bytes or entries.
+    /// A file's bytes, or a directory's entries.
     #[default]
     Content,
-    /// Length, digest, times.
+    /// The path's status, such as its length, digest and times.
     Status,
-    /// Its blocks, with their replicas.
+    /// A file's blocks and their replica locations.
     Blocks,
 }
 
-/// Answers `GET` and `HEAD`.
+/// Responds to `GET` and `HEAD`.
 pub(super) async fn answer(target: &Target<'_>) -> Result<Response, HttpError> {
     let options: ReadOptions = target.options()?;
     let response = match respond(target, options).await? {
         Found::File(reader) => return send(target, *reader).await,
         Found::Json(response) => response,
     };
-    // A listing or a status has no validators, so only `*` can match it.
+    // A listing or a status has no entity tag or modification time, so only `*` can match it.
     let is_unchanged = target.conditions.check(&target.path, Some(&Validators::default()))?;
     Ok(if is_unchanged { StatusCode::NOT_MODIFIED.into_response() } else { response })
 }
@@ -143,16 +143,17 @@ async fn send(target: &Target<'_>, reader: FileReader) -> Result<Response, HttpE
     Ok(response)
 }
 
-/// Which part of a file is sent.
+/// The part of a file that a `Range` header selects.
 #[derive(Debug, PartialEq, Eq)]
 enum Part {
     Whole,
     Range(Range<u64>),
-    /// None of it is asked for.
+    /// The range is outside the file and cannot be satisfied.
     Beyond,
 }
 
-/// What `Range: ASKED` means for `length` bytes. What is no range, or more than one, may be answered with everything.
+/// Interprets the `Range` header `asked` for a file of `length` bytes. A malformed header or multiple ranges select the
+/// whole file, as HTTP permits.
 fn part(asked: &str, length: u64) -> Part {
     let Ok(ranges) = http_range_header::parse_range_header(asked) else { return Part::Whole };
     match ranges.validate(length).as_deref() {
@@ -162,7 +163,7 @@ fn part(asked: &str, length: u64) -> Part {
     }
 }
 
-/// Names the content: what `b3sum` prints.
+/// Returns the file's entity tag: its BLAKE3 digest in quotes.
 fn tag(status: &FileStatus) -> String {
     let digest = status.digest.map(|digest| digest.to_string());
     format!("\"{}\"", digest.unwrap_or_default())
@@ -178,13 +179,13 @@ fn describe(response: &mut Response, status: &FileStatus, tag: &str) {
     }
     set(response, header::ACCEPT_RANGES, "bytes");
     set(response, header::CACHE_CONTROL, "no-cache");
-    // Whatever it is, it is for the user to keep and not for the browser to run.
+    // Make browsers download the file instead of rendering or running it, whatever it contains.
     set(response, header::CONTENT_TYPE, "application/octet-stream");
     set(response, header::CONTENT_DISPOSITION, "attachment");
 }
 
 fn set(response: &mut Response, name: header::HeaderName, value: &str) {
-    // All of them are made of digits, letters and a few signs.
+    // The conversion cannot fail, because all callers pass printable ASCII.
     if let Ok(value) = HeaderValue::from_str(value) {
         response.headers_mut().insert(name, value);
     }

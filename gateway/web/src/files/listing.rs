@@ -43,9 +43,9 @@ impl Sort {
 /// A page of a plain listing.
 #[derive(Debug, Serialize)]
 struct Listing {
-    /// The directory.
+    /// The path of the listed directory.
     path: String,
-    /// In byte order; the `path` of each is its name only.
+    /// The entries, in byte order of their names. The `path` of each is only its name.
     entries: Vec<Entry>,
     /// The value of `after` for the next page; absent on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -55,7 +55,7 @@ struct Listing {
 /// A page of a sorted or filtered listing.
 #[derive(Debug, Serialize)]
 struct SortedListing {
-    /// The directory.
+    /// The path of the listed directory.
     path: String,
     #[serde(flatten)]
     page: Page<Entry>,

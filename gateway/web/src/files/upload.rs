@@ -26,12 +26,12 @@ struct StoreOptions {
     durability: Durability,
 }
 
-/// A file that was stored.
+/// The JSON response to a successful upload.
 #[derive(Debug, Serialize)]
 struct Stored {
     #[serde(flatten)]
     entry: Entry,
-    /// Blocks with fewer replicas than wanted so far; the cluster makes the others.
+    /// The number of blocks that are still under-replicated. The cluster re-replicates them in the background.
     under_replicated_blocks: u32,
     /// The algorithms of the request's digests that were checked.
     verified_digests: Vec<&'static str>,
@@ -45,7 +45,8 @@ pub(super) async fn answer(target: &Target<'_>, body: &mut Body) -> Result<Respo
             .with_next_step("send the whole file"));
     }
     let mut digests = Digests::of(&target.parts.headers)?;
-    // The write pins what the preconditions saw: that very file, or none.
+    // To avoid a race, the write requires the state that the preconditions were checked against: the same digest, or no
+    // file.
     let current = target.check_change().await?;
     let may_replace = options.overwrite || target.conditions.require_a_match();
     let overwrite = may_replace && (current.is_some() || !target.conditions.guard_a_change());
@@ -69,7 +70,8 @@ pub(super) async fn answer(target: &Target<'_>, body: &mut Body) -> Result<Respo
     let verified_digests = match filled.and_then(|()| digests.verify(&target.path)) {
         Ok(verified) => verified,
         Err(error) => {
-            // Frees the path before the client sees the response. The first error is the one to report.
+            // Release the path before the client sees the response. A failure is ignored, so that the original error is
+            // reported.
             let _ = file.abandon().await;
             return Err(error);
         }
@@ -83,7 +85,8 @@ pub(super) async fn answer(target: &Target<'_>, body: &mut Body) -> Result<Respo
     Ok((StatusCode::CREATED, Json(stored)).into_response())
 }
 
-/// Converts the error of a write. It is a failed precondition if the file appeared, changed or vanished meanwhile.
+/// Converts a write error. The result is 412 if the file was created, changed or deleted after the preconditions were
+/// checked.
 fn refusal(error: ClientError, was_absent: bool, was_present: bool) -> HttpError {
     let is_another = match error.refusal() {
         Some(FsError::FileChanged { .. }) => true,
@@ -99,7 +102,8 @@ fn refusal(error: ClientError, was_absent: bool, was_present: bool) -> HttpError
     refused
 }
 
-/// Writes all that comes. If the connection breaks, this ends with an error or is dropped, and the file with it.
+/// Writes the whole request body to `file`, and adds it to `digests`. If the connection breaks, this future fails or is
+/// dropped, and the file is discarded.
 async fn fill(
     file: &mut FileWriter,
     mut upload: Upload<'_>,

@@ -14,11 +14,12 @@ use super::Transfer;
 use crate::Web;
 
 impl Web {
-    /// The verified bytes of `range`, which must be within the file. A later read error closes the connection, so the
-    /// response must state its `Content-Length`.
+    /// Returns a response body that streams the verified bytes of `range`, which must be within the file. A later read
+    /// error closes the connection, so the response must set `Content-Length` for the client to notice.
     ///
     /// # Errors
-    /// If the first bytes cannot be read.
+    ///
+    /// Fails if the first bytes cannot be read.
     pub async fn download(
         &self,
         mut reader: FileReader,
@@ -35,7 +36,7 @@ impl Web {
     }
 }
 
-/// The bytes of a range on their way.
+/// The state of a download in progress.
 struct Download {
     web: Web,
     path: String,
@@ -58,7 +59,7 @@ impl Download {
         Ok(Some(bytes))
     }
 
-    /// The next bytes, and what is to come.
+    /// Returns the next chunk together with the remaining download, as `try_unfold` requires. Logs a read error.
     async fn step(mut self) -> Result<Option<(Bytes, Self)>, ClientError> {
         match self.next().await {
             Ok(bytes) => Ok(bytes.map(|bytes| (bytes, self))),

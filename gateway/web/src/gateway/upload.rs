@@ -15,7 +15,7 @@ use crate::upload_timeout::{TooSlow, UploadTimeout};
 
 const SEND_AGAIN: &str = "check the connection, and upload the file again";
 
-/// The bytes that a client uploads.
+/// The body of an upload request, which times out if it arrives too slowly.
 pub struct Upload<'a> {
     web: &'a Web,
     body: &'a mut Body,
@@ -28,10 +28,11 @@ impl<'a> Upload<'a> {
         Self { web, body, pace: UploadTimeout::new(timeout) }
     }
 
-    /// The next bytes, or `None` once the whole body has arrived.
+    /// Returns the next chunk, or `None` once the whole body has arrived.
     ///
     /// # Errors
-    /// 400 if the upload was interrupted, 408 if it is too slow.
+    ///
+    /// Returns status 400 if the upload was interrupted, and 408 if it is too slow.
     pub async fn receive(&mut self) -> Result<Option<Bytes>, HttpError> {
         loop {
             let frame = poll_fn(|context| Pin::new(&mut *self.body).poll_frame(context));
