@@ -12,16 +12,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::engine::repair_throttle::RepairThrottle;
 
-/// Address at which a datanode listens if it is not told.
+/// Default address on which a datanode listens for block transfers.
 pub const LISTEN_DEFAULT: &str = "127.0.0.1:8030";
-/// Largest share of a disk that the default reserve takes.
+/// Upper limit on the reserved free space (`reserve_bytes`), as a percentage of the disk's capacity.
 pub(crate) const RESERVE_PERCENT_MAX: u64 = 5;
 
-/// Smallest log of small blocks: in each half there is room for a record of the largest block that goes there.
+/// Minimum size of the small-block log. Each of its two segments must fit a record of the largest block that is logged.
 const SMALL_LOG_BYTES_MIN: u64 = 256 << 10;
-/// Largest one: a start reads half of it at a time into memory.
+/// Maximum size of the small-block log. Startup reads one segment, half of the log, into memory at a time.
 const SMALL_LOG_BYTES_MAX: u64 = 1 << 30;
-/// Shortest time between two looks at what waits for its sync.
+/// Minimum interval between two rounds of the background sync of unsynced replicas.
 const LATE_SYNC_PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// Settings of a datanode.
@@ -147,17 +147,17 @@ impl Default for DatanodeConfig {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{setting}: {why}")]
 pub struct BadSetting {
-    /// Its name.
+    /// The name of the setting.
     pub setting: &'static str,
-    /// What is wrong, and what would be right.
+    /// The reason why the value is invalid, and the values that are allowed.
     pub why: String,
 }
 
 impl DatanodeConfig {
-    /// Checks what can be checked without looking at the machine.
+    /// Validates the settings without accessing the disks or the network.
     ///
     /// # Errors
-    /// Names the first invalid setting.
+    /// Returns the first invalid setting.
     pub fn check(&self) -> Result<(), BadSetting> {
         let bad = |setting, why: &str| Err(BadSetting { setting, why: why.to_owned() });
         let mut sorted = self.dirs.clone();
@@ -211,7 +211,8 @@ impl DatanodeConfig {
         Ok(())
     }
 
-    /// Time between two looks at what waits for its sync. Never 0: what waits for a busy disk is met again each time.
+    /// Returns the interval between two rounds of the background sync. It is never 0: replicas on a busy disk stay
+    /// queued, so the loop would spin.
     pub(crate) fn late_sync_pause(&self) -> Duration {
         self.late_sync_after.0.max(LATE_SYNC_PAUSE_MIN)
     }
@@ -224,7 +225,7 @@ impl DatanodeConfig {
         }
     }
 
-    /// What repair copies may take.
+    /// Returns the throttle settings for re-replication.
     pub(crate) fn repair_share(&self) -> RepairThrottle {
         RepairThrottle {
             percent: self.repair_share_percent,
@@ -232,7 +233,7 @@ impl DatanodeConfig {
         }
     }
 
-    /// Deadlines of connections that others open to this node.
+    /// Returns the timeouts for incoming connections.
     pub(crate) fn serving_deadlines(&self) -> Deadlines {
         Deadlines {
             connect: self.connect_timeout.0,
@@ -241,7 +242,7 @@ impl DatanodeConfig {
         }
     }
 
-    /// Deadlines of connections that this node opens to others.
+    /// Returns the timeouts for connections that this datanode opens to other datanodes.
     pub(crate) fn forwarding_deadlines(&self) -> Deadlines {
         Deadlines {
             connect: self.connect_timeout.0,

@@ -8,26 +8,27 @@ use crate::config::DatanodeConfig;
 
 /// A stream needs its socket and two more: a replica's two files, or an open block and the next datanode's socket.
 const PER_CONNECTION: usize = 3;
-/// The lock file, two log segments and the replica being scrubbed.
+/// Descriptors per data directory: the lock file, two log segments and the two files of the replica being scrubbed.
 const PER_DIRECTORY: usize = 5;
-/// The event loop, and the files that its blocking threads open briefly.
+/// Descriptors per data thread: its event loop, and the files that its blocking threads open briefly.
 const PER_THREAD: usize = 8;
 /// Each cache holds at most one entry per this many descriptors.
 const CACHE_DIVISOR: usize = 32;
 
-/// The limits that follow from the budget.
+/// Limits on connections, open files and caches, derived from the file descriptor budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DescriptorLimits {
-    /// Incoming block stream connections.
+    /// Maximum number of incoming block stream connections.
     pub(crate) connections: usize,
-    /// Open blocks plus active streams. An open block keeps its file open even while it has no writer.
+    /// Maximum number of open (unfinalized) blocks plus active streams. An open block keeps its file open even while it
+    /// has no writer.
     pub(crate) open_files: usize,
-    /// Replicas in the handle cache.
+    /// Maximum number of replicas in the file handle cache.
     pub(crate) cached_replicas: usize,
 }
 
 impl DescriptorLimits {
-    /// The limits of a datanode with `config`.
+    /// Computes the limits from the datanode's settings and its file descriptor budget.
     pub(crate) fn new(config: &DatanodeConfig, budget: Budget) -> Self {
         let cached_replicas = (budget.total() / CACHE_DIVISOR).min(KEPT_MAX);
         let fixed = [

@@ -1,8 +1,9 @@
-//! Carries out the namenode's orders: the only caller of the [order book](crate::engine::orders).
+//! Executes the namenode's datanode commands (`Order` in the code). This is the only caller of the [command
+//! scheduler](crate::engine::orders).
 //!
-//! A loop that waits for orders, for the end of those that run, or for a deadline; asks the book
-//! what to do; and does it. Copies run on the data runtimes, what waits for a disk runs in blocking
-//! threads, so the loop itself never waits for an order.
+//! One loop waits for new commands, for running commands to finish, or for a deadline. It then polls the scheduler for
+//! actions and performs them. Copies run on the data runtimes and disk operations run on blocking threads, so the loop
+//! itself never waits for a command.
 
 mod lease_recovery;
 
@@ -30,32 +31,33 @@ use crate::node::Node;
 use crate::stream::copy::copy_replica;
 use crate::stream::failure::chain;
 
-/// Drops at once: each is a few renames and an unlink.
+/// Maximum number of concurrent replica deletions. Each takes a few renames and an unlink.
 const DROPS_MAX: usize = 4;
-/// Verifications at once: each reads a whole block.
+/// Maximum number of concurrent verifications. Each reads a whole block.
 const VERIFIES_MAX: usize = 2;
-/// Recoveries at once, of either kind: each may read a whole block.
+/// Maximum number of concurrent block recovery commands (`Recover` and `Finish`). Each may read a whole block.
 const RECOVERIES_MAX: usize = 4;
-/// How long an order may keep its place among those that run in threads: one that waits for a disk that does not answer
-/// gives it up, though its thread cannot be had back.
+/// Timeout for a command that runs on a blocking thread. A command stuck on an unresponsive disk then fails and stops
+/// counting against the concurrency limit, although its thread stays blocked.
 const THREAD_TIME_MAX: Duration = Duration::from_mins(10);
-/// Messages of orders that may wait for the loop; the stream waits when they do.
+/// Capacity of the channel from the namenode link to the driver. When it is full, the heartbeat stream waits.
 const MESSAGES_MAX: usize = 64;
-/// Entries of a listing in one message: some 30 bytes each, well below the largest message.
+/// Maximum number of replicas in one block report message. At about 30 bytes each, this is well below the message size
+/// limit.
 const LISTED_MAX: usize = 100_000;
 
-/// What the link to the namenode tells the driver.
+/// An event that the namenode link sends to the driver.
 #[derive(Debug)]
 pub(crate) enum LinkEvent {
-    /// The node registered in this epoch of the namenode.
+    /// The datanode registered with a namenode that is in the given epoch.
     Registered(u64),
-    /// The namenode's group is retired, so its queued commands must not start.
+    /// A recovery or restore replaced the namenode's group, so its queued commands must not start.
     Retired,
-    /// Orders came in a message of this epoch.
+    /// Commands arrived in a message from the given namenode epoch.
     Orders(u64, Vec<Order>),
 }
 
-/// The end of an order.
+/// The result of a finished datanode command.
 #[derive(Debug)]
 struct Ended {
     epoch: u64,
@@ -64,13 +66,13 @@ struct Ended {
     result: Result<(), String>,
 }
 
-/// The loop over the orders of one node.
+/// The event loop that executes a datanode's commands.
 pub(crate) struct Driver {
     node: Arc<Node>,
     runtimes: Arc<DataRuntimes>,
     tasks: BackgroundTasks,
     book: OrderBook,
-    /// To stop each copy that runs.
+    /// The cancellation token of each running copy, by epoch and command id.
     stops: BTreeMap<(u64, u64), CancellationToken>,
     events: mpsc::Receiver<LinkEvent>,
     ended: mpsc::Receiver<Ended>,
@@ -78,7 +80,7 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// A driver, and where to send it what the link hears.
+    /// Creates a driver, and the channel on which the namenode link sends events to it.
     pub(crate) fn new(
         node: Arc<Node>,
         runtimes: Arc<DataRuntimes>,
@@ -91,7 +93,7 @@ impl Driver {
             recoveries_max: RECOVERIES_MAX,
         };
         let (heard, events) = mpsc::channel(MESSAGES_MAX);
-        // Room for the end of everything that may run, so that no end ever waits or is lost.
+        // The channel fits the results of all commands that can run concurrently, so no result is delayed or lost.
         let (end, ended) =
             mpsc::channel(limits.copies_max + DROPS_MAX + VERIFIES_MAX + RECOVERIES_MAX + 1);
         let book = OrderBook::new(limits);
@@ -99,8 +101,7 @@ impl Driver {
         (Self { node, runtimes, tasks, book, stops, events, ended, end }, heard)
     }
 
-    /// Carries out orders until the server stops. Orders that run then are left to end by
-    /// themselves.
+    /// Executes commands until the server stops. Commands that are still running then are left to finish on their own.
     pub(crate) async fn run(mut self) -> Result<(), Infallible> {
         loop {
             let now = self.node.seams.clock.now();
@@ -123,7 +124,7 @@ impl Driver {
                 }
             };
             tokio::select! {
-                biased; // One history of inputs has one outcome; no arm below is ready for ever.
+                biased; // Keeps the order deterministic. No branch stays ready forever, so none starves.
                 () = self.node.stopping.cancelled() => return Ok(()),
                 () = deadline => {}
                 event = self.events.recv() => match event {
@@ -203,7 +204,7 @@ impl Driver {
             OrderKind::ReportBuckets => {
                 self.in_blocking_thread("report", end, move || report_buckets(&node));
             }
-            OrderKind::Cancel(_) => end.send(Ok(())), // The book does it.
+            OrderKind::Cancel(_) => end.send(Ok(())), // The scheduler handles cancellation itself.
             OrderKind::ListBuckets(buckets) => {
                 self.in_blocking_thread("report", end, move || list_buckets(&node, &buckets));
             }
@@ -230,7 +231,7 @@ impl Driver {
         work: impl FnOnce() -> Result<(), String> + Send + 'static,
     ) {
         self.tasks.spawn(name, async move {
-            // Should it panic, `end` is dropped, and says so.
+            // If the work panics, `end` is dropped, which reports the panic.
             match tokio::time::timeout(THREAD_TIME_MAX, run_blocking(work)).await {
                 Ok(Ok(result)) => end.send(result),
                 Ok(Err(_panicked)) => {}
@@ -240,7 +241,7 @@ impl Driver {
     }
 }
 
-/// Reports the end of an order, also if it panics or is dropped.
+/// A guard that sends a command's result to the driver, even if the command panics or is dropped.
 struct End {
     ended: Option<Ended>,
     to: mpsc::Sender<Ended>,
@@ -257,7 +258,7 @@ impl End {
 impl Drop for End {
     fn drop(&mut self) {
         if let Some(ended) = self.ended.take() {
-            // There is room for all that run; and if the driver is gone, nobody wants to know.
+            // The channel has capacity for every running command. If the driver is gone, the result is not needed.
             _ = self.to.try_send(ended);
         }
     }
@@ -271,8 +272,8 @@ async fn within(
     tokio::time::timeout(left, work).await.unwrap_or_else(elapsed)
 }
 
-/// Compares a replica with what the namenode knows of it. That it is bad is news, not a failure of
-/// the order.
+/// Verifies a replica against the length and hash that the namenode has recorded. A corrupt replica is reported in the
+/// incremental block report, and the command still succeeds.
 fn verify_replica(node: &Node, order: VerifyOrder) -> Result<(), String> {
     let key = ReplicaKey { block: order.block, generation: order.generation };
     let expected = Ordered { length: order.length, value: order.chaining_value };

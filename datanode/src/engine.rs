@@ -1,24 +1,24 @@
-//! What a datanode decides, apart from what it does.
+//! The datanode's decision logic, separated from its I/O.
 //!
-//! Nothing in here waits, reads a clock, touches a disk or a socket, or takes a lock: state and
-//! events go in, decisions come out, and one history of inputs has one outcome.
+//! Nothing in this module waits, reads a clock, accesses a disk or a socket, or takes a lock. State and events go in
+//! and decisions come out, so the same sequence of inputs always gives the same result.
 //!
-//! * [`replica`]: what a replica is and the states it goes through.
-//! * [`inventory`]: all replicas of the node, with their running fingerprints.
-//! * [`failed_volume_grace`]: how long the replicas of a failed folder are left alone.
-//! * [`wal_segments`]: which part of the small-block log is filled, and which may be used again.
-//! * [`receive`]: one block as it comes in: order, limits, verification, acknowledgement.
-//! * [`packet_ledger`]: when the packets of a Hadoop writer are flushed and acknowledged.
-//! * [`open_blocks`]: blocks that are no replicas yet: who writes them, and who may go on with them.
-//! * [`startup_plan`]: what to make of the files a crash left behind.
-//! * [`orders`]: the namenode's orders, each carried out once, in time, and not too many at once.
-//! * [`namenode_choice`]: which namenode to register with, and when to leave it.
-//! * [`outbox`]: what the namenode has to be told, until it surely was.
-//! * [`repair_throttle`]: how far repair copies yield to everybody else.
-//! * [`scrub_plan`]: what to verify next, and how fast.
-//! * [`volume_choice`]: which data folder takes a new block.
-//! * [`read_history`]: which reads fill the page cache.
-//! * [`write_route`]: which frames are written with direct I/O.
+//! - [`replica`]: the replica types and states.
+//! - [`inventory`]: all replicas of the datanode, with incrementally updated fingerprints.
+//! - [`failed_volume_grace`]: how long the replicas of a failed data directory are left untouched.
+//! - [`wal_segments`]: which segment of the small-block log is being filled, and which may be reused.
+//! - [`receive`]: frame order, limits, verification and acknowledgement of an incoming block.
+//! - [`packet_ledger`]: when the packets of a Hadoop writer are flushed and acknowledged.
+//! - [`open_blocks`]: unfinalized blocks, their writers, and the rules for resuming them.
+//! - [`startup_plan`]: how to handle the files that a crash left behind.
+//! - [`orders`]: schedules datanode commands, each once, before its deadline and within concurrency limits.
+//! - [`namenode_choice`]: which namenode to register with, and when to leave it.
+//! - [`outbox`]: replica events, kept until the namenode can be assumed to have received them.
+//! - [`repair_throttle`]: how much re-replication slows down for clients.
+//! - [`scrub_plan`]: which replica to verify next, and how fast.
+//! - [`volume_choice`]: which data directory receives a new block.
+//! - [`read_history`]: which reads fill the page cache.
+//! - [`write_route`]: which frames are written with direct I/O.
 
 #![cfg_attr(not(test), deny(clippy::wildcard_enum_match_arm))]
 

@@ -56,7 +56,8 @@ pub(crate) async fn serve(node: &Arc<Node>, stream: BoxStream, peer: &str, admit
                 let _active = (admitted.activity().begin_request(), node.streams.enter());
                 Box::pin(write::write(node, &mut socket, request, peer)).await
             }
-            // A replacement gets the block from the datanode before it, when the pipeline is set up again.
+            // Nothing to transfer: a replacement datanode gets the block from its predecessor when the pipeline is set
+            // up again.
             Ok(Operation::Transfer(_)) => respond(&mut socket, &success()).await,
             Ok(Operation::Unsupported(code)) => {
                 let failure =
@@ -76,7 +77,8 @@ pub(crate) async fn serve(node: &Arc<Node>, stream: BoxStream, peer: &str, admit
     }
 }
 
-/// Go's client rejects a response of fewer than four bytes, so this one names an empty link, as HDFS does.
+/// Builds a success response. As in HDFS, it has an empty `first_bad_link`: Go's client rejects a response of fewer
+/// than four bytes.
 fn success() -> OperationResponse {
     OperationResponse { first_bad_link: Some(String::new()), ..OperationResponse::default() }
 }

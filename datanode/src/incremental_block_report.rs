@@ -11,37 +11,36 @@ use crate::engine::orders::Answer;
 use crate::engine::outbox::{Outbox, ReplicaEvent};
 use crate::engine::replica::ReplicaKey;
 
-/// Answers that wait while there is no stream. The namenode that gave older orders has given up on
-/// them.
+/// Maximum number of queued command results. The oldest are discarded first, because the namenode has already given up
+/// on those commands.
 const ANSWERS_MAX: usize = 10_000;
 
-/// Parts of reports that wait to be sent; a namenode asks for the next only when it has the one
-/// before.
+/// Maximum number of queued report parts. A namenode requests the next report only after receiving the previous one.
 const REPORTS_MAX: usize = 4096;
 
 /// A part of a report that fits one message.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Report {
-    /// Fingerprints of all buckets that are not empty.
+    /// The fingerprints of all non-empty block report buckets.
     Buckets(Vec<wire::BucketHash>),
-    /// What is in some buckets; each bucket is listed whole.
+    /// The replicas in some block report buckets. A bucket is never split across messages.
     Listings(Vec<wire::BucketListing>),
-    /// What was found of a block whose writer left, with the epoch of the command.
+    /// The state of an abandoned block found by a recovery command, with the command's epoch.
     Recovered(u64, wire::RecoveredReplica),
 }
 
-/// What is to be sent in one message.
+/// The events, report part and command results to send in one heartbeat.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Bundle {
-    /// What happened to replicas.
+    /// Changes to single replicas: the incremental block report.
     pub(crate) events: Vec<(ReplicaKey, ReplicaEvent)>,
-    /// A part of a report.
+    /// One part of a report that the namenode requested.
     pub(crate) report: Option<Report>,
-    /// Answers to orders; those of reports only once all their parts are sent.
+    /// Command results. They are held back until all report parts are sent.
     pub(crate) answers: Vec<Answer>,
 }
 
-/// Events of replicas, reports and answers to orders that are still to be sent.
+/// Replica events, reports and command results that are waiting to be sent to the namenode.
 #[derive(Debug, Default)]
 pub(crate) struct PendingReports {
     outbox: Mutex<Outbox>,
@@ -56,18 +55,18 @@ struct Replies {
 }
 
 impl PendingReports {
-    /// Something happened to a replica.
+    /// Queues a replica event for the next incremental block report.
     pub(crate) fn event(&self, key: ReplicaKey, event: ReplicaEvent) {
         self.outbox.lock().push(key, event);
         self.changed.notify_one();
     }
 
-    /// Whether there is news of a replica that the namenode may not have.
+    /// Returns whether the replica has an event that the namenode may not have received.
     pub(crate) fn has_news_of(&self, key: ReplicaKey) -> bool {
         self.outbox.lock().contains(key)
     }
 
-    /// An order was carried out, or not.
+    /// Queues the result of a datanode command.
     pub(crate) fn answer(&self, answer: Answer) {
         let answers = &mut self.replies.lock().answers;
         if answers.len() >= ANSWERS_MAX {
@@ -77,11 +76,10 @@ impl PendingReports {
         self.changed.notify_one();
     }
 
-    /// A report was made. One that does not fit is not sent at all: it would be taken for the
-    /// whole.
+    /// Queues all parts of a report, or none: the namenode would mistake a partial report for a complete one.
     ///
     /// # Errors
-    /// If too many parts wait already.
+    /// Fails if too many parts are already queued.
     pub(crate) fn report(&self, parts: Vec<Report>) -> Result<(), String> {
         let reports = &mut self.replies.lock().reports;
         if reports.len() + parts.len() > REPORTS_MAX {
@@ -92,12 +90,13 @@ impl PendingReports {
         Ok(())
     }
 
-    /// Waits until there may be something new. Cancel-safe.
+    /// Waits until there may be something new to send. Cancel-safe.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    /// What to send now, bounded.
+    /// Takes the contents of the next heartbeat: at most one report part, `events_max` events and as many command
+    /// results.
     pub(crate) fn take(&self, now: Uptime, events_max: usize) -> Bundle {
         let (events, more_events) = {
             let mut outbox = self.outbox.lock();
@@ -117,13 +116,13 @@ impl PendingReports {
         Bundle { events, report, answers }
     }
 
-    /// The stream to the namenode lives.
+    /// Notes that the heartbeat stream is still up, so that events sent long enough ago count as received.
     pub(crate) fn stream_alive(&self, now: Uptime) {
         self.outbox.lock().stream_alive(now);
     }
 
-    /// The stream to the namenode broke: what it may not have is sent again. Reports and answers
-    /// are not: who asked for them asks again, or is gone.
+    /// Notes that the heartbeat stream broke. Events that may have been lost are sent again. Reports and command
+    /// results are discarded: the namenode either repeats its commands or is gone.
     pub(crate) fn stream_lost(&self) {
         self.outbox.lock().stream_lost();
         *self.replies.lock() = Replies::default();

@@ -1,5 +1,4 @@
-//! Looks at files of a data folder without a running datanode: for tools and for fuzzing. Reads
-//! bytes, writes nothing.
+//! Parses the files of a data directory without a running datanode, for tools and fuzzing. It never writes.
 
 use doldam_proto::digest::block::{stored_nodes, subtree_value};
 use doldam_proto::digest::{ChainingValue, VALUE_BYTES};
@@ -13,33 +12,33 @@ use crate::blocks::format::sidecar::{
 use crate::blocks::format::version_file::{FolderIdentity, VersionFileError};
 use crate::blocks::sync::wal::format::{Record, read_segment};
 
-/// What a sidecar says of its replica.
+/// The replica metadata stored in a sidecar (checksum file).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SidecarFacts {
-    /// The block.
+    /// The block id.
     pub block: BlockId,
-    /// Its generation.
+    /// The block's generation stamp.
     pub generation: Generation,
-    /// In bytes, 1 to 1 GiB.
+    /// The block's length, from 1 byte to 1 GiB.
     pub length: u64,
-    /// Where the block starts in its file.
+    /// The block's offset in its file.
     pub file_offset: u64,
-    /// The block's value.
+    /// The block's hash.
     pub value: ChainingValue,
 }
 
-/// A file is no sidecar, or is damaged.
+/// The error for a file that is not a sidecar, or is corrupt.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct BadSidecar {
     why: String,
 }
 
-/// Reads a whole sidecar and checks all that can be checked without the block: header, length, and
-/// that the tree is one and leads to the block's value.
+/// Parses a sidecar and checks everything that does not need the block's data: the header, the file length, and that
+/// the hash tree is consistent and matches the block's hash.
 ///
 /// # Errors
-/// If anything does not fit. Never panics, whatever the bytes are.
+/// Fails if any check fails. It never panics, whatever the input.
 pub fn sidecar(bytes: &[u8]) -> Result<SidecarFacts, BadSidecar> {
     let bad = |why: &dyn std::fmt::Display| BadSidecar { why: why.to_string() };
     let Some((header, nodes)) = bytes.split_first_chunk::<SIDECAR_HEADER_BYTES>() else {
@@ -74,15 +73,15 @@ pub fn sidecar(bytes: &[u8]) -> Result<SidecarFacts, BadSidecar> {
 /// A block in the small-block log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoggedBlock {
-    /// The block.
+    /// The block id.
     pub block: BlockId,
-    /// Its generation.
+    /// The block's generation stamp.
     pub generation: Generation,
-    /// Its bytes.
+    /// The block's data.
     pub data: Vec<u8>,
 }
 
-/// The blocks that a segment of the small-block log holds. Never panics, whatever the bytes are.
+/// Returns the blocks recorded in a segment of the small-block log. It never panics, whatever the input.
 pub fn log_segment(bytes: &[u8]) -> Vec<LoggedBlock> {
     let records = read_segment(bytes).records.into_iter();
     let logged = records.map(|Record { header, data, .. }| LoggedBlock {
@@ -93,22 +92,22 @@ pub fn log_segment(bytes: &[u8]) -> Vec<LoggedBlock> {
     logged.collect()
 }
 
-/// Whose data folder a `VERSION` file says this is: the node, and its cluster once it has joined one.
+/// Parses a `VERSION` file. Returns the datanode that owns the data directory, and its cluster if it has joined one.
 ///
 /// # Errors
-/// If it is no such file, of another version or damaged.
+/// Fails if the bytes are not a `VERSION` file, have another format version, or are corrupt.
 pub fn version_file(bytes: &[u8]) -> Result<(NodeUuid, Option<ClusterId>), VersionFileError> {
     FolderIdentity::decode(bytes).map(|identity| (identity.node, identity.cluster))
 }
 
-/// Whether a `SCRUB` file is one, and what it holds is the same when it is written again but for what has no meaning.
+/// Returns whether `bytes` is a valid `SCRUB` file whose scrubber position survives being encoded and decoded again.
 pub fn scrub_file(bytes: &[u8]) -> bool {
     let position = decode_position(bytes);
     position.is_some_and(|found| decode_position(&encode_position(&found)) == Some(found))
 }
 
-/// The block, generation and length that a file of a replica is named after; no length while it is being received.
-/// `None` if it is not named like one.
+/// Parses the name of a replica's file into block id, generation stamp and length. A block that is being received has
+/// no length. Returns `None` for any other name.
 pub fn replica_file(name: &str) -> Option<(BlockId, Generation, Option<u64>)> {
     let (name, _) = ReplicaName::parse(name)?;
     Some((name.key.block, name.key.generation, name.length))
@@ -141,7 +140,7 @@ mod tests {
     fn a_tree_that_is_none_is_refused_even_under_a_right_hash() {
         let (tree, digest) = tree_of(0, &bytes(200_000));
         let mut file = encode_sidecar(ReplicaKey::new(7, 3), &tree, &digest);
-        // An inner node, and both checksums made right again.
+        // Corrupt an inner node of the tree, and then recompute both checksums.
         file[SIDECAR_HEADER_BYTES + 32] ^= 1;
         let hash = blake3::hash(&file[SIDECAR_HEADER_BYTES..]);
         file[72..104].copy_from_slice(hash.as_bytes());

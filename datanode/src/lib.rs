@@ -1,7 +1,7 @@
-//! The data server of Doldam: stores blocks as immutable files with a checksum tree, serves and
-//! forwards block streams, verifies what it holds, and obeys the namenode's orders.
+//! Doldam's datanode. It stores blocks as immutable files with a checksum tree, serves and forwards block streams,
+//! verifies its replicas, and executes the namenode's commands.
 //!
-//! [`run`] starts one over its data folders and leaves it to the given tasks:
+//! [`run`] starts a datanode on its data directories, as part of the given background tasks:
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -18,11 +18,11 @@
 //! # }
 //! ```
 //!
-//! * `engine`: what it decides, apart from what it does.
-//! * `blocks`: replicas on disk; every name and byte of them.
-//! * `stream`: the block stream server and the streams it opens to others.
-//! * `namenode_link`, `driver`: registration, heartbeats, and the orders that come back.
-//! * `scrubber`, `late_syncer`, `folder_watch`: what goes on in the background.
+//! - `engine`: the decision logic, without I/O.
+//! - `blocks`: replica storage, including all file names and formats.
+//! - `stream`: the block stream server, and the streams that it opens to other datanodes.
+//! - `namenode_link`, `driver`: registration, heartbeats and datanode commands.
+//! - `scrubber`, `sync_worker`, `volume_checker`: background tasks.
 
 mod blocks;
 mod config;

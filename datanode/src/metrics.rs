@@ -1,4 +1,4 @@
-//! What a datanode counts, for `/metrics`.
+//! The datanode's Prometheus metrics, served at `/metrics`.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -13,22 +13,22 @@ use prometheus_client::registry::{Registry, Unit};
 
 use crate::stream::failure::Code;
 
-/// Upper bounds of the classes of a duration, in seconds.
+/// Upper bounds of the duration histogram buckets, in seconds.
 const SECONDS: [f64; 12] =
     [0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0];
 
-/// What is asked of a datanode on a block stream.
+/// The kind of a block stream request, used as a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub(crate) enum Operation {
-    /// To receive a block.
+    /// Receive a block.
     Write,
-    /// To send a range.
+    /// Send a range of a block.
     Read,
-    /// To copy a replica elsewhere.
+    /// Copy a replica to other datanodes.
     Copy,
-    /// To make a block of bytes that the cluster has.
+    /// Build a block from data that is already in the cluster.
     Compose,
-    /// Something that is not understood.
+    /// An invalid or unsupported request.
     Unknown,
 }
 
@@ -54,7 +54,7 @@ struct FolderLabels {
     folder: String,
 }
 
-/// Handles to all counters.
+/// Handles to all of the datanode's metrics.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     requests: Family<RequestLabels, Counter>,
@@ -86,7 +86,7 @@ pub(crate) struct Metrics {
     heartbeats: Counter,
 }
 
-/// The state of a datanode as its gauges show it.
+/// The current values of the datanode's gauges.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Gauges {
     pub(crate) active_streams: u64,
@@ -97,7 +97,7 @@ pub(crate) struct Gauges {
     pub(crate) folders: Vec<FolderGauges>,
 }
 
-/// The same of one data folder.
+/// The current gauge values of one data directory.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FolderGauges {
     pub(crate) path: String,
@@ -110,7 +110,7 @@ pub(crate) struct FolderGauges {
 }
 
 impl Metrics {
-    /// Counters at 0, and the registry that shows them.
+    /// Creates the metrics, all at 0, and the registry that exports them.
     pub(crate) fn new() -> (Self, Arc<Registry>) {
         let histogram: fn() -> Histogram = || Histogram::new(SECONDS);
         let metrics = Self {
@@ -215,7 +215,7 @@ impl Metrics {
         registry.register_with_unit("scrub_oldest", help, Unit::Seconds, oldest);
     }
 
-    /// A request on a block stream ended, with a failure if one is given.
+    /// Counts a finished block stream request. `failure` is its error code, or `None` on success.
     pub(crate) fn request(&self, operation: Operation, failure: Option<Code>) {
         let outcome = match failure {
             None => "done".to_owned(),
@@ -225,59 +225,59 @@ impl Metrics {
         self.requests.get_or_create(&RequestLabels { operation, outcome }).inc();
     }
 
-    /// A request on a block stream went well.
+    /// Records the duration of a successful block stream request.
     pub(crate) fn served(&self, operation: Operation, took: Duration) {
         let labels = OperationLabels { operation };
         self.seconds.get_or_create(&labels).observe(took.as_secs_f64());
     }
 
-    /// Bytes of a block came in.
+    /// Counts received block bytes.
     pub(crate) fn received(&self, bytes: u64) {
         self.received_bytes.inc_by(bytes);
     }
 
-    /// Bytes of blocks that came in so far.
+    /// Returns the total number of block bytes received.
     pub(crate) fn received_bytes(&self) -> u64 {
         self.received_bytes.get()
     }
 
-    /// Bytes of a block went out.
+    /// Counts sent block bytes.
     pub(crate) fn sent(&self, bytes: u64) {
         self.sent_bytes.inc_by(bytes);
     }
 
-    /// Bytes of blocks that went out so far.
+    /// Returns the total number of block bytes sent.
     pub(crate) fn sent_bytes(&self) -> u64 {
         self.sent_bytes.get()
     }
 
-    /// A repair copy goes on behind so many bytes of one that broke.
+    /// Counts the bytes that a re-replication reused from an interrupted copy.
     pub(crate) fn resumed(&self, bytes: u64) {
         self.resumed_bytes.inc_by(bytes);
     }
 
-    /// A block was synced and published.
+    /// Records the time taken to sync and finalize a block.
     pub(crate) fn published(&self, took: Duration) {
         self.publish_seconds.observe(took.as_secs_f64());
     }
 
-    /// An order was carried out, or not.
+    /// Counts a finished datanode command, by kind and outcome.
     pub(crate) fn order(&self, order: &'static str, done: bool) {
         let outcome = if done { "done" } else { "failed" };
         self.orders.get_or_create(&OrderLabels { order, outcome }).inc();
     }
 
-    /// Bytes were verified in the background.
+    /// Counts bytes verified by the scrubber.
     pub(crate) fn scrubbed(&self, bytes: u64) {
         self.scrubbed_bytes.inc_by(bytes);
     }
 
-    /// A replica was verified in the background, whatever came out.
+    /// Counts a replica checked by the scrubber, whatever the result.
     pub(crate) fn scrubbed_block(&self) {
         self.scrubbed_blocks.inc();
     }
 
-    /// Where the scrubber is on a folder.
+    /// Updates the scrubber's progress metrics for one data directory.
     pub(crate) fn scrubber_at(&self, folder: &str, passes: u64, pass_bytes: u64, oldest_ms: u64) {
         let labels = FolderLabels { folder: folder.to_owned() };
         let number = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
@@ -287,22 +287,22 @@ impl Metrics {
         self.scrub_oldest_seconds.get_or_create(&labels).set(number(oldest_ms / 1000));
     }
 
-    /// A replica was found bad in the background.
+    /// Counts a corrupt replica found by the scrubber.
     pub(crate) fn scrub_found_bad(&self) {
         self.scrubbed_bad.inc();
     }
 
-    /// The namenode's stream came up or ended.
+    /// Records whether the heartbeat stream to the namenode is up.
     pub(crate) fn registered(&self, is_up: bool) {
         self.registered.set(i64::from(is_up));
     }
 
-    /// A heartbeat went out.
+    /// Counts a sent heartbeat.
     pub(crate) fn heartbeat(&self) {
         self.heartbeats.inc();
     }
 
-    /// Shows the present state.
+    /// Sets the gauges to the given values.
     pub(crate) fn show(&self, gauges: &Gauges) {
         let number = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
         self.active_streams.set(number(gauges.active_streams));

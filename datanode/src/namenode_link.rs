@@ -1,11 +1,11 @@
-//! The link to the namenode: registers, then keeps one stream of heartbeats one way and orders the
-//! other.
+//! The connection to the namenode. The datanode registers, and then keeps one stream open on which it sends heartbeats
+//! and receives commands.
 //!
-//! When the stream breaks, the node registers again, with the next namenode if several are known.
-//! What was sent shortly before is sent again ([`Outbox`](crate::engine::outbox)).
+//! When the stream breaks, the datanode registers again, with the next namenode if several are known. Replica events
+//! sent shortly before the break are sent again ([`Outbox`](crate::engine::outbox)).
 //!
-//! The datanode also [`watch`]es every namenode. When a view shows a new leader, it abandons its session or attempt,
-//! because the old leader may be frozen, and registers with the new one immediately.
+//! The datanode also [`watch`]es every namenode. When one announces a new leader, the datanode abandons its session or
+//! registration attempt, because the old leader may be hung, and registers with the new leader immediately.
 //!
 //! A datanode that is refused keeps its data and retries: the namenode may have started on the wrong directory, or the
 //! process with the same identity or address may stop. A protocol version mismatch ends the link and the process.
@@ -45,64 +45,64 @@ use crate::stream::failure::chain;
 
 /// How long a registration may take.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pauses between attempts.
+/// The initial and maximum backoff between registration attempts.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How often an unchanged refusal is logged.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_mins(1);
 /// How long a group may be unavailable before failed attempts are logged as warnings.
 const FAILOVER_QUIET: Duration = Duration::from_secs(5);
-/// Bounds of what a namenode may ask for.
+/// The limits on the heartbeat interval that a namenode may request.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(20);
 const HEARTBEAT_MAX: Duration = Duration::from_mins(1);
 
-/// Why the node cannot go on.
+/// An error that prevents the datanode from working with its namenode.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// It belongs to another cluster than the namenode. The datanode logs this and keeps retrying.
+    /// The datanode belongs to a different cluster than the namenode. It logs this and keeps retrying.
     #[error(
         "{why}; check that the namenode at {namenode} is the right one, and that its --dir is the right directory \
          and is mounted; keep the data directories unchanged: the datanode rejoins when its own cluster is back"
     )]
     WrongCluster {
-        /// Which namenode.
+        /// The namenode's address.
         namenode: String,
-        /// Both clusters.
+        /// A message that names both clusters.
         why: String,
     },
-    /// The namenode is of another release.
+    /// The namenode uses a different protocol version.
     #[error(
         "the namenode at {namenode} uses another protocol version ({why}); use the same release on both"
     )]
     WrongVersion {
-        /// Which namenode.
+        /// The namenode's address.
         namenode: String,
-        /// Both versions.
+        /// A description of the version mismatch.
         why: String,
     },
-    /// That the node joined the cluster cannot be written down.
+    /// The cluster id cannot be written to a data directory when joining the cluster.
     #[error("cannot write the cluster id to a data directory")]
     Join {
-        /// Which folder, and what failed.
+        /// The data directory's error.
         #[source]
         source: FolderError,
     },
-    /// It has no certificate for its secured cluster, and cannot get one.
+    /// The datanode has no certificate for its secured cluster, and cannot get one.
     #[error("the datanode cannot enroll")]
     Enroll(#[source] EnrollError),
-    /// No namenode was named.
+    /// No namenode address is configured.
     #[error(transparent)]
     NoNamenode(#[from] NoNamenode),
-    /// A setting is no address.
+    /// A configured namenode address is invalid.
     #[error(transparent)]
     BadAddress(#[from] grpc::BadAddress),
 }
 
-/// How an attempt ended.
+/// The reason why a registration attempt or a session with the namenode ended.
 pub(crate) enum End {
     /// The server is stopping.
     Stopping,
-    /// Another attempt may succeed.
+    /// The connection or a call failed. Another attempt may succeed.
     Lost(Status),
     /// The namenode refuses this datanode until an administrator acts. Contains the cause and the next step.
     Refused(String),
@@ -129,7 +129,7 @@ impl From<Status> for End {
     }
 }
 
-/// What the namenode answered to a registration.
+/// The namenode's response to a registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Registration {
     pub(crate) node: NodeId,
@@ -137,17 +137,17 @@ pub(crate) struct Registration {
     pub(crate) heartbeat: Duration,
 }
 
-/// Keeps the link until the server stops.
+/// Keeps the datanode registered and sending heartbeats until the server stops.
 ///
 /// # Errors
-/// If this node and the namenode can never work together.
+/// Fails if this datanode and the namenode can never work together.
 pub(crate) async fn keep_link(
     node: Arc<Node>,
     driver: mpsc::Sender<LinkEvent>,
 ) -> Result<(), LinkError> {
     let leader = Leader::new(node.config.namenodes.clone())?;
     for address in leader.addresses() {
-        grpc::channel(Arc::clone(&node.seams.net), address, PAUSE_MAX)?; // Only to check it.
+        grpc::channel(Arc::clone(&node.seams.net), address, PAUSE_MAX)?; // Only validates the address.
     }
     let choice = NamenodeChoice::new(leader.addresses().to_vec(), node.membership.cluster());
     let namenodes = Namenodes::new(choice);
@@ -185,7 +185,7 @@ fn mark_disconnected(node: &Node) {
     node.store.pending_reports().stream_lost();
 }
 
-/// Registers with the chosen namenode, again and again.
+/// The loop that registers with the chosen namenode, and registers again whenever the session ends.
 struct Link<'a> {
     node: &'a Arc<Node>,
     driver: &'a mpsc::Sender<LinkEvent>,
@@ -243,7 +243,7 @@ impl Link<'_> {
     }
 
     fn log_loss(&mut self, namenode: &str, status: &Status, pause: Duration) {
-        // A status displays its source in debug form.
+        // Format the source separately, because `Status` would display it in debug form.
         let why =
             std::error::Error::source(status).map_or_else(|| status.message().to_owned(), chain);
         let outage = self.node.seams.clock.now().saturating_sub(self.disconnected_at);
@@ -273,7 +273,8 @@ impl Link<'_> {
                  namenode addresses of this datanode, and restart it"
             )));
         }
-        // Never abandoned for another namenode: its thread would still write this cluster id to the data directories.
+        // Do not cancel this for another namenode: the blocking thread would still write this cluster id to the data
+        // directories.
         join(node, namenode, cluster).await?;
         node.membership.register(registration.node);
         node.membership.set_leader(Some(channel));
@@ -281,7 +282,7 @@ impl Link<'_> {
         namenodes.registered.notify_waiters();
         info!(namenode, node = %registration.node, epoch = registration.epoch, "registered");
         if driver.send(LinkEvent::Registered(registration.epoch)).await.is_err() {
-            return Err(End::Stopping); // The driver ends only then.
+            return Err(End::Stopping); // The driver ends only when the server stops.
         }
         tell_what_may_go(node);
         self.backoff.reset();
@@ -343,7 +344,7 @@ async fn register(
     Ok((cluster, Registration { node: NodeId(response.node_id), epoch: response.epoch, heartbeat }))
 }
 
-/// What a refused registration means.
+/// Classifies a registration error as fatal, a refusal, or a transient failure.
 fn refused(namenode: &str, status: Status) -> End {
     let namenode = namenode.to_owned();
     match FsError::from_status(&status) {
@@ -369,8 +370,8 @@ fn wrong_cluster(namenode: String, ours: &str, theirs: &str) -> End {
     End::Refused(LinkError::WrongCluster { namenode, why }.to_string())
 }
 
-/// Writes down to which cluster this node belongs, before anything is done in its name. A node
-/// joins once.
+/// Writes the cluster id to the data directories before the datanode does any work for that cluster. A datanode joins a
+/// cluster only once.
 async fn join(node: &Arc<Node>, namenode: &str, cluster: ClusterId) -> Result<(), End> {
     match node.membership.cluster() {
         Some(ours) if ours == cluster => return Ok(()),
@@ -386,7 +387,8 @@ async fn join(node: &Arc<Node>, namenode: &str, cluster: ClusterId) -> Result<()
     let identity = FolderIdentity { node: node.membership.uuid, cluster: Some(cluster) };
     let store = Arc::clone(&node.store);
     let adopt = move || {
-        // A folder that fails now is given up, like at any other time; the others carry the node.
+        // A data directory with a disk error is marked as failed, as at any other time. The datanode continues on the
+        // others.
         for volume in store.volumes().iter().filter(|volume| !volume.has_failed()) {
             match volume.adopt(&identity) {
                 Err(cause) if cause.is_broken_disk() => volume.give_up(&cause),
@@ -405,9 +407,9 @@ async fn join(node: &Arc<Node>, namenode: &str, cluster: ClusterId) -> Result<()
     Ok(())
 }
 
-/// Has the namenode told of bad replicas and of blocks that writers left, which it orders dropped once it can do
-/// without them. It may have been told before, or not: these are few, and telling again does no harm.
-/// What is known of a bad one in more detail is not replaced by this.
+/// Reports corrupt replicas and abandoned open blocks, so that the namenode can command their deletion once it no
+/// longer needs them. They may have been reported before, but they are few and repeating is harmless. A pending, more
+/// detailed report of a corrupt replica is not replaced.
 fn tell_what_may_go(node: &Node) {
     node.store.tell_open();
     let bad: Vec<_> = node.store.state().inventory.quarantined().map(|(key, _)| key).collect();

@@ -1,4 +1,4 @@
-//! What all parts of a running datanode share.
+//! The state shared by all parts of a running datanode.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -21,56 +21,56 @@ use crate::security::Security;
 use crate::stream::buffers::BufferPool;
 use crate::stream::slots::StreamSlots;
 
-/// How long a client counts as being at work after its last request, in milliseconds. One that reads small pieces, or
-/// one block here and the next elsewhere, is between two requests most of the time.
+/// How long a client counts as active after its last request, in milliseconds. A client that reads small ranges, or
+/// reads consecutive blocks from different datanodes, is between requests most of the time.
 const CLIENT_LINGER_MS: u64 = 500;
 
 /// A running datanode.
 pub(crate) struct Node {
-    /// Its settings.
+    /// The datanode's settings.
     pub(crate) config: DatanodeConfig,
-    /// Its doors to the world.
+    /// The interfaces to the clock, randomness, disk and network.
     pub(crate) seams: Seams,
-    /// Its replicas.
+    /// The replica storage.
     pub(crate) store: Arc<BlockStore>,
-    /// What it counts.
+    /// The Prometheus metrics.
     pub(crate) metrics: Metrics,
-    /// Memory for block streams.
+    /// Reusable buffers for block streams.
     pub(crate) buffers: BufferPool,
     /// Limits that follow from the limit on open files.
     pub(crate) limits: DescriptorLimits,
-    /// Its block streams.
+    /// Counts the active block streams, and limits their memory.
     pub(crate) streams: StreamSlots,
-    /// Repair copies among them.
+    /// Counts the block streams that are re-replication copies.
     pub(crate) repairs: Repairs,
-    /// The uptime until which the last client counts as being at work, in milliseconds.
+    /// The uptime, in milliseconds, until which the most recent client counts as active.
     pub(crate) clients_until_ms: AtomicU64,
-    /// Who it is, as far as it knows.
+    /// The datanode's identity, cluster and registration state.
     pub(crate) membership: Membership,
-    /// Its certificate and block keys.
+    /// The datanode's certificate and block token keys.
     pub(crate) security: Security,
-    /// Cancelled when it is to stop.
+    /// Cancelled when the datanode must stop.
     pub(crate) stopping: CancellationToken,
 }
 
 impl Node {
-    /// Blocks that are being written, read or copied.
+    /// Returns the number of blocks being written, read or copied.
     pub(crate) fn active_streams(&self) -> usize {
         self.streams.active()
     }
 
-    /// Of those, the ones that clients wait for.
+    /// Returns the number of active streams that serve clients, which excludes re-replication.
     fn foreground_streams(&self) -> usize {
         let repairs = self.repairs.sending() + self.repairs.receiving();
         self.active_streams().saturating_sub(repairs)
     }
 
-    /// Notes that a request of a client ends.
+    /// Records the end of a client request, so that clients count as active for `CLIENT_LINGER_MS` more.
     pub(crate) fn served_client(&self) {
         self.clients_until_ms.store(self.uptime_ms() + CLIENT_LINGER_MS, Ordering::Relaxed);
     }
 
-    /// Whether clients are at work here, so that repair and the scrubber are to give way.
+    /// Returns whether clients are active, in which case re-replication and the scrubber slow down.
     pub(crate) fn has_clients(&self) -> bool {
         self.foreground_streams() > 0
             || self.uptime_ms() < self.clients_until_ms.load(Ordering::Relaxed)
@@ -81,7 +81,7 @@ impl Node {
     }
 }
 
-/// Repair copies that are sent and received.
+/// Counts the re-replication copies that are being sent and received.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
     sending: AtomicUsize,
@@ -89,28 +89,28 @@ pub(crate) struct Repairs {
 }
 
 impl Repairs {
-    /// Copies that are sent.
+    /// Returns the number of copies being sent.
     pub(crate) fn sending(&self) -> usize {
         self.sending.load(Ordering::Relaxed)
     }
 
-    /// Copies that are received.
+    /// Returns the number of copies being received.
     pub(crate) fn receiving(&self) -> usize {
         self.receiving.load(Ordering::Relaxed)
     }
 
-    /// Enters a copy that is sent, until the result is dropped.
+    /// Counts an outgoing copy until the returned guard is dropped.
     pub(crate) fn send(&self) -> UnderWay<'_> {
         UnderWay::enter(&self.sending)
     }
 
-    /// Enters a copy that is received, until the result is dropped.
+    /// Counts an incoming copy until the returned guard is dropped.
     pub(crate) fn receive(&self) -> UnderWay<'_> {
         UnderWay::enter(&self.receiving)
     }
 }
 
-/// A repair copy that is under way.
+/// A guard that counts a re-replication copy as in progress.
 #[derive(Debug)]
 pub(crate) struct UnderWay<'a> {
     count: &'a AtomicUsize,
@@ -129,12 +129,12 @@ impl Drop for UnderWay<'_> {
     }
 }
 
-/// Who a datanode is, as far as it knows. The uuid is its own from the first start; it learns its
-/// cluster when it first registers, and its short id at each start.
+/// A datanode's identity and registration state. The UUID is fixed at its first start. It learns its cluster id when it
+/// first registers, and its short node id when it registers after each start.
 pub(crate) struct Membership {
-    /// As it knows itself.
+    /// The datanode's permanent UUID.
     pub(crate) uuid: NodeUuid,
-    /// Address under which it is reached.
+    /// The address that clients and other datanodes connect to.
     pub(crate) address: String,
     joined: OnceLock<Joined>,
     node_id: AtomicU32,
@@ -151,7 +151,7 @@ struct Joined {
 }
 
 impl Membership {
-    /// Of a node that has not registered since its start.
+    /// Creates the state of a datanode that has not registered since it started.
     pub(crate) fn new(uuid: NodeUuid, address: String) -> Self {
         Self {
             uuid,
@@ -164,7 +164,7 @@ impl Membership {
         }
     }
 
-    /// The node belongs to `cluster`, once and for ever.
+    /// Records that the datanode belongs to `cluster`, and creates its connection pools. Later calls have no effect.
     pub(crate) fn join(
         &self,
         cluster: ClusterId,
@@ -181,18 +181,18 @@ impl Membership {
         self.changed.notify_waiters();
     }
 
-    /// The namenode knows the node by this short id.
+    /// Records the short node id that the namenode assigned.
     pub(crate) fn register(&self, id: NodeId) {
         self.node_id.store(id.0, Ordering::Release);
         self.changed.notify_waiters();
     }
 
-    /// Whether the stream to the namenode is up.
+    /// Records whether the heartbeat stream to the namenode is up.
     pub(crate) fn set_connected(&self, connected: bool) {
         self.connected.store(connected, Ordering::Release);
     }
 
-    /// Whether the stream to the namenode is up.
+    /// Returns whether the heartbeat stream to the namenode is up.
     pub(crate) fn is_connected(&self) -> bool {
         self.connected.load(Ordering::Acquire)
     }
@@ -219,17 +219,17 @@ impl Membership {
         self.until(|this| (this.session.lock().0 != number).then_some(())).await;
     }
 
-    /// Its cluster, if it ever joined one.
+    /// Returns the datanode's cluster id, if it has joined a cluster.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         self.joined.get().map(|joined| joined.cluster)
     }
 
-    /// Connections to other datanodes, if it ever joined a cluster.
+    /// Returns the pool of TLS or plain connections to other datanodes, or `None` before joining a cluster.
     pub(crate) fn pool(&self, is_secure: bool) -> Option<&ConnectionPool> {
         self.joined.get().map(|joined| if is_secure { &joined.secure } else { &joined.plain })
     }
 
-    /// Its short id, if it has registered since its start.
+    /// Returns the short node id, if the datanode has registered since it started.
     pub(crate) fn node_id(&self) -> Option<NodeId> {
         let id = self.node_id.load(Ordering::Acquire);
         (id != 0).then_some(NodeId(id))
@@ -248,7 +248,7 @@ impl Membership {
     async fn until<T>(&self, known: impl Fn(&Self) -> Option<T>) -> T {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
-            changed.as_mut().enable(); // Before looking, so that no change is missed.
+            changed.as_mut().enable(); // Subscribe before checking, so that no change is missed.
             if let Some(found) = known(self) {
                 return found;
             }

@@ -11,8 +11,8 @@ use crate::blocks::volume::Volume;
 use crate::engine::scrub_plan::ScrubPosition;
 use crate::node::Node;
 
-/// The datanode, once it has read its data directories. The pages are served earlier, so that a liveness probe does
-/// not restart a datanode that takes long to start.
+/// The datanode, set once it has scanned its data directories. The pages are served earlier, so that a liveness probe
+/// does not restart a datanode that takes long to start.
 pub(crate) type Started = Arc<OnceLock<Arc<Node>>>;
 
 /// The pages and the readiness check of the datanode at `address`.
@@ -39,7 +39,7 @@ fn readiness(node: &Node) -> Health {
         .with("working_directories", working)
 }
 
-/// A datanode is well while the namenode hears from it and it can take and serve blocks.
+/// Reports the datanode as healthy while it is connected to the namenode and at least one data directory works.
 fn health(node: &Node) -> Health {
     let failure = |volume: &Arc<Volume>| {
         let why = volume.failure()?;
@@ -67,7 +67,7 @@ fn health(node: &Node) -> Health {
         .with("failed_folders", failed)
 }
 
-/// How far the verification of a folder is.
+/// Formats the scrubber's progress in one data directory for the status page.
 fn scrubbed(position: &ScrubPosition, now_ms: u64) -> String {
     let ScrubPosition { passes, pass_bytes, under_way, .. } = position;
     let state = if *under_way { "current pass" } else { "last pass" };

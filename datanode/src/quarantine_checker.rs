@@ -8,11 +8,11 @@ use doldam_runtime::tasks::run_blocking;
 
 use crate::node::Node;
 
-/// The pause between two looks for newly quarantined replicas.
+/// The interval between two polls for newly quarantined replicas.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The time after which all quarantined replicas are checked again.
 const REPEAT_INTERVAL: Duration = Duration::from_hours(1);
-/// The most replicas checked after one look.
+/// Maximum number of replicas checked after one poll.
 const BATCH: usize = 256;
 
 /// Checks quarantined replicas, one at a time, until the server stops.

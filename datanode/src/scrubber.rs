@@ -1,9 +1,9 @@
-//! Verifies all replicas in the background, slowly, so that damage is found while good copies are
-//! left.
+//! The scrubber (block scanner). It slowly verifies all replicas in the background, so that corruption is found while
+//! good copies remain.
 //!
-//! Each data folder has a scrubber of its own, with its own position and its own rate: disks are read at the same time,
-//! and one that hangs holds up no other. What to verify next is decided in
-//! [`scrub_plan`](crate::engine::scrub_plan). A folder that failed is left alone.
+//! Each data directory has its own scrubber, with its own position and rate. Disks are therefore read concurrently, and
+//! a hung disk does not delay the others. [`scrub_plan`](crate::engine::scrub_plan) decides which replica to verify
+//! next. Failed directories are skipped.
 
 use std::convert::Infallible;
 use std::io;
@@ -25,14 +25,14 @@ use crate::engine::scrub_plan::{ScrubLimits, ScrubPosition, Step};
 use crate::node::Node;
 use crate::stream::failure::chain;
 
-/// Longest pause between two looks at what is to be done.
+/// The longest time that an idle scrubber sleeps before it checks for work again.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
-/// Shortest time from the start of a pass to the next: with nothing to verify, passes take none.
+/// Minimum time between the starts of two passes. Without it, a scrubber with no replicas would spin.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// How often the position is saved within a pass: what a crash costs is read again.
+/// How often the position is saved during a pass. After a crash, the replicas since the last save are read again.
 const SAVE_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Verifies the replicas of all folders until the server stops.
+/// Verifies the replicas of all data directories until the server stops.
 pub(crate) async fn scrub_folders(node: Arc<Node>) -> Result<(), Infallible> {
     let volumes = node.store.volumes().iter().map(Arc::clone);
     join_all(volumes.map(|volume| async {
@@ -47,7 +47,7 @@ pub(crate) async fn scrub_folders(node: Arc<Node>) -> Result<(), Infallible> {
     Ok(())
 }
 
-/// The verifier of one data folder.
+/// The scrubber (block scanner) of one data directory.
 pub(crate) struct Scrubber {
     node: Arc<Node>,
     volume: Arc<Volume>,
@@ -58,14 +58,14 @@ pub(crate) struct Scrubber {
 
 /// How the verification of a replica ended.
 enum Verified {
-    /// Whatever came out: the walk goes on.
+    /// The verification finished, successfully or not, after reading `bytes`. The pass continues.
     Ended { bytes: u64 },
-    /// The server stops.
+    /// The server is stopping.
     Stopped,
 }
 
 impl Scrubber {
-    /// Takes up at `position`.
+    /// Creates a scrubber that resumes at `position`.
     fn new(node: Arc<Node>, volume: Arc<Volume>, position: ScrubPosition) -> Self {
         let limits = ScrubLimits {
             interval: node.config.scrub_interval.0.max(INTERVAL_MIN),
@@ -113,7 +113,7 @@ impl Scrubber {
         let store = Arc::clone(&self.node.store);
         let is_direct = self.node.config.direct_io && store.is_synced(key);
         let begin = move || Ok(Verification::begin(store.open(key)?, None)?.direct(is_direct));
-        // A disk that does not answer must not keep the server from stopping.
+        // An unresponsive disk must not prevent the server from stopping.
         let stopping = || self.node.stopping.cancelled();
         let begun = tokio::select! {
             biased;
@@ -145,7 +145,7 @@ impl Scrubber {
             self.node.metrics.scrubbed(read);
             let took = self.node.seams.clock.now().saturating_sub(began);
             let pause = self.limits.pause_after(read, took, self.node.has_clients());
-            // Even a sleep of no time lasts until the timer's next millisecond.
+            // Even a sleep of zero duration lasts until the timer's next millisecond tick.
             if !pause.is_zero() {
                 self.pause(pause).await;
             }
@@ -155,11 +155,11 @@ impl Scrubber {
         }
     }
 
-    /// Whatever came out, the walk goes on.
+    /// Handles a failed verification: counts a corrupt replica, and logs unexpected errors. The pass always continues.
     fn judge(&self, key: ReplicaKey, failure: StoreError, bytes: u64) -> Verified {
         match self.node.store.note_read_error(key, failure) {
             StoreError::Damaged { .. } => self.node.metrics.scrub_found_bad(),
-            // Dropped, or found bad by somebody else, since it was chosen.
+            // The replica was deleted, or quarantined by another task, after the scrubber selected it.
             StoreError::NotFound { .. }
             | StoreError::OtherGeneration { .. }
             | StoreError::Quarantined { .. } => {}
@@ -198,7 +198,7 @@ impl Scrubber {
     }
 }
 
-/// Runs what reads the disk in a thread that may wait.
+/// Runs disk work on a blocking thread, and converts a panic to an error.
 async fn in_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {

@@ -1,4 +1,5 @@
-//! A datanode's certificate and block keys, which it gets from the leader. An open cluster has neither.
+//! A datanode's certificate and block token keys, which it gets from the active namenode. An unsecured cluster has
+//! neither.
 
 pub(crate) mod access;
 
@@ -26,16 +27,16 @@ use crate::node::Node;
 use crate::stream::failure::chain;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest time between two calls, however many requests wait for a key.
+/// The minimum time between two key requests to the namenode, however many block requests wait for a key.
 const SYNC_PAUSE: Duration = Duration::from_millis(100);
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
-/// More than the copies that the namenode orders at a time.
+/// Maximum number of copy tokens that are kept. It exceeds the number of copies that the namenode commands at a time.
 const COPY_TOKENS_MAX: usize = 1024;
 
 /// A block and the first target of its copy.
 type CopyKey = (BlockId, Option<NodeId>);
 
-/// What the last grant said.
+/// The node id, block token keys and clock reading from the namenode's latest response.
 struct Keys {
     node: NodeId,
     blocks: Vec<BlockKey>,
@@ -46,9 +47,9 @@ struct Keys {
 
 pub(crate) struct Security {
     pub(crate) identity: Arc<Identity>,
-    /// Verifies the role of every peer.
+    /// The TLS network, which verifies the role of every peer.
     pub(crate) secure_net: Arc<dyn Net>,
-    /// It has a certificate or a join token, and never talks to a namenode in plain.
+    /// Whether the datanode has a certificate or a join token. If so, it never connects to a namenode without TLS.
     is_secured: bool,
     keys: Mutex<Option<Arc<Keys>>>,
     granted: Notify,
@@ -57,7 +58,7 @@ pub(crate) struct Security {
 }
 
 impl Security {
-    /// Reads the identity in the working data directories `dirs`, if there is one. It blocks.
+    /// Loads the key and certificate, if any, from the working data directories `dirs`. It blocks on disk I/O.
     pub(crate) fn open(
         config: &DatanodeConfig,
         seams: &Seams,
@@ -86,7 +87,7 @@ impl Security {
         }
     }
 
-    /// Takes the token out of a copy command, for [`copy_token`](Self::copy_token).
+    /// Removes the block token from a copy command, and stores it for [`copy_token`](Self::copy_token).
     pub(crate) fn keep_copy_token(&self, order: &mut wire::Order) {
         let Some(order::Kind::Copy(copy)) = &mut order.kind else { return };
         if !copy.token.is_empty() {
@@ -109,7 +110,7 @@ impl Security {
 }
 
 impl Node {
-    /// The network to the namenodes.
+    /// Returns the network for connections to namenodes: TLS if the datanode is secured, and plain otherwise.
     pub(crate) fn namenode_net(&self) -> Arc<dyn Net> {
         Arc::clone(if self.security.is_secured {
             &self.security.secure_net
@@ -119,7 +120,7 @@ impl Node {
     }
 }
 
-/// Enrolls if necessary, and then keeps the certificate and the keys current. On an open cluster it does nothing.
+/// Enrolls if necessary, and then keeps the certificate and the keys current. On an unsecured cluster it does nothing.
 ///
 /// It returns only if the datanode has no certificate and cannot get one.
 pub(crate) async fn keep_current(node: &Node) -> EnrollError {
@@ -162,7 +163,7 @@ pub(crate) async fn keep_current(node: &Node) -> EnrollError {
             Err(cause @ (EnrollError::Refused(_) | EnrollError::File(_))) if !had_certificate => {
                 return cause;
             }
-            // The link to the namenode reports an outage.
+            // Not logged here, because the namenode link already logs the outage.
             Err(EnrollError::Unreachable(_)) if had_certificate => {}
             Err(_) if logged_at.is_some_and(|at| now < at + LOG_INTERVAL) => {}
             Err(cause) => {
@@ -178,7 +179,7 @@ pub(crate) async fn keep_current(node: &Node) -> EnrollError {
             }
         }
         security.granted.notify_waiters();
-        // The leader learns of a change immediately.
+        // Skip the pause if the certificate state changed, so that the leader learns of it immediately.
         if security.identity.report() == reported || has_keys {
             sleep(SYNC_PAUSE).await;
         }

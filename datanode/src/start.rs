@@ -1,4 +1,4 @@
-//! Puts the parts of a datanode together; decides nothing.
+//! Starts a datanode by connecting its components. It contains no decision logic.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -45,42 +45,42 @@ use crate::volume_checker::watch_folders;
 /// Blocking threads of each data runtime: syncs, bulk writes and uncached reads that may run concurrently.
 const BLOCKING_THREADS: usize = 32;
 
-/// Why a datanode does not start.
+/// The reason why a datanode cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum DatanodeError {
-    /// A setting makes no sense.
+    /// A setting is invalid.
     #[error(transparent)]
     Setting(#[from] BadSetting),
-    /// A data folder cannot be used.
+    /// A data directory cannot be used.
     #[error("cannot use the data directory {}", path.display())]
     Folder {
-        /// Which.
+        /// The path of the data directory.
         path: PathBuf,
-        /// Why.
+        /// The cause of the failure.
         source: FolderError,
     },
-    /// Nobody can be listened to at an address.
+    /// The datanode cannot listen on an address.
     #[error("cannot listen at {address}")]
     Listen {
-        /// Which.
+        /// The address that could not be bound.
         address: String,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The file with its key and certificate is damaged.
+    /// The file with the datanode's key and certificate is corrupt.
     #[error(
         "the datanode's identity cannot be used; remove the file, revoke the datanode, and restart it with a join token"
     )]
     Identity(#[source] FileError),
-    /// The system gives no threads.
+    /// The datanode's threads cannot be started.
     #[error("cannot start the threads of the datanode")]
     Threads {
-        /// What the system says.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// A running datanode. Dropping this stops nothing; its tasks do.
+/// A handle to a running datanode. Dropping it does not stop the datanode; stop its background tasks instead.
 #[derive(Clone)]
 pub struct DatanodeHandle {
     node: Arc<Node>,
@@ -91,17 +91,17 @@ pub struct DatanodeHandle {
 }
 
 impl DatanodeHandle {
-    /// Where the block stream server listens, `HOST:PORT`.
+    /// Returns the `HOST:PORT` on which the block stream server listens.
     pub fn local_addr(&self) -> &str {
         &self.local_addr
     }
 
-    /// Address under which others are told to reach it, `HOST:PORT`.
+    /// Returns the `HOST:PORT` that is advertised to clients and other datanodes.
     pub fn advertised_addr(&self) -> &str {
         &self.node.membership.address
     }
 
-    /// Where the pages for people and monitors are, if there are any.
+    /// Returns the `HOST:PORT` of the status page, metrics and health checks, if they are enabled.
     pub fn http_addr(&self) -> Option<&str> {
         self.http_addr.as_deref()
     }
@@ -111,23 +111,22 @@ impl DatanodeHandle {
         self.metrics_addr.as_deref()
     }
 
-    /// The node as it knows itself.
+    /// Returns the datanode's permanent UUID.
     pub fn uuid(&self) -> NodeUuid {
         self.node.membership.uuid
     }
 
-    /// Its cluster, if it ever joined one.
+    /// Returns the datanode's cluster id, if it has joined a cluster.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.node.membership.cluster()
     }
 
-    /// Waits until it has registered with a namenode for the first time since its start.
-    /// Cancel-safe.
+    /// Waits until the datanode has registered with a namenode for the first time since it started. Cancel-safe.
     pub async fn registered(&self) -> NodeId {
         self.node.membership.registered().await
     }
 
-    /// Why it stopped by itself, if it did.
+    /// Returns the error that made the datanode stop itself, if any.
     pub fn failure(&self) -> Option<&str> {
         self.failure.get().map(String::as_str)
     }
@@ -142,19 +141,19 @@ impl std::fmt::Debug for DatanodeHandle {
     }
 }
 
-/// Starts a datanode. When this returns, it listens and its replicas are known; it registers in the
-/// background, and again whenever it has to. It stops with `tasks`, and stops them if it cannot go
-/// on ([`DatanodeHandle::failure`]).
+/// Starts a datanode. When this returns, the datanode is listening and has scanned its replicas. It registers in the
+/// background, and registers again whenever necessary. It stops when `tasks` stop, and stops them after a fatal error
+/// ([`DatanodeHandle::failure`]).
 ///
 /// # Errors
-/// If a setting makes no sense, a data folder cannot be used, or an address cannot be listened at.
+/// Fails if a setting is invalid, a data directory cannot be used, or an address cannot be bound.
 pub async fn run(
     config: DatanodeConfig,
     seams: Seams,
     tasks: &BackgroundTasks,
 ) -> Result<DatanodeHandle, DatanodeError> {
     config.check()?;
-    // The port first: a second process for the same node then fails before it touches the folders.
+    // Bind the port first, so that a second process for the same datanode fails before it touches the data directories.
     let (listener, local_addr) = bind(&seams, &config.listen).await?;
     let (http, http_addr) = bind_if(&seams, config.http.as_deref()).await?;
     let (monitoring, metrics_addr) = bind_if(&seams, config.metrics_listen.as_deref()).await?;
@@ -248,8 +247,7 @@ async fn bind(seams: &Seams, address: &str) -> Result<(Box<dyn Listener>, String
     Ok((listener, local))
 }
 
-/// `local` as others can reach it: the name of this machine in place of an address that stands for
-/// all.
+/// Returns `local`, with this machine's host name in place of a wildcard address.
 fn reachable(local: &str) -> String {
     match local.parse::<std::net::SocketAddr>() {
         Ok(address) if address.ip().is_unspecified() => {
@@ -275,7 +273,7 @@ async fn open_store(
     }
 
     let started = seams.clock.now();
-    // All folders at once: they are on different disks, if the advice was followed.
+    // Scan all data directories concurrently, because they are normally on different disks.
     let scan_one = |volume: &Arc<Volume>| {
         let volume = Arc::clone(volume);
         let usable = !volume.has_failed();
@@ -311,7 +309,7 @@ async fn in_thread<T: Send + 'static>(
     run_blocking(work).await.map_err(panicked)
 }
 
-/// Makes one store of what was found in all folders.
+/// Builds the block store from the startup scans of all data directories.
 pub(crate) fn take_in(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<BlockStore> {
     let mut inventory = Inventory::new();
     let (mut duplicates, mut damage, mut open) = (Vec::new(), Vec::new(), Vec::new());
@@ -344,7 +342,7 @@ pub(crate) fn take_in(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<BlockS
     }
     for (key, replica) in duplicates {
         settle_duplicate(&store, key, replica);
-        unsynced.insert(key); // It may be now.
+        unsynced.insert(key); // The copy that was kept may be unsynced.
     }
     for key in left {
         store.remove_left_beside(key);
@@ -363,14 +361,14 @@ fn settle_duplicate(store: &Arc<BlockStore>, key: ReplicaKey, mut second: Replic
     let folder = |replica: &Replica| store.volume(replica.volume).layout().root().to_owned();
     let held = |store: &BlockStore| store.state().inventory.get(key);
     let Some(mut first) = held(store) else { return };
-    // What is read of one that was never synced may be gone with the power, so the other must not go for it.
+    // Prefer the synced copy. An unsynced copy can pass verification and still be lost in a power failure, so the
+    // synced one must not be deleted in its favour.
     if (first.state, second.state) == (ReplicaState::Unsynced, ReplicaState::Final) {
         std::mem::swap(&mut first, &mut second);
         store.state().inventory.insert(key, first);
     }
     let mut judged = judge_duplicate(&first, &second, || store.verify(key, None).is_ok());
-    // If the first was verified and found bad, it is in quarantine now, and the second may stand in
-    // for it.
+    // If the first copy failed verification, it is now in quarantine, and the second may replace it.
     let first = held(store).unwrap_or(first);
     if judged == Duplicate::LeaveSecond && !first.is_good() {
         judged = judge_duplicate(&first, &second, || false);

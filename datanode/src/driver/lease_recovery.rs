@@ -20,7 +20,7 @@ use crate::incremental_block_report::Report;
 use crate::node::Node;
 use doldam_runtime::tasks::run_blocking;
 
-/// Fences writers off and reports what there is of the block.
+/// Fences older writers of a block, and reports the state of the local replica to the namenode.
 pub(super) async fn recover(
     node: Arc<Node>,
     epoch: u64,
@@ -60,7 +60,7 @@ fn report_of(order_id: u64, key: ReplicaKey, recovered: Recovered) -> wire::Reco
     }
 }
 
-/// Makes a replica of the start of what there is of the block. One that is a replica already is reported again.
+/// Finalizes the block at the length that the namenode chose. A replica that is already finalized is reported again.
 pub(super) async fn finish(node: Arc<Node>, order: FinishOrder) -> Result<(), StoreError> {
     let key = ReplicaKey { block: order.block, generation: order.generation };
     let take = match node.store.begin_take_over(key) {
@@ -70,7 +70,8 @@ pub(super) async fn finish(node: Arc<Node>, order: FinishOrder) -> Result<(), St
                 let (length, value) = (order.length, order.chaining_value);
                 let replica = store.open(key)?;
                 if (replica.length, replica.sidecar.header().value) != (length, value) {
-                    // As long as the block, under its name, and another: of a namespace that the namenode lost.
+                    // Same block id, generation stamp and length, but a different hash: this replica belongs to a
+                    // version of the namespace that the namenode has lost.
                     if replica.length == length {
                         store.quarantine(key, "its content differs from the namenode's record");
                     }
@@ -88,8 +89,8 @@ pub(super) async fn finish(node: Arc<Node>, order: FinishOrder) -> Result<(), St
     in_thread(move || store.finish(take, order)).await
 }
 
-/// Drops a replica, or what a writer left or is writing of it, unless `until` has passed before it begins: the namenode
-/// may count on the replica again then.
+/// Deletes a replica, whether finalized, abandoned or still being written. Fails if the deadline `until` passes before
+/// the deletion starts, because the namenode may then rely on the replica again.
 pub(super) async fn drop_replica(
     node: Arc<Node>,
     key: ReplicaKey,
@@ -97,7 +98,7 @@ pub(super) async fn drop_replica(
 ) -> Result<(), StoreError> {
     node.store.end_writer(key, node.config.downstream_timeout.0).await?;
     in_thread(move || {
-        // Asked here and not by who waits, as a thread may come late.
+        // Check the deadline on the blocking thread rather than before, because the thread may start late.
         if node.seams.clock.now() >= until {
             return Err(failed("deleting a replica", "it timed out before it started".to_owned()));
         }

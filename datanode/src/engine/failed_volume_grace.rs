@@ -8,19 +8,20 @@ use std::time::Duration;
 
 use doldam_runtime::clock::Uptime;
 
-/// Unbroken time in which the namenode could see what is withdrawn, and let nothing go.
+/// The grace period ends once the namenode has been connected for this long without deleting a replica of the failed
+/// directory.
 pub(crate) const LET_GO_TIME: Duration = Duration::from_mins(1);
 
-/// The wait of one folder.
+/// The grace period of one failed data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct GracePeriod {
-    /// Since when nothing happened, and how many replicas were left then.
+    /// The start of the current period without deletions, and the number of replicas that were left then.
     quiet: Option<(Uptime, u64)>,
 }
 
 impl GracePeriod {
-    /// Looks at the wait now, with so many replicas left; says whether it is over. A stream that broke begins it anew,
-    /// for orders may be lost.
+    /// Updates the timer, given that `left` replicas remain, and returns whether the grace period is over. Losing the
+    /// namenode connection restarts the timer, because commands may have been lost.
     pub(crate) fn is_over(&mut self, now: Uptime, connected: bool, left: u64) -> bool {
         if !connected {
             self.quiet = None;

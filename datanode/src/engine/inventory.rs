@@ -1,11 +1,13 @@
-//! All replicas of the node, in memory, with the fingerprints that are reported to the namenode.
+//! The in-memory index of all replicas on the datanode, with the fingerprints (set hashes) that are reported to the
+//! namenode.
 //!
-//! About 60 bytes a replica. Quarantined replicas stay in here until the namenode has ordered them
-//! dropped, but no fingerprint or list has them: those are what the node vouches for. That they are
-//! bad is told as news, and again whenever the node registers.
+//! It takes about 60 bytes per replica. Quarantined (corrupt) replicas stay in the index until the namenode commands
+//! their deletion. Fingerprints and block reports exclude them, and contain only the replicas that the datanode
+//! *vouches for*, meaning that the namenode may rely on them. Corrupt replicas are reported in an incremental block
+//! report, and again whenever the datanode registers.
 //!
-//! The replicas of a data folder that failed are *withdrawn*: not vouched for either, though nothing bad is known of
-//! them. They are read as long as the disk lets them, and count again when the folder does.
+//! The replicas of a failed data directory are *withdrawn*: they are excluded as well, although they are not known to
+//! be corrupt. They are served as long as the disk allows, and are included again when the directory recovers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -16,7 +18,7 @@ use doldam_proto::limits::REPORT_BUCKETS;
 
 use super::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 
-/// The replicas of a node.
+/// The index of all replicas on a datanode.
 #[derive(Debug)]
 pub(crate) struct Inventory {
     replicas: BTreeMap<ReplicaKey, Replica>,
@@ -24,12 +26,12 @@ pub(crate) struct Inventory {
     root: Fingerprint,
     stored_bytes: BTreeMap<VolumeIndex, u64>,
     quarantined: u64,
-    /// Good replicas that are not vouched for.
+    /// Replicas that are not corrupt, but are excluded from block reports because their data directory failed.
     withdrawn: BTreeSet<ReplicaKey>,
 }
 
 impl Inventory {
-    /// Of a node that holds nothing.
+    /// Creates an empty inventory.
     pub(crate) fn new() -> Self {
         Self {
             replicas: BTreeMap::new(),
@@ -41,7 +43,7 @@ impl Inventory {
         }
     }
 
-    /// Takes a replica in; returns the one it replaces.
+    /// Adds a replica, and returns the replica that it replaces, if any.
     pub(crate) fn insert(&mut self, key: ReplicaKey, replica: Replica) -> Option<Replica> {
         let replaced = self.remove(key);
         self.vouch(key, &replica);
@@ -51,7 +53,7 @@ impl Inventory {
         replaced
     }
 
-    /// Takes a replica out, if it is there.
+    /// Removes and returns a replica, if it exists.
     pub(crate) fn remove(&mut self, key: ReplicaKey) -> Option<Replica> {
         let replica = self.replicas.remove(&key)?;
         self.take_back(key, &replica);
@@ -63,7 +65,7 @@ impl Inventory {
         Some(replica)
     }
 
-    /// Changes what may be done with a replica; `false` if it is not there.
+    /// Changes a replica's state. Returns `false` if the replica does not exist.
     pub(crate) fn set_state(&mut self, key: ReplicaKey, state: ReplicaState) -> bool {
         let Some(before) = self.get(key) else { return false };
         let after = Replica { state, ..before };
@@ -78,14 +80,14 @@ impl Inventory {
         true
     }
 
-    /// Vouches no longer for a good replica; says whether it did before.
+    /// Excludes a good replica from block reports. Returns whether it was included before.
     pub(crate) fn withdraw(&mut self, key: ReplicaKey) -> bool {
         let Some(replica) = self.get(key).filter(Replica::is_good) else { return false };
         self.take_back(key, &replica);
         self.withdrawn.insert(key)
     }
 
-    /// Vouches again for a replica that was withdrawn; says whether it was.
+    /// Includes a withdrawn replica in block reports again. Returns whether it was withdrawn.
     pub(crate) fn vouch_again(&mut self, key: ReplicaKey) -> bool {
         let was_withdrawn = self.withdrawn.remove(&key);
         if let Some(replica) = self.get(key).filter(|_| was_withdrawn) {
@@ -94,22 +96,22 @@ impl Inventory {
         was_withdrawn
     }
 
-    /// Whether the replica is good but not vouched for.
+    /// Returns whether the replica is good but excluded from block reports.
     pub(crate) fn is_withdrawn(&self, key: ReplicaKey) -> bool {
         self.withdrawn.contains(&key)
     }
 
-    /// How many good replicas are not vouched for.
+    /// Returns the number of good replicas that are excluded from block reports.
     pub(crate) fn withdrawn_count(&self) -> u64 {
         self.withdrawn.len() as u64
     }
 
-    /// Whether the namenode may count on the replica.
+    /// Returns whether the replica belongs in block reports, so that the namenode may rely on it.
     fn is_vouched_for(&self, key: ReplicaKey, replica: &Replica) -> bool {
         replica.is_good() && !self.withdrawn.contains(&key)
     }
 
-    /// Takes a replica into the fingerprints, if it is vouched for.
+    /// Adds a replica to the fingerprints, unless it is corrupt or withdrawn.
     fn vouch(&mut self, key: ReplicaKey, replica: &Replica) {
         if self.is_vouched_for(key, replica) {
             self.buckets[bucket_of(key.block) as usize].add(&replica.id(key));
@@ -117,7 +119,7 @@ impl Inventory {
         }
     }
 
-    /// Takes it out of them again.
+    /// Removes a replica from the fingerprints, if they include it.
     fn take_back(&mut self, key: ReplicaKey, replica: &Replica) {
         if self.is_vouched_for(key, replica) {
             self.buckets[bucket_of(key.block) as usize].remove(&replica.id(key));
@@ -125,12 +127,12 @@ impl Inventory {
         }
     }
 
-    /// The replica of a block under a generation.
+    /// Returns the replica with the given block id and generation stamp.
     pub(crate) fn get(&self, key: ReplicaKey) -> Option<Replica> {
         self.replicas.get(&key).copied()
     }
 
-    /// All replicas of a block, the oldest generation first.
+    /// Returns all replicas of a block, oldest generation stamp first.
     pub(crate) fn of_block(
         &self,
         block: BlockId,
@@ -142,24 +144,24 @@ impl Inventory {
         self.replicas.range(all).map(|(key, replica)| (*key, *replica))
     }
 
-    /// The newest generation of a block that is held here.
+    /// Returns the newest generation stamp among the local replicas of a block.
     pub(crate) fn newest(&self, block: BlockId) -> Option<Generation> {
         self.of_block(block).next_back().map(|(key, _)| key.generation)
     }
 
-    /// The block with the highest id that is held here, in whatever state.
+    /// Returns the highest block id of any local replica, in any state.
     pub(crate) fn last_block(&self) -> Option<BlockId> {
         self.replicas.last_key_value().map(|(key, _)| key.block)
     }
 
-    /// The replica that follows `after` in order, or the first.
+    /// Returns the next replica after the key `after`, or the first replica if `after` is `None`.
     pub(crate) fn next_after(&self, after: Option<ReplicaKey>) -> Option<(ReplicaKey, Replica)> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let (key, replica) = self.replicas.range((start, Bound::Unbounded)).next()?;
         Some((*key, *replica))
     }
 
-    /// At most `count` replicas that follow `after` in order.
+    /// Returns up to `count` replicas that follow `after`, in key order.
     pub(crate) fn slice_after(
         &self,
         after: Option<ReplicaKey>,
@@ -170,17 +172,18 @@ impl Inventory {
         following.map(|(key, replica)| (*key, *replica)).collect()
     }
 
-    /// Fingerprint of every replica that is vouched for.
+    /// Returns the combined fingerprint of all replicas that are neither corrupt nor withdrawn.
     pub(crate) fn root(&self) -> Fingerprint {
         self.root
     }
 
-    /// Fingerprints of the buckets that are not empty, in order.
+    /// Returns the fingerprint of each non-empty block report bucket, in bucket order.
     pub(crate) fn buckets(&self) -> impl Iterator<Item = (u32, Fingerprint)> + '_ {
         (0..).zip(self.buckets.iter().copied()).filter(|(_, hash)| !hash.is_empty())
     }
 
-    /// The replicas that are vouched for in each of `buckets`, in order; buckets that do not exist are passed over.
+    /// Lists the replicas in each of `buckets` in key order, except corrupt and withdrawn ones. Invalid bucket numbers
+    /// are ignored.
     pub(crate) fn list_buckets(&self, buckets: &[u32]) -> BTreeMap<u32, Vec<ReplicaId>> {
         let asked = buckets.iter().copied().filter(|bucket| *bucket < REPORT_BUCKETS);
         let mut listed: BTreeMap<u32, Vec<ReplicaId>> =
@@ -194,22 +197,22 @@ impl Inventory {
         listed
     }
 
-    /// Replicas known to be bad, in order.
+    /// Returns the replicas that are known to be corrupt, in key order.
     pub(crate) fn quarantined(&self) -> impl Iterator<Item = (ReplicaKey, Replica)> + '_ {
         self.replicas.iter().filter(|(_, held)| !held.is_good()).map(|(key, held)| (*key, *held))
     }
 
-    /// How many replicas are known to be bad.
+    /// Returns the number of replicas that are known to be corrupt.
     pub(crate) fn quarantined_count(&self) -> u64 {
         self.quarantined
     }
 
-    /// How many replicas there are, bad ones too.
+    /// Returns the number of replicas, including corrupt ones.
     pub(crate) fn len(&self) -> u64 {
         self.replicas.len() as u64
     }
 
-    /// Bytes of the blocks on one data folder.
+    /// Returns the total length of the replicas in one data directory.
     pub(crate) fn stored_bytes(&self, volume: VolumeIndex) -> u64 {
         self.stored_bytes.get(&volume).copied().unwrap_or(0)
     }

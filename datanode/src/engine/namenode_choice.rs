@@ -1,8 +1,9 @@
 //! Chooses the namenode to register with, and the addresses to watch.
 //!
-//! [`NamenodeChoice`] learns from the *views* that namenodes send. It follows one group at a time, because terms are
-//! comparable only within a group. An address is *live* while its `Watch` stream delivers views. Without a group, the
-//! configured addresses are tried in turn.
+//! [`NamenodeChoice`] learns from the *views* that namenodes send: each lists the members, term and leader of the
+//! sender's high availability group. It follows one group at a time, because terms are comparable only within a group.
+//! An address is *live* while its `Watch` stream delivers views. Without a group, the configured addresses are tried in
+//! turn.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,27 +17,27 @@ const REDIRECTS_MAX: u32 = 2;
 /// Identifies a group of namenodes.
 pub(crate) type GroupId = [u8; 16];
 
-/// Why an attempt or a session must be abandoned.
+/// The reason why a registration attempt or a session with a namenode must be abandoned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Leave {
-    /// There is a newer leader, or a working address of the leader.
+    /// A newer leader was elected, or a working address of the leader was found.
     NewLeader,
     /// A recovery or a restore replaced the namenode's group.
     Retired,
 }
 
-/// The namenode that is believed to serve.
+/// The namenode that is believed to be the leader (the active namenode).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Leadership {
     /// The best address of the leader.
     pub(crate) address: String,
-    /// 0 for a recovered lone namenode.
+    /// The leader's election term, or 0 for a standalone namenode that replaced a group.
     pub(crate) term: u64,
     group: Option<GroupId>,
     member: u64,
-    /// Whether the leader's own live view shows this leadership.
+    /// Whether the leader itself has confirmed this leadership on a live `Watch` stream.
     confirmed: bool,
-    /// 0 if unknown.
+    /// The leader's epoch, or 0 if it is unknown.
     epoch: u64,
 }
 
@@ -46,7 +47,7 @@ impl Leadership {
     }
 }
 
-/// What the latest view from a live address says about its sender.
+/// The identity and role of the namenode at a live address, according to its latest group view.
 #[derive(Debug)]
 struct Responder {
     cluster: ClusterId,
@@ -67,16 +68,16 @@ struct Group {
     members: Vec<Member>,
 }
 
-/// The attempt or session in progress.
+/// The namenode of the current registration attempt or session.
 #[derive(Debug)]
 struct Target {
     address: String,
     group: Option<GroupId>,
-    /// Known once the datanode has registered.
+    /// The namenode's epoch, known once the datanode has registered.
     epoch: Option<u64>,
 }
 
-/// What a datanode knows about the namenodes.
+/// A datanode's knowledge of the namenodes, from which it chooses one to register with.
 #[derive(Debug)]
 pub(crate) struct NamenodeChoice {
     configured: Vec<String>,
@@ -85,11 +86,11 @@ pub(crate) struct NamenodeChoice {
     cluster: Option<ClusterId>,
     live: BTreeMap<String, Responder>,
     group: Option<Group>,
-    /// The lone namenode that replaced the followed group. Its address may not be configured.
+    /// The address of the standalone namenode that replaced the followed group. It may not be a configured address.
     recovered: Option<String>,
     retired: VecDeque<(ClusterId, GroupId)>,
     target: Option<Target>,
-    /// The leadership that was known when the last attempt began.
+    /// The leader that was known when the last registration attempt began.
     tried: Option<Leadership>,
     redirect: Option<String>,
     redirects: u32,
@@ -97,7 +98,8 @@ pub(crate) struct NamenodeChoice {
 }
 
 impl NamenodeChoice {
-    /// `configured` must not be empty. `cluster` is the cluster that the datanode has joined, if any.
+    /// Creates the initial state. `configured` must not be empty. `cluster` is the cluster that the datanode has
+    /// joined, if any.
     pub(crate) fn new(configured: Vec<String>, cluster: Option<ClusterId>) -> Self {
         assert!(!configured.is_empty(), "a datanode needs a namenode address");
         Self {
@@ -116,7 +118,7 @@ impl NamenodeChoice {
         }
     }
 
-    /// Learns from a view that arrived from `address`. Returns the leadership if it is new.
+    /// Processes a group view received from `address`. Returns the leader if the view revealed a new leadership.
     pub(crate) fn observe(&mut self, address: &str, view: &GroupView) -> Option<Leadership> {
         let before = self.leadership();
         self.watch_failed(address);
@@ -145,7 +147,7 @@ impl NamenodeChoice {
         self.leadership().filter(|now| before.is_none_or(|before| !before.is_same_term(now)))
     }
 
-    /// The `Watch` stream to `address` failed, ended or timed out.
+    /// Records that the `Watch` stream to `address` failed, ended or timed out.
     pub(crate) fn watch_failed(&mut self, address: &str) {
         self.unprobed.remove(address);
         self.live.remove(address);
@@ -186,7 +188,7 @@ impl NamenodeChoice {
             group.leader = leader.cloned();
         }
         group.term = view.term;
-        // A follower may lag. Only the leader can take back a membership change that was never committed.
+        // A follower's view may be outdated. Only the leader's view may roll back an uncommitted membership change.
         let from_leader = leader.is_some_and(|leader| leader.id == view.responder_id);
         if from_leader || view.version > group.version || group.members.is_empty() {
             group.version = view.version;
@@ -198,7 +200,7 @@ impl NamenodeChoice {
     pub(crate) fn watched(&self) -> Vec<String> {
         let mut wanted: Vec<&String> = self.configured.iter().chain(&self.recovered).collect();
         for member in self.members() {
-            // Addresses that are preferred to the live one stay watched, so that they are used once they work.
+            // Keep watching addresses that are preferred to the working one, so that they are used once they respond.
             if !self.configured.iter().any(|address| self.reaches(address, member.id)) {
                 wanted.push(&member.address);
                 if !self.reaches(&member.address, member.id) {
@@ -210,8 +212,8 @@ impl NamenodeChoice {
         wanted.into_iter().filter(|it| !it.is_empty() && seen.insert(*it)).cloned().collect()
     }
 
-    /// Whether the first attempt may begin. Joining a cluster is permanent, so a new datanode with several addresses
-    /// first finds out whether one of them belongs to a group.
+    /// Returns whether the first registration attempt may begin. Joining a cluster is permanent, so a new datanode with
+    /// several namenode addresses first finds out whether one of them belongs to a group.
     pub(crate) fn is_ready(&self) -> bool {
         self.cluster.is_some()
             || self.group.is_some()
@@ -219,22 +221,22 @@ impl NamenodeChoice {
             || self.unprobed.is_empty()
     }
 
-    /// The datanode's cluster or, before it has joined one, the cluster of the followed group.
+    /// Returns the datanode's cluster or, before it has joined one, the cluster of the namenode group that it follows.
     pub(crate) fn expected_cluster(&self) -> Option<ClusterId> {
         self.cluster.or(self.group.as_ref().map(|group| group.cluster))
     }
 
-    /// The followed group. There is none with a lone namenode.
+    /// Returns the id of the namenode group that the datanode follows, or `None` with a standalone namenode.
     pub(crate) fn group_id(&self) -> Option<GroupId> {
         self.group.as_ref().map(|group| group.id)
     }
 
-    /// The groups whose leaders must refuse this datanode.
+    /// Returns the namenode groups that a recovery or restore has replaced. Their leaders must refuse this datanode.
     pub(crate) fn retired_groups(&self) -> impl Iterator<Item = GroupId> {
         self.retired.iter().map(|(_, id)| *id)
     }
 
-    /// Begins an attempt, and returns the address to register with.
+    /// Begins a registration attempt, and returns the address to register with.
     pub(crate) fn begin(&mut self) -> String {
         let (leadership, is_new) = (self.leadership(), self.has_new_leader());
         if is_new {
@@ -255,7 +257,7 @@ impl NamenodeChoice {
     }
 
     fn next_in_turn(&mut self) -> String {
-        // An attempt at a frozen member lasts until its timeout, so live addresses are preferred.
+        // Prefer addresses that are sending views, because an attempt at a hung namenode blocks until its timeout.
         let rank = |address: &String| match (&self.group, self.live.get(address)) {
             (None, _) => 0,
             (Some(group), Some(it)) if it.cluster == group.cluster => {
@@ -272,7 +274,7 @@ impl NamenodeChoice {
         candidates.swap_remove(turn % candidates.len())
     }
 
-    /// The attempt succeeded, and the datanode belongs to `cluster`.
+    /// Records that the registration succeeded, and that the datanode belongs to `cluster`.
     pub(crate) fn registered(&mut self, cluster: ClusterId, epoch: u64) {
         if self.expected_cluster().is_some_and(|expected| expected != cluster) {
             (self.group, self.recovered) = (None, None);
@@ -285,7 +287,8 @@ impl NamenodeChoice {
         self.adopt_term();
     }
 
-    /// Notes that a session that began before the views arrived belongs to the current leadership.
+    /// Marks the current leader as already tried if the session has its epoch. This covers a session that began before
+    /// the leader's view arrived.
     fn adopt_term(&mut self) {
         let epoch = self.target.as_ref().and_then(|target| target.epoch);
         if let Some(leader) = self.leadership().filter(|leader| Some(leader.epoch) == epoch) {
@@ -293,7 +296,8 @@ impl NamenodeChoice {
         }
     }
 
-    /// The attempt or session ended, possibly with a redirect. Returns whether to follow it without a pause.
+    /// Records the end of the attempt or session. Returns whether to follow `redirect` immediately, without a backoff
+    /// pause.
     pub(crate) fn ended(&mut self, redirect: Option<&str>) -> bool {
         let asked = self.target.take().map(|target| target.address);
         let route = |address: &str| match self.member_at(address) {
@@ -309,7 +313,7 @@ impl NamenodeChoice {
         self.redirect.is_some()
     }
 
-    /// Whether the attempt, session or pause in progress must end now.
+    /// Returns the reason, if any, to abandon the current registration attempt, session or backoff pause.
     pub(crate) fn must_leave(&self) -> Option<Leave> {
         let session = self.target.as_ref().filter(|target| target.epoch.is_some());
         if session.is_some_and(|session| self.is_retired(session.group)) {
@@ -328,7 +332,7 @@ impl NamenodeChoice {
         match (tried, target.epoch) {
             (Some(_), Some(_)) => false,
             (Some(_), None) => became_reachable && !at_leader,
-            // A redirect can be faster than the view, so the session may already belong to the new term.
+            // A redirect can arrive before the new leader's view, so the session may already belong to the new term.
             (None, Some(epoch)) => !at_leader || (leader.epoch != 0 && leader.epoch != epoch),
             (None, None) => !at_leader || self.tried.is_some(),
         }
@@ -348,7 +352,7 @@ impl NamenodeChoice {
         Some(Leadership { address, term, group, member, confirmed, epoch })
     }
 
-    /// The best address of `member`.
+    /// Returns the most preferred address at which `member` responds, or else its advertised address.
     fn route(&self, member: &Member) -> String {
         let mut known = self.configured.iter().chain([&member.address, &member.external_address]);
         known.find(|address| self.reaches(address, member.id)).unwrap_or(&member.address).clone()

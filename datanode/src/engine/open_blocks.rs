@@ -1,11 +1,13 @@
-//! Blocks that are no replicas yet: who writes them, who left them, and who may go on with them.
+//! Tracks unfinalized blocks and their writers, and decides which writer may resume a block.
 //!
-//! A block that is being received is *open*. When its writer leaves, what is verified of it stays, open without a
-//! writer, until a writer of a newer generation takes it over, or the namenode orders it dropped or made a replica.
-//! While somebody has a block in hand under a generation, that is *claimed*: nobody else touches it then.
+//! A block that is being received is *open* (a replica being written, in HDFS terms). When its writer disconnects, the
+//! verified prefix stays open without a writer. It remains until a writer with a newer generation stamp takes it over,
+//! or the namenode commands its deletion or finalization. An operation *claims* a block and generation stamp for
+//! exclusive use: no other operation touches it meanwhile.
 //!
-//! The newest generation of a block that was ever seen here is a *fence*: who comes with an older one is refused. Most
-//! of it follows from what is held; what does not is remembered for as many blocks as there is room for.
+//! The newest generation stamp that this datanode has seen for a block is a *fence*: requests with an older stamp are
+//! rejected. Most fences follow from the replicas that are stored here. The others are remembered for a limited number
+//! of blocks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -14,51 +16,52 @@ use doldam_proto::id::{BlockId, Generation};
 
 use super::replica::ReplicaKey;
 
-/// Blocks whose newest generation is remembered without anything of them being here.
+/// Maximum number of blocks whose newest generation stamp is remembered independently of any local replica.
 const FENCES_MAX: usize = 100_000;
 
-/// What somebody has a block in hand for.
+/// The purpose for which a block is exclusively claimed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Claimed<S> {
-    /// To write it; by the signal the writer is told to leave.
+    /// A writer is writing the block. The signal tells the writer to stop.
     Writer(S),
-    /// To write a repair copy of it.
+    /// A re-replication copy of the block is being received.
     Copy,
-    /// To remove it, or to make something else of it.
+    /// The block is being deleted, recovered or converted to another state.
     Taken,
 }
 
-/// Why a block may not be had under a generation.
+/// The reason why a block cannot be claimed with a given generation stamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// A newer one was seen.
+    /// This datanode has seen a newer generation stamp.
     Newer(Generation),
-    /// Somebody has it in hand.
+    /// Another operation has claimed the block.
     Claimed,
-    /// It was written under this generation, and left.
+    /// A writer already wrote to the block with this generation stamp, and abandoned it.
     Left,
 }
 
-/// What there is of a block under one generation.
+/// A local copy of a block, open or finalized, with one generation stamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Held {
-    /// Under which.
+    /// The copy's generation stamp.
     pub(crate) generation: Generation,
-    /// Verified bytes.
+    /// The number of verified bytes.
     pub(crate) length: u64,
-    /// Whether it is open, rather than a replica.
+    /// Whether the copy is still open rather than finalized.
     pub(crate) is_open: bool,
 }
 
-/// The blocks that are open or claimed. `F` is what the shell keeps of an open one, `S` how a writer is told to leave.
+/// The blocks that are open (unfinalized) or claimed. `F` is the I/O layer's state for an open block, and `S` is the
+/// signal that tells a writer to stop.
 #[derive(Debug)]
 pub(crate) struct OpenBlocks<F, S> {
     open: BTreeMap<ReplicaKey, F>,
     claims: BTreeMap<ReplicaKey, Claimed<S>>,
     fences: BTreeMap<BlockId, Generation>,
-    /// Of the fences, in the order they came.
+    /// The keys of `fences` in insertion order, so that the oldest can be evicted.
     fenced: VecDeque<BlockId>,
-    /// Of what is here and could not be taken in.
+    /// The paths of open blocks that exist on disk but could not be loaded at startup.
     left_out: BTreeMap<BlockId, PathBuf>,
 }
 
@@ -71,8 +74,8 @@ impl<F, S> Default for OpenBlocks<F, S> {
 }
 
 impl<F, S> OpenBlocks<F, S> {
-    /// The newest generation of `key`'s block that was seen, if it is newer than `key`'s; `stored` is the newest of
-    /// the replicas.
+    /// Returns the newest generation stamp seen for `key`'s block, if it is newer than `key`'s. `stored` is the newest
+    /// stamp among the finalized replicas.
     pub(crate) fn newer_than(
         &self,
         key: ReplicaKey,
@@ -87,8 +90,8 @@ impl<F, S> OpenBlocks<F, S> {
         newest.filter(|newest| *newest > key.generation)
     }
 
-    /// The same for a repair copy, which the namenode ordered: only replicas and other copies stand against it, for
-    /// what is open may come to nothing.
+    /// Like `newer_than`, but for a re-replication copy. Only finalized replicas and other copies count, because an
+    /// open block may never be finalized.
     pub(crate) fn newer_than_copy(
         &self,
         key: ReplicaKey,
@@ -102,10 +105,10 @@ impl<F, S> OpenBlocks<F, S> {
         stored.max(copies.max()).filter(|newest| *newest > key.generation)
     }
 
-    /// Takes a block in hand under a generation, until [`release`](Self::release).
+    /// Claims a block and generation stamp for exclusive use, until [`release`](Self::release).
     ///
     /// # Errors
-    /// If a newer one was seen, or somebody has this one in hand.
+    /// Fails if a newer generation stamp was seen, or if `key` is already claimed.
     pub(crate) fn claim(
         &mut self,
         key: ReplicaKey,
@@ -122,10 +125,10 @@ impl<F, S> OpenBlocks<F, S> {
         self.take(key, claimed)
     }
 
-    /// Takes a block in hand whatever its generation is.
+    /// Claims a block without checking for newer generation stamps.
     ///
     /// # Errors
-    /// If somebody has it in hand.
+    /// Fails if `key` is already claimed.
     pub(crate) fn take(&mut self, key: ReplicaKey, claimed: Claimed<S>) -> Result<(), Refusal> {
         if self.claims.contains_key(&key) {
             return Err(Refusal::Claimed);
@@ -134,10 +137,10 @@ impl<F, S> OpenBlocks<F, S> {
         Ok(())
     }
 
-    /// As [`claim`](Self::claim) for a writer that brings the block from its first byte on.
+    /// Like [`claim`](Self::claim), for a writer that sends the block from its first byte.
     ///
     /// # Errors
-    /// As there, or if there is something of it under this very generation.
+    /// Fails as `claim` does, and also if an abandoned open block has the same generation stamp.
     pub(crate) fn claim_anew(
         &mut self,
         key: ReplicaKey,
@@ -150,12 +153,12 @@ impl<F, S> OpenBlocks<F, S> {
         self.claim(key, Claimed::Writer(signal), stored)
     }
 
-    /// Gives a block back.
+    /// Releases the claim on a block.
     pub(crate) fn release(&mut self, key: ReplicaKey) {
         self.claims.remove(&key);
     }
 
-    /// Refuses generations of `key`'s block below `key`'s from now on.
+    /// Fences the block: generation stamps older than `key`'s are rejected from here on.
     pub(crate) fn fence(&mut self, key: ReplicaKey) {
         let known = self.fences.get(&key.block).copied();
         if known.is_none() {
@@ -169,7 +172,7 @@ impl<F, S> OpenBlocks<F, S> {
         self.fences.insert(key.block, known.unwrap_or_default().max(key.generation));
     }
 
-    /// Signals of the writers of `key`'s block under older generations.
+    /// Returns the stop signals of the writers of `key`'s block that have older generation stamps.
     pub(crate) fn writers_below(&self, key: ReplicaKey) -> impl Iterator<Item = &S> {
         self.claims.range(older_than(key)).filter_map(|(_, claimed)| match claimed {
             Claimed::Writer(signal) => Some(signal),
@@ -177,7 +180,7 @@ impl<F, S> OpenBlocks<F, S> {
         })
     }
 
-    /// Whether somebody has `key`'s block in hand under an older generation, other than for a repair copy.
+    /// Returns whether `key`'s block is claimed with an older generation stamp. Re-replication copies do not count.
     pub(crate) fn is_claimed_below(&self, key: ReplicaKey) -> bool {
         self.claims.range(older_than(key)).any(|(_, claimed)| match claimed {
             Claimed::Writer(_) | Claimed::Taken => true,
@@ -185,12 +188,12 @@ impl<F, S> OpenBlocks<F, S> {
         })
     }
 
-    /// What a block is in hand for under this generation.
+    /// Returns the current claim on `key`, if any.
     pub(crate) fn claimed(&self, key: ReplicaKey) -> Option<&Claimed<S>> {
         self.claims.get(&key)
     }
 
-    /// The block with the highest id that is open, in hand or remembered.
+    /// Returns the highest id of any block that is open, claimed, fenced or failed to load.
     pub(crate) fn last_block(&self) -> Option<BlockId> {
         let open = self.open.last_key_value().map(|(key, _)| key.block);
         let claimed = self.claims.last_key_value().map(|(key, _)| key.block);
@@ -199,32 +202,32 @@ impl<F, S> OpenBlocks<F, S> {
         open.max(claimed).max(fenced).max(left_out)
     }
 
-    /// A block is open from now on.
+    /// Registers an open block, and returns the entry that it replaces, if any.
     pub(crate) fn insert(&mut self, key: ReplicaKey, file: F) -> Option<F> {
         self.open.insert(key, file)
     }
 
-    /// There is an open one that cannot be used: what it has is not known.
+    /// Records an open block at `path` that could not be loaded, so its contents are unknown.
     pub(crate) fn leave_out(&mut self, block: BlockId, path: PathBuf) {
         self.left_out.insert(block, path);
     }
 
-    /// What is here of a block and cannot be used, if anything.
+    /// Returns the path of the block's open file if that file could not be loaded.
     pub(crate) fn left_out(&self, block: BlockId) -> Option<&Path> {
         self.left_out.get(&block).map(PathBuf::as_path)
     }
 
-    /// A block is open no more.
+    /// Unregisters an open block, and returns its state.
     pub(crate) fn remove(&mut self, key: ReplicaKey) -> Option<F> {
         self.open.remove(&key)
     }
 
-    /// What is open under a generation.
+    /// Returns the open block with the given id and generation stamp.
     pub(crate) fn get(&self, key: ReplicaKey) -> Option<&F> {
         self.open.get(&key)
     }
 
-    /// What is open of a block, the oldest first.
+    /// Returns the open copies of a block, oldest generation stamp first.
     pub(crate) fn of_block(&self, block: BlockId) -> impl Iterator<Item = (ReplicaKey, &F)> {
         self.open.range(all_of(block)).map(|(key, file)| (*key, file))
     }
@@ -234,12 +237,12 @@ impl<F, S> OpenBlocks<F, S> {
         self.open.len()
     }
 
-    /// All that is open, in order.
+    /// Returns all open blocks, in key order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (ReplicaKey, &F)> {
         self.open.iter().map(|(key, file)| (*key, file))
     }
 
-    /// What is open and nobody has in hand, in order.
+    /// Returns the open blocks that are not claimed, in key order.
     pub(crate) fn without_writer(&self) -> impl Iterator<Item = (ReplicaKey, &F)> {
         self.iter().filter(|(key, _)| !self.claims.contains_key(key))
     }
@@ -254,29 +257,29 @@ fn older_than(key: ReplicaKey) -> std::ops::Range<ReplicaKey> {
     ReplicaKey { generation: Generation(0), ..key }..key
 }
 
-/// Of what there is of a block, that from which its first `length` bytes may be gone on with under `generation`: the
-/// newest first, and at one generation what is open first.
+/// Returns the local copies from which a writer with `generation` may resume after the first `length` bytes. The newest
+/// come first and, within one generation stamp, the open copy comes first.
 pub(crate) fn sources(mut held: Vec<Held>, generation: Generation, length: u64) -> Vec<Held> {
     held.retain(|it| it.generation <= generation && it.length >= length);
     held.sort_unstable_by_key(|it| std::cmp::Reverse((it.generation, it.is_open)));
     held
 }
 
-/// Whether the file of `source` may be written from `length` on. What else there is of the block may be the same file
-/// under another name: of that no byte may change.
+/// Returns whether the file of `source` may be written in place from offset `length`. Other copies of the block may be
+/// hard links to the same file, and none of their bytes may change.
 pub(crate) fn may_share_file(held: &[Held], source: Held, length: u64) -> bool {
     held.iter().all(|it| (*it == source && it.is_open) || (!it.is_open && it.length <= length))
 }
 
-/// Of what there is of a block, the one to read its first `length` bytes from: of the generation asked for if it can
-/// be, else the newest; a replica before what is open.
+/// Chooses the local copy from which to read the first `length` bytes of a block. Prefers the requested generation
+/// stamp, then the newest, and a finalized replica over an open block.
 pub(crate) fn to_read(held: &[Held], asked: Generation, length: u64) -> Option<Held> {
     let long_enough = held.iter().filter(|it| it.length >= length);
     long_enough.max_by_key(|it| (it.generation == asked, it.generation, !it.is_open)).copied()
 }
 
-/// Of what there is of a block, what may be told of when its writer is gone: the newest first, and at one generation
-/// what is open first.
+/// Returns the non-empty local copies that block recovery may report. The newest come first and, within one generation
+/// stamp, the open copy comes first.
 pub(crate) fn to_recover(held: Vec<Held>, below: Generation) -> Vec<Held> {
     sources(held, below, 1)
 }

@@ -1,12 +1,13 @@
-//! The namenode's orders: each carried out once, in time, and not too many at once.
+//! Schedules datanode commands (`Order` in the code): each runs once, before its deadline, and within concurrency
+//! limits.
 //!
-//! Orders name the epoch they were given in. Those of another epoch are not carried out: the
-//! namenode that gave them is gone, and the present one plans for itself. Answers name it, too, for
-//! each epoch counts its orders anew. An order that is sent again is not done again; if it is done
-//! already, its answer is.
+//! Each command carries the epoch in which the namenode issued it. Commands from another epoch are not executed: the
+//! namenode that issued them is gone, and the current one makes its own plans. Results carry the epoch too, because
+//! command ids restart in each epoch. A command that is sent twice is executed once. If it has already finished, its
+//! result is sent again.
 //!
-//! The shell feeds [`OrderBook`] with [`received`](OrderBook::received) and
-//! [`finished`](OrderBook::finished), and after each of them, and when a deadline passes, asks
+//! The I/O layer passes events to [`OrderBook`] with [`received`](OrderBook::received) and
+//! [`finished`](OrderBook::finished). After each event, and when a deadline passes, it calls
 //! [`poll_actions`](OrderBook::poll_actions).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,62 +18,62 @@ use doldam_runtime::clock::Uptime;
 
 /// The epoch of a datanode that is not registered.
 pub(crate) const NO_EPOCH: u64 = 0;
-/// Orders that may wait at once; more are refused, and the namenode plans anew.
+/// Maximum number of queued commands. Further commands are rejected, and the namenode plans them again.
 const WAITING_MAX: usize = 10_000;
-/// Orders by which abandoned files are closed that may wait beyond these.
+/// Additional queue capacity, beyond `WAITING_MAX`, for lease recovery commands.
 const RECOVERIES_WAITING_MAX: usize = 1000;
-/// Answers that are remembered, for orders that are sent again.
+/// Maximum number of results that are remembered in case a command is sent again.
 const ANSWERS_MAX: usize = 10_000;
 
-/// What of a kind may run at once: none of them may starve clients of the disk or the network.
+/// Concurrency limits for each kind of command, so that no kind starves clients of disk or network bandwidth.
 #[expect(clippy::struct_field_names, reason = "a limit ends in `max` here")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OrderLimits {
-    /// Copies to other nodes.
+    /// Maximum number of concurrent copies to other datanodes.
     pub(crate) copies_max: usize,
-    /// Removals.
+    /// Maximum number of concurrent replica deletions.
     pub(crate) drops_max: usize,
-    /// Verifications.
+    /// Maximum number of concurrent replica verifications.
     pub(crate) verifies_max: usize,
-    /// Recoveries of blocks that writers left, and what is made of them.
+    /// Maximum number of concurrent commands that recover or finalize abandoned blocks.
     pub(crate) recoveries_max: usize,
 }
 
-/// What became of an order.
+/// The result of a datanode command, to be sent to the namenode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Answer {
-    /// The epoch that the order was given in.
+    /// The namenode epoch in which the command was issued.
     pub(crate) epoch: u64,
-    /// Which order.
+    /// The command's id.
     pub(crate) order: u64,
-    /// Why it was not carried out, if it was not.
+    /// Success, or the reason why the command failed.
     pub(crate) result: Result<(), String>,
 }
 
-/// What the shell is to do.
+/// An action for the I/O layer to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Carry an order out, and report it by [`OrderBook::finished`]; give up at `until`.
+    /// Execute a command, and report its result with [`OrderBook::finished`]. Abort it at `until`.
     Start {
-        /// The epoch to report it under.
+        /// The epoch to pass back with the result.
         epoch: u64,
-        /// What to do.
+        /// The command to execute.
         order: Order,
-        /// When it is too late.
+        /// The command's deadline.
         until: Uptime,
     },
-    /// End a copy that was started, and report it like any other.
+    /// Cancel a running copy, and report its result like any other.
     Stop {
-        /// The epoch it was started under.
+        /// The epoch in which the copy was started.
         epoch: u64,
-        /// Which order.
+        /// The id of the copy command.
         order: u64,
     },
-    /// Tell the namenode.
+    /// Send a command's result to the namenode.
     Answer(Answer),
 }
 
-/// Kinds of orders that wait for each other.
+/// A class of commands that share a queue and a concurrency limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Lane {
     Copy,
@@ -84,12 +85,12 @@ enum Lane {
 }
 
 impl Lane {
-    /// Those whose orders are started, each when there is room in it.
+    /// The lanes whose commands are queued and started. `Cancel` commands are handled on receipt instead.
     const STARTED: [Self; 5] = [Self::Copy, Self::Drop, Self::Verify, Self::Recover, Self::Report];
 }
 
-/// Orders that were not begun. Each is found by its number, its lane and its deadline: after a large deletion there are
-/// thousands, and one comes or goes at a time.
+/// Commands that have not started, indexed by lane and id, and by deadline. After a large deletion there are thousands,
+/// and they are added and removed one at a time.
 #[derive(Debug, Default)]
 struct Waiting {
     orders: BTreeMap<(Lane, u64), (Order, Uptime)>,
@@ -109,30 +110,30 @@ impl Waiting {
         Some((order, until))
     }
 
-    /// The first of a lane: the namenode numbers its orders as it gives them. Those by which an abandoned file is
-    /// closed go before the others: there may be thousands of these, and such a file is to be closed soon.
+    /// Removes the oldest command of a lane; the namenode assigns ids in ascending order. Lease recovery commands go
+    /// first, because thousands of others may be queued and an abandoned file should be closed soon.
     fn pop(&mut self, lane: Lane) -> Option<(Order, Uptime)> {
         let first = |from| self.orders.range((lane, from)..=(lane, u64::MAX)).next();
         let (&(_, id), _) = first(RECOVERY_ORDERS_FROM).or_else(|| first(0))?;
         self.remove(lane, id)
     }
 
-    /// One for which it is too late.
+    /// Removes a command whose deadline has passed, if there is one.
     fn pop_overdue(&mut self, now: Uptime) -> Option<Order> {
         let (_, lane, id) = *self.deadlines.first().filter(|(until, ..)| *until <= now)?;
         self.remove(lane, id).map(|(order, _)| order)
     }
 }
 
-/// The orders of one node.
+/// The scheduler for a datanode's queued and running commands.
 #[derive(Debug)]
 pub(crate) struct OrderBook {
     limits: OrderLimits,
     epoch: u64,
     waiting: Waiting,
-    /// Of this epoch and of earlier ones: what runs takes its place until it has ended.
+    /// Running commands by epoch and id. Those of earlier epochs count against the limits until they finish.
     running: BTreeMap<(u64, u64), Lane>,
-    /// How many of them there are in each lane.
+    /// The number of running commands in each lane.
     running_in: BTreeMap<Lane, usize>,
     answered: BTreeMap<u64, Result<(), String>>,
     answered_order: VecDeque<u64>,
@@ -140,7 +141,7 @@ pub(crate) struct OrderBook {
 }
 
 impl OrderBook {
-    /// Without any order.
+    /// Creates a scheduler without any commands.
     pub(crate) fn new(limits: OrderLimits) -> Self {
         Self {
             limits,
@@ -154,7 +155,8 @@ impl OrderBook {
         }
     }
 
-    /// The node registered in `epoch`. If it is another than before, what still waits is forgotten.
+    /// Records a registration in `epoch`. If the epoch has changed, queued commands and remembered results are
+    /// discarded.
     pub(crate) fn registered(&mut self, epoch: u64) {
         if epoch == self.epoch {
             return;
@@ -166,7 +168,7 @@ impl OrderBook {
         self.actions.retain(|action| !matches!(action, Action::Answer(_)));
     }
 
-    /// Orders came in a message of `epoch`.
+    /// Handles the commands in a message from namenode epoch `epoch`.
     pub(crate) fn received(&mut self, now: Uptime, epoch: u64, orders: Vec<Order>) {
         for order in orders {
             if epoch != self.epoch {
@@ -175,7 +177,7 @@ impl OrderBook {
             } else if let Some(result) = self.answered.get(&order.id).cloned() {
                 self.tell(order.id, result);
             } else if self.is_known(&order) {
-                // Its answer is still to come.
+                // A duplicate of a queued or running command. Its result is sent when it finishes.
             } else if let OrderKind::Cancel(copy) = order.kind {
                 self.cancel(copy);
                 self.answer(order.id, Ok(()));
@@ -188,7 +190,7 @@ impl OrderBook {
         }
     }
 
-    /// A copy that waits is not begun, one that runs is stopped; the namenode wants to hear of neither.
+    /// Cancels a copy: removes it if it is queued, and stops it if it is running. The namenode needs no result for it.
     fn cancel(&mut self, copy: u64) {
         self.waiting.remove(Lane::Copy, copy);
         if self.running.get(&(self.epoch, copy)) == Some(&Lane::Copy) {
@@ -196,7 +198,7 @@ impl OrderBook {
         }
     }
 
-    /// An order that was started under `epoch` has ended.
+    /// Records the result of a command that was started in `epoch`.
     pub(crate) fn finished(&mut self, epoch: u64, order: u64, result: Result<(), String>) {
         let Some(lane) = self.running.remove(&(epoch, order)) else { return };
         *self.running_in.entry(lane).or_default() -= 1;
@@ -205,7 +207,7 @@ impl OrderBook {
         }
     }
 
-    /// What to do now.
+    /// Fails overdue commands, starts queued commands within the limits, and returns the resulting actions.
     pub(crate) fn poll_actions(&mut self, now: Uptime) -> Vec<Action> {
         while let Some(order) = self.waiting.pop_overdue(now) {
             self.answer(order.id, Err("timed out in the queue".to_owned()));
@@ -222,12 +224,12 @@ impl OrderBook {
         std::mem::take(&mut self.actions)
     }
 
-    /// When [`poll_actions`](Self::poll_actions) is due even if nothing happens.
+    /// Returns the time at which [`poll_actions`](Self::poll_actions) must be called even if no event occurs.
     pub(crate) fn next_deadline(&self) -> Option<Uptime> {
         self.waiting.deadlines.first().map(|(until, ..)| *until)
     }
 
-    /// How many orders run or wait.
+    /// Returns the number of running and queued commands.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.waiting.orders.len() + self.running.len()
@@ -269,7 +271,7 @@ impl OrderBook {
             Lane::Verify => self.limits.verifies_max,
             Lane::Recover => self.limits.recoveries_max,
             Lane::Report => 1,
-            Lane::Cancel => usize::MAX, // Done when it is received.
+            Lane::Cancel => usize::MAX, // Executed immediately on receipt.
         }
     }
 }

@@ -1,10 +1,10 @@
-//! What the namenode has to be told of single replicas, until it surely was.
+//! Holds the replica events of incremental block reports until the namenode can be assumed to have received them.
 //!
-//! The heartbeat stream has no acknowledgements, and what was sent just before it broke may be
-//! lost. So an event stays here for a while after it was sent; if the stream breaks meanwhile, it
-//! is sent again. Only the last event of a replica counts, so this is a map, and what is sent again
-//! is never older news than what was sent before. Whatever is lost nevertheless, the comparison of
-//! fingerprints finds.
+//! The heartbeat stream has no acknowledgements, so messages sent just before it broke may be lost. An event is
+//! therefore kept for a while after it was sent, and is sent again if the stream breaks meanwhile. Only the latest
+//! event of each replica matters, so the events are kept in a map, and a resent event is never older than one sent
+//! before. If an event is lost nevertheless, the namenode detects the difference when it compares block report
+//! fingerprints.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,38 +14,39 @@ use doldam_runtime::clock::Uptime;
 
 use super::replica::ReplicaKey;
 
-/// How long the stream must live on after an event was sent for it to count as received.
+/// An event counts as received once the heartbeat stream has stayed up for this long after sending it.
 const KEPT_AFTER_SENDING: Duration = Duration::from_secs(10);
-/// Replicas with news at once. Beyond it the oldest are left to the comparison of fingerprints.
+/// Maximum number of replicas with a pending event. Beyond it the oldest events are discarded, and the namenode detects
+/// those changes by comparing block report fingerprints.
 const EVENTS_MAX: usize = 100_000;
 
-/// What happened to a replica.
+/// A change to a replica, reported in an incremental block report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ReplicaEvent {
-    /// A repair copy is whole and published here.
+    /// The replica is complete and finalized, for example after re-replication.
     Stored {
-        /// In bytes.
+        /// The replica's length in bytes.
         length: u64,
-        /// The block's value.
+        /// The block's hash.
         value: ChainingValue,
     },
-    /// The start of a block, left by its writer, is kept here.
+    /// A writer abandoned the block, and this datanode keeps the prefix that it received.
     Open {
-        /// Verified bytes.
+        /// The number of verified bytes.
         length: u64,
     },
-    /// It was removed as ordered.
+    /// The replica was deleted on the namenode's command.
     Dropped,
-    /// It is known to be bad, and in quarantine.
+    /// The replica is corrupt and has been quarantined.
     Bad {
-        /// In bytes.
+        /// The replica's length in bytes.
         length: u64,
-        /// What is wrong with it.
+        /// A description of the corruption.
         what: String,
     },
-    /// It is in quarantine, but matches its own sidecar.
+    /// The replica is in quarantine, but matches the hashes in its own sidecar (checksum file).
     Intact {
-        /// In bytes.
+        /// The replica's length in bytes.
         length: u64,
         /// The hash in its sidecar.
         value: ChainingValue,
@@ -59,19 +60,19 @@ struct Entry {
     sent_at: Option<Uptime>,
 }
 
-/// News of replicas that the namenode may not have. Messages leave as fast as replicas are dropped, so what one costs
-/// does not depend on how much is kept.
+/// Replica events that the namenode may not have received. Messages are sent as fast as replicas are deleted, so the
+/// cost of one message must not depend on the number of events kept.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     entries: BTreeMap<ReplicaKey, Entry>,
-    /// By number: the order in which things happened.
+    /// Unsent events by sequence number, which is the order in which they occurred.
     unsent: BTreeMap<u64, ReplicaKey>,
     sent: BTreeMap<(Uptime, u64), ReplicaKey>,
     next_number: u64,
 }
 
 impl Outbox {
-    /// Something happened to a replica.
+    /// Queues an event, replacing any earlier event of the same replica.
     pub(crate) fn push(&mut self, key: ReplicaKey, event: ReplicaEvent) {
         self.remove(key);
         if self.entries.len() >= EVENTS_MAX {
@@ -86,13 +87,13 @@ impl Outbox {
         self.entries.insert(key, Entry { number, event, sent_at: None });
     }
 
-    /// Whether there is news of a replica that the namenode may not have.
+    /// Returns whether the replica has an event that the namenode may not have received.
     pub(crate) fn contains(&self, key: ReplicaKey) -> bool {
         self.entries.contains_key(&key)
     }
 
-    /// Takes up to `events_max` events that have not been sent on this stream, in the order they
-    /// happened.
+    /// Returns up to `events_max` events that have not been sent on the current stream, oldest first, and marks them as
+    /// sent.
     pub(crate) fn take_unsent(
         &mut self,
         now: Uptime,
@@ -111,12 +112,12 @@ impl Outbox {
         taken
     }
 
-    /// Whether something waits to be sent.
+    /// Returns whether any event is waiting to be sent.
     pub(crate) fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
     }
 
-    /// The stream lives: forgets what was sent on it long enough ago.
+    /// Notes that the heartbeat stream is still up, and discards the events sent at least `KEPT_AFTER_SENDING` ago.
     pub(crate) fn stream_alive(&mut self, now: Uptime) {
         while let Some(((sent_at, _), key)) = self.sent.first_key_value()
             && now >= sent_at.saturating_add(KEPT_AFTER_SENDING)
@@ -125,7 +126,7 @@ impl Outbox {
         }
     }
 
-    /// The stream broke: everything that is still here is to be sent again.
+    /// Notes that the heartbeat stream broke, and marks all remaining events for resending.
     pub(crate) fn stream_lost(&mut self) {
         for ((_, number), key) in std::mem::take(&mut self.sent) {
             self.unsent.insert(number, key);

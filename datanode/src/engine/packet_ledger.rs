@@ -1,14 +1,15 @@
 //! Decides when the packets of a Hadoop writer are acknowledged.
 //!
-//! `hflush` has no flag on the wire: the client sends what it has and waits for the acknowledgement. Readers and lease
-//! recovery rely on the namenode, so a packet that may end a flush is acknowledged only after the namenode knows it:
+//! `hflush` has no flag on the wire: the client sends its buffered data and waits for the acknowledgement. Readers and
+//! lease recovery rely on the namenode, so a packet that may end a flush is acknowledged only after it has been
+//! reported to the namenode:
 //!
-//! * A short packet may end a flush. From the first one on, every packet waits for the namenode.
-//! * A full packet is acknowledged once another has followed it. If silence follows instead, it waits for the namenode.
-//! * A packet with the sync flag waits until the namenode knows that it is on stable storage.
-//! * The packet that fills or ends the block waits for the commit.
+//! - A short packet may end a flush. From the first short packet on, every packet waits for the report.
+//! - A full packet is acknowledged once another has followed it. If the client pauses instead, it waits for the report.
+//! - A packet with the sync flag waits until the namenode knows that it is on stable storage.
+//! - The packet that fills or ends the block waits for the commit.
 //!
-//! A *checkpoint* is a length with its hash. It is reported once the whole pipeline has those bytes.
+//! A *checkpoint* is a block length with its hash. It is reported once the whole pipeline has those bytes.
 
 use std::collections::VecDeque;
 
@@ -18,12 +19,13 @@ use doldam_proto::digest::block::BlockDigest;
 
 use super::receive::{Ack, ReceiveError};
 
-/// The data of a full packet from Java with default settings.
+/// The data bytes in a full packet from the Java client with default settings.
 const FULL_PACKET_BYTES: usize = 63 << 10;
-/// The most packets, or checkpoints, that may wait. Java keeps at most 80 packets in flight.
+/// Maximum number of unacknowledged packets, and of unreported checkpoints. The Java client keeps at most 80 packets in
+/// flight.
 const WAITING_MAX: usize = 1024;
 
-/// What must be true before a packet is acknowledged, besides that the pipeline has it.
+/// The condition for acknowledging a packet, in addition to the whole pipeline having stored it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
     Successor,
@@ -58,19 +60,19 @@ pub(crate) struct PacketLedger {
     most_waiting: usize,
     full_packet_bytes: usize,
     is_flushing: bool,
-    /// The length up to which a checkpoint is needed immediately.
+    /// The block length that must be flushed and reported to the namenode immediately.
     flush_to: Option<u64>,
     sync_to: Option<u64>,
     checkpoints: VecDeque<Checkpoint>,
     stored: Ack,
-    /// What the namenode knows.
+    /// The received and synced lengths that have been reported to the namenode.
     reported: Ack,
     has_ended: bool,
     is_committed: bool,
 }
 
 impl PacketLedger {
-    /// For a block that starts with `length` bytes, of which the namenode knows `visible`.
+    /// Creates the ledger for a block that already has `length` bytes, of which `visible` are known to the namenode.
     pub(crate) fn new(block_bytes: u64, length: u64, visible: u64) -> Self {
         Self {
             block_bytes,
@@ -89,10 +91,10 @@ impl PacketLedger {
         }
     }
 
-    /// Enters a packet. Returns how many of its first bytes have arrived before.
+    /// Records a packet. Returns the number of its leading bytes that were already received.
     ///
     /// # Errors
-    /// If it cannot follow the packets before it.
+    /// Fails if the packet's offset, length or sequence number is invalid after the previous packets.
     pub(crate) fn accept(&mut self, packet: &PacketHead) -> Result<usize, ReceiveError> {
         let end = packet.offset.saturating_add(packet.data_bytes as u64);
         let max = if self.is_complete() { self.length } else { self.block_bytes };
@@ -111,7 +113,7 @@ impl PacketLedger {
         self.length = self.length.max(end);
         self.has_ended = packet.last;
         self.full_packet_bytes = self.full_packet_bytes.max(packet.data_bytes);
-        // Hadoop 3.3 starts every block after the first with a packet of one chunk. That one counts as full.
+        // Hadoop 3.3 starts every block after the first with a packet of one chunk. Do not mistake it for a flush.
         let is_opening =
             packet.offset == 0 && packet.sequence > 0 && packet.data_bytes == CHUNK_BYTES;
         if packet.sync && !packet.last {
@@ -141,7 +143,7 @@ impl PacketLedger {
         self.has_ended
     }
 
-    /// Whether another packet may be entered.
+    /// Returns whether another packet can be accepted without exceeding `WAITING_MAX`.
     pub(crate) fn has_room(&self) -> bool {
         self.waiting.len().max(self.checkpoints.len()) < WAITING_MAX
     }
@@ -151,12 +153,12 @@ impl PacketLedger {
         !self.waiting.is_empty()
     }
 
-    /// Whether the client may be unable to send more: it never had more packets in flight.
+    /// Returns whether the client's send window may be full: it has never had more packets in flight.
     pub(crate) fn is_window_full(&self) -> bool {
         self.waiting.len() > 1 && self.waiting.len() >= self.most_waiting
     }
 
-    /// Whether the newest packet needs a flush that nothing has requested yet.
+    /// Returns whether the newest packet still needs a flush if the client sends nothing more.
     pub(crate) fn awaits_silence(&self) -> bool {
         let covered = self.checkpoints.back().map_or(self.reported.received, |last| last.length);
         self.waiting
@@ -164,7 +166,7 @@ impl PacketLedger {
             .is_some_and(|newest| newest.need == Need::Successor || covered < newest.end)
     }
 
-    /// No packet has followed the newest one, so it may end a flush.
+    /// Records that the client paused after the newest packet, which may therefore be the end of an `hflush`.
     pub(crate) fn note_silence(&mut self) {
         if let Some(newest) = self.waiting.back_mut() {
             if newest.need == Need::Successor {
@@ -174,12 +176,12 @@ impl PacketLedger {
         }
     }
 
-    /// Requests that everything so far is synced and reported.
+    /// Requests that all bytes received so far are synced and reported to the namenode.
     pub(crate) fn request_sync(&mut self) {
         (self.flush_to, self.sync_to) = (Some(self.length), Some(self.length));
     }
 
-    /// Whether everything that has arrived must be sent without waiting for more.
+    /// Returns whether a flush is pending, so that the received bytes must be forwarded without waiting for more.
     pub(crate) fn is_urgent(&self) -> bool {
         self.flush_to.is_some()
     }
@@ -189,8 +191,9 @@ impl PacketLedger {
         self.sync_to.is_some()
     }
 
-    /// The frame that ends at `length` is about to be sent. `digest` is called if it needs a checkpoint, or if one is
-    /// `overdue`. Returns whether it got one.
+    /// Records that the frame ending at `length` is about to be sent. If it needs a checkpoint (a length and hash to
+    /// report to the namenode), or one is `overdue`, calls `digest` to create it. Returns whether a checkpoint was
+    /// created.
     pub(crate) fn note_frame(
         &mut self,
         length: u64,
@@ -207,17 +210,18 @@ impl PacketLedger {
         digest.is_some()
     }
 
-    /// The whole pipeline has stored so much.
+    /// Records the lengths that the whole pipeline has received and synced.
     pub(crate) fn note_stored(&mut self, stored: Ack) {
         self.stored = stored;
     }
 
-    /// The bytes that the whole pipeline has.
+    /// Returns the number of bytes that the whole pipeline has received.
     pub(crate) fn stored(&self) -> u64 {
         self.stored.received
     }
 
-    /// The checkpoint to report next. It supersedes earlier ones, but a plain one cannot replace a synced one.
+    /// Returns the next checkpoint to report to the namenode. It supersedes earlier ones, except that an unsynced
+    /// checkpoint cannot replace a synced one.
     pub(crate) fn next_report(&self) -> Option<Checkpoint> {
         let reached = |it: &&Checkpoint| {
             it.length <= if it.synced { self.stored.synced } else { self.stored.received }
@@ -226,7 +230,7 @@ impl PacketLedger {
         ready.max_by_key(|checkpoint| (checkpoint.synced, checkpoint.length)).copied()
     }
 
-    /// The namenode knows `checkpoint`.
+    /// Records that the namenode has accepted the report of `checkpoint`.
     pub(crate) fn note_reported(&mut self, checkpoint: Checkpoint) {
         assert!(
             checkpoint.length <= self.stored.received,
@@ -240,7 +244,7 @@ impl PacketLedger {
         self.checkpoints.retain(|it| it.length > if it.synced { synced } else { received });
     }
 
-    /// The namenode has committed the block.
+    /// Records that the namenode has committed the block.
     pub(crate) fn note_committed(&mut self) {
         self.is_committed = true;
     }

@@ -15,8 +15,9 @@ const READS_MAX: usize = 4096;
 pub(crate) struct ReadHistory(VecDeque<(BlockId, u64)>);
 
 impl ReadHistory {
-    /// Notes a long uncached read, and returns whether it should fill the cache. If so, it is forgotten: should the
-    /// range be uncached again, the kernel has evicted it as unused.
+    /// Records a long uncached read, and returns whether it should fill the page cache, which is the case if it repeats
+    /// an earlier read. That entry is then removed: if the range is uncached again later, the kernel has evicted it as
+    /// unused.
     pub(crate) fn admits(&mut self, block: BlockId, end: u64) -> bool {
         if let Some(index) = self.0.iter().rposition(|read| *read == (block, end)) {
             self.0.remove(index);

@@ -1,8 +1,8 @@
-//! One block as it comes in: the order of its frames, their limits, the verification of every
-//! group, and how far it may be acknowledged.
+//! Validates an incoming block: checks the order and size of its frames, verifies the hash of every 64 KiB group, and
+//! tracks how many bytes may be acknowledged.
 //!
-//! A sender may do anything. Nothing that it sends reaches the digest tree, whose preconditions
-//! panic, before it was checked here.
+//! The sender is not trusted. All input is checked here before it reaches the hash tree, which panics if its
+//! preconditions are violated.
 
 use doldam_proto::digest::block::BlockDigest;
 use doldam_proto::digest::group::group_chaining_value;
@@ -10,69 +10,69 @@ use doldam_proto::digest::{BlockTree, ChainingValue, VALUE_BYTES};
 use doldam_proto::frame::header::{FrameHeader, FrameKind};
 use doldam_proto::limits::GROUP_BYTES;
 
-/// Why a block is not taken.
+/// The reason why an incoming block is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReceiveError {
-    /// The sender broke the protocol.
+    /// The sender violated the protocol.
     #[error("{what}")]
     Protocol {
-        /// Which rule.
+        /// A description of the violation.
         what: &'static str,
     },
-    /// A frame is not where the one before it ended.
+    /// A frame does not start at the expected offset.
     #[error("received a frame at offset {found}, expected {expected}")]
     OutOfOrder {
-        /// Where the block ends so far.
+        /// The offset at which the next frame must start.
         expected: u64,
-        /// As announced.
+        /// The offset in the frame's header.
         found: u64,
     },
-    /// The block would grow beyond what was announced.
+    /// The block would exceed the maximum length given in the request.
     #[error("{found} bytes exceed the maximum block length of {max}")]
     TooLong {
-        /// What the request allows.
+        /// The maximum length that the request allows.
         max: u64,
-        /// What the frame would make of it.
+        /// The length that the block would have with this frame.
         found: u64,
     },
-    /// A group's bytes do not match its value.
+    /// The bytes of a checksum group do not match the group's hash.
     #[error("checksum mismatch at offset {offset}")]
     BadGroup {
-        /// In the block.
+        /// The group's offset in the block.
         offset: u64,
     },
-    /// The start of a group that was sent again is not what was sent before.
+    /// A partial checksum group was sent again, and its bytes differ from those received before.
     #[error("the resent bytes at offset {offset} differ from those received before")]
     NotTheSame {
-        /// In the block.
+        /// The offset of the resent bytes in the block.
         offset: u64,
     },
-    /// The groups do not lead to the block's value.
+    /// The block hash computed from the received data differs from the hash that the sender announced.
     #[error("the block's hash is {found}, but the sender announced {announced}")]
     BadBlock {
-        /// By the sender.
+        /// The hash that the sender announced.
         announced: ChainingValue,
-        /// By the bytes.
+        /// The hash computed from the received bytes.
         found: ChainingValue,
     },
-    /// A copy that is not what the namenode ordered.
+    /// A re-replicated block does not have the length and hash in the namenode's command.
     #[error(
         "the copy has {found_length} bytes with hash {found}, expected {length} bytes with hash {value}"
     )]
     NotAsOrdered {
-        /// Ordered length.
+        /// The expected length.
         length: u64,
-        /// Ordered value.
+        /// The expected hash.
         value: ChainingValue,
-        /// Length that came.
+        /// The received length.
         found_length: u64,
-        /// Value that came.
+        /// The hash of the received bytes.
         found: ChainingValue,
     },
 }
 
 impl ReceiveError {
-    /// Whether bytes were damaged on the way, rather than the protocol broken.
+    /// Returns whether this is a checksum error rather than a protocol violation.
     pub(crate) fn is_checksum(&self) -> bool {
         match self {
             Self::BadGroup { .. }
@@ -84,12 +84,12 @@ impl ReceiveError {
     }
 }
 
-/// What a repair copy must turn out to be.
+/// The length and hash that a replica must have according to the namenode's command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ordered {
-    /// In bytes.
+    /// The block's length in bytes.
     pub(crate) length: u64,
-    /// The block's value.
+    /// The block's hash.
     pub(crate) value: ChainingValue,
 }
 
@@ -104,19 +104,19 @@ pub(crate) struct BlockReceiver {
 /// A frame that was verified.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Verified<'a> {
-    /// Where the payload belongs in the block: behind all that is verified already.
+    /// The payload's offset in the block, which is the end of the previously verified bytes.
     pub(crate) offset: u64,
-    /// The new bytes, to be stored; there may be none in a frame with LAST or SYNC.
+    /// The new bytes to store. A frame with the LAST or SYNC flag may have none.
     pub(crate) payload: &'a [u8],
-    /// With the last frame: what identifies the whole block.
+    /// The digest of the whole block, set only for the last frame.
     pub(crate) finished: Option<BlockDigest>,
 }
 
 impl BlockReceiver {
-    /// For a block that starts at `file_offset` of its file and has `length_max` bytes at the most.
+    /// Creates a receiver for a block that starts at `file_offset` in its file and has at most `length_max` bytes.
     ///
     /// # Errors
-    /// If no block can start there.
+    /// Fails if `file_offset` is not a multiple of the group size, or if the block's end would overflow.
     pub(crate) fn new(
         file_offset: u64,
         length_max: u64,
@@ -129,10 +129,10 @@ impl BlockReceiver {
         Ok(Self { tree: BlockTree::new(file_offset), length_max, ordered })
     }
 
-    /// For a block whose first bytes are here already, with `tree` over them.
+    /// Creates a receiver that resumes a block. `tree` is the hash tree of the bytes that are already stored.
     ///
     /// # Errors
-    /// If it has more than `length_max` bytes already.
+    /// Fails if the block already has more than `length_max` bytes.
     pub(crate) fn resumed(
         tree: BlockTree,
         length_max: u64,
@@ -150,12 +150,12 @@ impl BlockReceiver {
         self.tree.length()
     }
 
-    /// Whether it is a repair copy, ordered by the namenode.
+    /// Returns whether the block is a re-replication copy commanded by the namenode.
     pub(crate) fn is_ordered(&self) -> bool {
         self.ordered.is_some()
     }
 
-    /// The tree over the groups verified so far.
+    /// Returns the hash tree of the bytes verified so far.
     pub(crate) fn tree(&self) -> &BlockTree {
         &self.tree
     }
@@ -163,7 +163,7 @@ impl BlockReceiver {
     /// Checks the header of the next frame, before its body is read.
     ///
     /// # Errors
-    /// If the frame cannot follow those before it.
+    /// Fails if the frame's kind, offset or length is invalid after the previous frames.
     pub(crate) fn check_header(&self, header: &FrameHeader) -> Result<(), ReceiveError> {
         if header.kind != FrameKind::Data {
             return Err(ReceiveError::Protocol { what: "a non-data frame in a write" });
@@ -188,23 +188,22 @@ impl BlockReceiver {
         Ok(())
     }
 
-    /// Where the next frame with bytes starts: behind the last full group. Of one that is not full the bytes come
-    /// again, with more behind them.
+    /// Returns the offset at which the next non-empty frame must start: the end of the last full checksum group. A
+    /// partial group is sent again, followed by the new bytes.
     fn next_offset(&self) -> u64 {
         self.tree.length() / GROUP_BYTES * GROUP_BYTES
     }
 
-    /// The bytes of the last group, if it is not full.
+    /// Returns the length of the trailing partial checksum group, or 0 if the last group is full.
     fn partial_bytes(&self) -> usize {
         (self.tree.length() % GROUP_BYTES) as usize
     }
 
-    /// Verifies a frame whose header passed [`check_header`](Self::check_header); `body` is all
-    /// that follows it.
+    /// Verifies a frame whose header passed [`check_header`](Self::check_header). `body` is the rest of the frame.
     ///
     /// # Errors
-    /// If any byte differs from what the values say. Of the block only what was verified by frames
-    /// before this one may be kept, and this receiver takes no more.
+    /// Fails if any byte does not match its hash. Only the bytes verified in earlier frames may then be kept, and the
+    /// receiver must not be used again.
     pub(crate) fn verify<'a>(
         &mut self,
         header: &FrameHeader,
@@ -233,11 +232,12 @@ impl BlockReceiver {
         Ok(Verified { offset, payload: &payload[known..], finished })
     }
 
-    /// As [`check_header`](Self::check_header) and [`verify`](Self::verify), for a frame that this datanode has made
-    /// of a Hadoop client's bytes: it writes the hashes into `body`. Returns the block's digest after the last frame.
+    /// Like [`check_header`](Self::check_header) and [`verify`](Self::verify), for a frame that this datanode has built
+    /// from a Hadoop client's bytes. Computes the hashes and writes them into `body`. Returns the block's digest after
+    /// the last frame.
     ///
     /// # Errors
-    /// If the frame cannot follow those before it.
+    /// Fails if the frame is invalid after the previous frames.
     pub(crate) fn seal(
         &mut self,
         header: &FrameHeader,
@@ -262,7 +262,8 @@ impl BlockReceiver {
         Ok(digest)
     }
 
-    /// The last group comes again. Its first `known` bytes are stored and stay as they are, so they must be the same.
+    /// Handles a partial checksum group that is sent again. Its first `known` bytes are already stored and are not
+    /// rewritten, so the resent bytes must match them.
     fn reopen_last_group(&mut self, payload: &[u8], known: usize) -> Result<(), ReceiveError> {
         let offset = self.next_offset();
         let again = payload.get(..known).ok_or(ReceiveError::NotTheSame { offset })?;
@@ -294,7 +295,7 @@ impl BlockReceiver {
     }
 }
 
-/// How far something is, here and behind this node; what may be acknowledged is the smaller of both.
+/// The block offsets reached on this datanode and downstream. Only the smaller of the two may be acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Reached {
     local: u64,
@@ -307,16 +308,16 @@ impl Reached {
     }
 }
 
-/// What is acknowledged.
+/// The block lengths that are acknowledged to the upstream sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ack {
-    /// Everything below is written on all nodes from here on.
+    /// The number of bytes written on this datanode and all downstream datanodes.
     pub(crate) received: u64,
-    /// Everything below is on stable storage on all of them.
+    /// The number of bytes on stable storage on this datanode and all downstream datanodes.
     pub(crate) synced: u64,
 }
 
-/// How far a block is written and synced, here and behind this node.
+/// Tracks how many bytes of a block are written and synced, locally and downstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Progress {
     written: Reached,
@@ -325,8 +326,8 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// At the start of a block of which `here` bytes are here already, and `behind` with the node it is forwarded to,
-    /// if it is.
+    /// Creates the tracker for a block of which this datanode already has `here` bytes. `behind` is the number of bytes
+    /// that the next datanode has, or `None` at the end of the pipeline.
     pub(crate) fn new(here: u64, behind: Option<u64>) -> Self {
         Self {
             written: Reached { local: here, downstream: behind },
@@ -335,20 +336,20 @@ impl Progress {
         }
     }
 
-    /// Everything below `received` is written here.
+    /// Records that the first `received` bytes are written locally.
     pub(crate) fn local(&mut self, received: u64) {
         self.written.local = received;
     }
 
-    /// Everything below `synced` is on stable storage here.
+    /// Records that the first `synced` bytes are on local stable storage.
     pub(crate) fn local_synced(&mut self, synced: u64) {
         self.synced.local = synced;
     }
 
-    /// The next node has so much, and so have all behind it.
+    /// Records an acknowledgement from the next datanode, which covers the rest of the pipeline.
     ///
     /// # Errors
-    /// If it went backwards, or claims more than it was sent.
+    /// Fails if the acknowledgement goes backwards, or covers more than the `sent` bytes.
     pub(crate) fn downstream(&mut self, ack: Ack, sent: u64) -> Result<(), ReceiveError> {
         let before = (self.written.downstream, self.synced.downstream);
         if before.0.is_some_and(|received| ack.received < received)
@@ -364,8 +365,8 @@ impl Progress {
         Ok(())
     }
 
-    /// What the next node has not acknowledged of the `sent` bytes, of which it was asked to sync the first
-    /// `to_sync`.
+    /// Returns the number of bytes that the next datanode has not acknowledged yet. It was sent `sent` bytes, and was
+    /// asked to sync the first `to_sync`.
     pub(crate) fn outstanding(&self, sent: u64, to_sync: u64) -> u64 {
         let left = |reached: Reached, of: u64| {
             reached.downstream.map_or(0, |received| of.saturating_sub(received))
@@ -373,15 +374,16 @@ impl Progress {
         left(self.written, sent).max(left(self.synced, to_sync))
     }
 
-    /// What was acknowledged last.
+    /// Returns the most recent acknowledgement.
     pub(crate) fn acknowledged(&self) -> Ack {
         self.acknowledged
     }
 
-    /// What to acknowledge now, if it is more than before.
+    /// Returns the next acknowledgement to send, if there is progress since the previous one.
     pub(crate) fn next_ack(&mut self) -> Option<Ack> {
         let Ack { received, synced } = self.acknowledged;
-        // A node that is fed starts with less than what was acknowledged long ago.
+        // Never go backwards: a replacement datanode that is catching up has fewer bytes than were already
+        // acknowledged.
         let received = self.written.both().max(received);
         let synced = self.synced.both().min(received).max(synced);
         let next = Ack { received, synced };

@@ -7,17 +7,19 @@
 
 use std::time::Duration;
 
-/// What repair is granted.
+/// The limits on re-replication while clients are active.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RepairThrottle {
-    /// Share of the time in which copies are sent, and received, while others are served, in percent, 1 to 100.
+    /// Percentage of the time, from 1 to 100, in which copies may be sent (and, separately, received) while clients are
+    /// active.
     pub(crate) percent: u32,
-    /// Bytes per second that each copy may move in any case; not 0.
+    /// The rate that each copy is always allowed, in bytes per second. Must not be 0.
     pub(crate) bytes_per_sec_min: u64,
 }
 
 impl RepairThrottle {
-    /// How long a copy pauses after it moved `bytes` in `took`, while `copies` (this one too) go the same way.
+    /// Returns how long a copy must pause after transferring `bytes` in the time `took`. `copies` counts the concurrent
+    /// copies in the same direction, including this one.
     pub(crate) fn pause_after(
         &self,
         bytes: u64,
@@ -28,7 +30,8 @@ impl RepairThrottle {
         if !has_clients {
             return Duration::ZERO;
         }
-        // Each of the copies gets its part of the share: busy for `took` of every `took * copies * 100 / percent`.
+        // The copies split the allowed time equally: each is busy for `took` out of every `took * copies * 100 /
+        // percent`.
         let copies = u32::try_from(copies.max(1)).unwrap_or(u32::MAX);
         let period = took.saturating_mul(copies).saturating_mul(100) / self.percent.clamp(1, 100);
         let longest = Duration::from_secs_f64(bytes as f64 / self.bytes_per_sec_min.max(1) as f64);

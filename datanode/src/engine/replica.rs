@@ -1,21 +1,21 @@
-//! A replica: one block under one generation, as this node holds it.
+//! Types that identify and describe a replica: this datanode's copy of a block with one generation stamp.
 
 use std::fmt;
 
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, Generation};
 
-/// What names a replica on this node: there is at most one of a block and generation.
+/// Identifies a replica on this datanode, which has at most one per block id and generation stamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ReplicaKey {
-    /// The block.
+    /// The block id.
     pub(crate) block: BlockId,
-    /// The attempt at writing it.
+    /// The generation stamp.
     pub(crate) generation: Generation,
 }
 
 impl ReplicaKey {
-    /// The replica of `block` under `generation`.
+    /// Creates a key from a raw block id and generation stamp.
     pub(crate) fn new(block: u64, generation: u64) -> Self {
         Self { block: BlockId(block), generation: Generation(generation) }
     }
@@ -27,44 +27,42 @@ impl fmt::Display for ReplicaKey {
     }
 }
 
-/// Position of a data folder in the node's configuration.
+/// The index of a data directory in the datanode's configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct VolumeIndex(pub(crate) u16);
 
-/// What may be done with a replica.
+/// The state of a finalized replica.
 ///
-/// A block that is still being received is no replica yet: it is in no inventory and vanishes with
-/// its writer.
+/// A block that is still being received has no such state: it is tracked as an open block, not in the inventory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplicaState {
-    /// Whole and on stable storage. Read, copied, dropped, verified.
+    /// Complete and on stable storage. It may be read, copied, deleted and verified.
     Final,
-    /// Whole, its sync still to come. Used like a final one; verified in full if it is found at a
-    /// start.
+    /// Complete but not synced yet. It is used like a `Final` replica, but is fully verified if it is found at startup.
     Unsynced,
-    /// Known to be bad. Neither read nor copied, kept until the namenode orders it dropped, or
-    /// until a good copy is written in its place.
+    /// Known to be corrupt. It is neither read nor copied, and is kept until the namenode commands its deletion or a
+    /// good copy replaces it.
     Quarantined,
 }
 
 /// A replica in the inventory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Replica {
-    /// Bytes of the block.
+    /// The block's length in bytes.
     pub(crate) length: u64,
-    /// Where it lies.
+    /// The data directory that holds the replica.
     pub(crate) volume: VolumeIndex,
-    /// What may be done with it.
+    /// Whether the replica is synced, unsynced or quarantined.
     pub(crate) state: ReplicaState,
 }
 
 impl Replica {
-    /// What the namenode knows this replica by.
+    /// Returns the identity of this replica in block reports: block id, generation stamp and length.
     pub(crate) fn id(&self, key: ReplicaKey) -> ReplicaId {
         ReplicaId { block: key.block, generation: key.generation, length: self.length }
     }
 
-    /// Whether it is not known to be bad.
+    /// Returns `true` unless the replica is known to be corrupt.
     pub(crate) fn is_good(&self) -> bool {
         match self.state {
             ReplicaState::Final | ReplicaState::Unsynced => true,

@@ -1,56 +1,57 @@
-//! What to verify next, and how fast.
+//! Decides which replica the scrubber (block scanner) verifies next, and how fast.
 //!
-//! The scrubber of a data folder walks over its replicas in the order of their ids, over and over. A pass begins no
-//! sooner than the configured interval after the one before it, and reads no faster than the configured rate, or a
-//! share of it while blocks are written, read or copied.
+//! The scrubber of a data directory repeatedly passes over its replicas in id order. A pass starts no sooner than the
+//! configured interval after the start of the previous one. It reads no faster than the configured rate, or a fraction
+//! of that rate while blocks are written, read or copied.
 
 use std::time::Duration;
 
 use super::replica::ReplicaKey;
 
-/// While the node serves others the scrubber reads at the configured rate divided by this: it yields, and still ends.
+/// While clients are active, the scrub rate is divided by this number. The scrubber yields to them but still completes
+/// its pass.
 pub(crate) const BUSY_DIVISOR: u32 = 4;
 
 /// How often and how fast to verify.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ScrubLimits {
-    /// From the start of a pass to the start of the next.
+    /// The minimum time between the starts of two passes.
     pub(crate) interval: Duration,
-    /// Bytes per second of a node that serves nobody; not 0.
+    /// The scrub rate of an idle datanode, in bytes per second. Must not be 0.
     pub(crate) bytes_per_sec: u64,
 }
 
-/// Where the scrubber is: kept on disk, so that a restart does not begin anew.
+/// The scrubber's progress. It is saved on disk, so that a restart resumes the pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ScrubPosition {
-    /// The replica that was verified last in this pass; `None` at its start, and between passes.
+    /// The last replica verified in this pass. `None` at the start of a pass and between passes.
     pub(crate) last: Option<ReplicaKey>,
-    /// Passes that were completed.
+    /// The number of completed passes.
     pub(crate) passes: u64,
-    /// When this pass began, or the last one if none is under way: wall clock, in milliseconds. A
-    /// clock that was set makes a pass come early or late, and nothing worse.
+    /// The wall-clock time in milliseconds at which the current pass started, or the last pass if none is running. A
+    /// clock adjustment only makes a pass start early or late.
     pub(crate) started_ms: u64,
-    /// Whether a pass is under way.
+    /// Whether a pass is in progress.
     pub(crate) under_way: bool,
-    /// Bytes verified in this pass, or in the last one if none is under way.
+    /// Bytes verified in the current pass, or in the last pass if none is running.
     pub(crate) pass_bytes: u64,
-    /// When the last pass that was completed began, as `started_ms`; 0 if none was.
+    /// The wall-clock time in milliseconds at which the last completed pass started, or 0 if none has completed.
     pub(crate) completed_ms: u64,
 }
 
-/// What to do next.
+/// The scrubber's next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Verify this replica.
     Verify(ReplicaKey),
     /// The pass is complete: save the position.
     PassDone,
-    /// Nothing to do for so long.
+    /// Wait for this long before the next pass.
     Wait(Duration),
 }
 
 impl ScrubPosition {
-    /// Decides the next step; `next_after` finds the replica that follows in order.
+    /// Returns the next step. `next_after` returns the replica that follows a given key.
     pub(crate) fn next_step(
         &mut self,
         now_ms: u64,
@@ -59,8 +60,7 @@ impl ScrubPosition {
     ) -> Step {
         if !self.under_way {
             let interval_ms = limits.interval.as_millis() as u64;
-            // A start that lies ahead comes from a clock that was set back: begin rather than wait
-            // for it.
+            // A start time in the future means that the clock was set back. Start a pass instead of waiting.
             let elapsed_ms = now_ms.checked_sub(self.started_ms);
             match elapsed_ms {
                 Some(elapsed_ms) if self.passes > 0 && elapsed_ms < interval_ms => {
@@ -81,14 +81,14 @@ impl ScrubPosition {
         Step::PassDone
     }
 
-    /// A replica was verified, whatever came out; so many bytes of it were read.
+    /// Advances past a replica of which `bytes` were read, whether or not it passed verification.
     pub(crate) fn verified(&mut self, key: ReplicaKey, bytes: u64) {
         self.last = Some(key);
         self.pass_bytes += bytes;
     }
 
-    /// For how long a replica may not have been verified, at the most, in milliseconds: since the last complete pass
-    /// began, or the first one if none was completed.
+    /// Returns an upper bound, in milliseconds, on the time since any replica was verified. It is the time since the
+    /// last completed pass started, or since the first pass started if none has completed.
     pub(crate) fn oldest_ms(&self, now_ms: u64) -> u64 {
         let since = if self.completed_ms == 0 { self.started_ms } else { self.completed_ms };
         if since == 0 { 0 } else { now_ms.saturating_sub(since) }
@@ -96,10 +96,10 @@ impl ScrubPosition {
 }
 
 impl ScrubLimits {
-    /// How long to pause after `bytes` were read in `took`.
+    /// Returns how long to pause after reading `bytes` in the time `took`.
     ///
-    /// What reading took is paid already. If it took longer, nothing is carried over: a disk that was slow for an hour
-    /// is not read in a burst after it.
+    /// The read time counts towards the pause. A slower read earns no credit, so a disk that was slow for an hour is
+    /// not read in a burst afterwards.
     pub(crate) fn pause_after(&self, bytes: u64, took: Duration, busy: bool) -> Duration {
         let at_full_rate = Duration::from_secs_f64(bytes as f64 / self.bytes_per_sec.max(1) as f64);
         let divisor = if busy { BUSY_DIVISOR } else { 1 };
@@ -170,7 +170,7 @@ mod tests {
         assert_eq!(position.oldest_ms(9000), 4000);
     }
 
-    /// Virtual time: the sum of reading and pausing is what the rate asks for, whatever each step took.
+    /// In simulated time, reading plus pausing adds up to the time that the rate requires, however long each read took.
     #[test]
     fn the_rate_is_kept_and_a_busy_node_is_read_at_a_share_of_it() {
         for (busy, factor) in [(false, 1), (true, u64::from(BUSY_DIVISOR))] {

@@ -1,93 +1,95 @@
-//! What to make of the files that are found at a start.
+//! Decides how to handle the replica files that are found at startup.
 //!
-//! A replica is a pair of files, moved one after the other between four folders. A crash may fall
-//! between any two moves, so each combination of places is met here and nowhere else:
+//! A replica is a pair of files, the data file and its sidecar (checksum file). They are moved one after the other
+//! between four directories. A crash may occur between any two moves, so every combination of locations is handled here
+//! and nowhere else:
 //!
-//! | data in | sidecar in | how it came about | what is done |
+//! | Data file in | Sidecar in | Cause | Action |
 //! |---|---|---|---|
-//! | `blocks` | `blocks` | a replica | kept |
-//! | `writing` | `writing`, `blocks`, nowhere | open, or stopped while publishing | kept open, the sidecar removed |
-//! | `blocks` | `writing` | stopped between the two renames of publishing | published, to be verified |
-//! | nowhere | `writing` | its block was removed, or was a repair copy | removed |
-//! | `.copy` in `writing` | any | a repair copy whose source had no acknowledgement | removed |
-//! | `quarantine` | `quarantine` | known to be bad | kept in quarantine |
-//! | `quarantine`, `blocks` | the other of them | stopped while quarantining | finished |
-//! | `trash` | anywhere | dropped by order | removed |
-//! | anywhere | `trash` | dropped by order | removed |
-//! | `blocks`, `quarantine` | nowhere | damage from outside | quarantined: may be the last copy |
-//! | nowhere | `blocks`, `quarantine` | damage from outside | quarantined |
+//! | `blocks` | `blocks` | a finalized replica | keep |
+//! | `writing` | `writing`, `blocks`, nowhere | open, or crash while finalizing | keep open, remove the sidecar |
+//! | `blocks` | `writing` | crash between the two renames of finalizing | finalize, then verify |
+//! | nowhere | `writing` | its block was removed, or was a re-replication copy | remove |
+//! | `.copy` in `writing` | any | a re-replication copy that was not acknowledged to its source | remove |
+//! | `quarantine` | `quarantine` | known to be corrupt | keep in quarantine |
+//! | `quarantine`, `blocks` | the other of the two | crash while quarantining | finish quarantining |
+//! | `trash` | anywhere | deleted on command | remove |
+//! | anywhere | `trash` | deleted on command | remove |
+//! | `blocks`, `quarantine` | nowhere | external damage | quarantine: it may be the last copy |
+//! | nowhere | `blocks`, `quarantine` | external damage | quarantine |
 //!
-//! A new copy may be written while a bad one lies in quarantine, so a name may be met in several
-//! folders at once: whole pairs are looked for first, from the most to the least valuable, and only
-//! what is left is judged by halves. An open block is apart from all that: it may stand beside a bad
-//! replica, and only a whole one of the same generation, or an order to drop it, makes it go.
+//! A new copy may be written while a corrupt one is in quarantine, so the same name may exist in several directories.
+//! Complete pairs are looked for first, from the most to the least valuable, and only then are single files considered.
+//! An open (unfinalized) block is handled separately. It may coexist with a corrupt replica, and is removed only if
+//! there is a complete replica with the same generation stamp, or a deletion was commanded.
 
-/// The folders in which the files of a replica may lie.
+/// The subdirectories that may hold a replica's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Place {
-    /// Published.
+    /// Finalized replicas.
     Blocks,
-    /// Known to be bad.
+    /// Replicas that are known to be corrupt.
     Quarantine,
-    /// Being received.
+    /// Blocks that are being received.
     Writing,
-    /// Being removed.
+    /// Replicas that are being deleted.
     Trash,
 }
 
-/// The places one of the two files was found in.
+/// The set of subdirectories in which a replica's data file, or its sidecar, was found.
 #[expect(clippy::struct_excessive_bools, reason = "a set, one for each place")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Places {
-    /// Found among the replicas.
+    /// Found in `blocks`, among the finalized replicas.
     pub(crate) blocks: bool,
-    /// Found in quarantine.
+    /// Found in `quarantine`, among the corrupt replicas.
     pub(crate) quarantine: bool,
-    /// Found among what is being received.
+    /// Found in `writing`, among the blocks being received.
     pub(crate) writing: bool,
-    /// Found among what is being removed.
+    /// Found in `trash`, among the replicas being deleted.
     pub(crate) trash: bool,
 }
 
-/// What was found of one replica.
+/// The locations in which one replica's files were found at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Found {
-    /// Where its data file is.
+    /// The locations of the data file.
     pub(crate) data: Places,
-    /// Where its sidecar is.
+    /// The locations of the sidecar (checksum file).
     pub(crate) side: Places,
 }
 
-/// What a replica turns out to be.
+/// The state of a replica, as determined from its files at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StartupState {
-    /// Whole and published.
+    /// Complete and finalized.
     Published,
-    /// Whole, with the sidecar still in `writing`: it is to be moved to the data file, and all is to be verified.
+    /// Complete, but the sidecar is still in `writing`. It must be moved next to the data file, and the whole replica
+    /// must be verified.
     HalfPublished,
-    /// In quarantine, whole or in part; what lies in `blocks` of it is to be moved there.
+    /// Quarantined, with one or both files. Any of its files in `blocks` must be moved to `quarantine`.
     Quarantined {
-        /// What is wrong, if it was not quarantined for a reason found before.
+        /// The damage found at startup, or `None` if the replica was already being quarantined.
         damage: Option<&'static str>,
     },
-    /// Not there: nobody was told that it is, or it was ordered dropped.
+    /// The replica does not exist: it was never acknowledged, or its deletion was commanded.
     Gone,
 }
 
-/// What to do with one replica's files, besides keeping what stands.
+/// The startup decision for one replica: its state, and the leftover files to remove.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// What it is from now on.
+    /// The replica's state after startup.
     pub(crate) standing: StartupState,
-    /// Whether the data file in `writing` stays, as an open block.
+    /// Whether the data file in `writing` is kept as an open (unfinalized) block.
     pub(crate) is_open: bool,
-    /// Where data files are to be removed from.
+    /// The subdirectories from which to remove the data file.
     pub(crate) remove_data: Vec<Place>,
-    /// Where sidecars are to be removed from.
+    /// The subdirectories from which to remove the sidecar.
     pub(crate) remove_side: Vec<Place>,
 }
 
-/// Judges what was found of one replica.
+/// Decides a replica's state, and the files to remove, from the locations of its files.
 pub(crate) fn plan(found: Found) -> Plan {
     let standing = standing(found);
     let is_dropped = found.data.trash || found.side.trash;
@@ -98,11 +100,11 @@ pub(crate) fn plan(found: Found) -> Plan {
     let is_open = found.data.writing && !is_whole && !is_dropped;
     let keeps = |place: Place, of: Places| match standing {
         StartupState::Published => place == Place::Blocks,
-        // The sidecar is moved, the data file is where it belongs.
+        // The data file is already in `blocks`. The sidecar stays in `writing` to be moved later.
         StartupState::HalfPublished => {
             place == if of.blocks { Place::Blocks } else { Place::Writing }
         }
-        // A half in `blocks` is moved, unless quarantine has that half already.
+        // A file in `blocks` is kept to be moved to `quarantine`, unless that file already exists there.
         StartupState::Quarantined { .. } => {
             place == Place::Quarantine || (place == Place::Blocks && !of.quarantine)
         }
@@ -123,8 +125,8 @@ fn standing(found: Found) -> StartupState {
     if data.quarantine && side.quarantine {
         return StartupState::Quarantined { damage: None };
     }
-    // Halves from here on. One whose partner is being written was never acknowledged, one whose
-    // partner is being removed was dropped by order.
+    // No complete pair exists. If a file's counterpart is in `writing`, the replica was never acknowledged. If it is in
+    // `trash`, the replica was deleted on command.
     let bad_copy = data.quarantine || side.quarantine;
     if data.blocks && side.writing && !data.writing && !bad_copy {
         let is_dropped = data.trash || side.trash;
@@ -203,7 +205,7 @@ mod tests {
         for side in [&[][..], &[Writing], &[Blocks]] {
             assert_eq!(judge(&[Writing], side), StartupState::Gone, "{side:?}");
             assert!(is_open(&[Writing], side), "{side:?}");
-            // Both names of the data file survived.
+            // The data file may survive a crash under both its old and its new name.
             assert!(side == [Blocks] || is_open(&[Writing, Blocks], side), "{side:?}");
         }
         assert!(!is_open(&[Writing, Blocks], &[Blocks]), "it is published");
@@ -233,7 +235,7 @@ mod tests {
     #[test]
     fn a_new_copy_beside_a_bad_one_survives_a_crash_at_any_point() {
         use Place::{Blocks, Quarantine, Trash, Writing};
-        // While it is written, and between its two renames, the bad one stands.
+        // While the new copy is written, and between its two renames, the corrupt replica is kept.
         assert_eq!(judge(&[Quarantine, Writing], &[Quarantine]), BAD);
         assert_eq!(judge(&[Quarantine, Writing], &[Quarantine, Writing]), BAD);
         let half = plan(Found {
@@ -243,7 +245,7 @@ mod tests {
         let (remove_data, remove_side) = (vec![Blocks], vec![Writing]);
         let expected = Plan { standing: BAD, is_open: false, remove_data, remove_side };
         assert_eq!(half, expected);
-        // Once it is published, the bad one goes, however far its removal came.
+        // Once the new copy is finalized, the corrupt replica is removed, however far its deletion had progressed.
         let published =
             plan(Found { data: places(&[Blocks, Trash]), side: places(&[Blocks, Quarantine]) });
         let expected = Plan {
@@ -255,8 +257,8 @@ mod tests {
         assert_eq!(published, expected);
     }
 
-    /// Over all 256 combinations: at most one copy of each file is left, and only where it belongs, but for an open
-    /// block beside.
+    /// For all 256 combinations of locations, at most one copy of each file remains, in the correct directory. The only
+    /// exception is an additional open block.
     #[test]
     fn what_is_left_is_one_replica_an_open_block_or_nothing() {
         let subsets = || {
@@ -300,10 +302,9 @@ mod tests {
                         );
                     }
                 }
-                // A published pair is never touched; nothing unacknowledged or dropped ever comes
-                // back.
+                // A finalized pair of files is always kept, and an unacknowledged or deleted replica never reappears.
                 assert_eq!(data.blocks && side.blocks, plan.standing == StartupState::Published);
-                // What a writer may rely on is there, whatever else is.
+                // Data in `writing`, on which a writer may rely, survives unless the block was deleted or finalized.
                 let is_whole =
                     matches!(plan.standing, StartupState::Published | StartupState::HalfPublished);
                 let is_dropped = data.trash || side.trash;

@@ -1,27 +1,26 @@
-//! Which data folder takes a new block.
+//! Chooses the data directory for a new block.
 //!
-//! The folder with the most free space for each writer that is busy on it: large and empty folders
-//! fill first, and writers at the same time spread over the disks instead of queueing on the
-//! emptiest.
+//! It picks the directory with the most free space per active writer. Large and empty directories therefore fill first,
+//! and concurrent writers spread across the disks instead of queueing on the emptiest.
 
 use super::replica::VolumeIndex;
 
-/// A data folder as the choice sees it.
+/// The state of a data directory that matters for placing a new block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Candidate {
-    /// Which.
+    /// The directory's index.
     pub(crate) volume: VolumeIndex,
-    /// Bytes that new blocks may take: what is free, less the reserve and what writers were
-    /// promised.
+    /// Bytes available for new blocks: the free space, minus the configured reserve and the space reserved for active
+    /// writers.
     pub(crate) available: u64,
-    /// Blocks being received on it.
+    /// The number of blocks being received in this directory.
     pub(crate) writers: u64,
-    /// Whether it returned I/O errors: it takes no new block.
+    /// Whether the directory has failed with I/O errors. It then receives no new blocks.
     pub(crate) failed: bool,
 }
 
-/// The best folder for a block that needs `bytes` at once; `None` if none has room. Ties go to the
-/// first.
+/// Returns the best data directory for a block that needs `bytes` immediately, or `None` if none has enough free space.
+/// The first candidate wins a tie.
 pub(crate) fn choose(candidates: &[Candidate], bytes: u64) -> Option<VolumeIndex> {
     let fits = |candidate: &&Candidate| !candidate.failed && candidate.available >= bytes;
     let mut best: Option<(u64, VolumeIndex)> = None;

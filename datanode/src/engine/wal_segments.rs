@@ -7,25 +7,27 @@ use std::collections::BTreeSet;
 
 use super::replica::ReplicaKey;
 
-/// Segments of a log: one is filled while the replicas of the other become durable.
+/// Number of segments in a log. One is filled while the replicas recorded in the other are synced.
 pub(crate) const SEGMENTS: usize = 2;
 
-/// What is known of one segment.
+/// The state of one log segment.
 #[derive(Debug, Default)]
 struct Segment {
-    /// Of its file; 0 if there is none.
+    /// The size of the segment's file, or 0 if the file does not exist.
     capacity: u64,
-    /// Under which it is written.
+    /// The epoch of the segment's records. It changes each time the segment is reused.
     epoch: u64,
-    /// Where the next record goes.
+    /// The offset of the next record.
     end: u64,
-    /// The replicas recorded in it.
+    /// The replicas that have a record in this segment.
     keys: Vec<ReplicaKey>,
-    /// Records whose replicas are not in the inventory yet, so that it says nothing of them.
+    /// The number of records whose replicas are not in the inventory yet. The inventory cannot tell whether those
+    /// records are needed.
     entering: usize,
-    /// It holds what could not be written anew, or could not be synced: it stays as it is until the next start.
+    /// Set if a recorded replica could not be restored from the log or synced. The segment is then kept unchanged until
+    /// the next startup.
     is_stuck: bool,
-    /// Nothing in it is needed, and it gets its new header now.
+    /// Set while the segment's header is being rewritten for reuse, after all its records became obsolete.
     is_reset: bool,
 }
 
@@ -39,28 +41,28 @@ pub(crate) struct WalSegments {
     next_sequence: u64,
 }
 
-/// Where a record goes.
+/// The position assigned to a log record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Slot {
-    /// Which segment.
+    /// The index of the segment.
     pub(crate) segment: usize,
-    /// Where in it.
+    /// The record's offset in the segment.
     pub(crate) offset: u64,
     /// The segment's epoch.
     pub(crate) epoch: u64,
-    /// The record's place in the order of all.
+    /// The record's sequence number across all segments.
     pub(crate) sequence: u64,
 }
 
 impl WalSegments {
-    /// Without any segment; records begin at `first` in each.
+    /// Creates the state of a log without segment files. In each segment, records start at offset `first`.
     pub(crate) fn new(first: u64) -> Self {
         let segments = Default::default();
         Self { first, segments, active: 0, next_epoch: 1, next_sequence: 1 }
     }
 
-    /// A segment was found at a start, with records of replicas that need it still. Nothing more goes into it before
-    /// it is used again.
+    /// Registers a segment found at startup, with the replicas that still need its records. Nothing is appended to it
+    /// until it is reused.
     pub(crate) fn found(
         &mut self,
         segment: usize,
@@ -76,24 +78,24 @@ impl WalSegments {
         self.next_sequence = self.next_sequence.max(sequence + 1);
     }
 
-    /// An epoch that was never used, for a segment that is to be made.
+    /// Allocates an unused epoch for a new or reused segment.
     pub(crate) fn take_epoch(&mut self) -> u64 {
         self.next_epoch += 1;
         self.next_epoch - 1
     }
 
-    /// A new segment was made.
+    /// Registers a newly created, empty segment.
     pub(crate) fn made(&mut self, segment: usize, capacity: u64, epoch: u64) {
         self.segments[segment] = Segment { capacity, epoch, end: self.first, ..Segment::default() };
     }
 
-    /// Whether the segment has a file.
+    /// Returns whether the segment's file exists.
     pub(crate) fn is_there(&self, segment: usize) -> bool {
         self.segments[segment].capacity > 0
     }
 
-    /// Where the record of `key`, of so many bytes, goes: into the segment that is being filled or, if that has no
-    /// room and no `batch` is begun in it, into the other. `None` if neither has room.
+    /// Reserves `bytes` for a record of `key` in the active segment or, if that is full, in the other. If `batch` names
+    /// the segment of a batch in progress, only that segment is tried. Returns `None` if the record does not fit.
     pub(crate) fn place(
         &mut self,
         key: ReplicaKey,
@@ -114,44 +116,46 @@ impl WalSegments {
         Some(slot)
     }
 
-    /// A replica that was recorded in the segment is in the inventory now, or never will be.
+    /// Notes that a replica recorded in `segment` has been added to the inventory, or never will be.
     pub(crate) fn entered(&mut self, segment: usize) {
         self.segments[segment].entering -= 1;
     }
 
-    /// Whether a record of the replica is kept.
+    /// Returns whether any segment holds a record of the replica.
     #[cfg(test)]
     pub(crate) fn covers(&self, key: ReplicaKey) -> bool {
         self.segments.iter().any(|segment| segment.keys.contains(&key))
     }
 
-    /// The files of a replica could not be synced: what is recorded of it stays until the next start.
+    /// Keeps the segments with a record of `key` until the next startup, because the replica's files could not be
+    /// synced.
     pub(crate) fn keep(&mut self, key: ReplicaKey) {
         for segment in self.segments.iter_mut().filter(|segment| segment.keys.contains(&key)) {
             segment.is_stuck = true;
         }
     }
 
-    /// The replicas recorded in segments that are not to stay as they are: after a start, those that it wrote anew.
+    /// Returns the replicas recorded in segments that are not stuck. Directly after startup, these are the replicas
+    /// that were restored from the log.
     pub(crate) fn sound(&self) -> BTreeSet<ReplicaKey> {
         let sound = self.segments.iter().filter(|segment| !segment.is_stuck);
         sound.flat_map(|segment| segment.keys.iter().copied()).collect()
     }
 
-    /// The replicas recorded in segments into which nothing more goes, before these are used again.
+    /// Returns the replicas recorded in segments that accept no more records until they are reused.
     pub(crate) fn full(&self) -> BTreeSet<ReplicaKey> {
         let segments = self.segments.iter().enumerate();
         let full = segments.filter(|(index, it)| *index != self.active || it.end >= it.capacity);
         full.flat_map(|(_, segment)| segment.keys.iter().copied()).collect()
     }
 
-    /// Whether anything is recorded that may be let go one day.
+    /// Returns whether any segment holds records, and so may have to be released later.
     pub(crate) fn is_used(&self) -> bool {
         self.segments.iter().any(|segment| segment.is_used(self.first))
     }
 
-    /// Lets those segments go in which nothing is needed any more: `needs` says it of a replica. Each is to get a
-    /// header of the epoch that is returned with it, and then [`reset`](Self::reset).
+    /// Releases the segments in which `needs` is false for every recorded replica, and returns each with a new epoch.
+    /// The caller must write a header with that epoch, and then call [`reset`](Self::reset).
     pub(crate) fn release(&mut self, needs: impl Fn(ReplicaKey) -> bool) -> Vec<(usize, u64)> {
         let first = self.first;
         let mut released = Vec::new();
@@ -169,7 +173,7 @@ impl WalSegments {
         released
     }
 
-    /// The segment has its new header: it may be filled.
+    /// Marks a released segment as empty and writable, after its new header was written.
     pub(crate) fn reset(&mut self, segment: usize) {
         let first = self.first;
         let segment = &mut self.segments[segment];

@@ -25,7 +25,8 @@ pub(crate) struct WriteRouter {
 }
 
 impl WriteRouter {
-    /// Bulk writes start after a run of `threshold` bytes. `earlier` bytes count as a part of the first run.
+    /// Creates a router that switches to bulk writes after `threshold` consecutive bytes in large frames. `earlier`
+    /// bytes count towards the first such run.
     pub(crate) fn new(threshold: u64, earlier: u64) -> Self {
         Self { threshold, run: earlier }
     }

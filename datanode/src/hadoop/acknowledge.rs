@@ -1,5 +1,5 @@
-//! The parts of a Hadoop write that run beside the reception of packets: reports to the namenode, and acknowledgements
-//! to the client.
+//! The parts of a Hadoop write that run concurrently with receiving packets: reports to the namenode, and
+//! acknowledgements to the client.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,10 +21,10 @@ use crate::node::Node;
 use crate::stream::failure::Failure;
 use crate::stream::write::ack::AckTracker;
 
-/// How often a waiting client hears of this datanode, for example while no namenode responds.
+/// The interval between heartbeat acknowledgements to a waiting client, for example while no namenode responds.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 
-/// What the parts of one write share. They all run in one task.
+/// The state shared by the concurrent parts of one Hadoop write. They all run in one task.
 pub(super) struct SharedWrite {
     token: BlockToken,
     pub(super) pipeline: Vec<NodeId>,
@@ -56,7 +56,7 @@ impl SharedWrite {
         mut wanted: impl FnMut(&mut PacketLedger) -> Option<T>,
     ) -> T {
         loop {
-            let changed = self.changed.notified(); // Before reading, so that no change is missed.
+            let changed = self.changed.notified(); // Subscribe before reading, so that no change is missed.
             let found = wanted(&mut self.ledger.lock());
             match found {
                 Some(found) => return found,
@@ -78,7 +78,7 @@ impl SharedWrite {
         std::future::pending().await
     }
 
-    /// Reports checkpoints, one at a time, until the namenode refuses one.
+    /// Reports checkpoints (flushed lengths with their hashes) to the namenode, one at a time, until a report fails.
     pub(super) async fn report_checkpoints(&self, node: &Node) -> Failure {
         loop {
             let checkpoint = self.until(|ledger| ledger.next_report()).await;
@@ -145,7 +145,7 @@ impl SharedWrite {
                     .fetch_or(self.read(PacketLedger::has_waiting), Ordering::Relaxed);
                 false
             });
-            self.changed.notify_waiters(); // There is room for more packets.
+            self.changed.notify_waiters(); // Wake the receiver: the ledger can accept more packets.
             output.flush().await?;
             if is_done {
                 return Ok(());

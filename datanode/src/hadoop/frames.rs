@@ -35,20 +35,22 @@ const GROUP: usize = GROUP_BYTES as usize;
 /// The space for the header and the hashes before a frame's payload.
 const LEAD_BYTES: usize = HEADER_BYTES + FRAME_PAYLOAD_BYTES / GROUP * VALUE_BYTES;
 const FRAME_BYTES: usize = LEAD_BYTES + FRAME_PAYLOAD_BYTES + VALUE_BYTES;
-/// The space for one read from a client that sends full packets. A larger packet needs a slot of its own.
+/// The buffer size for one read from a client that sends full packets. A larger packet needs its own memory slot.
 const INPUT_BYTES: usize = 192 << 10;
-/// The silence after which the newest packet may be the end of a flush.
+/// If the client sends nothing for this long, its newest packet is treated as the end of an `hflush`.
 const SILENCE: Duration = Duration::from_millis(50);
-/// The silence after which a client with a small window is assumed to wait for acknowledgements.
+/// If a client with a full send window sends nothing for this long, it is assumed to be waiting for acknowledgements.
 const WINDOW_SILENCE: Duration = Duration::from_millis(1);
-/// The longest time without a checkpoint while data arrives. It bounds the wait of the client's `fsync` call.
+/// The longest time between two length reports to the namenode while data arrives. It bounds the wait of the client's
+/// `fsync` call.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-/// The least time for which a writer may send nothing. Clients send a heartbeat every 30 seconds.
+/// The minimum timeout for a writer that sends nothing. Hadoop clients send a heartbeat every 30 seconds.
 pub(super) const CLIENT_SILENCE_MIN: Duration = Duration::from_secs(90);
-/// Attempts to get a slot. A Hadoop client cannot wait for a busy datanode: it would exclude it.
+/// The number of attempts to get a memory slot. A Hadoop client does not retry a busy datanode: it would exclude it.
 const SLOT_ATTEMPTS: usize = 15;
 
-/// The packet at the start of `input`, with the length of its head, or else how many more bytes it needs.
+/// Decodes the packet at the start of `input` and verifies its checksums. Returns its header and the header's length
+/// or, if the packet is incomplete, the number of missing bytes.
 pub(super) fn whole_packet(
     input: &[u8],
     checksum: PacketChecksum,
@@ -74,7 +76,7 @@ struct Frame<'a> {
     slot: Slot<'a>,
 }
 
-/// What to do while no packet arrives.
+/// The action to take while no packet arrives.
 enum Idle {
     SendAll,
     SendGroups,
@@ -99,7 +101,8 @@ pub(super) struct Framer<'a> {
     receiver: BlockReceiver,
     queue: DiskQueue<'a>,
     frame: Option<Frame<'a>>,
-    /// The bytes after the last whole group that was sent, while there is no frame.
+    /// The bytes after the last complete checksum group that was sent. They are kept here while no frame is being
+    /// filled.
     tail: Vec<u8>,
     last_frame: Instant,
     last_checkpoint: Instant,
@@ -199,7 +202,7 @@ impl<'a> Framer<'a> {
         Ok(digest.ok_or(ReceiveError::Protocol { what: "an empty block" })?)
     }
 
-    /// Waits for more input, or does what is due meanwhile. Returns whether input arrived.
+    /// Waits for more input, or performs a flush or keep-alive that becomes due first. Returns whether input arrived.
     async fn wait(&mut self, input: &mut Input, wanted: usize) -> Result<bool, Failure> {
         let (node, shared, sent) = (self.node, self.shared, self.receiver.length());
         let has_groups = self.frame.as_ref().is_some_and(|frame| frame.filled >= GROUP);
@@ -209,7 +212,7 @@ impl<'a> Framer<'a> {
             } else if has_groups && !node.streams.has_spare() {
                 return Idle::SendGroups;
             }
-            // Until then the client may be silent only because it waits for us.
+            // Until the pipeline has stored the sent bytes, the client may just be waiting for acknowledgements.
             shared.until(|ledger| (ledger.stored() >= sent).then_some(())).await;
             if has_groups && shared.read(PacketLedger::is_window_full) {
                 sleep(WINDOW_SILENCE).await;
@@ -229,7 +232,7 @@ impl<'a> Framer<'a> {
         let waiting = async {
             tokio::select! {
                 biased;
-                // First, because a client that only repeats old bytes must not let the next datanode time out.
+                // Checked first, so that the next datanode does not time out while a client only resends old bytes.
                 () = async {}, if keep_alive <= Instant::now() => Ok(Some(Idle::KeepAlive)),
                 filled = input.fill(wanted) => filled.map(|()| None),
                 due = due => Ok(Some(due)),
@@ -249,7 +252,7 @@ impl<'a> Framer<'a> {
                 shared.update(PacketLedger::note_silence);
                 (usize::MAX, Ending::Open)
             }
-            // The block stream has no other empty frame.
+            // A sync frame serves as the keep-alive, because the block stream has no other empty frame.
             Idle::KeepAlive => (usize::MAX, Ending::Sync),
             Idle::GiveUp => {
                 return Err(client_gone("the writer has sent neither data nor a heartbeat"));
@@ -258,7 +261,7 @@ impl<'a> Framer<'a> {
         self.send(limit, ending).await.map(|_| false)
     }
 
-    /// The bytes from the last group boundary that was sent.
+    /// Returns the buffered bytes, starting at the end of the last complete checksum group that was sent.
     fn unsent(&self) -> &[u8] {
         self.frame
             .as_ref()
@@ -310,7 +313,7 @@ impl<'a> Framer<'a> {
         self.queue.during(pin!(self.incoming.slot())).await?
     }
 
-    /// The current frame, or a new one that starts with the tail.
+    /// Takes the frame being filled, or allocates a new frame that starts with the bytes in `tail`.
     async fn take_frame(&mut self) -> Result<Frame<'a>, Failure> {
         if let Some(frame) = self.frame.take() {
             return Ok(frame);

@@ -18,11 +18,11 @@ use tracing::debug;
 use crate::node::Node;
 use crate::stream::failure::{Code, Failure};
 
-/// How long a report is retried. Java waits eight minutes for an acknowledgement.
+/// How long a report to the namenode is retried. The Java client waits eight minutes for an acknowledgement.
 const REPORT_TIMEOUT: Duration = Duration::from_mins(5);
-/// How long the registration of a pipeline is retried. Java waits a little over a minute for its setup.
+/// How long the registration of a pipeline is retried. The Java client waits a little over a minute for pipeline setup.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(55);
-/// How long a bad replica is reported. The scrubber finds it otherwise.
+/// How long the report of a corrupt replica is retried. If it fails, the scrubber finds the corruption later.
 const BAD_REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ pub(super) async fn report(node: &Node, request: ReportBlockRequest) -> Result<(
     call(node, REPORT_TIMEOUT, attempt).await.map(drop)
 }
 
-/// The namenode then has this datanode verify the replica against the block's real hash.
+/// Reports a suspect replica. The namenode then has this datanode verify it against the block's recorded hash.
 pub(super) async fn report_bad_replica(node: &Node, request: ReportBadReplicaRequest) {
     let request = &request;
     let attempt = |channel| async move {
@@ -70,7 +70,7 @@ async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
             let result = tokio::select! {
                 biased;
                 result = attempt(channel) => result,
-                // The old leader may be frozen.
+                // Retry when the session ends, because the old leader may never respond.
                 () = node.membership.left(session) => continue,
             };
             match result {

@@ -36,12 +36,12 @@ use crate::stream::serve::After;
 use crate::stream::slots::{ActiveStream, Slot};
 
 const PACKET_BYTES: usize = 2 * GROUP_BYTES as usize;
-/// How long a client may take nothing before its read releases its resources.
+/// A read releases its buffers and files if the client accepts no data for this long.
 const STALL_AFTER: Duration = Duration::from_millis(250);
 /// How long a stalled read is kept. Afterwards the client reconnects.
 const STALL_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// A block as the namenode described it in a token.
+/// The identity, length and hash of a block, as the namenode stated them in a block token.
 #[derive(Debug, Clone, Copy)]
 struct Expected {
     key: ReplicaKey,
@@ -62,12 +62,12 @@ impl Expected {
     }
 }
 
-/// The proven hashes of the groups from `offset` on.
+/// Verifies a block's checksum groups from `offset` on, using hashes already checked against the block's hash.
 struct Verifier {
     file_offset: u64,
     offset: u64,
     hashes: std::vec::IntoIter<ChainingValue>,
-    /// The code for a mismatch. A replica of another generation may differ without being corrupt.
+    /// The error code for a mismatch. A replica with another generation stamp may differ without being corrupt.
     mismatch: Code,
 }
 
@@ -90,7 +90,7 @@ impl Verifier {
     }
 }
 
-/// The groups that cover a range of a block.
+/// Reads and verifies the checksum groups that cover a range of a block.
 struct Source<'a> {
     frames: ReadAhead<'a>,
     verifier: Verifier,
@@ -131,10 +131,10 @@ impl<'a> Source<'a> {
 /// A read in progress.
 struct Reading {
     block: Expected,
-    /// What is not queued yet. It starts at a chunk boundary.
+    /// The byte range that is not queued for sending yet. It starts at a chunk boundary.
     range: Range<u64>,
     with_checksums: bool,
-    /// The next packet's number. The response precedes packet 0, so a failure until then is an ordinary refusal.
+    /// The next packet's sequence number. While it is 0, no response was sent, so a failure can be reported normally.
     sequence: i64,
 }
 
@@ -150,7 +150,7 @@ impl Reading {
         Ok(Self { block, range: start..end, with_checksums: request.with_checksums(), sequence: 0 })
     }
 
-    /// Queues what precedes `data` in its packet. A packet without data is the last one.
+    /// Queues the packet header and checksums for `data`. A packet without data is the last one.
     fn put_head(&mut self, data: &[u8], output: &mut Output) {
         if self.sequence == 0 {
             let kind = if self.with_checksums { ChecksumType::Crc32c } else { ChecksumType::None };

@@ -16,7 +16,8 @@ use crate::stream::failure::{Code, Failure};
 
 /// The least free space for one read.
 const READ_BYTES: usize = 1 << 10;
-/// How long input is discarded after a failure. A client whose write fails would blame this datanode instead.
+/// How long input is read and discarded after a failure. Otherwise the client's socket write would fail, and it would
+/// blame this datanode.
 const LINGER: Duration = Duration::from_secs(2);
 
 pub(super) struct Socket {
@@ -25,7 +26,7 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    /// `stall_timeout` limits how long the client may take no output.
+    /// Wraps `stream`. `stall_timeout` limits how long the client may go without accepting output.
     pub(super) fn new(stream: BoxStream, stall_timeout: Duration) -> Self {
         let (reader, writer) = stream.into_halves();
         let input = Input { reader, bytes: BytesMut::new() };
@@ -38,7 +39,7 @@ impl Socket {
             self.output.writer.shutdown().await?;
             tokio::io::copy(&mut self.input.reader, &mut tokio::io::sink()).await
         };
-        _ = timeout(LINGER, draining).await; // The connection closes either way.
+        _ = timeout(LINGER, draining).await; // The connection closes whether or not this succeeds.
     }
 }
 
@@ -48,12 +49,12 @@ pub(super) fn client_gone(cause: impl std::fmt::Display) -> Failure {
 
 pub(super) struct Input {
     reader: BoxReadHalf,
-    /// Received and not consumed yet.
+    /// Bytes that were received and not consumed yet.
     pub(super) bytes: BytesMut,
 }
 
 impl Input {
-    /// Receives at least one byte, with space for `wanted`. Cancel-safe.
+    /// Receives at least one byte, after reserving space for `wanted` bytes. Cancel-safe.
     pub(super) async fn fill(&mut self, wanted: usize) -> Result<(), Failure> {
         self.bytes.reserve(wanted.max(READ_BYTES));
         match self.reader.read_buf(&mut self.bytes).await {
@@ -68,7 +69,7 @@ impl Input {
         self.bytes = BytesMut::from(&self.bytes[..]);
     }
 
-    /// Waits as an idle connection for the client's next byte. Returns false if the connection must close.
+    /// Waits for the client's next byte, during which the connection counts as idle. Returns false if it must close.
     pub(super) async fn await_more(&mut self, node: &Node, admitted: &Admitted) -> bool {
         tokio::select! {
             biased;
@@ -79,7 +80,7 @@ impl Input {
         }
     }
 
-    /// Receives what `decode` recognises.
+    /// Reads until `decode` can parse a complete message, and returns that message.
     pub(super) async fn receive<T>(
         &mut self,
         decode: fn(&[u8]) -> Decoded<T>,
@@ -102,7 +103,7 @@ impl Input {
 
 pub(super) struct Output {
     writer: BoxWriteHalf,
-    /// Queued and not sent yet.
+    /// Bytes that are queued and not sent yet.
     pub(super) bytes: BytesMut,
     stall_timeout: Duration,
 }
@@ -112,7 +113,7 @@ impl Output {
         doldam_hadoop::put_delimited(message, &mut self.bytes);
     }
 
-    /// Sends what is queued. Cancel-safe.
+    /// Sends all queued bytes. Cancel-safe.
     pub(super) async fn flush(&mut self) -> Result<(), Failure> {
         if self.send(&[], self.stall_timeout).await? {
             return Ok(());
@@ -120,8 +121,8 @@ impl Output {
         Err(client_gone(format_args!("it has taken nothing for {:?}", self.stall_timeout)))
     }
 
-    /// Sends what is queued, and then `data`. Returns false if the client took nothing for `limit`; the rest is then
-    /// queued. Cancel-safe without `data`.
+    /// Sends the queued bytes, and then `data`. If the client accepts nothing for `limit`, queues the rest and returns
+    /// false. Cancel-safe if `data` is empty.
     pub(super) async fn send(&mut self, mut data: &[u8], limit: Duration) -> Result<bool, Failure> {
         while !(self.bytes.is_empty() && data.is_empty()) {
             let parts = [IoSlice::new(&self.bytes), IoSlice::new(data)];

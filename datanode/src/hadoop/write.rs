@@ -1,5 +1,6 @@
-//! A block from a Hadoop writer. This datanode is the first of the pipeline, and the others see an ordinary block
-//! stream. The client sees the whole pipeline and drives its recovery, so a failure is reported at its position.
+//! Receives a block from a Hadoop writer. This datanode is the first of the pipeline, and the others see an ordinary
+//! block stream. The client sees the whole pipeline and drives its recovery, so a failure is reported with the position
+//! of the failed datanode.
 
 use std::sync::Arc;
 
@@ -36,15 +37,15 @@ use crate::stream::write::ack::AckTracker;
 use crate::stream::write::pipeline_recovery::{Begun, begin, open_next};
 use crate::stream::write::{Incoming, Next, check_open_files, fenced_error, forward};
 
-/// A block that is open here, and the connection to the next datanode.
+/// The local open block of a write, and the connection to the next datanode.
 struct Pipeline {
     begun: Begun,
     next: Option<Next>,
     durability: Durability,
 }
 
-/// A write that is set up. It has no pipeline if the block is already committed: the client missed the last
-/// acknowledgements.
+/// The state of a write after setup. It has no pipeline if the block is already committed, which happens when the
+/// client missed the last acknowledgements.
 struct Setup {
     shared: SharedWrite,
     checksum: PacketChecksum,
@@ -141,7 +142,8 @@ async fn set_up(node: &Arc<Node>, request: &wire::WriteBlock) -> Result<Setup, F
             ProtocolError::Invalid("the pipeline is not the one that the namenode chose").into()
         );
     }
-    // The namenode learns of a replacement once it has synced the old bytes, which proves that it has them.
+    // A replacement datanode is reported to the namenode only after it has synced the old bytes, which proves that it
+    // has them.
     if start.length > start.visible || (start.length > 0 && start.holders.len() < nodes.len()) {
         ledger.request_sync();
     }
@@ -170,7 +172,8 @@ async fn set_up(node: &Arc<Node>, request: &wire::WriteBlock) -> Result<Setup, F
     Ok(Setup { shared: SharedWrite::new(token, nodes, ledger), checksum, pipeline })
 }
 
-/// Where the write starts. An append or a recovery registers its pipeline with the namenode first.
+/// Determines the starting length and the pipeline of a write. An append or a recovery registers its pipeline with the
+/// namenode first.
 async fn start_of(
     node: &Node,
     request: &wire::WriteBlock,
@@ -197,7 +200,8 @@ async fn start_of(
     }
 }
 
-/// What the holders must prove to have. Beyond the flushed bytes, only the datanodes know the hash.
+/// Returns the length and hash of the prefix that the existing replicas must have to resume the block. Beyond the
+/// flushed bytes the namenode has no hash, so it is computed from the local replica.
 async fn resume_of(
     node: &Node,
     key: ReplicaKey,
@@ -267,7 +271,7 @@ async fn store(
     shared.commit(node, stored.length, &digest).await
 }
 
-/// Takes the packets that follow the commit: the last one, and those that are sent again after a recovery.
+/// Consumes the packets that follow the commit: the last packet, and any that are resent after a recovery.
 async fn discard_rest(
     node: &Node,
     shared: &SharedWrite,

@@ -1,4 +1,4 @@
-//! What a heartbeat says.
+//! Builds heartbeat messages.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use crate::incremental_block_report::{Bundle, Report};
 use crate::metrics::{FolderGauges, Gauges};
 use crate::node::Node;
 
-/// A heartbeat with all there is to tell. Asks no disk, which might hang.
+/// Builds a heartbeat from the datanode's status and the pending reports in `bundle`. It accesses no disk, because a
+/// disk might hang.
 pub(crate) fn compose(
     node: &Node,
     registration: Registration,
@@ -43,8 +44,8 @@ pub(crate) fn compose(
         folders: volumes.iter().zip(node.store.volumes()).map(gauges).collect(),
     });
     trace!(sequence, replicas, events = bundle.events.len(), "heartbeat");
-    // What was ordered by an earlier run ends while there is no stream, too, and the present one has other orders with
-    // these numbers.
+    // Discard results from other epochs. Such commands can finish while disconnected, and the current namenode uses the
+    // same ids for other commands.
     let answers = bundle.answers.into_iter().filter(|answer| answer.epoch == registration.epoch);
     let mut message = wire::DatanodeMessage {
         node_id: registration.node.0,

@@ -1,4 +1,4 @@
-//! One stream of heartbeats and orders, from its beginning to its end.
+//! One session with the namenode: a stream that carries heartbeats one way and commands the other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,17 +21,17 @@ use crate::driver::LinkEvent;
 use crate::engine::orders::Answer;
 use crate::node::Node;
 
-/// Messages on their way into the stream.
+/// Maximum number of heartbeats queued for the stream.
 const OUTGOING_MAX: usize = 4;
-/// Events and answers in one message.
+/// Maximum number of replica events, and of command results, in one heartbeat.
 const EVENTS_PER_MESSAGE: usize = 1000;
-/// How often the namenode is told again of bad replicas and of blocks that writers left: it may have missed it, or may
-/// have had a reason to keep them that is over.
+/// How often corrupt replicas and abandoned open blocks are reported again. The namenode may have missed the report, or
+/// its reason to keep them may no longer apply.
 const TELL_AGAIN_INTERVAL: Duration = Duration::from_mins(1);
-/// How long the stream may take no message, or take to open.
+/// Timeout for opening the heartbeat stream, and for queueing a message on it.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sends heartbeats and hears orders until the stream breaks or the server stops.
+/// Sends heartbeats and receives commands until the stream breaks or the server stops.
 ///
 /// Cancel-safe: dropping it loses no more than a broken stream does.
 pub(super) async fn run(
@@ -43,8 +43,7 @@ pub(super) async fn run(
     let (outgoing, messages) = mpsc::channel(OUTGOING_MAX);
     let told_at = node.seams.clock.now();
     let mut session = Session { node, registration, outgoing, sequence: 0, told_at };
-    // The first heartbeat goes in before the stream is opened: a server may wait for it before it
-    // answers.
+    // Queue the first heartbeat before opening the stream, because the server may wait for it before responding.
     if let Err(end) = session.send().await {
         return end;
     }
@@ -80,17 +79,17 @@ impl Session<'_> {
     ) -> End {
         let mut beat = tokio::time::interval(self.registration.heartbeat);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        beat.reset(); // The first has just been sent.
+        beat.reset(); // The first heartbeat has just been sent.
         loop {
             tokio::select! {
-                biased; // In an order in which no flood of orders holds a heartbeat up.
+                biased; // Heartbeats come first, so that a flood of commands cannot delay them.
                 () = self.node.stopping.cancelled() => return End::Stopping,
                 _ = beat.tick() => {}
                 () = self.node.store.pending_reports().changed() => {}
                 message = orders.message() => match message {
                     Ok(Some(message)) => {
                         if self.hear(driver, message).await.is_err() {
-                            return End::Stopping; // The driver ends only then.
+                            return End::Stopping; // The driver ends only when the server stops.
                         }
                         continue;
                     }
@@ -104,8 +103,7 @@ impl Session<'_> {
         }
     }
 
-    /// Passes orders on. One that cannot be understood is refused by itself; the others are carried
-    /// out.
+    /// Passes the commands in `message` to the driver. An invalid command fails individually, and the others still run.
     async fn hear(
         &self,
         driver: &mpsc::Sender<LinkEvent>,
@@ -130,7 +128,7 @@ impl Session<'_> {
         driver.send(LinkEvent::Orders(message.epoch, orders)).await
     }
 
-    /// Sends a heartbeat with all there is to tell.
+    /// Sends a heartbeat with the pending events, reports and command results.
     async fn send(&mut self) -> Result<(), End> {
         let now = self.node.seams.clock.now();
         let pending_reports = self.node.store.pending_reports();

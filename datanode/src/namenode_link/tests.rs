@@ -1,4 +1,4 @@
-//! The link against a namenode that is played by the test, over real gRPC.
+//! Tests the namenode link against a fake namenode, over real gRPC.
 
 mod group_test;
 
@@ -27,13 +27,13 @@ use crate::testing::cluster::{CLUSTER, LONG, TestNode, key};
 use crate::testing::{bytes, open_store, store_block, tree_of};
 use crate::{DatanodeHandle, run};
 
-/// A stream of heartbeats as the namenode sees it.
+/// The namenode's end of a heartbeat stream.
 struct Conversation {
     heard: Streaming<DatanodeMessage>,
     say: mpsc::Sender<Result<NamenodeMessage, Status>>,
 }
 
-/// A namenode that does what the test says.
+/// A fake namenode whose responses the test controls.
 struct FakeNamenode {
     address: String,
     registered: mpsc::Receiver<RegisterRequest>,
@@ -121,7 +121,7 @@ impl Conversation {
         soon(self.heard.message()).await.unwrap().expect("the stream goes on")
     }
 
-    /// The next message of which `wanted` makes something.
+    /// Reads heartbeats until `wanted` returns a value for one.
     async fn until<T>(&mut self, wanted: impl Fn(&DatanodeMessage) -> Option<T>) -> T {
         loop {
             if let Some(found) = wanted(&self.next().await) {
@@ -177,7 +177,7 @@ async fn start(namenode: &FakeNamenode) -> Datanode {
     start_in(tempfile::tempdir().unwrap(), &[namenode]).await
 }
 
-/// A folder with replicas 1 to `count`.
+/// Creates a data directory with replicas of blocks 1 to `count`.
 fn folder_with(count: u64) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let store = open_store(Arc::new(doldam_runtime::disk::RealDisk), &[dir.path()]);
@@ -322,7 +322,7 @@ async fn a_verify_order_finds_what_differs_from_the_namenodes_value() {
     let event = stream.until(|message| message.events.first().cloned()).await;
     assert_eq!((event.block_id, event.kind()), (2, wire::replica_event::Kind::Bad));
     assert!(event.what.contains("committed"), "{}", event.what);
-    // Bad, but still held: until the namenode orders it dropped.
+    // The corrupt replica is kept until the namenode commands its deletion.
     assert_eq!(stream.next().await.replica_count, 2);
     drop(datanode);
 }
@@ -428,7 +428,7 @@ async fn what_may_go_is_told_again_now_and_then_while_the_stream_lives() {
     drop(datanode);
 }
 
-/// A folder with the first 70,000 bytes of block 1, as a writer left them that was killed.
+/// Creates a data directory with the first 70,000 bytes of block 1, as a killed writer would leave them.
 fn folder_with_open_block() -> (TempDir, Vec<u8>) {
     let (dir, content) = (folder_with(0), bytes(70_000));
     std::fs::write(dir.path().join("writing/0000000000000001_1@0.data"), &content).unwrap();
@@ -440,7 +440,7 @@ async fn a_copy_that_runs_is_cut_when_it_is_cancelled() {
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start_in(folder_with(1), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
-    // Takes the connection, and says nothing.
+    // A target that accepts the connection but never responds.
     let target = RealNet.bind("127.0.0.1:0").await.unwrap();
     let node = wire::NodeAddress {
         node_id: 8,

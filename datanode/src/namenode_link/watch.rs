@@ -21,20 +21,20 @@ use tracing::{debug, info};
 use crate::engine::namenode_choice::NamenodeChoice;
 use crate::node::Node;
 
-/// How long a stream may deliver nothing. A namenode sends a view at least once a second.
+/// Timeout for the next group view on a `Watch` stream. A namenode sends one at least once a second.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(3);
 const VIEW_BYTES_MAX: usize = 64 << 10;
 /// Pauses before a stream is reopened.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The pause after a namenode responded that it has no `Watch`.
+/// The pause before retrying a namenode that does not implement `Watch`.
 const PAUSE_UNIMPLEMENTED: Duration = Duration::from_mins(1);
 
 /// The [`NamenodeChoice`] that the watchers and the link share.
 pub(super) struct Namenodes {
     choice: Mutex<NamenodeChoice>,
     changed: Notify,
-    /// Notified at each registration: the namenode may have been upgraded.
+    /// Notified at each registration, so that `Watch` is retried: the namenode may have been upgraded to support it.
     pub(super) registered: Notify,
 }
 
@@ -56,7 +56,7 @@ impl Namenodes {
     /// Waits until `wanted` returns a value. Cancel-safe.
     pub(super) async fn until<T>(&self, wanted: impl Fn(&NamenodeChoice) -> Option<T>) -> T {
         loop {
-            let changed = self.changed.notified(); // Before reading, so that no change is missed.
+            let changed = self.changed.notified(); // Subscribe before reading, so that no change is missed.
             if let Some(found) = self.read(&wanted) {
                 return found;
             }
@@ -65,7 +65,7 @@ impl Namenodes {
     }
 }
 
-/// Watches the addresses that the choice names, until it is dropped.
+/// Keeps a `Watch` stream to each address that `NamenodeChoice` lists, until the future is dropped.
 pub(super) async fn watch_all(node: &Node, namenodes: &Namenodes) -> Infallible {
     let mut watchers = FuturesUnordered::new();
     let mut handles: BTreeMap<String, AbortHandle> = BTreeMap::new();
@@ -100,7 +100,7 @@ async fn watch(node: &Node, namenodes: &Namenodes, address: String) -> Infallibl
         debug!(namenode = address, %status, "cannot watch the namenode");
         namenodes.update(|choice| choice.watch_failed(&address));
         if status.code() == Code::Unimplemented {
-            _ = timeout(PAUSE_UNIMPLEMENTED, registered).await; // Either is a reason to retry.
+            _ = timeout(PAUSE_UNIMPLEMENTED, registered).await; // Retry after the pause or a registration.
         } else {
             tokio::time::sleep(backoff.next_pause(&*node.seams.random)).await;
         }

@@ -1,4 +1,4 @@
-//! The scrubber finds every kind of damage by itself and keeps its place.
+//! Tests that the scrubber detects every kind of corruption, and saves and resumes its position.
 
 use doldam_runtime::config::{ByteSize, HumanDuration};
 
@@ -20,7 +20,7 @@ fn saved(node: &TestNode) -> ScrubPosition {
     load_position(&node.store.volumes()[0])
 }
 
-/// Runs the scrubber until it has nothing to do, then stops it.
+/// Runs the scrubber until it has completed one pass, stops it, and returns the saved position.
 async fn one_pass(node: &TestNode) -> ScrubPosition {
     let scrubbing = scrub_folders(Arc::clone(&node.node));
     let running = doldam_runtime::tasks::spawn_detached("scrubber", scrubbing);
@@ -84,7 +84,7 @@ async fn the_scrubber_takes_up_where_it_was() {
     for block in 1..=3 {
         store_block(&node.store, key(block), &bytes(100), true);
     }
-    // Block 1 is damaged behind the position: this pass does not come by.
+    // Block 1 is corrupt, but comes before the saved position, so this pass does not visit it.
     let path = node.dir.path().join("blocks/01/0000000000000001_1_100.data");
     std::fs::write(path, vec![0; 100]).unwrap();
     let position = ScrubPosition {
@@ -128,7 +128,7 @@ async fn each_folder_is_walked_by_itself_and_a_failed_one_not_at_all() {
     assert!(!node.dir.path().join("SCRUB").exists());
 }
 
-/// A node in virtual time with three replicas, of which each takes 40 s at the rate that is set.
+/// Starts a datanode in virtual time with three replicas, each of which takes 40 s to scrub at the configured rate.
 async fn slow_node() -> TestNode {
     let limit = |config: &mut crate::config::DatanodeConfig| {
         config.scrub_bytes_per_sec = ByteSize(2500);
@@ -173,7 +173,7 @@ async fn while_a_client_is_served_a_replica_takes_four_times_as_long() {
     };
     assert_eq!(at(159).await, ScrubPosition::default());
     assert_eq!(at(161).await.last, Some(key(1)));
-    drop(client); // What is read of the second has its pause already.
+    drop(client); // The long pause for the second replica has already started.
     assert_eq!(at(359).await.passes, 0);
     assert_eq!(at(361).await.passes, 1);
     node.tasks.stop();

@@ -1,7 +1,7 @@
-//! Decides whether a block request may run, before anything is read, written, fenced or forwarded.
+//! Authorizes block requests before anything is read, written, fenced or forwarded.
 //!
-//! A request over TLS needs a block token, and is forwarded over TLS with that token. A plain request is served and
-//! forwarded in plain, until the cluster requires TLS.
+//! A request over TLS needs a block token, and is forwarded over TLS with that token. A request without TLS is served
+//! and forwarded without TLS, until the cluster requires TLS.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,11 +27,11 @@ const KEY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const TLS_REQUIRED: &str =
     "this cluster is secured, and accepts only TLS connections with credentials";
 
-/// What a datanode passes on with a request to another.
+/// The trace id and block token that a datanode passes on when it forwards a request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Relay {
     pub(crate) trace: TraceId,
-    /// Empty for a plain request.
+    /// The block token. It is empty for a request without TLS.
     pub(crate) token: Bytes,
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn piece_tokens(pieces: Option<&wire::BlockPieces>) -> Vec<Bytes> {
     sources.map(|source| source.map(|it| it.token.clone()).unwrap_or_default()).collect()
 }
 
-/// How a piece of a composed block may be read.
+/// The permissions for reading one source range (piece) of a block that is composed from existing blocks.
 pub(crate) struct PieceAccess {
     /// Whether the replica on this datanode may be used.
     pub(crate) is_local: bool,
@@ -100,8 +100,8 @@ impl Node {
         }
     }
 
-    /// Checks the `tokens` of the `pieces` of a request that was authorized with `relay`, and removes the sources that
-    /// they do not list.
+    /// Checks the block token of each source range in `pieces`, for a request that was authorized with `relay`. Removes
+    /// the source datanodes that the tokens do not list.
     pub(crate) async fn authorize_pieces(
         &self,
         relay: &Relay,
@@ -125,7 +125,7 @@ impl Node {
         Ok(allowed)
     }
 
-    /// The connections on which `relay` goes to `next`.
+    /// Returns the connection pool, TLS or plain, for forwarding a request with `relay` to the datanode `next`.
     pub(crate) fn pool_to(&self, next: NodeId, relay: &Relay) -> Result<ConnectionPool, Failure> {
         if relay.token.is_empty() {
             self.check_plain()?;
@@ -134,7 +134,8 @@ impl Node {
         pool.ok_or_else(|| Failure::here(Code::Busy, "not registered with a namenode yet"))
     }
 
-    /// The block keys and the leader's time. It fetches them first if `token` is from a newer key.
+    /// Returns the block token keys and the leader's current time. Fetches the keys first if `token` was signed with a
+    /// newer key.
     async fn keys_for(&self, token: &Token) -> Result<(Arc<Keys>, u64), Failure> {
         let security = &self.security;
         let is_current =
@@ -149,7 +150,7 @@ impl Node {
                 granted.await;
             }
         };
-        // Otherwise the check reports the unknown key.
+        // Ignore a timeout: the token check then reports the unknown key.
         _ = timeout(KEY_TIMEOUT, fetched).await;
         let keys = security.keys.lock().clone();
         let keys =

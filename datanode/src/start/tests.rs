@@ -1,4 +1,4 @@
-//! A whole datanode from its folders, without a namenode.
+//! Tests starting a complete datanode from its data directories, without a namenode.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn config(dirs: &[&tempfile::TempDir]) -> DatanodeConfig {
     DatanodeConfig {
         dirs: dirs.iter().map(|dir| dir.path().into()).collect(),
         listen: "127.0.0.1:0".to_owned(),
-        // Nobody there: the datanode tries again and again.
+        // Nothing listens at this address, so the datanode keeps retrying.
         namenodes: vec!["127.0.0.1:1".to_owned()],
         data_threads: 1,
         ..Default::default()
@@ -30,7 +30,7 @@ fn with_replica(content: &[u8]) -> tempfile::TempDir {
     dir
 }
 
-/// Gives the second folder the identity of the first.
+/// Gives the second data directory the identity of the first.
 fn same_node(first: &tempfile::TempDir, second: &tempfile::TempDir) {
     std::fs::copy(first.path().join("VERSION"), second.path().join("VERSION")).unwrap();
 }
@@ -142,12 +142,13 @@ async fn of_a_damaged_and_a_good_copy_the_good_one_is_kept() {
     assert!(store.verify(key(1), None).is_ok());
     assert!(!data_file(&one, 500).exists() && data_file(&two, 500).exists());
     drop(store);
-    // And again the other way round, from quarantine.
+    // Restart with the directories in reverse order: the good replica is still served.
     let store = opened(&[&two, &one]).await;
     assert!(store.verify(key(1), None).is_ok());
 }
 
-/// A folder with a replica, and another of the same node with what a writer left of it.
+/// Creates two data directories of one datanode. The first has a replica, and the second an abandoned open copy of the
+/// same block.
 fn with_left(content: &[u8], sync: bool) -> (tempfile::TempDir, tempfile::TempDir, PathBuf) {
     let (first, second) = (folder(), folder());
     let store = open_store(Arc::new(RealDisk), &[first.path()]);
@@ -215,7 +216,7 @@ async fn a_broken_disk_is_passed_over_and_the_others_are_served() {
         store_block(&store, key(block), &bytes(10), true);
         disk.heal();
     }
-    // With no folder left there is nothing to serve.
+    // If every data directory has failed, the datanode does not start.
     disk.fail(Fault { operation: Operation::List, path: "blocks", after: 0, errno: 5 });
     let seams = Seams { disk: disk.handle(), ..Seams::system() };
     let refused = super::open_store(&config(&[&one, &two]), &seams).await.err().unwrap();

@@ -1,6 +1,5 @@
-//! The memory of block streams, used over and over: on a virtual machine, memory that was given
-//! back to the system is dear to touch again, and a server whose buffers come and go has no bound
-//! one could name.
+//! Reusable buffers for block streams. On a virtual machine, memory that was returned to the system is expensive to
+//! touch again. Allocating and freeing buffers would also make the server's memory use hard to bound.
 
 use std::ops::{Deref, DerefMut, Range};
 use std::sync::Arc;
@@ -13,21 +12,21 @@ use parking_lot::Mutex;
 
 use crate::engine::write_route::LARGE_FRAME_BYTES;
 
-/// Buffers kept for the next stream. More exist only while more streams run.
+/// Maximum number of idle buffers in the pool. More buffers exist only while more streams are running.
 const IDLE_MAX: usize = 16;
-/// Largest buffer that is kept: a frame of the usual size with its header and values. A peer that
-/// sends larger ones has its buffer given back to the system.
+/// Maximum size of a pooled buffer: a standard frame with its header and hashes. Buffers for larger frames are freed
+/// after use.
 const KEPT_BYTES_MAX: usize = FRAME_PAYLOAD_BYTES + (64 << 10);
 
-/// Buffers between two uses.
+/// A pool of idle buffers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct BufferPool {
     idle: Arc<Mutex<Vec<BytesMut>>>,
 }
 
 impl BufferPool {
-    /// A buffer of whatever size and content; its stream makes of it what it needs. It is not
-    /// emptied, so that filling it again up to the same size costs no zeroing.
+    /// Takes a buffer with arbitrary length and content, which the caller must resize. It is not cleared, so reusing it
+    /// at the same size needs no zeroing.
     pub(crate) fn take(&self) -> PooledBuffer {
         let buffer = self.idle.lock().pop().unwrap_or_default();
         PooledBuffer { buffer, pool: Some(self.clone()) }
@@ -38,7 +37,8 @@ impl BufferPool {
         self.take_preferring(HugeBuffer::take, count)
     }
 
-    /// A buffer for `count` bytes that are read with direct I/O. Paused readers leave huge buffers for writers.
+    /// Takes a buffer for a direct I/O read of `count` bytes. It uses only spare huge-page buffers, so that paused
+    /// readers leave enough for writers.
     pub(crate) fn take_for_direct_read(&self, count: usize) -> FrameBuffer {
         self.take_preferring(HugeBuffer::take_spare, count)
     }
@@ -50,7 +50,7 @@ impl BufferPool {
     }
 }
 
-/// A buffer on loan. The default one is empty and belongs to no pool.
+/// A buffer that returns to its pool when dropped. The default one is empty and belongs to no pool.
 #[derive(Debug, Default)]
 pub(crate) struct PooledBuffer {
     buffer: BytesMut,
@@ -80,7 +80,8 @@ impl Drop for PooledBuffer {
         }
         let mut idle = pool.idle.lock();
         if idle.len() < IDLE_MAX {
-            // The largest are taken first: they need not grow.
+            // Keep the pool sorted by capacity, so that the largest buffer, which is least likely to grow, is taken
+            // first.
             let place = idle.partition_point(|kept| kept.capacity() < buffer.capacity());
             idle.insert(place, buffer);
         }
@@ -89,15 +90,15 @@ impl Drop for PooledBuffer {
 
 /// A buffer in which a frame can be aligned for direct I/O.
 pub(crate) enum FrameBuffer {
-    /// It grows as needed.
+    /// A heap buffer, which grows as needed.
     Heap(PooledBuffer),
-    /// It has a fixed length.
+    /// A huge-page buffer with a fixed length.
     Huge(HugeBuffer),
 }
 
 impl FrameBuffer {
-    /// A range of `count` bytes with any content, in which the address `lead` bytes after the start is aligned. The
-    /// buffer has space to round `count` up to the alignment.
+    /// Returns a range of `count` bytes in the buffer, placed so that the address `lead` bytes after its start is
+    /// aligned. Its content is arbitrary. The buffer has space to round `count` up to the alignment.
     pub(crate) fn aligned(&mut self, count: usize, lead: usize) -> Range<usize> {
         let needed = padded(count);
         if let Self::Heap(PooledBuffer { buffer, .. }) = self

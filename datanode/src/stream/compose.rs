@@ -1,7 +1,8 @@
-//! Makes a block of bytes that the cluster has, so that none goes through a client: for a copied file, or joined ones.
+//! Composes a block from data that is already in the cluster, so that no data passes through a client. It is used to
+//! copy and concatenate files.
 //!
-//! Who asks has nothing to send meanwhile. It hears how far this is, and may so tell a node that works from one that is
-//! stuck.
+//! The requester sends nothing while this runs. It receives progress messages, so that it can distinguish a working
+//! datanode from a stuck one.
 
 pub(crate) mod piece;
 
@@ -30,14 +31,14 @@ use crate::metrics::Operation;
 use crate::node::Node;
 use crate::security::access::{PieceAccess, Relay, piece_tokens};
 
-/// How often who asks is told how far this is, if it moved.
+/// The interval between progress messages to the requester. None is sent if there was no progress.
 const TELL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How it ended badly.
+/// The reason why composing a block failed.
 enum Stop {
-    /// Who asked is to be told why.
+    /// An error that must be sent to the requester.
     Failed(Failure),
-    /// It is gone.
+    /// The connection to the requester failed.
     AskerGone(StreamError),
 }
 
@@ -47,7 +48,7 @@ impl<F: Into<Failure>> From<F> for Stop {
     }
 }
 
-/// Makes the block and answers.
+/// Serves a compose request: builds the block and sends the response.
 pub(crate) async fn serve_compose(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
@@ -56,7 +57,7 @@ pub(crate) async fn serve_compose(
 ) -> After {
     let key = ReplicaKey { block: request.id, generation: request.generation };
     let started = node.seams.clock.now();
-    // Large, and others are kept waiting in one as small as a read.
+    // Boxed because this future is large, and would otherwise enlarge every connection's future, even for reads.
     let made = Box::pin(compose(node, connection, (request, tokens), key, relay)).await;
     let took = node.seams.clock.now().saturating_sub(started);
     match made {
@@ -115,8 +116,8 @@ async fn compose(
     Ok(made.length)
 }
 
-/// Makes the block of one that is here and has the same bytes at the same place. `None` if it is not such a block, or
-/// that cannot be: then its bytes are read, from others if need be.
+/// Creates the block by cloning a local replica that has the same bytes at the same file offset. Returns `None` if no
+/// such replica exists or cloning fails. The caller then reads the bytes, from other datanodes if necessary.
 async fn clone_replica(
     node: &Arc<Node>,
     connection: &mut BlockConnection,

@@ -1,4 +1,4 @@
-//! Orders on blocks that writers left, or still write.
+//! Tests of the recovery commands for blocks that were abandoned or are still being written.
 
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ async fn a_writer_is_ended_its_bytes_reported_and_made_a_replica() {
         starts: Some(wire::StartsFound { shown: true, ..Default::default() }),
     };
     assert_eq!(reported(&node), expected);
-    // Nobody comes back under what the order fenced off.
+    // Writers with a generation stamp that the command fenced are rejected.
     for late in [1, 2] {
         let write = write_request(of_generation(key(1), late), &[&node], Durability::All);
         let refused = send_write(&mut node.connect().await, write, &frames).await.1.unwrap_err();
@@ -96,7 +96,7 @@ async fn a_writer_is_ended_its_bytes_reported_and_made_a_replica() {
     let events = node.store.pending_reports().take(Duration::ZERO, 9).events;
     assert_eq!(events, std::slice::from_ref(&stored));
     node.store.verify(of_generation(key(1), 3), None).unwrap();
-    // The order may come again, and another one must not be taken for it.
+    // Repeating the command succeeds, but a command with a different length and hash must fail.
     finish(Arc::clone(&node.node), order).await.unwrap();
     assert_eq!(node.store.pending_reports().take(Duration::ZERO, 9).events, [stored]);
     let other = finish(Arc::clone(&node.node), finish_order(3, &block[..GROUP])).await;

@@ -1,4 +1,4 @@
-//! The choice of a namenode, given sequences of views.
+//! Tests which namenode is chosen for given sequences of group views.
 
 use super::*;
 
@@ -6,7 +6,7 @@ const OURS: ClusterId = ClusterId([1; 16]);
 const OTHER: ClusterId = ClusterId([2; 16]);
 pub(crate) const GROUP: GroupId = [7; 16];
 
-/// The view of member `responder` of [`GROUP`]. Ids count from 1, and `leader` is 0 if there is none.
+/// Builds the view that member `responder` of [`GROUP`] sends. Ids count from 1, and `leader` is 0 if there is none.
 pub(crate) fn view_of(addresses: &[&str], responder: u64, term: u64, leader: u64) -> GroupView {
     let member = |(id, address): (u64, &&str)| Member {
         id,
@@ -26,7 +26,7 @@ pub(crate) fn view_of(addresses: &[&str], responder: u64, term: u64, leader: u64
     }
 }
 
-/// The view of a lone namenode that has replaced the groups `retired`.
+/// Builds the view of a standalone namenode that has replaced the groups in `retired`.
 pub(crate) fn lone(cluster: ClusterId, retired: &[GroupId]) -> GroupView {
     GroupView {
         cluster_id: cluster.to_bytes(),
@@ -44,7 +44,7 @@ fn choice(configured: &[&str], cluster: Option<ClusterId>) -> NamenodeChoice {
     NamenodeChoice::new(configured.iter().map(|it| (*it).to_owned()).collect(), cluster)
 }
 
-/// Registered with `a`, the leader of term 5.
+/// Returns the state of a datanode that is registered with `a`, the leader of term 5.
 fn in_session() -> NamenodeChoice {
     let mut choice = choice(&["a"], Some(OURS));
     choice.observe("a", &view(1, 5, 1));

@@ -1,4 +1,4 @@
-//! Who may have a block in hand, and which copy of it is gone on with, read or recovered.
+//! Tests the rules for claiming a block, and the choice of the copy to resume, read or recover.
 
 use super::*;
 
@@ -31,7 +31,7 @@ fn the_newest_generation_that_was_seen_refuses_all_older_ones_wherever_it_was_se
     fenced.fence(key(5));
     fenced.fence(key(3));
     assert_eq!(claim(&mut fenced), newer);
-    // Neighbours are none of its business, and its own generation may go on.
+    // The fence affects neither the adjacent block ids nor its own generation stamp.
     fenced.claim(ReplicaKey::new(6, 1), Claimed::Writer(1), None).unwrap();
     fenced.claim(ReplicaKey::new(8, 1), Claimed::Writer(1), None).unwrap();
     fenced.claim(key(5), Claimed::Writer(1), None).unwrap();
@@ -49,7 +49,7 @@ fn a_repair_copy_is_refused_by_replicas_and_other_copies_only() {
     assert_eq!(refused, Err(Refusal::Newer(Generation(4))));
     let refused = blocks.claim(key(5), Claimed::Copy, Some(Generation(6)));
     assert_eq!(refused, Err(Refusal::Newer(Generation(6))));
-    // Nor does a writer of a newer generation wait for a copy.
+    // A writer with a newer generation stamp does not wait for a re-replication copy either.
     assert!(!blocks.is_claimed_below(key(5)));
 }
 
@@ -128,14 +128,14 @@ fn the_newest_copy_that_has_the_bytes_is_gone_on_with_and_older_ones_after_it() 
 #[test]
 fn a_file_is_shared_only_if_no_byte_of_another_copy_can_change() {
     let replica = held(1, 100, false);
-    // Append goes on behind the replica, in its file; to cut it takes a file of its own.
+    // An append can reuse the replica's file, but a truncation needs a separate file.
     assert!(may_share_file(&[replica], replica, 100));
     assert!(!may_share_file(&[replica], replica, 99));
-    // A longer replica may be the same file; so may what somebody left.
+    // A longer replica, or an abandoned open block, may be a hard link to the same file.
     assert!(!may_share_file(&[replica, held(2, 101, false)], replica, 100));
     assert!(may_share_file(&[replica, held(2, 50, false)], replica, 100));
     assert!(!may_share_file(&[replica, held(2, 100, true)], replica, 100));
-    // What was left is gone on with in place, unless it would be cut below a replica.
+    // An abandoned open block is resumed in place, unless that would truncate it below the length of a replica.
     let left = held(2, 150, true);
     assert!(may_share_file(&[replica, left], left, 100));
     assert!(!may_share_file(&[replica, left], left, 99));

@@ -1,4 +1,4 @@
-//! Which orders are started, when, and what is answered.
+//! Tests which datanode commands are started and when, and which results are sent.
 
 use std::time::Duration;
 
@@ -117,7 +117,7 @@ fn a_new_epoch_forgets_what_waits_and_mutes_what_runs_but_counts_it() {
     book.poll_actions(at(0));
     book.registered(8);
     assert_eq!(book.poll_actions(at(0)), []);
-    // The same numbers mean other orders now; both places are still taken by what runs.
+    // Command ids restart in the new epoch. The two running commands of the old epoch still fill the limit.
     book.received(at(1), 8, vec![drop_order(1)]);
     assert_eq!(book.poll_actions(at(1)), []);
     book.finished(7, 1, Ok(()));

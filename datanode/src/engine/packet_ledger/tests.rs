@@ -1,4 +1,4 @@
-//! What a packet waits for before it is acknowledged.
+//! Tests the conditions under which a Hadoop writer's packets are acknowledged.
 
 use doldam_proto::digest::ChainingValue;
 

@@ -1,4 +1,4 @@
-//! What a receiver accepts, and everything it refuses.
+//! Tests which frames a block receiver accepts and which it rejects.
 
 use doldam_proto::digest::block::subtree_value;
 use doldam_proto::digest::group::group_chaining_value;
@@ -13,7 +13,7 @@ fn values(file_offset: u64, bytes: &[u8]) -> Vec<ChainingValue> {
     groups.map(|(group, i)| group_chaining_value(file_offset + i * GROUP_BYTES, group)).collect()
 }
 
-/// A frame as an honest sender makes it; `whole` is the block so far, for the last frame.
+/// Builds a valid frame. For the last frame, `whole` holds the bytes of the entire block.
 fn frame(
     file_offset: u64,
     offset: u64,
@@ -185,7 +185,7 @@ fn a_downstream_that_acknowledges_nonsense_is_refused() {
     assert!(progress.downstream(ack(50, 29), 100).is_err());
 }
 
-/// A frame that starts where the group that is not full does, as a flushing sender makes it.
+/// Builds a frame that resends the trailing partial checksum group, as a writer does after a flush.
 fn again(file_offset: u64, from: usize, block: &[u8], whole: bool) -> (FrameHeader, Vec<u8>) {
     let start = from / GROUP * GROUP;
     frame(file_offset, start as u64, &block[start..], whole.then_some(block))
@@ -223,17 +223,17 @@ fn a_group_that_comes_again_is_what_it_was_and_no_shorter() {
         take(&mut receiver, &frame(0, 0, &block, None)).unwrap();
         receiver
     };
-    // The same length again is no news, and allowed; a byte less is not.
+    // Resending the same length is allowed, but one byte less is not.
     take(&mut begun(), &again(0, GROUP + 1000, &block, true)).unwrap();
     let shorter = again(0, GROUP + 999, &block[..GROUP + 999], false);
     assert!(matches!(take(&mut begun(), &shorter), Err(ReceiveError::Protocol { .. })));
-    // Other bytes, under values that fit them.
+    // Different bytes are rejected, even with hashes that match them.
     let mut other = bytes(GROUP + 2000);
     other[GROUP + 999] ^= 1;
     let other = again(0, GROUP + 1000, &other, false);
     let refused = take(&mut begun(), &other);
     assert_eq!(refused, Err(ReceiveError::NotTheSame { offset: GROUP_BYTES }));
-    // It starts where the group does, and nowhere else.
+    // The resent frame must start exactly at the start of the partial group.
     for offset in [0, 2 * GROUP_BYTES] {
         let refused = begun().check_header(&FrameHeader::data(offset, 2 * GROUP, false));
         let expected = GROUP_BYTES;

@@ -1,4 +1,4 @@
-//! Where records go, and when their room is free.
+//! Tests where log records are placed, and when a segment can be reused.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ fn key(block: u64) -> ReplicaKey {
     ReplicaKey::new(block, 1)
 }
 
-/// Two empty segments with room for four records of 10 bytes each.
+/// Returns two empty segments that each fit four records of 10 bytes.
 fn two() -> WalSegments {
     let mut segments = WalSegments::new(FIRST);
     for index in 0..SEGMENTS {
@@ -106,7 +106,8 @@ fn a_replica_that_could_not_be_synced_keeps_its_segment_for_good() {
 }
 
 proptest! {
-    /// Whatever comes in whatever order: what is needed is covered, and no byte is given out twice in one epoch.
+    /// For any sequence of operations, every needed replica keeps its record, and no offset is assigned twice in one
+    /// epoch.
     #[test]
     fn what_is_needed_is_never_let_go(steps in prop::collection::vec((0..4_u8, 0..20_u64), 1..200)) {
         let mut segments = two();

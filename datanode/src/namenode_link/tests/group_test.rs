@@ -1,4 +1,4 @@
-//! The link against a group of namenodes that the test plays.
+//! Tests the namenode link against a high availability group of fake namenodes.
 
 use doldam_proto::wire::member_service_server::{MemberService, MemberServiceServer};
 use doldam_proto::wire::{GroupView, MembersRequest};
@@ -45,7 +45,7 @@ impl MemberService for Views {
     }
 }
 
-/// A namenode whose view the test sets. It accepts registrations in `epoch`.
+/// Starts a fake namenode whose group view the test sets. It accepts registrations in `epoch`.
 async fn member(epoch: u64) -> (FakeNamenode, watch::Sender<GroupView>) {
     let (show, views) = watch::channel(GroupView::default());
     let routes = Routes::new(MemberServiceServer::new(Views(views)));
