@@ -179,7 +179,7 @@ pub(crate) async fn keep_current(node: &Node) -> EnrollError {
             }
         }
         security.granted.notify_waiters();
-        // Skip the pause if the certificate state changed, so that the leader learns of it immediately.
+        // If the certificate state changed, the long wait is skipped so that the leader learns of it promptly.
         if security.identity.report() == reported || has_keys {
             sleep(SYNC_PAUSE).await;
         }

@@ -15,24 +15,25 @@ use crate::blocks::sync::deferred::DeferredSync;
 use crate::engine::replica::VolumeIndex;
 use crate::node::Node;
 
-/// Replicas of one folder that are synced at the same time, at most.
+/// Maximum number of threads that concurrently sync replicas in one data directory.
 const PARTS_MAX: usize = 8;
-/// Fewer replicas are not worth a thread of their own.
+/// The minimum number of replicas for which another sync thread is used.
 const PART_LENGTH_MIN: usize = 8;
-/// Bytes of what a start found that are written anew in a folder at a time. After each such part it is confirmed, so
-/// that another kill does not cost it, and what is new gets its syncs.
+/// Bytes of unsynced replicas found at startup that are rewritten per batch in one data directory. Each batch is
+/// confirmed separately, so that another crash does not lose the progress, and new replicas get synced in between.
 const FOUND_BYTES: u64 = 256 << 20;
-/// What a log has waits so many times as long as others, unless its room is needed: it is durable already.
+/// Replicas recorded in the small-block log are already durable, so they are synced only once in this many rounds,
+/// unless their log space is needed.
 const LOGGED_ROUNDS: u32 = 15;
 
-/// The batches that are being synced.
+/// Tracks the running batch of deferred syncs in each data directory.
 struct SyncWorker {
     store: Arc<BlockStore>,
     running: BTreeMap<VolumeIndex, JoinHandle<bool>>,
     rounds: u32,
 }
 
-/// Syncs until the server stops, and then once more.
+/// Runs deferred syncs until the server stops, and then runs a final round.
 pub(crate) async fn sync_late(node: Arc<Node>) -> Result<(), Infallible> {
     let mut syncer =
         SyncWorker { store: Arc::clone(&node.store), running: BTreeMap::new(), rounds: 0 };
@@ -42,7 +43,7 @@ pub(crate) async fn sync_late(node: Arc<Node>) -> Result<(), Infallible> {
             () = node.store.late_syncs().arrived() => {}
             () = node.stopping.cancelled() => {}
         }
-        // A little later more may share the work; a replica waits no longer than this.
+        // Wait so that more replicas can join the batch. A replica waits no longer than this for the next round.
         tokio::select! {
             biased;
             () = tokio::time::sleep(node.config.late_sync_pause()) => {}
@@ -60,7 +61,7 @@ pub(crate) async fn sync_late(node: Arc<Node>) -> Result<(), Infallible> {
 }
 
 impl SyncWorker {
-    /// Begins to sync what waits, but for folders that are not done with what came before.
+    /// Starts a sync batch in each data directory, except in those whose previous batch is still running.
     async fn begin(&mut self, all_logged: bool) {
         for (index, batch) in self.store.take_late(FOUND_BYTES, all_logged) {
             if let Some(running) = self.running.remove(&index) {
@@ -76,7 +77,7 @@ impl SyncWorker {
         }
     }
 
-    /// Waits for all folders that answer.
+    /// Waits for the running batches, except those on unresponsive disks.
     async fn finish(&mut self) {
         for (index, running) in std::mem::take(&mut self.running) {
             if running.is_finished() || !self.store.volume(index).is_silent() {
@@ -86,8 +87,8 @@ impl SyncWorker {
     }
 }
 
-/// Syncs the replicas of one folder, several at a time: a file system that journals makes what is synced together
-/// durable together. Says whether nothing panicked.
+/// Syncs the replicas of one data directory, several at a time, because a journaling file system commits concurrent
+/// syncs together. Returns `false` if any part panicked.
 async fn sync(
     store: Arc<BlockStore>,
     index: VolumeIndex,
@@ -130,7 +131,7 @@ mod tests {
         disk.set_available(1 << 30);
         let store = open_store(disk.handle(), &[one.path(), two.path()]);
         store_block(&store, key(1), &bytes(10), false);
-        let busy = store.begin_write(key(9), 0, 10).unwrap(); // So that the next goes to the second.
+        let busy = store.begin_write(key(9), 0, 10).unwrap(); // Sends the next block to the second directory.
         store_block(&store, key(2), &bytes(10), false);
         drop(busy);
         let state = |block| store.state().inventory.get(key(block)).unwrap();
@@ -144,7 +145,7 @@ mod tests {
         end(second).await;
         assert_eq!(state(2).state, ReplicaState::Final);
         assert_eq!(state(1).state, ReplicaState::Unsynced);
-        // What comes for the first folder meanwhile is not forgotten.
+        // A sync that is queued for the blocked directory meanwhile is not lost.
         store.late_syncs().push(key(1), false);
         syncer.begin(true).await;
         assert_eq!(store.take_late(0, true).len(), 1);

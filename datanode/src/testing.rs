@@ -1,5 +1,4 @@
-//! What the tests of this crate share: blocks of known bytes, stores on real folders, and a disk
-//! that fails on demand.
+//! Shared test helpers: blocks with known content, block stores in real directories, and a disk with fault injection.
 
 pub(crate) mod cluster;
 pub(crate) mod open;
@@ -31,26 +30,26 @@ use crate::engine::inventory::Inventory;
 use crate::engine::replica::ReplicaKey;
 use crate::incremental_block_report::PendingReports;
 
-/// Bytes that differ from group to group.
+/// Returns deterministic test data that differs between checksum groups.
 pub(crate) fn bytes(length: usize) -> Vec<u8> {
     fn byte(at: usize) -> u8 {
         ((at >> 16) * 37 + at * 31 + at / 251) as u8
     }
-    // Some tests ask a hundred thousand times.
+    // Cached, because some tests call this a hundred thousand times.
     static FIRST: LazyLock<Vec<u8>> = LazyLock::new(|| (0..1 << 20).map(byte).collect());
     let mut bytes = FIRST[..length.min(FIRST.len())].to_vec();
     bytes.extend((bytes.len()..length).map(byte));
     bytes
 }
 
-/// An empty folder, in memory where the system has such a place: for tests that fill thousands of them.
+/// Creates an empty temporary directory, in memory (`/dev/shm`) if possible, for tests that fill thousands of them.
 pub(crate) fn folder() -> TempDir {
     let memory = Path::new("/dev/shm");
     let made = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
     made.unwrap()
 }
 
-/// The tree over `bytes` at an offset of its file.
+/// Returns the hash tree and digest of a block with `bytes` that starts at `file_offset` in its file.
 pub(crate) fn tree_of(file_offset: u64, bytes: &[u8]) -> (BlockTree, BlockDigest) {
     let mut tree = BlockTree::new(file_offset);
     bytes.chunks(GROUP_BYTES as usize).for_each(|group| {
@@ -60,7 +59,7 @@ pub(crate) fn tree_of(file_offset: u64, bytes: &[u8]) -> (BlockTree, BlockDigest
     (tree, digest)
 }
 
-/// A store over `dirs`, as a start makes it.
+/// Opens a block store on `dirs`, as datanode startup does.
 pub(crate) fn open_store(disk: Arc<dyn Disk>, dirs: &[&Path]) -> Arc<BlockStore> {
     store_over(disk, dirs.iter().map(|dir| Layout::new(dir.to_path_buf())))
 }
@@ -87,7 +86,7 @@ pub(crate) fn store_block(store: &Arc<BlockStore>, key: ReplicaKey, bytes: &[u8]
     try_store_block(store, key, bytes, sync).unwrap();
 }
 
-/// Stores `bytes` as a replica, if the disk lets it.
+/// Stores `bytes` as a replica, and returns any storage error.
 pub(crate) fn try_store_block(
     store: &Arc<BlockStore>,
     key: ReplicaKey,
@@ -100,7 +99,7 @@ pub(crate) fn try_store_block(
     partial.publish(&tree, &digest, sync).map(|_durable| ())
 }
 
-/// All files below a data folder but its identity and lock, as paths below it.
+/// Returns the relative paths of all files in a data directory, except `VERSION`, `LOCK` and `DIRECTORIES`.
 pub(crate) fn files(root: &Path) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut folders = vec![root.to_path_buf()];
@@ -120,7 +119,7 @@ pub(crate) fn files(root: &Path) -> BTreeSet<String> {
         .collect()
 }
 
-/// Copies a folder as it is, files of two names as one file, like a disk that is looked at after a crash.
+/// Copies a directory recursively, preserving hard links, to capture the disk state that a crash would leave.
 pub(crate) fn copy_tree(from: &Path, to: &Path) {
     copy_below(from, to, &mut BTreeMap::new());
 }
@@ -141,18 +140,18 @@ fn copy_below(from: &Path, to: &Path, known: &mut BTreeMap<u64, PathBuf>) {
     }
 }
 
-/// A disk without faults, whose syncs cost nothing and whose room does not depend on the machine.
+/// Returns a disk without faults, whose syncs are free and whose free space does not depend on the machine.
 pub(crate) fn healthy_disk() -> Arc<dyn Disk> {
     let disk = FaultyDisk::default();
     disk.set_available(1 << 39);
     disk.handle()
 }
 
-/// Where a fault strikes.
+/// A disk operation into which a fault can be injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
     Create,
-    /// What is there already.
+    /// Opening an existing file.
     Open,
     Write,
     SetLength,
@@ -165,17 +164,17 @@ pub(crate) enum Operation {
     List,
 }
 
-/// An operation that fails, once `after` of its kind have passed.
+/// An injected fault: `operation` fails with `errno` after `after` matching calls have succeeded.
 #[derive(Debug, Clone)]
 pub(crate) struct Fault {
     pub(crate) operation: Operation,
-    /// A part of the path it strikes.
+    /// The fault applies to paths that contain this substring.
     pub(crate) path: &'static str,
     pub(crate) after: u64,
     pub(crate) errno: i32,
 }
 
-/// The real disk, with faults.
+/// A wrapper around the real disk that injects faults.
 #[derive(Default)]
 pub(crate) struct FaultyDisk {
     shared: Arc<Shared>,
@@ -184,12 +183,12 @@ pub(crate) struct FaultyDisk {
 #[derive(Default)]
 struct Shared {
     faults: Mutex<Vec<Fault>>,
-    /// Bytes left on the disk, if it is bounded: shown as its space, and enforced.
+    /// The simulated free space in bytes, if it is limited. It is both reported and enforced.
     available: Mutex<Option<u64>>,
     inodes: Mutex<Option<Inodes>>,
     file_system_id: Mutex<Option<u64>>,
     syncs: AtomicU64,
-    /// Where syncs wait.
+    /// If set, syncs of files under this path block.
     held: Mutex<Option<PathBuf>>,
     released: Condvar,
     /// Direct writes wait while this is true.
@@ -201,23 +200,23 @@ struct Shared {
 }
 
 impl FaultyDisk {
-    /// Lets an operation fail from now on.
+    /// Injects a fault, which stays active until `heal` is called.
     pub(crate) fn fail(&self, fault: Fault) {
         self.shared.faults.lock().push(fault);
     }
 
-    /// Lets everything succeed again.
+    /// Removes all injected faults and the limit on free space.
     pub(crate) fn heal(&self) {
         self.shared.faults.lock().clear();
         *self.shared.available.lock() = None;
     }
 
-    /// Leaves `bytes` on the disk.
+    /// Sets the disk's free space to `bytes`.
     pub(crate) fn set_available(&self, bytes: u64) {
         *self.shared.available.lock() = Some(bytes);
     }
 
-    /// Leaves `available` of a million inodes on the disk.
+    /// Sets the disk's free inodes to `available`, out of a million.
     pub(crate) fn set_free_inodes(&self, available: u64) {
         *self.shared.inodes.lock() = Some(Inodes { total: 1_000_000, available });
     }
@@ -227,17 +226,17 @@ impl FaultyDisk {
         *self.shared.file_system_id.lock() = Some(id);
     }
 
-    /// Lets every sync of a file wait until [`release_syncs`](Self::release_syncs).
+    /// Blocks every file sync until [`release_syncs`](Self::release_syncs).
     pub(crate) fn hold_syncs(&self) {
         self.hold_syncs_below(Path::new(""));
     }
 
-    /// The same for files below a folder.
+    /// Blocks syncs of the files under `folder` until `release_syncs` is called.
     pub(crate) fn hold_syncs_below(&self, folder: &Path) {
         *self.shared.held.lock() = Some(folder.to_owned());
     }
 
-    /// Lets syncs go on.
+    /// Unblocks all syncs.
     pub(crate) fn release_syncs(&self) {
         *self.shared.held.lock() = None;
         self.shared.released.notify_all();
@@ -254,7 +253,7 @@ impl FaultyDisk {
         self.shared.direct_writes_released.notify_all();
     }
 
-    /// Bytes of the direct writes, or else of the direct reads, that were started so far.
+    /// Returns the bytes of all direct writes started so far if `operation` is `Write`, and of direct reads otherwise.
     pub(crate) fn direct_bytes(&self, operation: Operation) -> u64 {
         let Shared { direct_written, direct_read, .. } = &*self.shared;
         if operation == Operation::Write { direct_written } else { direct_read }
@@ -266,7 +265,7 @@ impl FaultyDisk {
         self.shared.is_uncached.store(true, Ordering::Relaxed);
     }
 
-    /// Syncs of files and folders so far.
+    /// Returns the number of file and directory syncs so far.
     pub(crate) fn syncs(&self) -> u64 {
         self.shared.syncs.load(Ordering::Relaxed)
     }

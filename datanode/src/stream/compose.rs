@@ -155,7 +155,7 @@ async fn clone_replica(
     }
 }
 
-/// Makes the block of its pieces, wherever they are.
+/// Builds the block by reading its source ranges (pieces) from local or remote replicas.
 async fn assemble(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
@@ -202,7 +202,7 @@ async fn assemble(
         .map_err(|_panicked| Failure::here(Code::Disk, "publishing the block failed"))??)
 }
 
-/// Does `work`, and tells now and then how far it is.
+/// Runs `work`, and periodically sends the value of `progress` to the requester.
 async fn telling<T>(
     connection: &mut BlockConnection,
     progress: &AtomicU64,

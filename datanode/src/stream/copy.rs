@@ -1,8 +1,8 @@
-//! Sends a replica to other datanodes by order of the namenode.
+//! Sends a replica to other datanodes when the namenode commands a re-replication.
 //!
-//! Every group is checked against the sidecar before it is sent, and the sidecar against the order:
-//! a source that fails its own check does not replicate. The targets check all of it again; they
-//! report what they stored.
+//! Every checksum group is verified against the sidecar (checksum file) before it is sent, and the sidecar against the
+//! command, so a corrupt source is never replicated. The targets verify everything again, and report their new replicas
+//! to the namenode.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -32,18 +32,18 @@ use crate::metrics::Operation;
 use crate::node::Node;
 use crate::security::access::Relay;
 
-/// Copies a replica as ordered. Cancel-safe: a target whose source leaves keeps what came for the next attempt, for a
-/// while.
+/// Executes a command to copy a replica. Cancel-safe: if the source disconnects, the target keeps the received bytes
+/// for a while, so that the next attempt can resume.
 ///
 /// # Errors
-/// If this replica is not what the order says, which quarantines it, or a target fails.
+/// Fails if a target fails, or if the local replica does not match the command, in which case it is quarantined.
 pub(crate) async fn copy_replica(
     node: &Arc<Node>,
     order: CopyOrder,
     trace: &TraceId,
 ) -> Result<(), Failure> {
     let key = ReplicaKey { block: order.block, generation: order.generation };
-    // It needs no slot: `copies_max` bounds the copies, and they must not wait behind clients.
+    // A copy needs no memory slot: `copies_max` bounds the copies, and they must not wait behind clients.
     let _stream = node.streams.enter();
     let _repair = node.repairs.send();
     let started = node.seams.clock.now();
@@ -106,8 +106,8 @@ async fn send_copy(
     Ok(())
 }
 
-/// The order comes from the namenode's records: if the sidecar says anything else, the replica is
-/// bad.
+/// Checks the replica's length, file offset and hash against the command. The namenode's records are authoritative, so
+/// a mismatch means that the replica is corrupt.
 fn check_against_order(replica: &OpenReplica, order: &CopyOrder) -> Result<(), StoreError> {
     let header = replica.sidecar.header();
     let ordered = (order.length, order.file_offset, order.chaining_value);
@@ -121,7 +121,7 @@ fn check_against_order(replica: &OpenReplica, order: &CopyOrder) -> Result<(), S
     Err(StoreError::Damaged { key: replica.key, what })
 }
 
-/// Sends all behind the first `from` bytes, which the target has of an attempt before.
+/// Sends the replica from offset `from`. The target has the preceding bytes from an earlier attempt.
 async fn send_frames(
     node: &Arc<Node>,
     replica: &Arc<OpenReplica>,
@@ -134,7 +134,7 @@ async fn send_frames(
     let bad = |failure| Failure::from(node.store.note_read_error(key, failure));
     let nodes = replica.sidecar.read_all_nodes().map_err(bad)?;
     let header = *replica.sidecar.header();
-    // Small replicas are not worth another thread if they are cached.
+    // Direct I/O needs another thread, which is not worthwhile for a small replica that may be cached.
     let is_large = replica.length >= LARGE_FRAME_BYTES.min(node.config.direct_io_after.0);
     let is_direct = node.config.direct_io && is_large && node.store.is_synced(key);
     let caching = if is_direct { Caching::Direct } else { Caching::Cached };

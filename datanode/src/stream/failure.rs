@@ -1,5 +1,5 @@
-//! What the other side of a block stream is told when something goes wrong: the one place where the
-//! errors of this crate meet `BlockFailure`.
+//! Errors that are reported to the peer of a block stream. This is the only place where the crate's errors are
+//! converted to `BlockFailure`.
 
 use std::fmt;
 
@@ -16,24 +16,24 @@ use crate::node::Membership;
 
 pub(crate) use wire::block_failure::Code;
 
-/// Why a request was not carried out.
+/// The reason why a block request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
-    /// What kind.
+    /// The error code.
     pub(crate) code: Code,
-    /// For people.
+    /// A human-readable description.
     pub(crate) message: String,
-    /// Where, if not here: short id and address.
+    /// The node id and address of the datanode that failed, or `None` if it is this datanode.
     pub(crate) elsewhere: Option<(u32, String)>,
 }
 
 impl Failure {
-    /// Something that happened here.
+    /// Creates a failure that occurred on this datanode.
     pub(crate) fn here(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), elsewhere: None }
     }
 
-    /// The next datanode of the pipeline failed, for all this node can see.
+    /// Creates a failure that is attributed to the next datanode of the pipeline.
     pub(crate) fn downstream(next: &NodeAddress, message: impl Into<String>) -> Self {
         let elsewhere = Some((next.id.0, next.address.clone()));
         Self { code: Code::Downstream, message: message.into(), elsewhere }
@@ -48,7 +48,7 @@ impl Failure {
         }
     }
 
-    /// The next datanode says that something failed, there or further down.
+    /// Converts a failure reported by the next datanode, which occurred there or further downstream.
     pub(crate) fn reported_by(next: &NodeAddress, failure: wire::BlockFailure) -> Self {
         let elsewhere = match failure.node_id {
             0 => (next.id.0, next.address.clone()),
@@ -59,20 +59,20 @@ impl Failure {
             return Self { code: Code::Busy, message: failure.message, elsewhere: Some(elsewhere) };
         }
         let message = match failure.code() {
-            // It has the story already.
+            // The message already includes the original error code.
             Code::Downstream => failure.message,
             code => format!("{}: {}", code.as_str_name(), failure.message),
         };
         Self { code: Code::Downstream, message, elsewhere: Some(elsewhere) }
     }
 
-    /// A block stream failed; `what` was going on.
+    /// Converts an error on the connection to the client.
     pub(crate) fn of_client(error: &StreamError) -> Self {
         let code = if error.is_protocol() { Code::BadRequest } else { Code::Unspecified };
         Self::here(code, chain(error))
     }
 
-    /// As it is sent.
+    /// Converts the failure to its wire message, naming this datanode unless another one failed.
     pub(crate) fn to_wire(&self, here: &Membership) -> wire::BlockFailure {
         let (node_id, address) = self
             .elsewhere
@@ -128,7 +128,7 @@ impl From<BadMessage> for Failure {
     }
 }
 
-/// An error with its causes, for one line.
+/// Formats an error and its chain of causes on one line.
 pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -1,8 +1,8 @@
-//! Accepts connections, tells TLS, plain block streams and Hadoop clients apart by their first byte, and spreads them
+//! Accepts connections, distinguishes TLS, plain block streams and Hadoop clients by their first byte, and spreads them
 //! over the data runtimes.
 //!
-//! The greeting is sent from here, since a disk may hold up a thread of those for seconds: a client that wants to know
-//! who of a silent pipeline is stuck takes it as a sign of life.
+//! The handshake greeting is sent from here, because a slow disk can block a data thread for seconds. A client that
+//! probes an unresponsive pipeline for the failed datanode takes the greeting as a sign of life.
 
 use std::convert::Infallible;
 use std::io;
@@ -30,16 +30,17 @@ use crate::hadoop;
 use crate::metrics::Operation;
 use crate::node::Node;
 
-/// Pause after the system refused a connection (no file handles), which it will do again at once.
+/// The pause after `accept` fails, for example for lack of file descriptors. An immediate retry would fail again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long a silent peer may still be a Hadoop client, which a greeting would confuse. Older Doldam clients probe a
-/// datanode by waiting three seconds for its greeting, without sending theirs.
+/// How long to wait for a peer's first byte before greeting it. Until then it may be a Hadoop client, which a greeting
+/// would confuse. Older Doldam clients probe a datanode by waiting three seconds for its greeting, without sending
+/// theirs.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shortest time between two warnings about the connection limit.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Accepts connections until the server stops, from when the node belongs to a cluster: before,
-/// nobody can be told from a stranger. Callers wait in the system's queue meanwhile.
+/// Accepts connections until the server stops. It starts only after the datanode has joined a cluster, because the
+/// handshake needs the cluster id. Until then, connections wait in the listen backlog.
 pub(crate) async fn listen(
     node: Arc<Node>,
     listener: Box<dyn Listener>,
@@ -168,7 +169,7 @@ async fn start(
     }
 }
 
-/// Over TLS, the greeting follows the handshake.
+/// Accepts the TLS handshake, and then sends the block stream greeting over TLS.
 async fn accept_tls(
     node: &Node,
     cluster: ClusterId,

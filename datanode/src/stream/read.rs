@@ -1,8 +1,8 @@
-//! Sends a range of a replica, or of what is verified of an open block: its proof, then its bytes,
-//! both grown to whole groups.
+//! Sends a range of a replica, or of the verified part of an open block. It sends the proof (the hashes that link the
+//! range to the block's hash) and then the data, both extended to checksum group boundaries.
 //!
-//! The bytes are not verified here: the reader does it against the namenode's value, and no check
-//! of ours could stand in for that. What this node cannot read is quarantined and reported.
+//! The data is not verified here: the reader verifies it against the hash from the namenode, and no check on the
+//! datanode could replace that. A replica that cannot be read is quarantined and reported.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -34,20 +34,20 @@ enum Cut {
     Refused(Failure),
     /// The rest of the replica cannot be read.
     Failed(StoreError),
-    /// The reader is gone, which it may at any time.
+    /// The reader disconnected, which it may do at any time.
     ReaderGone(StreamError),
 }
 
-/// A range of a replica in whole groups, with its proof.
+/// A range of a replica, aligned to checksum groups, with the hashes that prove it belongs to the block.
 pub(crate) struct Prepared {
     pub(crate) readable: Readable,
-    /// The proof is for a tree over so many bytes.
+    /// The block length for which the proof was built.
     block_length: u64,
     pub(crate) range: Range<u64>,
     pub(crate) proof: BytesMut,
 }
 
-/// Sends one range.
+/// Serves a request to read one range of a block.
 pub(crate) async fn serve_read(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
@@ -85,8 +85,8 @@ pub(crate) async fn serve_read(
     }
 }
 
-/// As [`prepare`], in a thread that may wait if the proof takes long: after a start the values of an open block are
-/// found by reading it.
+/// Opens the block and calls [`prepare`]. This uses a blocking thread for an open block found at startup, whose hashes
+/// must first be computed by reading it.
 pub(crate) async fn prepare_anywhere(
     node: &Arc<Node>,
     key: ReplicaKey,
@@ -108,7 +108,7 @@ fn open(node: &Node, key: ReplicaKey, request: &ReadBlock) -> Result<Readable, S
     }
 }
 
-/// Checks the range and reads its proof.
+/// Validates the requested range, and reads the hashes that the reader needs to verify it.
 fn prepare(node: &Node, readable: Readable, request: &ReadBlock) -> Result<Prepared, Failure> {
     let block_length = request.block_length.unwrap_or_else(|| readable.length());
     let asked = request.offset + request.length;
@@ -124,7 +124,7 @@ fn prepare(node: &Node, readable: Readable, request: &ReadBlock) -> Result<Prepa
     Ok(Prepared { readable, block_length, range: start..end, proof })
 }
 
-/// Sends the start, the proof and the first frame with one system call, then the other frames.
+/// Sends the response header, the proof hashes and the first frame with one system call, and then the other frames.
 async fn send(
     node: &Node,
     connection: &mut BlockConnection,
@@ -165,7 +165,7 @@ async fn send(
     Ok(())
 }
 
-/// Ends a read that was begun: nothing else can follow on this connection.
+/// Sends an error frame to abort a read in progress. The connection cannot be reused afterwards.
 async fn send_error(node: &Node, connection: &mut BlockConnection, failure: &Failure) -> After {
     let payload = failure.to_wire(&node.membership).encode_to_vec();
     let header = FrameHeader::plain(FrameKind::Error, payload.len()).encode();

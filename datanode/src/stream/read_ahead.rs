@@ -19,7 +19,7 @@ use crate::blocks::StoreError;
 use crate::blocks::read::readable::Readable;
 use crate::node::Node;
 
-/// Most frames that one job reads. A stream holds those of two jobs.
+/// Maximum number of frames that one background read job reads. A stream holds the frames of two jobs.
 const JOB_FRAMES_MAX: usize = 2;
 /// How far the kernel is asked to read ahead of a job.
 const PREFETCH_BYTES: u64 = 8 << 20;
@@ -39,7 +39,7 @@ pub(crate) enum Caching {
 /// A buffer, and where in it the frame is.
 type Frame = (FrameBuffer, io::Result<Range<usize>>);
 
-/// A range that is being read. The caller provides for the memory of one frame.
+/// A range of a replica that is being read. The caller accounts for the memory of the first frame.
 pub(crate) struct ReadAhead<'a> {
     node: &'a Node,
     readable: Readable,
@@ -49,12 +49,12 @@ pub(crate) struct ReadAhead<'a> {
     unread: Range<u64>,
     /// Where the prefetched part ends.
     prefetched: u64,
-    /// Has the frame that was returned last.
+    /// The buffer of the most recently returned frame.
     buffer: FrameBuffer,
     /// The other frames of the last finished job.
     ready: VecDeque<Frame>,
     job: Option<BoxFuture<'static, Result<VecDeque<Frame>, JoinError>>>,
-    /// One for each frame after the first.
+    /// One memory slot for each buffered frame after the first.
     slots: Vec<[Slot<'a>; 2]>,
 }
 
@@ -85,10 +85,10 @@ impl<'a> ReadAhead<'a> {
         this
     }
 
-    /// The next frame, which is empty after the end of the range. Not cancel-safe.
+    /// Returns the next frame, or an empty slice after the end of the range. Not cancel-safe.
     ///
     /// # Errors
-    /// If the replica cannot be read. A damaged one is quarantined.
+    /// Fails if the replica cannot be read. A corrupt replica is quarantined.
     pub(crate) async fn next(&mut self) -> Result<&[u8], StoreError> {
         match self.read().await {
             Ok(frame) => Ok(&self.buffer[frame]),
@@ -110,7 +110,7 @@ impl<'a> ReadAhead<'a> {
                 }
             }
             self.buffer = FrameBuffer::default();
-            // The miss has started to read this frame into the cache.
+            // Read this frame through the page cache, because the failed attempt has already started loading it.
             self.start_job(1);
             if self.caching == Caching::IfRepeated {
                 self.caching = self.choose_caching();
@@ -145,7 +145,7 @@ impl<'a> ReadAhead<'a> {
 
     fn take_buffer(&self) -> FrameBuffer {
         if self.frame_bytes <= GROUP_BYTES {
-            // A reader without a slot must not hold one of the pool's large buffers.
+            // A reader without a memory slot must not hold one of the pool's large buffers.
             FrameBuffer::default()
         } else if self.caching == Caching::Direct {
             self.node.buffers.take_for_direct_read(self.next_frame_bytes())

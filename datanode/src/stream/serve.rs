@@ -1,4 +1,4 @@
-//! One block stream: request after request, until either side has enough.
+//! Serves the requests of one block stream connection, one after another, until either side closes it.
 
 use std::sync::Arc;
 
@@ -20,25 +20,26 @@ use crate::metrics::Operation;
 use crate::node::Node;
 use crate::security::access::{Relay, piece_tokens};
 
-/// What became of a connection after a request.
+/// What to do with a connection after a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum After {
-    /// The exchange ended by the protocol: another request may follow.
+    /// The request ended cleanly, so another may follow.
     Next,
-    /// The peer was told of a failure while it may still be sending: close gently.
+    /// A failure was sent to a peer that may still be sending. Drain its input before closing, so that it can read the
+    /// failure.
     Linger,
-    /// Nothing more can be said.
+    /// Close the connection immediately.
     Close,
 }
 
 /// The other side of a block stream.
 pub(crate) struct Peer<'a> {
     admitted: &'a Admitted,
-    /// `None` on a plain connection.
+    /// The TLS session, or `None` on a plain connection.
     session: Option<Session>,
     /// Whether it has presented a valid block token.
     is_trusted: bool,
-    /// A stranger is closed then.
+    /// The time at which the connection is closed if the peer still needs to present a valid block token.
     deadline: Instant,
 }
 
@@ -47,7 +48,8 @@ impl<'a> Peer<'a> {
         Self { admitted, session, is_trusted: false, deadline }
     }
 
-    /// A stranger's requests never count as activity, so it is the first to be evicted.
+    /// Returns whether the peer needs a block token and has not presented a valid one. Such a peer's requests never
+    /// count as activity, so its connection is the first to be evicted.
     fn is_stranger(&self, node: &Node) -> bool {
         !self.is_trusted && (self.session.is_some() || node.security.identity.is_required())
     }
@@ -61,8 +63,8 @@ impl<'a> Peer<'a> {
     }
 }
 
-/// Serves the requests of one connection. Between two of them it ends at once when the server
-/// stops; one that was begun is finished.
+/// Serves the requests of one connection. When the server stops, a request in progress is finished, and an idle
+/// connection is closed immediately.
 pub(crate) async fn serve(node: &Arc<Node>, mut connection: BlockConnection, mut peer: Peer<'_>) {
     let admitted = peer.admitted;
     loop {
@@ -111,7 +113,7 @@ pub(crate) async fn evict(node: &Node, mut connection: BlockConnection) {
     _ = connection.send_message(&too_many_connections(node)).await;
 }
 
-/// What is asked, for logs and traces.
+/// Returns the name of the request's operation, for logs and traces.
 fn what(request: &wire::BlockRequest) -> &'static str {
     match &request.operation {
         Some(wire::block_request::Operation::Write(_)) => "write block",
@@ -191,8 +193,8 @@ async fn serve_request(
     after
 }
 
-/// Tells the peer that a read fails before its first byte: it sends nothing meanwhile, so another
-/// request may follow.
+/// Reports the failure of a read that has sent no data yet. A reader sends nothing while it waits, so the connection
+/// stays usable.
 pub(crate) async fn refuse_read(
     node: &Node,
     connection: &mut BlockConnection,
@@ -204,8 +206,7 @@ pub(crate) async fn refuse_read(
     }
 }
 
-/// Tells the peer of a failure. It may be in the middle of sending, so the connection ends with
-/// this.
+/// Reports a failure to the peer. The peer may be in the middle of sending, so the connection must then be closed.
 pub(crate) async fn refuse(
     node: &Node,
     connection: &mut BlockConnection,

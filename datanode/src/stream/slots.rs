@@ -19,22 +19,22 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::failure::{Code, Failure};
 use crate::config::DatanodeConfig;
 
-/// Longest wait for a slot. It must end before the sender times out, or the sender would exclude this datanode.
+/// Maximum wait for a memory slot. It must end before the sender times out, or the sender would exclude this datanode.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// The streams of a datanode and their slots.
+/// Counts a datanode's active block streams, and hands out the slots that limit their frame buffers.
 #[derive(Debug)]
 pub(crate) struct StreamSlots {
     active: AtomicUsize,
     shared: Semaphore,
     reads: Semaphore,
-    /// Indexed by the number of downstream datanodes.
+    /// The reserved slots that prevent deadlock, indexed by the number of downstream datanodes.
     reserved: Vec<Semaphore>,
     limit: usize,
     wait: Duration,
 }
 
-/// A slot, released when dropped.
+/// A permit to hold one frame buffer, released when dropped.
 pub(crate) type Slot<'a> = SemaphorePermit<'a>;
 
 impl StreamSlots {
@@ -57,15 +57,15 @@ impl StreamSlots {
         ActiveStream(self)
     }
 
-    /// Blocks that are being written, read or copied.
+    /// Returns the number of blocks being written, read or copied.
     pub(crate) fn active(&self) -> usize {
         self.active.load(Ordering::Relaxed)
     }
 
-    /// Waits for a slot for one frame of a write that has `downstream` more datanodes. Cancel-safe.
+    /// Waits for a memory slot for one frame of a write that has `downstream` more datanodes. Cancel-safe.
     ///
     /// # Errors
-    /// Busy, if none becomes free in time.
+    /// Fails with `Busy` if no slot becomes free in time.
     pub(crate) async fn for_write(&self, downstream: usize) -> Result<Slot<'_>, Failure> {
         if let Ok(slot) = self.shared.try_acquire() {
             return Ok(slot);
@@ -78,10 +78,10 @@ impl StreamSlots {
         }
     }
 
-    /// Waits for a slot for composing a block. Cancel-safe.
+    /// Waits for a memory slot for composing a block. Cancel-safe.
     ///
     /// # Errors
-    /// Busy, if none becomes free in time.
+    /// Fails with `Busy` if no slot becomes free in time.
     pub(crate) async fn for_compose(&self) -> Result<Slot<'_>, Failure> {
         self.wait_for(&self.shared).await
     }
@@ -110,7 +110,7 @@ impl StreamSlots {
     }
 }
 
-/// An active stream.
+/// A guard that counts a block stream as active until it is dropped.
 #[derive(Debug)]
 pub(crate) struct ActiveStream<'a>(&'a StreamSlots);
 

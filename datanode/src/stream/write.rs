@@ -1,11 +1,11 @@
-//! Receives a block: each frame is forwarded to the next datanode, verified, written and
-//! acknowledged, in that order and in one task.
+//! Receives a block. Each frame is forwarded to the next datanode, verified, written and acknowledged, in that order
+//! and in one task.
 //!
-//! Three things go on side by side within the task, none of which ever waits for another's slow
-//! path: frames come in (and go out to the next node), the next node's acknowledgements come in,
-//! and acknowledgements go out. A frame is acknowledged when it is written here ([`disk_queue`]) and on
-//! every later node; the block itself only once it is published here and there. If anything
-//! fails, what is verified of it stays, for a writer of a newer generation to go on with.
+//! The task runs three activities concurrently, and none waits for another's slow path: receiving and forwarding
+//! frames, receiving the next datanode's acknowledgements, and sending acknowledgements upstream. A frame is
+//! acknowledged once it is written here ([`disk_queue`]) and on every downstream datanode. The block is acknowledged
+//! only once it is finalized on all of them. After a failure the verified bytes are kept, so that a writer with a newer
+//! generation stamp can resume the block.
 
 pub(crate) mod ack;
 pub(crate) mod catch_up;
@@ -53,11 +53,11 @@ use crate::metrics::Operation;
 use crate::node::Node;
 use crate::security::access::Relay;
 
-/// How a write ended badly.
+/// The reason why a write failed.
 enum Stop {
-    /// The sender is to be told why.
+    /// An error that must be reported to the sender.
     Failed(Failure),
-    /// The sender is gone.
+    /// The connection to the sender failed.
     SenderGone(StreamError),
 }
 
@@ -72,18 +72,18 @@ pub(crate) struct Next {
     pub(crate) address: NodeAddress,
     pub(crate) connection: PooledConnection,
     pub(crate) timeouts: Timeouts,
-    /// Bytes of the block that it has already.
+    /// The number of bytes of the block that the next datanode already has.
     pub(crate) has: u64,
 }
 
-/// A block that is published here.
+/// A block that has been finalized on this datanode.
 pub(crate) struct Stored {
     pub(crate) length: u64,
     pub(crate) value: ChainingValue,
     durable: bool,
 }
 
-/// Receives one block and answers the sender.
+/// Serves a write request: receives one block and responds to the sender.
 pub(crate) async fn serve_write(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
@@ -92,7 +92,7 @@ pub(crate) async fn serve_write(
 ) -> After {
     let key = ReplicaKey { block: request.id, generation: request.generation };
     let started = node.seams.clock.now();
-    // Large, and others are kept waiting in one as small as a read.
+    // Boxed because this future is large, and would otherwise enlarge every connection's future, even for reads.
     let received = Box::pin(receive_block(node, connection, request, key, relay)).await;
     let took = node.seams.clock.now().saturating_sub(started);
     match received {
@@ -187,14 +187,14 @@ pub(crate) fn check_open_files(node: &Node) -> Result<(), Failure> {
     Err(Failure::here(Code::Busy, message))
 }
 
-/// The source of a repair copy sends what is behind it.
+/// Tells the source of a re-replication how many bytes are already here, so that it sends only the rest.
 async fn say_what_is_here(connection: &mut BlockConnection, here: u64) -> Result<(), StreamError> {
     let progress = wire::WriteProgress { received: here, ..wire::WriteProgress::default() };
     let kind = Some(wire::block_response::Kind::Progress(progress));
     connection.send_message(&wire::BlockResponse { kind }).await
 }
 
-/// Receives, stores and forwards all frames; also says what the nodes behind have stored.
+/// Receives, stores and forwards all frames. Returns the local result and the receipts of the downstream datanodes.
 async fn receive_frames(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
@@ -228,7 +228,8 @@ async fn receive_frames(
     };
     // Boxed, because each future that wraps it would reserve space for it again.
     let storing = Box::pin(storing);
-    // Dropping this frees the block for the new writer, after a write in progress has ended.
+    // When fenced, `storing` is dropped. That frees the block for the new writer once any disk write in progress has
+    // ended.
     let storing = async {
         tokio::select! {
             biased;
@@ -239,14 +240,14 @@ async fn receive_frames(
     side_by_side(&tracker, storing, acknowledging).await
 }
 
-/// The block is gone on with under a newer generation: this writer is late.
+/// Returns the error for a writer that was fenced by a newer generation stamp.
 pub(crate) fn fenced_error(key: ReplicaKey) -> Failure {
     let message = format!("{key} was superseded by a newer generation");
     Failure::here(Code::StaleGeneration, message)
 }
 
-/// Runs `storing` to its end while acknowledgements go out. Those are never cut in the middle of
-/// one, so that the sender can still be told how it ended.
+/// Runs `storing` to completion while `acknowledging` sends acknowledgements. An acknowledgement is never interrupted
+/// midway, so the final response can still be sent on the same connection.
 async fn side_by_side<T>(
     tracker: &AckTracker,
     storing: impl Future<Output = Result<T, Stop>>,
@@ -268,7 +269,7 @@ async fn side_by_side<T>(
     Ok(stored)
 }
 
-/// The frames of a block on their way in, and on to the next node.
+/// The state for receiving a block's frames and forwarding them to the next datanode.
 pub(crate) struct Incoming<'a> {
     pub(crate) node: &'a Arc<Node>,
     pub(crate) tracker: &'a AckTracker,
@@ -286,7 +287,8 @@ impl<'a> Incoming<'a> {
         slot
     }
 
-    /// Sends the next node what is here of the block behind the `has` bytes that are there: all or nothing.
+    /// Sends the locally stored prefix of the block to the next datanode if it lacks it. That datanode has either all
+    /// of the prefix or none (`has` is its length there).
     pub(crate) async fn feed(
         &mut self,
         partial: &PartialReplica,
@@ -307,7 +309,7 @@ impl<'a> Incoming<'a> {
         feed(self.node, &source, writer, self.tracker, next).await
     }
 
-    /// Receives all frames, then publishes the block.
+    /// Receives all frames, and then finalizes the replica.
     async fn store(
         mut self,
         reader: &mut ConnectionReader,
@@ -341,7 +343,7 @@ impl<'a> Incoming<'a> {
         let partial = queue.finish().await?;
         let length = receiver.length();
         let node = Arc::clone(self.node);
-        // This thread serves other streams meanwhile.
+        // Use a blocking thread, so that this thread can serve other streams meanwhile.
         let published = run_blocking(move || {
             let started = node.seams.clock.now();
             let (key, volume) = (partial.key(), Arc::clone(&partial.file().volume));
@@ -350,8 +352,8 @@ impl<'a> Incoming<'a> {
             node.metrics.published(took);
             volume.recent_publish().note(took);
             if receiver.is_ordered() {
-                // Whatever becomes of the nodes behind this one. Blocks of clients are committed by
-                // their clients.
+                // Report a re-replicated block even if downstream datanodes fail. A client's block is not reported,
+                // because the client commits it.
                 let (length, value) = (receiver.length(), digest.chaining_value);
                 node.store.pending_reports().event(key, ReplicaEvent::Stored { length, value });
             }
@@ -374,7 +376,8 @@ impl<'a> Incoming<'a> {
             queue.during(pin!(reader.recv_frame_header())).await?.map_err(Stop::SenderGone)?;
         receiver.check_header(&header)?;
         let slot = queue.during(pin!(self.slot())).await??;
-        // The header and the body stand together, as they are forwarded. The payload starts at an aligned address.
+        // The header and the body are contiguous, so that they can be forwarded as they are. The payload starts at an
+        // aligned address.
         let lead = HEADER_BYTES + header.groups() * VALUE_BYTES;
         let frame_bytes = HEADER_BYTES + header.write_body_bytes();
         let mut buffer = self.node.buffers.take_for_write(frame_bytes);
@@ -408,14 +411,15 @@ impl<'a> Incoming<'a> {
             self.tracker.synced(end);
         }
         if finished.is_none() && receiver.is_ordered() && self.node.has_clients() {
-            queue.drain().await?; // The disk's time counts towards the copy's share.
+            queue.drain().await?; // The throttle counts the disk write as the copy's busy time.
             let took = self.node.seams.clock.now().saturating_sub(begun);
             throttle_repair(self.node, end - before, took).await;
         }
         Ok(finished)
     }
 
-    /// Hands the frame to the next node's socket, then verifies it here while that drains.
+    /// Writes the frame to the next datanode's socket, and runs `store` (the local verification) while the socket
+    /// drains.
     pub(crate) async fn forward_then<T>(
         &mut self,
         frame: &[u8],
@@ -435,8 +439,8 @@ impl<'a> Incoming<'a> {
             self.tracker.forwarding_sync(end);
         }
         self.tracker.forwarding(end, header.last);
-        // Polled in order: first as much as the socket takes, then our own work, then the rest. The
-        // first error ends both: a damaged frame must not wait for a slow neighbour.
+        // Polled in order: send as much as the socket accepts, do the local work, and then send the rest. The first
+        // error cancels both, so that a corrupt frame is rejected without waiting for a slow downstream datanode.
         let parts = [frame];
         let sending = async { writer.write_all_vectored(&parts).await.map_err(Err) };
         let mut store_took = Duration::ZERO;
@@ -460,7 +464,7 @@ impl<'a> Incoming<'a> {
     }
 }
 
-/// A repair copy lets go first what clients wait for, here as at its source.
+/// Throttles an incoming re-replication copy while clients are active, as its source also does.
 async fn throttle_repair(node: &Node, bytes: u64, took: Duration) {
     let (has_clients, copies) = (node.has_clients(), node.repairs.receiving());
     let pause = node.config.repair_share().pause_after(bytes, took, has_clients, copies);
@@ -469,14 +473,14 @@ async fn throttle_repair(node: &Node, bytes: u64, took: Duration) {
     }
 }
 
-/// Puts all that is written of an open block on stable storage. The next node does the same meanwhile.
+/// Syncs the bytes written so far to an open block. The next datanode syncs its copy concurrently.
 pub(crate) async fn sync_open(file: Arc<OpenFile>) -> Result<(), Failure> {
     let synced = run_blocking(move || file.sync()).await;
     Ok(synced.map_err(|_panicked| Failure::here(Code::Disk, "syncing the block failed"))??)
 }
 
-/// A repair copy of a replica that is here already: the namenode seems not to know, so it is told
-/// again.
+/// Reports the replica again if a re-replication failed because an identical replica already exists. The namenode
+/// apparently does not know of it.
 fn tell_again_if_stored(node: &Node, key: ReplicaKey, ordered: Option<Ordered>, failure: &Failure) {
     let (Code::Exists, Some(Ordered { length, value })) = (failure.code, ordered) else { return };
     if let Ok(held) = node.store.open(key)

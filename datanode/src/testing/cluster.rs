@@ -1,4 +1,4 @@
-//! Datanodes without a namenode, and a client that speaks the block stream by hand.
+//! Test datanodes that run without a namenode, and a minimal client for the block stream protocol.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -42,10 +42,10 @@ use crate::stream::slots::StreamSlots;
 
 /// The cluster of all test nodes.
 pub(crate) const CLUSTER: ClusterId = ClusterId([0xcc; 16]);
-/// Long enough for a loaded machine, short enough to see a hang.
+/// A test timeout: long enough for a loaded machine, and short enough to detect a hang.
 pub(crate) const LONG: Duration = Duration::from_secs(30);
 
-/// A datanode's block stream server over a folder of its own.
+/// A datanode's block stream server with its own temporary data directory.
 pub(crate) struct TestNode {
     pub(crate) node: Arc<Node>,
     pub(crate) store: Arc<BlockStore>,
@@ -68,7 +68,7 @@ impl TestNode {
         started
     }
 
-    /// One that nobody reaches yet.
+    /// Creates a datanode that is not listening for connections yet.
     pub(crate) fn over(
         id: u32,
         seams: Seams,
@@ -117,7 +117,7 @@ impl TestNode {
         connect(&self.address().address).await
     }
 
-    /// All files of replicas, finished or not, as paths below the data folder.
+    /// Returns the paths of all replica files, finalized or not, relative to the data directory.
     pub(crate) fn files(&self) -> Vec<PathBuf> {
         let mut found = Vec::new();
         let places = ["blocks", "writing", "quarantine", "trash"];
@@ -136,7 +136,7 @@ impl TestNode {
         found
     }
 
-    /// Waits until nothing of a block is being received, and nothing of any is left.
+    /// Waits until no block is being received and no replica files remain.
     pub(crate) async fn until_empty(&self) {
         self.until(|node| node.files().is_empty() && node.node.active_streams() == 0).await;
     }

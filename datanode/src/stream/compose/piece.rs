@@ -1,7 +1,8 @@
-//! Reads a piece of a block for a new one: from the replica here, or from other datanodes.
+//! Reads a range of an existing block (a piece) for a block that is being composed, from the local replica or from
+//! other datanodes.
 //!
-//! Every group is verified against the block's value, which who asks has from the namenode, before a byte of it is
-//! handed on. If a replica fails, another goes on behind the last byte.
+//! Every checksum group is verified against the block's hash, which the requester got from the namenode, before any of
+//! its bytes are passed on. If a replica fails, reading resumes at the same offset from another replica.
 
 use doldam_proto::block::LocatedBlock;
 use doldam_proto::convert::block_stream::{BlockOperation, BlockRequest, ReadBlock};
@@ -27,11 +28,11 @@ use crate::node::Node;
 use crate::security::access::{PieceAccess, Relay};
 use crate::stream::failure::{Failure, chain};
 
-/// Why reading ended early.
+/// The reason why reading a source range ended early.
 enum Trouble {
-    /// What was read could not be stored: another replica would not help.
+    /// The data could not be stored, so trying another replica would not help.
     Storing(StoreError),
-    /// This replica does not do.
+    /// This source replica failed. Another may work.
     Source(Failure),
 }
 
@@ -41,17 +42,18 @@ impl<F: Into<Failure>> From<F> for Trouble {
     }
 }
 
-/// What is still to be read of a piece.
+/// The part of a source block's range that remains to be read.
 struct Wanted<'a> {
     source: &'a LocatedBlock,
     at: u64,
     end: u64,
 }
 
-/// Hands the bytes of `piece` to `take`, in order and verified. Not cancel-safe: what was taken is taken.
+/// Passes the verified bytes of `piece` to `take`, in order. Not cancel-safe: bytes already passed to `take` stay
+/// consumed.
 ///
 /// # Errors
-/// If `take` fails, or no replica has them.
+/// Fails if `take` fails, or if no replica can supply the bytes.
 pub(crate) async fn read_piece(
     node: &Node,
     piece: &BlockPiece,
@@ -84,7 +86,7 @@ pub(crate) async fn read_piece(
     Err(refusal)
 }
 
-/// From the replica of this node.
+/// Reads the wanted range from the local replica.
 async fn read_here(
     node: &Node,
     wanted: &mut Wanted<'_>,
@@ -94,7 +96,8 @@ async fn read_here(
     let key = ReplicaKey { block: source.id, generation: source.generation };
     let readable = node.store.open_to_read(key, source.length)?;
     if !readable.is_known() {
-        // After a start, of a block that its writer left: reading all of it takes long, and others have it too.
+        // An abandoned block found at startup has no hashes yet. Computing them is slow, and other datanodes have the
+        // block too.
         return Err(StoreError::NotFound { key }.into());
     }
     let groups = readable.groups(source.length);
@@ -117,13 +120,13 @@ async fn read_here(
             return Err(node.store.judge(&readable, damage).into());
         };
         take(verified).map_err(Trouble::Storing)?;
-        // Others on this thread have not been served meanwhile.
+        // Let the other streams on this thread run.
         tokio::task::yield_now().await;
     }
     Ok(())
 }
 
-/// From another datanode.
+/// Reads the wanted range from another datanode.
 async fn read_there(
     node: &Node,
     replica: &NodeAddress,
@@ -182,7 +185,7 @@ async fn read_there(
     Ok(())
 }
 
-/// The next frame, its payload in `buffer`; one that tells of a failure is an error.
+/// Receives the next frame, and puts its payload in `buffer`. An error frame is returned as a failure.
 async fn recv_frame(
     connection: &mut PooledConnection,
     replica: &NodeAddress,
@@ -203,7 +206,7 @@ async fn recv_frame(
 }
 
 impl Wanted<'_> {
-    /// The range that is left, grown to whole groups.
+    /// Returns the remaining range, extended to checksum group boundaries.
     fn in_groups(&self) -> (u64, u64) {
         let end = self.end.next_multiple_of(GROUP_BYTES).min(self.source.length);
         (self.at / GROUP_BYTES * GROUP_BYTES, end)
@@ -221,8 +224,8 @@ impl Wanted<'_> {
         BlockRequest { trace: relay.trace.as_str().to_owned(), operation }
     }
 
-    /// What is wanted of the whole groups `bytes`, which start at `start` of the block, if these have the first of
-    /// `values`; it counts as read.
+    /// Verifies `bytes`, which are whole checksum groups at block offset `start`, against the leading hashes of
+    /// `values`. Returns the wanted part and advances past it, or `None` on a mismatch.
     fn verified<'b>(
         &mut self,
         start: u64,

@@ -1,4 +1,4 @@
-//! Blocks made of bytes that are here, elsewhere, or nowhere.
+//! Tests composing blocks from source data that is local, remote or missing.
 
 use std::fs;
 
@@ -39,7 +39,7 @@ fn composed(file_offset: u64, pieces: Vec<BlockPiece>) -> ComposeBlock {
     }
 }
 
-/// Asks for a block; `later` are the pieces of further messages.
+/// Sends a compose request and returns its result. Each element of `later` holds the pieces of one follow-up message.
 async fn ask(
     node: &TestNode,
     compose: ComposeBlock,

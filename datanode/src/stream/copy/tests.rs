@@ -1,4 +1,4 @@
-//! Repair copies between real datanodes.
+//! Tests re-replication between real datanodes.
 
 use std::time::Duration;
 
@@ -61,7 +61,7 @@ async fn a_replica_of_any_size_is_copied_to_all_targets_which_report_it() {
 async fn a_source_that_fails_its_own_check_copies_nothing_and_reports_itself() {
     let block = bytes(3 * MIB);
     let (data, side) = ("0000000000000001_1_3145728.data", "0000000000000001_1_3145728.side");
-    // A byte of the last frame, a leaf of the tree, the block's value.
+    // Corrupt a byte of the last frame, a leaf of the hash tree, and the block's hash, in turn.
     for (file, at) in [(data, 3 * MIB - 1), (side, 128 + 64), (side, 50)] {
         let (source, target) = (TestNode::start(1).await, TestNode::start(2).await);
         store_block(&source.store, key(1), &block, true);
@@ -130,8 +130,8 @@ async fn a_target_that_cannot_take_it_is_named_and_the_source_stays_good() {
     assert_eq!(copy(&source, nobody).await.unwrap_err().code, Code::NotFound);
 }
 
-/// A source with a block of four frames and a target, in virtual time. Beside a client each frame has 100 ms by its
-/// least rate, and nothing would let it have less.
+/// A source datanode with a block of four frames, and a target, in virtual time. While a client is active, the throttle
+/// slows a copy to its minimum rate of one frame per 100 ms.
 struct Pair {
     net: VirtualNet,
     source: TestNode,
@@ -154,7 +154,7 @@ impl Pair {
         Self { net, source, target, block }
     }
 
-    /// A client reads a byte at the source, and leaves.
+    /// Reads one byte from the source as a client, and waits for the read to end.
     async fn read(&self) {
         let mut connection = self.net.connect(&self.source).await;
         read_verified(&mut connection, key(1), &tree_of(0, &self.block).1, 0, 1).await.unwrap();
@@ -169,7 +169,7 @@ impl Pair {
     }
 }
 
-/// Three pauses: none behind the last frame.
+/// Asserts that the copy was throttled: it paused three times, after every frame but the last.
 fn assert_gave_way(took: Duration) {
     assert!((3 * 80..=3 * 100).contains(&took.as_millis()), "{took:?}");
 }

@@ -1,4 +1,4 @@
-//! Who is greeted although threads are held up, who is turned away, and who is left.
+//! Tests that connections are greeted while data threads are blocked, and when they are refused or closed.
 
 use doldam_proto::convert::block_stream::BlockOperation;
 use doldam_proto::file::Durability;
@@ -17,7 +17,7 @@ use crate::testing::cluster::{
 use crate::testing::{bytes, store_block, tree_of};
 
 const MIB: usize = 1 << 20;
-/// What the nodes below have with a client that is silent.
+/// The `client_timeout` of the datanodes in these tests.
 const TIMEOUT: Duration = Duration::from_secs(7);
 
 #[tokio::test]
@@ -80,7 +80,7 @@ async fn an_idle_connection_is_evicted_for_a_new_one() {
     }
 }
 
-/// A node and its connection to a client, both in memory and in virtual time.
+/// Returns a datanode and a client connection to it, over an in-memory network in virtual time.
 async fn connected() -> (TestNode, BlockConnection) {
     const ADDRESS: &str = "datanode:1";
     let net = Arc::new(MemoryNet::default());

@@ -1,4 +1,4 @@
-//! Ranges of replicas, read and verified over real sockets.
+//! Tests reading and verifying ranges of replicas over real sockets.
 
 use doldam_proto::convert::block_stream::BlockOperation;
 use doldam_proto::file::Durability;
@@ -67,7 +67,7 @@ async fn a_replica_without_its_sync_is_read_like_any_other_also_while_it_is_sync
     put(key(1), &block, &[&node], Durability::Memory).await.unwrap();
     let mut connection = node.connect().await;
     read_verified(&mut connection, key(1), &digest, 0, 5).await.unwrap();
-    // Its sidecar has its final name, but the inventory does not say so yet.
+    // Simulate a deferred sync that has renamed the sidecar, but has not updated the inventory yet.
     let name = format!("{:016x}_1_{}", 1, block.len());
     let folder = node.dir.path().join("blocks/01");
     let (old, new) = (folder.join(format!("{name}.unsynced")), folder.join(format!("{name}.side")));
@@ -103,7 +103,7 @@ async fn what_fails_before_the_first_byte_is_refused_plainly_and_the_connection_
     let block = bytes(2 * GROUP);
     let digest = tree_of(0, &block).1;
     let mut connection = node.connect().await;
-    // The sidecar is read twice: its header, then the nodes of the proof.
+    // The sidecar is read twice: first its header, and then the hashes for the proof.
     for (id, path, after) in [(1, ".data", 0), (2, ".side", 0), (3, ".side", 1)] {
         store_block(&node.store, key(id), &block, true);
         node.disk.fail(Fault { operation: DiskOperation::Read, path, after, errno: 5 });
@@ -132,8 +132,8 @@ async fn files_that_vanished_are_found_missing_and_reported() {
     assert_eq!(node.store.pending_reports().take(Duration::ZERO, 9).events.len(), 2);
 }
 
-/// Every byte of both files of a small replica, and of a larger one its sidecar and a sample of its
-/// data, flipped one at a time: neither a verifying reader nor the datanode's own check lets it pass.
+/// Flips a bit in one byte at a time: in all of a small replica's data and sidecar, and in a larger replica's sidecar
+/// and a sample of its data. Neither a verifying reader nor the datanode's own check may miss the corruption.
 #[tokio::test]
 async fn a_flipped_bit_anywhere_passes_neither_the_reader_nor_the_verification() {
     let node = TestNode::start(1).await;
@@ -156,7 +156,7 @@ async fn flip_each(
     for (end, at) in data.chain((0..side_bytes).map(|at| ("side", at))) {
         let id = ids.replace(ids.get() + 1);
         store_block(&node.store, key(id), block, false);
-        node.store.sync_late(); // Into its final name.
+        node.store.sync_late(); // Gives the sidecar its final name.
         let name = format!("blocks/{:02x}/{id:016x}_1_{}.{end}", id % 64, block.len());
         let path = node.dir.path().join(name);
         let mut content = std::fs::read(&path).unwrap();
@@ -165,7 +165,8 @@ async fn flip_each(
 
         let read = read_verified(&mut connection, key(id), &digest, 0, block.len() as u64).await;
         match read {
-            // A node of the sidecar that no proof of the whole block needs, or the hash of all.
+            // The read succeeds only if the bit is in a part of the sidecar that its proof does not use: a tree node or
+            // the checksum of all nodes.
             Ok(bytes) => assert!(end == "side" && bytes == block, "{end} byte {at}"),
             Err(ReadError::Unproved) => connection = node.connect().await,
             Err(ReadError::Refused(_) | ReadError::CutShort(_)) => {}

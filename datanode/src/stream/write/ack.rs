@@ -12,15 +12,15 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::engine::receive::{Ack, Progress, ReceiveError};
 
-/// How often the sender is told how long the nodes have worked, if they have.
+/// How often the sender receives each datanode's timings, provided that there was progress.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-/// After so many bytes it is told sooner.
+/// The timings are also sent after this many bytes, even if the interval has not passed.
 const REPORT_BYTES: u64 = 16 << 20;
 
-/// Time in the queue for slots after which the timings of a stream no longer show which node is slow.
+/// After waiting this long in total for memory slots, a stream's timings no longer show which datanode is slow.
 const QUEUED_MAX: Duration = Duration::from_millis(500);
 
-/// What the parts of one write share.
+/// The progress of one block write, shared by its receiving, forwarding and acknowledging parts.
 #[derive(Debug)]
 pub(crate) struct AckTracker {
     progress: Mutex<Progress>,
@@ -28,30 +28,31 @@ pub(crate) struct AckTracker {
     to_sync: AtomicU64,
     last_sent: AtomicBool,
     finished: AtomicBool,
-    /// Something may be acknowledged to the sender, or the write has ended.
+    /// Notified when there may be progress to acknowledge to the sender, or when the write has ended.
     acknowledge: Notify,
-    /// Something was sent to the next node.
+    /// Notified when a frame is forwarded to the next datanode.
     forwarded: Notify,
     work: Work,
-    /// What the nodes behind said of their work last, and whether that was passed on.
+    /// The latest timings from the downstream datanodes. `has_work_behind` is set until they are passed upstream.
     work_behind: Mutex<Vec<wire::NodeTiming>>,
     has_work_behind: AtomicBool,
 }
 
-/// What this node has done so far.
+/// The bytes that this datanode has stored for a write, and the time that it has spent.
 #[derive(Debug, Default)]
 struct Work {
     bytes: AtomicU64,
     store_ns: AtomicU64,
     forward_ns: AtomicU64,
     queued_us: AtomicU64,
-    /// Grows with all that goes on here and behind: bytes stored, bytes fed, bytes acknowledged.
+    /// A counter that grows with any progress: bytes stored, bytes sent to a replacement datanode, and acknowledgements
+    /// received.
     moved: AtomicU64,
 }
 
 impl AckTracker {
-    /// At the start of a write of which `here` bytes are here already, and `behind` with the next node, if there is
-    /// one.
+    /// Creates the tracker for a write of which this datanode already has `here` bytes. `behind` is the number of bytes
+    /// that the next datanode has, or `None` at the end of the pipeline.
     pub(crate) fn new(here: u64, behind: Option<u64>) -> Self {
         Self {
             progress: Mutex::new(Progress::new(here, behind)),
@@ -67,31 +68,31 @@ impl AckTracker {
         }
     }
 
-    /// A frame that ends at `end` is about to be forwarded.
+    /// Records that a frame ending at offset `end` is about to be forwarded.
     pub(crate) fn forwarding(&self, end: u64, last: bool) {
         self.sent.store(end, Ordering::Relaxed);
         self.last_sent.store(last, Ordering::Relaxed);
         self.forwarded.notify_one();
     }
 
-    /// The next node is about to be asked to sync all up to `end`.
+    /// Records that the next datanode is about to be asked to sync the first `end` bytes.
     pub(crate) fn forwarding_sync(&self, end: u64) {
         self.to_sync.store(end, Ordering::Relaxed);
     }
 
-    /// Everything below `end` is written here.
+    /// Records that the first `end` bytes are written locally.
     pub(crate) fn written(&self, end: u64) {
         self.progress.lock().local(end);
         self.acknowledge.notify_one();
     }
 
-    /// Everything below `end` is on stable storage here.
+    /// Records that the first `end` bytes are on local stable storage.
     pub(crate) fn synced(&self, end: u64) {
         self.progress.lock().local_synced(end);
         self.acknowledge.notify_one();
     }
 
-    /// This node took so long to store `bytes`, and to hand them on.
+    /// Records the time that this datanode spent storing and forwarding `bytes`.
     pub(crate) fn worked(&self, bytes: u64, store: Duration, forward: Duration) {
         let nanos = |took: Duration| u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         self.work.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -100,21 +101,21 @@ impl AckTracker {
         self.work.moved.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// This node waited so long for a slot.
+    /// Records time spent waiting for a memory slot.
     pub(crate) fn queued(&self, waited: Duration) {
         self.work.queued_us.fetch_add(waited.as_micros() as u64, Ordering::Relaxed);
     }
 
-    /// This node took so long to hand on bytes of its own.
+    /// Records the time spent sending `bytes` from the local file to a replacement datanode.
     pub(crate) fn fed(&self, bytes: u64, forward: Duration) {
         self.worked(0, Duration::ZERO, forward);
         self.work.moved.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// The next node said how far it is.
+    /// Records an acknowledgement from the next datanode.
     ///
     /// # Errors
-    /// If that makes no sense.
+    /// Fails if the acknowledgement goes backwards, or covers more bytes than were sent.
     pub(crate) fn heard(&self, progress: wire::WriteProgress) -> Result<(), ReceiveError> {
         let sent = self.sent.load(Ordering::Relaxed);
         let ack = Ack { received: progress.received, synced: progress.synced };
@@ -130,41 +131,41 @@ impl AckTracker {
         Ok(())
     }
 
-    /// The write has ended, well or not.
+    /// Records that the write has ended, successfully or not.
     pub(crate) fn finish(&self) {
         self.finished.store(true, Ordering::Relaxed);
         self.acknowledge.notify_one();
     }
 
-    /// Waits until something was sent to the next node. Cancel-safe.
+    /// Waits until a frame is forwarded to the next datanode. Cancel-safe.
     pub(crate) async fn forwarded(&self) {
         self.forwarded.notified().await;
     }
 
-    /// Whether the next node has been sent the end of the block.
+    /// Returns whether the block's last frame has been sent to the next datanode.
     pub(crate) fn is_finishing(&self) -> bool {
         self.last_sent.load(Ordering::Relaxed)
     }
 
-    /// Whether the next node has been asked to sync, and has not said that it did.
+    /// Returns whether the next datanode was asked to sync and has not acknowledged it yet.
     pub(crate) fn is_syncing(&self) -> bool {
         let to_sync = self.to_sync.load(Ordering::Relaxed);
         to_sync > 0 && self.progress.lock().outstanding(0, to_sync) > 0
     }
 
-    /// Whether the next node has said of everything that it was sent that it is there, and may be busy with its disk.
+    /// Returns whether the next datanode has acknowledged receiving all bytes sent to it. It may still be syncing them.
     pub(crate) fn is_all_received(&self) -> bool {
         self.progress.lock().outstanding(self.sent.load(Ordering::Relaxed), 0) == 0
     }
 
-    /// Whether the next node owes an answer.
+    /// Returns whether an acknowledgement or the final response from the next datanode is outstanding.
     pub(crate) fn is_owed_an_answer(&self) -> bool {
         let (sent, to_sync) =
             (self.sent.load(Ordering::Relaxed), self.to_sync.load(Ordering::Relaxed));
         self.is_finishing() || self.progress.lock().outstanding(sent, to_sync) > 0
     }
 
-    /// What to acknowledge to the sender next; `None` once the write has ended.
+    /// Waits for the next acknowledgement to send upstream. Returns `None` once the write has ended.
     pub(crate) async fn next_ack(&self) -> Option<Ack> {
         loop {
             if self.finished.load(Ordering::Relaxed) {
@@ -178,11 +179,11 @@ impl AckTracker {
         }
     }
 
-    /// Acknowledges to the sender whatever there is to acknowledge, until the write has ended. Now and then it is told
-    /// how long each node has worked; that comes also while nothing can be acknowledged, as long as something moves.
+    /// Sends acknowledgements upstream until the write has ended. It also periodically sends each datanode's timings,
+    /// even when there is nothing new to acknowledge, as long as the pipeline makes progress.
     ///
     /// # Errors
-    /// If the sender is gone.
+    /// Fails if the sender has disconnected.
     pub(crate) async fn acknowledge(
         &self,
         writer: &mut ConnectionWriter,
@@ -203,7 +204,7 @@ impl AckTracker {
             let (bytes, moved) =
                 (self.work.bytes.load(Ordering::Relaxed), self.work.moved.load(Ordering::Relaxed));
             if is_due && moved == moved_before {
-                continue; // Whoever is silent must be seen to be.
+                continue; // Send nothing without progress, so that the sender detects a stalled pipeline.
             }
             let is_due = is_due || bytes - reported >= REPORT_BYTES;
             let timings = if self.has_work_behind.swap(false, Ordering::Relaxed) || is_due {
@@ -221,7 +222,8 @@ impl AckTracker {
 
     fn timings(&self, node_id: u32) -> Vec<wire::NodeTiming> {
         let micros = |nanos: &AtomicU64| nanos.load(Ordering::Relaxed) / 1000;
-        // The previous node counts our queueing as a slow link. Without our id, the client excludes no node for that.
+        // The upstream datanode sees a long wait for slots as a slow link. Omit the node id then, so that the client
+        // excludes no datanode for it.
         let queued = Duration::from_micros(self.work.queued_us.load(Ordering::Relaxed));
         let mut timings = vec![wire::NodeTiming {
             node_id: if queued > QUEUED_MAX { 0 } else { node_id },

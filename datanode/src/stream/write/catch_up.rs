@@ -20,22 +20,22 @@ use crate::engine::replica::ReplicaKey;
 use crate::node::Node;
 use crate::stream::failure::Failure;
 
-/// What is sent: bytes of a block, and the values of their groups.
+/// The prefix of a block to send to a replacement datanode, with its checksum group hashes.
 pub(crate) struct Source<'a> {
-    /// Which block.
+    /// The block id and generation stamp.
     pub(crate) key: ReplicaKey,
-    /// Its bytes.
+    /// The local file that holds the data.
     pub(crate) file: &'a OpenFile,
-    /// How many of them.
+    /// The length of the prefix in bytes.
     pub(crate) length: u64,
-    /// The values of their groups.
+    /// The hash of each checksum group in the prefix.
     pub(crate) groups: &'a [ChainingValue],
 }
 
-/// Sends all of `source` as ordinary frames, none of them the last of the block.
+/// Sends all of `source` as ordinary data frames, none of which is marked as the block's last.
 ///
 /// # Errors
-/// If this node's file is not what it was, or the next node takes no more.
+/// Fails if the local file is unreadable or corrupt, or if sending to the next datanode fails.
 pub(crate) async fn feed(
     node: &Arc<Node>,
     source: &Source<'_>,
@@ -61,7 +61,7 @@ pub(crate) async fn feed(
 }
 
 impl Source<'_> {
-    /// Fills `buffer` with the frame of `count` bytes at `offset`.
+    /// Reads and verifies `count` bytes at `offset`, and builds their frame in `buffer`.
     fn read_frame(
         &self,
         offset: u64,

@@ -29,7 +29,8 @@ use crate::stream::buffers::FrameBuffer;
 use crate::stream::failure::{Code, Failure};
 use crate::stream::slots::Slot;
 
-/// Most frames that one stream holds. Less than the client's window, so that a slow disk shows as backpressure.
+/// Maximum number of frames that one stream buffers. It is below the client's window, so that a slow disk causes
+/// backpressure.
 const FRAMES_MAX: usize = 6;
 
 /// The new bytes of a verified frame.
@@ -38,7 +39,7 @@ pub(crate) struct Payload {
     pub(crate) buffer: FrameBuffer,
     /// Where the bytes are in `buffer`.
     pub(crate) range: Range<usize>,
-    /// Where they belong in the block.
+    /// The offset of the bytes in the block.
     pub(crate) offset: u64,
 }
 
@@ -84,7 +85,7 @@ pub(crate) struct DiskQueue<'a> {
     node: &'a Arc<Node>,
     tracker: &'a AckTracker,
     router: WriteRouter,
-    /// `None` while a job has it.
+    /// The replica being written, or `None` while a background write job owns it.
     partial: Option<PartialReplica>,
     job: Option<BoxFuture<'static, Result<Written, JoinError>>>,
     job_slots: Vec<Slot<'a>>,
@@ -100,7 +101,7 @@ impl<'a> DiskQueue<'a> {
     ) -> Self {
         let earlier = match partial.purpose {
             Purpose::Copy => u64::MAX,
-            // An append or a recovery may be short, and the file may have cached bytes.
+            // Start in the page cache: an append or a recovery may be short, and the file may have cached bytes.
             Purpose::Write if partial.file().length() > 0 => 0,
             Purpose::Write => partial.file().file_offset,
         };
@@ -116,10 +117,11 @@ impl<'a> DiskQueue<'a> {
         }
     }
 
-    /// Writes or queues `payload`, with which `tree` ends. Returns when the stream may receive another frame.
+    /// Writes or queues `payload`, which must be the last bytes added to `tree`. Returns when the stream may receive
+    /// another frame.
     ///
     /// # Errors
-    /// If the disk is full or fails. The queue must be dropped then.
+    /// Fails if the disk is full or has an I/O error. The queue must then be dropped.
     pub(crate) async fn push(
         &mut self,
         payload: Payload,
@@ -150,10 +152,10 @@ impl<'a> DiskQueue<'a> {
         Ok(())
     }
 
-    /// Runs `work` while jobs finish and start.
+    /// Runs `work` while continuing to write the queued frames.
     ///
     /// # Errors
-    /// If a job fails first.
+    /// Fails if a disk write fails before `work` completes.
     pub(crate) async fn during<T>(
         &mut self,
         work: Pin<&mut impl Future<Output = T>>,
@@ -176,7 +178,7 @@ impl<'a> DiskQueue<'a> {
     /// Waits until all frames are written. Cancel-safe.
     ///
     /// # Errors
-    /// If the disk is full or fails.
+    /// Fails if the disk is full or has an I/O error.
     pub(crate) async fn drain(&mut self) -> Result<&mut PartialReplica, Failure> {
         while self.job.is_some() {
             self.finish_job().await?;
@@ -187,7 +189,7 @@ impl<'a> DiskQueue<'a> {
     /// Waits until all frames are written, and returns the replica.
     ///
     /// # Errors
-    /// If the disk is full or fails.
+    /// Fails if the disk is full or has an I/O error.
     pub(crate) async fn finish(mut self) -> Result<PartialReplica, Failure> {
         self.drain().await?;
         self.partial.ok_or_else(job_failed)

@@ -16,12 +16,12 @@ use crate::testing::{Fault, Operation, bytes, tree_of};
 
 const MIB: usize = 1 << 20;
 
-/// A datanode with one data thread, that writes directly after `after` bytes.
+/// Starts a datanode with one data thread that uses direct I/O after the first `after` bytes.
 async fn node(id: u32, after: usize) -> TestNode {
     TestNode::start_with(id, |config| config.direct_io_after = ByteSize(after as u64)).await
 }
 
-/// Starts a write of block 1 whose first frame hangs in the disk.
+/// Starts a write of block 1 whose first frame blocks in the disk write.
 async fn stuck_write(node: &TestNode, block: &[u8]) -> BlockConnection {
     node.disk.hold_direct_writes();
     let mut connection = node.connect().await;
@@ -75,7 +75,7 @@ async fn a_stuck_write_is_neither_acknowledged_nor_readable_and_stalls_no_other_
     put(key(2), &bytes(100), &[&node], Durability::All).await.unwrap();
     assert!(node.store.open_to_read(key(1), 1).is_err());
 
-    // The write fails in the end, so any acknowledgement would have been false.
+    // Make the blocked write fail, so that any earlier acknowledgement would have been wrong.
     node.disk.fail(Fault { operation: Operation::Write, path: "writing", after: 0, errno: 28 });
     node.disk.release_direct_writes();
     loop {
@@ -114,7 +114,7 @@ async fn a_fenced_writer_keeps_the_block_until_its_write_has_ended() {
 #[tokio::test]
 async fn frames_before_a_failed_write_are_kept_and_none_after_it() {
     let node = node(1, 0).await;
-    // The first job has only the first frame.
+    // The first background write contains only the first frame.
     node.disk.fail(Fault { operation: Operation::Write, path: "writing", after: 2, errno: 28 });
     let mut connection = node.connect().await;
     let write = write_request(key(1), &[&node], Durability::All);

@@ -1,7 +1,7 @@
-//! The next datanode of a pipeline: from the request to its last acknowledgement.
+//! Manages the connection to the next datanode of a pipeline, from the request to its last acknowledgement.
 //!
-//! Used by a node that receives and forwards ([`write`](crate::stream::write)), and by one that sends a
-//! copy of its own ([`copy`](crate::stream::copy)).
+//! It is used when forwarding a received block ([`write`](crate::stream::write)), and when re-replicating a local
+//! replica ([`copy`](crate::stream::copy)).
 
 use std::time::Duration;
 
@@ -20,17 +20,16 @@ use crate::node::Node;
 use crate::security::access::Relay;
 use crate::stream::failure::{Failure, chain};
 
-/// After a frame could not be forwarded: how long to wait for the reason that the next node gives.
+/// How long to wait for the next datanode's own error message after forwarding a frame failed.
 const REASON_WAIT: Duration = Duration::from_secs(1);
 
-/// Longer than any sender may be silent.
+/// A timeout that is effectively infinite: longer than any sender may be idle.
 const NO_DEADLINE: Duration = Duration::from_hours(24);
 
-/// Connects to the first of `request.downstream` and prepares the request to be sent with the first
-/// frame.
+/// Connects to the datanode `next`, and queues the request to be sent with the first frame.
 ///
 /// # Errors
-/// If it cannot be reached; the failure names it.
+/// Fails if that datanode is unreachable. The failure names it.
 pub(crate) async fn open(
     node: &Node,
     next: &NodeAddress,
@@ -46,18 +45,18 @@ pub(crate) async fn open(
     let request = BlockRequest { trace: relay.trace.as_str().to_owned(), operation };
     let (reader, writer) = connection.halves();
     writer.set_progress_deadline(timeout);
-    // Silence is judged by `watch`, which knows whether an answer is owed.
+    // `watch` enforces the read timeout instead, because it knows whether a response is outstanding.
     reader.set_progress_deadline(NO_DEADLINE);
     let request = wire::BlockRequest { token: relay.token.clone(), ..request.into() };
     writer.queue_message(&request).map_err(|cause| failed(&cause))?;
     Ok(connection)
 }
 
-/// Sends the request of a repair copy of `length` bytes and receives the first answer: how much of it is there already,
-/// of an attempt that broke.
+/// Sends the request to re-replicate a block of `length` bytes. Returns the number of bytes that the target already has
+/// from an interrupted attempt.
 ///
 /// # Errors
-/// If it refuses, is silent or talks nonsense.
+/// Fails if the target refuses, times out or sends an invalid response.
 pub(crate) async fn what_is_there(
     connection: &mut PooledConnection,
     next: &NodeAddress,
@@ -90,18 +89,18 @@ pub(crate) async fn what_is_there(
     }
 }
 
-/// Deadlines of the next node.
+/// Timeouts for responses from the next datanode.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timeouts {
-    /// For an acknowledgement of what was sent.
+    /// Timeout for acknowledging sent data.
     pub(crate) acknowledge: Duration,
-    /// For a sync, and for the end, once everything has arrived: it syncs and publishes.
+    /// Timeout for syncing or finalizing the block, once all sent data has been acknowledged.
     pub(crate) finish: Duration,
 }
 
 impl Timeouts {
-    /// With the next node and `behind` more behind it: one deadline for each, so that of two nodes
-    /// who wait for a third the nearer one times out first, and the right one is blamed.
+    /// Returns the timeouts for the next datanode, which has `behind` more downstream. They grow with each downstream
+    /// datanode, so that the node nearest to a stalled one times out first, and the right node is blamed.
     pub(crate) fn of(config: &DatanodeConfig, behind: usize) -> Self {
         let nodes = behind as u32 + 1;
         Self {
@@ -111,10 +110,11 @@ impl Timeouts {
     }
 }
 
-/// Receives the answers of the next node until it is done with the block.
+/// Receives the next datanode's responses until it has finalized the block.
 ///
 /// # Errors
-/// If it fails, falls silent while it owes an answer, closes the connection or talks nonsense.
+/// Fails if that datanode reports a failure, times out while a response is outstanding, closes the connection or sends
+/// an invalid response.
 pub(crate) async fn watch(
     reader: &mut ConnectionReader,
     tracker: &AckTracker,
@@ -126,7 +126,8 @@ pub(crate) async fn watch(
     loop {
         let owed = tracker.is_owed_an_answer();
         silent_since = if owed { silent_since.or_else(|| Some(Instant::now())) } else { None };
-        // Bytes that it has not even received are no matter of its disk: the wire to it may be cut.
+        // The longer sync timeout applies only once all bytes are acknowledged. Before that, the network may have
+        // failed.
         let is_for_a_disk =
             (tracker.is_finishing() || tracker.is_syncing()) && tracker.is_all_received();
         let timeouts = if is_for_a_disk { timeouts.finish } else { timeouts.acknowledge };
@@ -163,17 +164,17 @@ pub(crate) async fn watch(
     }
 }
 
-/// A frame could not be sent to the next node. If that was because it gave up, its reason is on its
-/// way and [`watch`] will have it: so this waits a moment before it answers.
+/// Returns the failure for a frame that could not be sent to the next datanode. It waits briefly first: if that
+/// datanode aborted the write, [`watch`] will meanwhile receive its more specific error.
 pub(crate) async fn cannot_send(next: &NodeAddress, cause: &StreamError) -> Failure {
     tokio::time::sleep(REASON_WAIT).await;
     Failure::downstream(next, chain(cause))
 }
 
-/// Checks what the next node says it has stored.
+/// Checks the next datanode's final response, and returns its replica receipts.
 ///
 /// # Errors
-/// If that is another block than was sent.
+/// Fails if the length or hash differs from the block that was sent, or if the number of receipts is invalid.
 pub(crate) fn check_done(
     done: wire::WriteDone,
     length: u64,

@@ -20,18 +20,19 @@ use crate::security::access::Relay;
 use crate::stream::failure::{Code, Failure};
 use doldam_runtime::tasks::run_blocking;
 
-/// A write that may go on.
+/// A block write that is set up and ready to receive frames.
 pub(crate) struct Begun {
-    /// Its file.
+    /// The unfinalized replica being written.
     pub(crate) partial: PartialReplica,
-    /// What may come.
+    /// Validates the incoming frames.
     pub(crate) receiver: BlockReceiver,
 }
 
-/// Begins to receive what is asked for.
+/// Creates or resumes the local replica for a write request.
 ///
 /// # Errors
-/// If that cannot be: what is here is newer, or other than the request says, or there is no room.
+/// Fails if a local copy has a newer generation stamp or does not match the request, or if there is not enough free
+/// space.
 pub(crate) async fn begin(
     node: &Arc<Node>,
     request: &WriteBlock,
@@ -48,7 +49,8 @@ pub(crate) async fn begin(
         let partial = node.store.begin_write(key, file_offset, block_bytes)?;
         return Ok(Begun { partial, receiver });
     };
-    // A node that forwards would have to send the next one what that lacks: only the end of a pipeline goes on.
+    // Only a copy with a single target resumes. In a longer pipeline, a datanode would have to send the next one the
+    // bytes it lacks.
     let may_resume = request.position == 0 && request.downstream.is_empty();
     let (partial, groups) = node.store.begin_copy(key, copy.length, may_resume)?;
     if groups.is_empty() {
@@ -79,18 +81,18 @@ async fn resume_here(
         length_max: block_bytes,
     };
     let store = Arc::clone(&node.store);
-    // It reads, and may have to read or copy the whole block.
+    // Taking over reads from disk, and may have to read or copy the whole block.
     let taken = run_blocking(move || store.take_over(take, start)).await;
     let (partial, tree) =
         taken.map_err(|_panicked| Failure::here(Code::Disk, "resuming a block failed"))??;
     Ok(Begun { partial, receiver: BlockReceiver::resumed(tree, block_bytes, None)? })
 }
 
-/// Connects to the next node of the pipeline, if there is one. One that holds the start of the block is asked to go on
-/// behind it; any other gets it from this node.
+/// Connects to the next datanode of the pipeline, if there is one. If it has the block's prefix, it is asked to resume
+/// after it. Otherwise it gets the prefix from this datanode.
 ///
 /// # Errors
-/// If it cannot be reached; the failure names it.
+/// Fails if that datanode is unreachable. The failure names it.
 pub(crate) async fn open_next(
     node: &Node,
     request: WriteBlock,

@@ -1,4 +1,4 @@
-//! Blocks through pipelines of real sockets, whole and broken.
+//! Tests writing blocks through pipelines of real sockets, with and without failures.
 
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ async fn each_durability_syncs_where_it_promises_and_says_so() {
             let expected = if synced { ReplicaState::Final } else { ReplicaState::Unsynced };
             let held = node.store.state().inventory.get(key(block_id)).unwrap();
             assert_eq!(held.state, expected);
-            // Data, sidecar, folder.
+            // Three syncs: the data file, the sidecar and the directory.
             assert_eq!(node.disk.syncs() - before, if synced { 3 } else { 0 });
         }
     }
@@ -84,7 +84,7 @@ async fn each_durability_syncs_where_it_promises_and_says_so() {
     }
 }
 
-/// There is one data thread: if the sync held it, nobody would be served.
+/// The datanode has one data thread, so no client would be served if the sync blocked it.
 #[tokio::test]
 async fn while_one_block_is_synced_others_are_served() {
     let node = TestNode::start(1).await;
@@ -95,7 +95,7 @@ async fn while_one_block_is_synced_others_are_served() {
     let write = write_request(key(2), &[&node], Durability::All);
     writer.queue_message(&request(BlockOperation::Write(write))).unwrap();
     writer.write_all_vectored(&[&frames(0, &bytes(MIB), MIB)[0]]).await.unwrap();
-    // Its bytes are acknowledged; now it waits for the disk.
+    // After acknowledging the bytes, the datanode blocks in the sync.
     let _: wire::BlockResponse = reader.recv_message().await.unwrap();
 
     let digest = tree_of(0, &bytes(MIB)).1;
@@ -103,7 +103,7 @@ async fn while_one_block_is_synced_others_are_served() {
     read_verified(&mut other, key(1), &digest, 0, MIB as u64).await.unwrap();
     put(key(3), &bytes(MIB), &[&node], Durability::Memory).await.unwrap();
     node.disk.release_syncs();
-    // Meanwhile it may have said how long it has worked.
+    // Skip any progress messages with timings that were sent meanwhile.
     let answer = loop {
         let response: wire::BlockResponse = reader.recv_message().await.unwrap();
         match response.kind.unwrap() {
@@ -150,7 +150,7 @@ async fn a_block_far_into_its_file_has_the_values_of_its_place() {
 async fn a_damaged_frame_is_refused_and_what_was_verified_before_it_stays() {
     let nodes = three().await;
     let block = bytes(2 * MIB + 100);
-    // A value, a byte of the first and of the last group, and the block's value.
+    // Corrupt a group hash, a byte of the first group, a byte of the last group, and the block's hash, in turn.
     let places = [(0, 16), (1, 16 + 16 * 32 + 5), (2, 16 + 32 + 99), (2, 16 + 32 + 100)];
     for ((frame, place), generation) in places.into_iter().zip(1..) {
         let mut frames = frames(0, &block, MIB);
@@ -167,7 +167,7 @@ async fn a_damaged_frame_is_refused_and_what_was_verified_before_it_stays() {
         }
         assert_eq!(nodes[0].left(key).unwrap_or(0), (frame * MIB) as u64);
     }
-    // The same block can be written well afterwards, under a newer generation.
+    // The same block can still be written afterwards, but only with a newer generation stamp.
     put(key(1), &block, &all(&nodes), Durability::All).await.unwrap_err();
     put(of_generation(key(1), 5), &block, &all(&nodes), Durability::All).await.unwrap();
 }
@@ -204,8 +204,7 @@ async fn a_node_that_dies_in_mid_block_is_named_and_the_others_keep_what_they_ha
     writer.queue_message(&request(BlockOperation::Write(write))).unwrap();
     writer.write_all_vectored(&[&frames[0]]).await.unwrap();
     let _: wire::BlockResponse = reader.recv_message().await.unwrap();
-    // Dropped with its tasks after no grace at all: its connections close as those of a killed
-    // process.
+    // Shut down without a grace period, so that its connections close as if the process had been killed.
     _ = three.tasks.shutdown(Duration::ZERO).await;
     let failure = loop {
         let response: wire::BlockResponse = reader.recv_message().await.unwrap();
@@ -219,7 +218,7 @@ async fn a_node_that_dies_in_mid_block_is_named_and_the_others_keep_what_they_ha
     two.until_left(key(1), MIB as u64).await;
 }
 
-// In virtual time the first node times out exactly as much later as it should.
+// Virtual time makes the first datanode's timeout fire exactly as long after the second's as configured.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_falls_silent_is_named_by_the_one_before_it() {
     let net = VirtualNet::default();
@@ -240,7 +239,7 @@ async fn a_node_that_falls_silent_is_named_by_the_one_before_it() {
 #[tokio::test]
 async fn an_unreachable_next_node_is_named() {
     let one = TestNode::start(1).await;
-    // It does not listen, and nobody else gets its port.
+    // A socket that is bound but not listening: it refuses connections, and no other process can take its port.
     let held = TcpSocket::new_v4().unwrap();
     held.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let address = held.local_addr().unwrap().to_string();
@@ -315,7 +314,7 @@ async fn a_full_disk_refuses_early_and_survives_filling_up_in_mid_block() {
     let refused = put(key(1), &bytes(100), &[&node], Durability::All).await;
     assert_eq!(code(refused), Code::NoSpace);
 
-    // Room for the promise, then the disk fills up behind our back.
+    // The space reservation succeeds, but then the disk fills up during the write.
     node.disk.heal();
     let fault = Fault { operation: DiskOperation::Write, path: ".data", after: 1, errno: 28 };
     node.disk.fail(fault);
@@ -353,7 +352,7 @@ async fn a_disk_that_fails_at_any_step_fails_the_write_and_leaves_what_is_verifi
         }
         assert!(node.store.volumes()[0].has_failed(), "{operation:?} {path}");
         assert_eq!(node.store.state().inventory.len(), 0);
-        // It takes no more blocks, even though the disk would.
+        // The failed data directory accepts no more blocks, even after the disk has recovered.
         node.disk.heal();
         let failure = put(key(2), &bytes(MIB), &[&node], Durability::All).await.unwrap_err();
         assert_eq!(failure.code(), Code::Disk, "{operation:?} {path}");
@@ -383,7 +382,7 @@ async fn a_repair_copy_must_be_as_ordered_and_is_reported() {
     send_write(&mut node.connect().await, right.clone(), &frames).await.1.unwrap();
     let stored = ReplicaEvent::Stored { length: block.len() as u64, value };
     assert_eq!(node.store.pending_reports().take(now, 9).events, [(key(1), stored.clone())]);
-    // The namenode asks again: it seems not to know.
+    // A repeated copy suggests that the namenode missed the report, so the replica is reported again.
     let failure = send_write(&mut node.connect().await, right, &frames).await.1.unwrap_err();
     assert_eq!(failure.code(), Code::Exists);
     assert_eq!(node.store.pending_reports().take(now, 9).events, [(key(1), stored)]);
@@ -410,7 +409,7 @@ async fn garbage_on_the_port_is_answered_by_a_closed_connection_and_nothing_else
             RealNet.connect(&node.address().address).await.unwrap().into_halves();
         write.write_all(&bytes).await.unwrap();
         let mut answer = Vec::new();
-        // Closed or reset, as the system likes; but it ends, and no more than the greeting came.
+        // The system may close or reset the connection. Either way it must end, with no more sent than the greeting.
         _ = tokio::time::timeout(crate::testing::cluster::LONG, read.read_to_end(&mut answer))
             .await
             .expect("the connection ends");
@@ -418,7 +417,7 @@ async fn garbage_on_the_port_is_answered_by_a_closed_connection_and_nothing_else
         let is_refusal = bytes[0] == 0 && answer.ends_with(b"expected 28");
         assert!(answer.len() <= 24 || is_refusal, "{answer:?}");
     }
-    // After a good greeting, nonsense is answered in the protocol.
+    // After a valid handshake, invalid bytes get a protocol error response.
     let mut connection = connect(&node.address().address).await;
     connection.write_all_vectored(&[&[0xff; 64]]).await.unwrap();
     let failure = connection.recv_message::<wire::BlockResponse>().await.unwrap();

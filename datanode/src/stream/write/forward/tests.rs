@@ -1,5 +1,4 @@
-//! When the next node of a pipeline counts as gone: on a clock that moves only when everybody
-//! waits.
+//! Tests when the next datanode of a pipeline times out. The virtual clock advances only while all tasks are waiting.
 
 use doldam_proto::id::NodeId;
 use doldam_proto::node::NodeState;
@@ -17,7 +16,7 @@ use crate::testing::cluster::CLUSTER;
 const TIMEOUT: Timeouts =
     Timeouts { acknowledge: Duration::from_secs(10), finish: Duration::from_mins(1) };
 
-/// A network of one pipe.
+/// A fake network that provides a single in-memory connection.
 struct Pipe {
     end: Mutex<Option<DuplexStream>>,
 }
@@ -35,7 +34,7 @@ impl Net for Pipe {
     }
 }
 
-/// Both ends of a block stream: ours, and the next node's.
+/// Returns both ends of a block stream: this datanode's, and the next datanode's.
 async fn pair() -> (BlockConnection, BlockConnection) {
     let (ours, theirs) = tokio::io::duplex(1 << 16);
     let net = Pipe { end: Mutex::new(Some(ours)) };
@@ -165,7 +164,7 @@ async fn a_node_that_syncs_may_take_as_long_as_one_that_publishes() {
         tokio::time::sleep(Duration::from_millis(59_999)).await;
         let synced = wire::WriteProgress { received: 50, synced: 50, timings: vec![] };
         answer(&mut theirs, Kind::Progress(synced)).await;
-        // It owes nothing now, until the next frame.
+        // No response is outstanding, so no timeout runs until the next frame is sent.
         tokio::time::sleep(Duration::from_secs(1000)).await;
         tracker.forwarding(60, false);
     };
@@ -180,8 +179,8 @@ async fn told(theirs: &mut BlockConnection) -> wire::WriteProgress {
     progress
 }
 
-/// The sender is told how long each node worked, when enough came or some time has passed; and nothing while nothing
-/// moves, so that who is stuck is seen to be.
+/// The sender receives each datanode's timings after enough bytes or enough time. It receives nothing while there is no
+/// progress, so that it can detect a stalled datanode.
 #[tokio::test(start_paused = true)]
 async fn the_sender_is_told_how_long_each_node_worked_as_long_as_something_moves() {
     let (mut ours, mut theirs) = pair().await;
@@ -189,7 +188,7 @@ async fn the_sender_is_told_how_long_each_node_worked_as_long_as_something_moves
     let millis = Duration::from_millis;
     let acknowledging = tracker.acknowledge(ours.halves().1, 1);
     let talking = async {
-        // Nothing can be acknowledged while the next node is fed, but something moves.
+        // Sending the prefix to a replacement datanode counts as progress, although nothing new can be acknowledged.
         tracker.fed(60, millis(3));
         tracker.forwarding(100, false);
         let fed = told(&mut theirs).await;
@@ -240,8 +239,7 @@ fn a_node_that_stored_something_else_is_not_believed() {
     assert!(check_done(wire::WriteDone { replicas: vec![], ..good }, 100, value, &next()).is_err());
 }
 
-/// Of two nodes that wait for a third, the nearer one must time out first, or the wrong one is
-/// blamed.
+/// When two datanodes wait for a third, the nearer one must time out first, or the wrong datanode is blamed.
 #[test]
 fn the_timeout_grows_with_the_number_of_nodes_behind() {
     let config = DatanodeConfig::default();

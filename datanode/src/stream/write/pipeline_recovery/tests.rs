@@ -1,4 +1,5 @@
-//! Writes that go on: behind what a broken pipeline left, behind a replica, and over nodes that have nothing of it.
+//! Tests resumed writes: after a pipeline failure, appending to a finalized replica, and with replacement datanodes
+//! that have no data.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ async fn four() -> [TestNode; 4] {
     ]
 }
 
-/// A writer by hand.
+/// A test writer that sends the block stream's messages one by one.
 struct Stream {
     connection: BlockConnection,
 }
@@ -52,7 +53,7 @@ impl Stream {
         response.ok().map(|response| response.kind.unwrap())
     }
 
-    /// Waits until so much is acknowledged; nothing goes backwards on the way.
+    /// Waits until the given lengths are acknowledged, and asserts that acknowledgements never go backwards.
     async fn until_acknowledged(&mut self, received: u64, synced: u64) {
         let mut before = (0, 0);
         while before.0 < received || before.1 < synced {
@@ -66,7 +67,7 @@ impl Stream {
         }
     }
 
-    /// How it ends; `None` if the connection does.
+    /// Waits for the write's final response. Returns `None` if the connection closes first.
     async fn end(&mut self) -> Option<Result<wire::WriteDone, wire::BlockFailure>> {
         loop {
             match self.answer().await? {
@@ -79,7 +80,7 @@ impl Stream {
     }
 }
 
-/// A write that goes on behind the first `there` bytes of `block`.
+/// Builds a request that resumes a write after the first `there` bytes of `block`.
 fn resume_request(
     key: ReplicaKey,
     block: &[u8],
@@ -114,7 +115,7 @@ fn read_request(key: ReplicaKey, block_length: usize, offset: u64, length: u64) 
     ReadBlock { id, generation, offset, length, block_length, values_only: false }
 }
 
-/// Reads all of a block as a reader does that knows its length and value.
+/// Reads and verifies a whole block, as a reader that knows its length and hash does.
 async fn read_all(node: &TestNode, key: ReplicaKey, block: &[u8]) -> wire::ReadStart {
     let mut connection = node.connect().await;
     let read = read_request(key, block.len(), 0, block.len() as u64);
@@ -134,8 +135,8 @@ async fn check_all(nodes: &[&TestNode], key: ReplicaKey, block: &[u8], done: &wi
     }
 }
 
-/// One of three nodes dies after each frame of a block; the two that are left go on, alone or with a fourth that they
-/// feed.
+/// Kills datanode `lost` of three, trying each frame of a block as the point of failure. The other two resume the
+/// write, both without and with a replacement datanode.
 async fn lose_at_any_frame(lost: usize) {
     let block = bytes(3 * GROUP + 100);
     let all_frames = frames(0, &block, GROUP);
@@ -183,8 +184,8 @@ async fn a_block_survives_the_loss_of_the_third_node_at_any_frame() {
     lose_at_any_frame(2).await;
 }
 
-/// Two of three nodes die, each after any frame, also both after the same one and in either order; the last one goes
-/// on, alone or with a new one that it feeds.
+/// Kills two of three datanodes, each after any frame (possibly the same one) and in either order. The survivor resumes
+/// the write, both alone and with a replacement datanode.
 async fn lose_all_but(survivor: usize) {
     let block = bytes(3 * GROUP + 100);
     let all_frames = frames(0, &block, GROUP);
@@ -269,7 +270,7 @@ async fn two_nodes_are_lost_one_after_the_other_and_the_last_feeds_two_new_ones(
     check_all(&pipeline, last, &block, &done).await;
 }
 
-/// A writer that does not know that it was overtaken goes on sending as fast as it can.
+/// A writer that does not know that it was fenced keeps sending as fast as it can.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_writer_of_an_older_generation_is_refused_and_changes_nothing() {
     let nodes = four().await;
@@ -288,7 +289,7 @@ async fn a_late_writer_of_an_older_generation_is_refused_and_changes_nothing() {
         late.until_acknowledged(there as u64, 0).await;
         let (reader, writer) = late.connection.halves();
         let sending = async {
-            // All but the last: it never ends by itself.
+            // Omit the last frame, so that the write cannot finish normally.
             for frame in &frames[5..frames.len() - 1] {
                 if writer.write_all_vectored(&[frame]).await.is_err() {
                     return;
@@ -310,7 +311,7 @@ async fn a_late_writer_of_an_older_generation_is_refused_and_changes_nothing() {
         let ((), refused, done) = tokio::join!(sending, listening, going_on);
         assert_eq!(refused.code(), Code::StaleGeneration, "{refused:?}");
         check_all(&pipeline, next, &new, &done.unwrap()).await;
-        // Later still it is refused at once.
+        // A later request with the old generation stamp is rejected immediately.
         let write = write_request(key(id), &pipeline, Durability::All);
         let refused = send_write(&mut one.connect().await, write, &frames).await.1.unwrap_err();
         assert_eq!(refused.code(), Code::StaleGeneration);
@@ -342,7 +343,7 @@ async fn who_cannot_go_on_says_why_and_keeps_what_it_has() {
     go_on(next, &block, GROUP, &[one], &[one]).await.unwrap();
 }
 
-/// A frame with all of `block` behind the full groups of its first `there` bytes.
+/// Builds a frame with the rest of `block`, starting at the last checksum group boundary at or before `there`.
 fn flush_frame(block: &[u8], there: usize, sync: bool) -> Vec<u8> {
     let start = there / GROUP * GROUP;
     let payload = &block[start..];
@@ -381,7 +382,7 @@ async fn what_is_flushed_at_any_length_is_read_from_every_node_while_more_comes(
         }
         before = length;
     }
-    // Nothing new, but to be synced.
+    // A sync request without new data.
     stream.send(&FrameHeader::sync(0, 0).encode()).await;
     stream.until_acknowledged(before as u64, before as u64).await;
     for frame in frames_behind(0, &block, before as u64, GROUP) {
@@ -410,13 +411,13 @@ async fn a_sync_is_acknowledged_when_all_nodes_have_synced_and_not_before() {
         stream.until_acknowledged(block.len() as u64, 0).await;
         for (node, before) in pipeline.iter().zip(&before) {
             if node.address().id != nodes[slow].address().id {
-                // Its data, and the folder of open blocks.
+                // Two syncs: the data file, and the directory of open blocks.
                 node.until(|node| node.disk.syncs() == before + 2).await;
             }
         }
         nodes[slow].disk.release_syncs();
         stream.until_acknowledged(block.len() as u64, block.len() as u64).await;
-        // The folder is synced the first time only.
+        // The directory is synced only the first time.
         stream.send(&FrameHeader::sync(0, 0).encode()).await;
         stream.send(&flush_frame(&bytes(GROUP + 9), GROUP + 5, true)).await;
         stream.until_acknowledged(GROUP_BYTES + 9, GROUP_BYTES + 9).await;
