@@ -23,34 +23,36 @@ use crate::node::Node;
 use crate::stream::failure::chain;
 use doldam_runtime::tasks::run_blocking;
 
-/// From one look at a folder to the next.
+/// The interval between two polls of a data directory.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Replicas of a failed folder that cannot be read, one after the other, until the rest is not even tried.
+/// Re-verification of a failed data directory stops after this many consecutive unreadable replicas.
 const UNREADABLE_MAX: u32 = 16;
-/// Verifying a replica reads up to a whole block, and may take so many times as long as one question.
+/// The timeout for verifying a replica, as a multiple of `disk_timeout`. It is longer because a whole block may be
+/// read.
 const VERIFY_TIMEOUT_FACTOR: u32 = 10;
 
-/// Watches all folders until the server stops.
+/// Monitors all data directories until the server stops.
 pub(crate) async fn watch_folders(node: Arc<Node>) -> Result<(), Infallible> {
     let volumes = node.store.volumes().iter().map(Arc::clone);
     let watching = volumes.map(|volume| Watch::new(Arc::clone(&node), volume).run());
     tokio::select! {
         biased;
-        // It ends only if every folder has failed, and the node goes on being asked for what it can still read.
+        // The monitors end only if every directory has failed. The datanode then keeps serving the replicas that it can
+        // still read.
         _ = join_all(watching) => node.stopping.cancelled().await,
         () = node.stopping.cancelled() => {}
     }
     Ok(())
 }
 
-/// The watch over one folder.
+/// The health monitor of one data directory.
 struct Watch {
     node: Arc<Node>,
     volume: Arc<Volume>,
     checked_at: Option<Uptime>,
 }
 
-/// A question was not answered in time.
+/// A disk check timed out or panicked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Silent;
 
@@ -77,7 +79,7 @@ impl Watch {
         self.look_again().await;
     }
 
-    /// Asks a folder that works whether it still does.
+    /// Refreshes the directory's free space, and runs the full health check if it is due.
     async fn look(&mut self) {
         let now = self.node.seams.clock.now();
         let interval = self.node.config.disk_check_interval.0;
@@ -97,7 +99,7 @@ impl Watch {
         _ = self.ask(self.node.config.disk_timeout.0, question).await;
     }
 
-    /// Runs what asks the disk in a thread that may wait. Gives the folder up if it does not answer.
+    /// Runs a disk operation on a blocking thread. Marks the data directory as failed if it times out.
     async fn ask<T: Send + 'static>(
         &self,
         timeout: Duration,
@@ -127,7 +129,8 @@ impl Watch {
         }
     }
 
-    /// Vouches again for what was not let go, if the folder can still be read.
+    /// Verifies the replicas of a failed directory that the namenode has not deleted, and reports the good ones again.
+    /// Does nothing if the directory is unreadable.
     async fn look_again(&self) {
         if self.volume.is_silent() {
             return;

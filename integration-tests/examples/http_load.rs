@@ -1,12 +1,12 @@
-//! Load on an HTTP server: so many clients, each with a connection of its own that stays, one call after another.
+//! An HTTP load generator. Each client has its own persistent connection, and sends one request at a time.
 //!
 //! ```text
 //! cargo run --release -p doldam-integration-tests --no-default-features --example http_load -- \
 //!     --server 127.0.0.1:8888 --path /folder/ --clients 16 --calls 4000 put
 //! ```
-//! Call number N is about the path with N at its end. Every answer must have a status from 200 to 299, or all ends.
-//! Prints one JSON object. Threads and blocking sockets: less would not drive a server, and more would take the cores
-//! from it.
+//! Request number N uses the path with N appended. Any response with a status outside 200 to 299 fails the run. The
+//! result is printed as one JSON object. The tool uses threads and blocking sockets: anything simpler would not
+//! saturate a server, and anything heavier would compete with it for cores.
 
 #![expect(clippy::print_stdout, reason = "its output")]
 
@@ -22,35 +22,35 @@ use doldam_runtime::Seams;
 use doldam_runtime::clock::Clock;
 use serde::Serialize;
 
-/// Longest wait for an answer.
+/// Timeout for a response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
-/// Most bytes of an answer's head.
+/// Maximum size of a response's status line and headers.
 const HEAD_MAX: u64 = 64 << 10;
 
 /// Put load on an HTTP server.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// What each call is.
+    /// HTTP method of each request.
     method: Method,
     /// Address of the server.
     #[arg(long)]
     server: String,
-    /// What every path begins with.
+    /// Prefix of every request path.
     #[arg(long, default_value = "/")]
     path: String,
-    /// What follows the number in every path, such as `?replication=002`.
+    /// Suffix that follows the request number in every path, such as `?replication=002`.
     #[arg(long, default_value = "")]
     query: String,
-    /// Connections, each with one call at a time.
+    /// Number of connections, each with one request in flight.
     #[arg(long, default_value_t = 16)]
     clients: u64,
-    /// Calls of all clients together.
+    /// Total number of requests from all clients.
     #[arg(long, default_value_t = 4_000)]
     calls: u64,
-    /// Numbers that the calls go round in, if fewer than the calls.
+    /// Number of distinct paths to cycle through, if fewer than the requests.
     #[arg(long)]
     paths: Option<u64>,
-    /// Seconds after which no call starts.
+    /// Stop starting requests after this many seconds.
     #[arg(long, default_value_t = 20)]
     seconds: u64,
     /// Bytes that a `put` sends, and that a `get` must return.
@@ -58,7 +58,7 @@ struct Arguments {
     bytes: usize,
 }
 
-/// Kinds of calls.
+/// The HTTP method of the requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Method {
     Put,
@@ -66,16 +66,16 @@ enum Method {
     Head,
 }
 
-/// What was measured.
+/// The measured throughput and latency.
 #[derive(Debug, Serialize)]
 struct Report {
-    /// Calls that were answered.
+    /// The number of completed requests.
     calls: u64,
-    /// Calls a second, all clients together.
+    /// Requests per second, summed over all clients.
     per_second: f64,
-    /// Half of the calls were faster.
+    /// The median latency in milliseconds.
     p50_ms: f64,
-    /// 99 of 100 calls were faster.
+    /// The 99th percentile latency in milliseconds.
     p99_ms: f64,
 }
 
@@ -85,7 +85,7 @@ fn main() -> io::Result<()> {
     let mut body = vec![0; arguments.bytes];
     random.fill(&mut body);
     let load = Load { arguments, clock, body, next: AtomicU64::new(0) };
-    // Before the clock starts.
+    // Connect before the timing starts.
     let connections = (0..load.arguments.clients).map(|_| load.connect());
     let connections = connections.collect::<io::Result<Vec<_>>>()?;
     let began = load.clock.now();
@@ -113,7 +113,7 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-/// What all clients share.
+/// The state shared by all client threads.
 struct Load {
     arguments: Arguments,
     clock: Arc<dyn Clock>,
@@ -130,7 +130,7 @@ impl Load {
         Ok(stream)
     }
 
-    /// Makes calls until all are made; returns how long each took.
+    /// Sends requests until the total count or the time limit is reached, and returns the latency of each.
     fn client(&self, stream: TcpStream, began: Duration) -> io::Result<Vec<Duration>> {
         let (mut to, mut from) = (stream.try_clone()?, BufReader::new(stream));
         let end = began + Duration::from_secs(self.arguments.seconds);
@@ -163,7 +163,7 @@ impl Load {
         Ok(())
     }
 
-    /// Reads an answer to its end, so that the next one starts there.
+    /// Reads and checks a complete response, so that the connection is positioned at the next one.
     fn read_answer(&self, from: &mut BufReader<TcpStream>, answer: &mut Vec<u8>) -> io::Result<()> {
         let mut line = String::new();
         let mut head = from.by_ref().take(HEAD_MAX);

@@ -141,19 +141,20 @@ impl TestNode {
         self.until(|node| node.files().is_empty() && node.node.active_streams() == 0).await;
     }
 
-    /// Verified bytes of what a writer left of a block; `None` while it is being written, or if there is nothing.
+    /// Returns the verified length of an abandoned open block, or `None` if the block is still being written or does
+    /// not exist.
     pub(crate) fn left(&self, key: ReplicaKey) -> Option<u64> {
         let state = self.store.state();
         let mut left = state.open.without_writer();
         left.find(|(found, _)| *found == key).map(|(_, file)| file.length())
     }
 
-    /// Waits until the writer of a block has left `length` bytes of it.
+    /// Waits until the block is abandoned with `length` verified bytes, and no stream is active.
     pub(crate) async fn until_left(&self, key: ReplicaKey, length: u64) {
         self.until(|node| node.left(key) == Some(length) && node.node.active_streams() == 0).await;
     }
 
-    /// Waits until something is so; there is no event for what others do to files.
+    /// Polls until `is_so` returns true, because no event signals file changes made by other tasks. Panics on timeout.
     pub(crate) async fn until(&self, is_so: impl Fn(&Self) -> bool) {
         let wait = async {
             while !is_so(self) {
@@ -179,7 +180,7 @@ pub(crate) async fn connect(address: &str) -> BlockConnection {
     BlockConnection::connect(&RealNet, address, CLUSTER, deadlines).await.unwrap()
 }
 
-/// A write of a block through `pipeline`, as the client asks the first of it.
+/// Builds the write request that a client sends to the first datanode of `pipeline`.
 pub(crate) fn write_request(
     key: ReplicaKey,
     pipeline: &[&TestNode],
@@ -203,12 +204,12 @@ pub(crate) fn request(operation: BlockOperation) -> wire::BlockRequest {
     BlockRequest { trace: "test".to_owned(), operation }.into()
 }
 
-/// The frames of a block, as an honest sender makes them.
+/// Splits a block into valid, encoded frames.
 pub(crate) fn frames(file_offset: u64, block: &[u8], frame_bytes: usize) -> Vec<Vec<u8>> {
     frames_behind(file_offset, block, 0, frame_bytes)
 }
 
-/// The frames of a block behind what is there of it already.
+/// Encodes the frames that resume a block whose first `there` bytes are already stored.
 pub(crate) fn frames_behind(
     file_offset: u64,
     block: &[u8],
@@ -238,8 +239,8 @@ pub(crate) fn frames_behind(
         .collect()
 }
 
-/// Sends a request and frames while taking answers, until the write has ended; returns its
-/// acknowledgements too.
+/// Sends a write request and its frames while receiving the responses. Returns the acknowledged lengths and the final
+/// result.
 pub(crate) async fn send_write(
     connection: &mut BlockConnection,
     write: WriteBlock,
@@ -269,7 +270,7 @@ pub(crate) async fn send_write(
     };
     let (sent, answer) = tokio::join!(sending, answers);
     if answer.is_ok() {
-        sent.unwrap(); // After a failure the other side may close while we still send.
+        sent.unwrap(); // After a failure, the datanode may close the connection during a send.
     }
     (acks, answer)
 }
@@ -286,7 +287,7 @@ pub(crate) async fn put(
     send_write(&mut connection, write, &frames(0, block, 1 << 20)).await.1
 }
 
-/// What a verifying reader gets.
+/// The ways in which a verified read can fail.
 #[derive(Debug)]
 pub(crate) enum ReadError {
     Refused(wire::BlockFailure),
@@ -294,7 +295,7 @@ pub(crate) enum ReadError {
     Unproved,
 }
 
-/// Reads a range and verifies every byte of it against the block's value.
+/// Reads a range and verifies every byte of it against the block's hash.
 pub(crate) async fn read_verified(
     connection: &mut BlockConnection,
     key: ReplicaKey,
@@ -306,14 +307,14 @@ pub(crate) async fn read_verified(
     read_as_asked(connection, read, digest).await.map(|(_, bytes)| bytes)
 }
 
-/// A read of a replica as it is.
+/// Builds a request to read a range of a finalized replica, without stating the block's length.
 pub(crate) fn read_request(key: ReplicaKey, offset: u64, length: u64) -> ReadBlock {
     let (block_length, values_only) = (None, false);
     let (id, generation) = (key.block, key.generation);
     ReadBlock { id, generation, offset, length, block_length, values_only }
 }
 
-/// The same for any read; says what the datanode said first.
+/// Sends `read` and verifies the data against `digest`. Returns the datanode's response header and the requested bytes.
 pub(crate) async fn read_as_asked(
     connection: &mut BlockConnection,
     read: ReadBlock,
@@ -365,12 +366,12 @@ pub(crate) async fn read_as_asked(
     Ok((start, bytes[skip..skip + length as usize].to_vec()))
 }
 
-/// A block under a generation.
+/// Returns `key` with a different generation stamp.
 pub(crate) fn of_generation(key: ReplicaKey, generation: u64) -> ReplicaKey {
     ReplicaKey { generation: Generation(generation), ..key }
 }
 
-/// The replica of a block.
+/// Returns the replica key of `block` with generation stamp 1.
 pub(crate) fn key(block: u64) -> ReplicaKey {
     ReplicaKey { block: BlockId(block), generation: Generation(1) }
 }

@@ -1,4 +1,5 @@
-//! A store by itself, with a block that is written by hand, left, gone on with; and stops at every step of that.
+//! Test helpers for a block store without a datanode: they write, abandon, resume and recover a block, and simulate a
+//! crash at every step.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,9 +40,9 @@ pub(crate) fn fixture() -> Fixture {
     Fixture { dir, disk, store }
 }
 
-/// The node starts again from what is in its folder.
+/// Simulates a restart by reopening the store from its data directory.
 pub(crate) fn restarted(Fixture { dir, store, .. }: Fixture) -> Fixture {
-    drop(store); // It has the folder for itself.
+    drop(store); // Releases the lock on the data directory.
     let disk = FaultyDisk::default();
     let store = open_store(disk.handle(), &[dir.path()]);
     Fixture { dir, disk, store }
@@ -52,7 +53,7 @@ pub(crate) fn start(content: &[u8]) -> Start {
     Start { file_offset: 0, length: content.len() as u64, value, length_max: MIB }
 }
 
-/// A writer that wrote `content`.
+/// Starts a block, writes `content`, and returns the unfinalized replica.
 pub(crate) fn writer(store: &Arc<BlockStore>, key: ReplicaKey, content: &[u8]) -> PartialReplica {
     let mut partial = store.begin_write(key, 0, MIB).unwrap();
     partial.write(0, content).unwrap();
@@ -68,7 +69,7 @@ pub(crate) fn take_over(
     store.take_over(store.begin_take_over(key)?, start(content))
 }
 
-/// Goes on behind the first `there` bytes up to all of `content`, and publishes.
+/// Resumes a block after its first `there` bytes, writes the rest of `content`, and finalizes the replica.
 pub(crate) fn append(store: &Arc<BlockStore>, key: ReplicaKey, content: &[u8], there: usize) {
     let (mut partial, _) = take_over(store, key, &content[..there]).unwrap();
     partial.write(there as u64, &content[there..]).unwrap();
@@ -106,7 +107,8 @@ pub(crate) fn recover(store: &Arc<BlockStore>, generation: u64) -> Option<Recove
     recover_from(store, generation, None, None).unwrap().copy
 }
 
-/// Asked for what has `shown`, else for what has `floor`.
+/// Runs a recovery command that looks for a copy starting with `shown` (the bytes visible to readers) or, failing that,
+/// with `floor`.
 pub(crate) fn recover_from(
     store: &Arc<BlockStore>,
     generation: u64,
@@ -140,7 +142,7 @@ pub(crate) fn finish(
     store.finish(store.begin_take_over(key(generation))?, finish_order(generation, content))
 }
 
-/// What a crash takes of what was not synced.
+/// The ways in which a crash can lose unsynced directory entries and file contents.
 pub(crate) const LOSSES: [(Names, Bytes); 6] = [
     (Names::Kept, Bytes::Kept), // `kill -9`
     (Names::Kept, Bytes::Synced),
@@ -150,7 +152,7 @@ pub(crate) const LOSSES: [(Names, Bytes); 6] = [
     (Names::Synced, Bytes::Zeroed),
 ];
 
-/// Where the node stopped, and what was lost by it.
+/// A simulated crash: the disk operation at which it occurred, and the kind of data loss.
 #[derive(Clone, Copy)]
 pub(crate) struct Stop {
     step: u64,
@@ -158,7 +160,7 @@ pub(crate) struct Stop {
 }
 
 impl Stop {
-    /// Whether only the process died.
+    /// Returns whether only the process crashed, so that no unsynced data was lost.
     pub(crate) fn is_of_process(&self) -> bool {
         self.lost == LOSSES[0]
     }
@@ -171,8 +173,8 @@ impl std::fmt::Display for Stop {
     }
 }
 
-/// The node dies at each change of the disk that `work` makes, one after another, with each kind of loss, and starts
-/// again from what is left. What `work` returns is what it was promised until then.
+/// Simulates a crash at each disk change that `work` makes, with each kind of data loss, and then reopens the store for
+/// `check`. `work` returns the guarantees that it had received before the crash.
 pub(crate) fn at_every_step<T>(
     setup: impl Fn(&Arc<BlockStore>),
     work: impl Fn(&Arc<BlockStore>) -> T,
@@ -188,7 +190,7 @@ pub(crate) fn at_every_step<T>(
             disk.plan(Fault::Crash { at: step });
             let promised = work(&store);
             let has_stopped = disk.has_crashed();
-            drop(store); // It has the folder for itself.
+            drop(store); // Releases the lock on the data directory.
             disk.lose_power(lost.0, lost.1).unwrap();
             let store = store_over(healthy_disk(), [layout]);
             check(&store, promised, Stop { step, lost });

@@ -1,5 +1,5 @@
-//! Datanodes in the time of a paused runtime, which jumps on when nobody has anything to do: every pause is exact, and
-//! takes none.
+//! Test datanodes on a paused runtime, whose clock jumps ahead whenever all tasks are idle. Every sleep is exact, and
+//! takes no real time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -21,7 +21,7 @@ use super::cluster::{CLUSTER, TestNode};
 use crate::config::DatanodeConfig;
 use crate::stream::serve::{Peer, serve};
 
-/// The time of the runtime, and a little more with each look: as if work took time.
+/// The runtime's clock, plus a small increment for each reading, to simulate that work takes time.
 struct VirtualClock {
     started: Instant,
     look: Duration,
@@ -38,15 +38,15 @@ impl Clock for VirtualClock {
     }
 }
 
-/// Datanodes that reach each other in memory.
+/// An in-memory network of test datanodes.
 #[derive(Default)]
 pub(crate) struct VirtualNet {
     net: Arc<MemoryNet>,
 }
 
 impl VirtualNet {
-    /// Starts a node that serves one connection after another, and for which between two looks at the clock at least
-    /// `look` passes.
+    /// Starts a datanode that serves one connection at a time. Its clock advances by at least `look` between two
+    /// readings.
     pub(crate) async fn start(
         &self,
         id: u32,
@@ -72,7 +72,7 @@ impl VirtualNet {
         started
     }
 
-    /// Starts a peer that accepts, reads and never says a word.
+    /// Starts a peer that accepts connections and reads from them, but never responds.
     pub(crate) async fn start_silent(&self, id: u32) -> NodeAddress {
         let address = format!("datanode-{id}:1");
         let listener = self.net.bind(&address).await.unwrap();

@@ -1,4 +1,4 @@
-//! Folders that break, vanish, fill up and hang while nobody writes.
+//! Tests data directories that fail, disappear, fill up or hang while no client is writing.
 
 use super::*;
 use crate::blocks::startup::open_folders;
@@ -84,7 +84,7 @@ async fn a_disk_that_does_not_answer_is_given_up_and_asked_nothing_more() {
     assert!(volume.is_silent() && volume.space().available == 0);
     let watch = watch(&node);
     watch.take_out().await;
-    watch.look_again().await; // Or it would wait for ever.
+    watch.look_again().await; // Must skip the hung disk, or it would block forever.
     node.disk.release_syncs();
 }
 

@@ -1,11 +1,12 @@
-//! A fixed amount of work for tools that count instead of measuring time: `count.py` beside runs it under them.
+//! A fixed workload for tools that count operations instead of measuring time. `count.py` in this directory runs it
+//! under those tools.
 //!
 //! ```text
 //! cargo bench -p doldam-integration-tests --no-default-features --bench guard -- WORK AMOUNT
 //! ```
-//! A namenode, three datanodes and a client in one process, over loopback, with files in a temporary folder. What a
-//! start costs is in each run, so run it with two amounts and take the difference. Every wait is generous: under such
-//! a tool all is fifty times slower, and that must not be taken for a failure of a node.
+//! It runs a namenode, three datanodes and a client in one process, over loopback, with files in a temporary directory.
+//! Every run includes the startup cost, so run it with two amounts and take the difference. All timeouts are generous:
+//! such tools slow everything down about fifty times, which must not be mistaken for a node failure.
 
 use std::time::Duration;
 
@@ -19,31 +20,31 @@ use doldam_runtime::config::{ByteSize, HumanDuration};
 use doldam_runtime::tasks::BackgroundTasks;
 use tokio::io::AsyncWriteExt;
 
-/// Whatever goes wrong here ends the run.
+/// A result with any error type. Every error ends the run.
 type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 const MIB: usize = 1 << 20;
 const BLOCK_BYTES: u64 = 8 << 20;
 const LONG: Duration = Duration::from_mins(10);
 
-/// Do a fixed amount of work.
+/// Run a fixed workload.
 #[derive(Debug, Parser)]
 struct Arguments {
     work: Work,
-    /// MiB, or names.
+    /// Amount of work: MiB for `write` and `read`, or the number of files for `names`.
     amount: usize,
-    /// Given by `cargo bench`.
+    /// Passed by `cargo bench`, and ignored.
     #[arg(long, hide = true)]
     bench: bool,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Work {
-    /// MiB written three times, verified at every node, not synced.
+    /// Write data with three replicas, verified on every datanode and not synced.
     Write,
-    /// MiB read and verified.
+    /// Read and verify data.
     Read,
-    /// Empty files created, each asked for, and deleted.
+    /// Create, stat and delete empty files.
     Names,
 }
 
@@ -115,7 +116,7 @@ async fn start(tasks: &BackgroundTasks, dir: &std::path::Path) -> Outcome<Cluste
 }
 
 async fn write(client: &Client, mib: usize, replication: u32) -> Outcome<()> {
-    // The same bytes in each run, and not such as compress to nothing on the way.
+    // The data is identical in every run, and is not trivially compressible.
     let piece: Vec<u8> =
         (0..MIB as u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
     let create = client.create("/file").replication(replication).block_bytes(BLOCK_BYTES);

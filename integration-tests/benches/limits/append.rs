@@ -1,4 +1,4 @@
-//! Appends to a log that was filled with zeros before, many of them synced together, as a journal does it.
+//! Measures appends to a log that was preallocated with zeros, with group commit as in a journal.
 
 use std::fs::File;
 use std::io;
@@ -9,10 +9,10 @@ use std::thread;
 use crate::disk::PIECE_BYTES;
 use crate::{Bench, Outcome};
 
-/// Bytes of a record.
+/// The size of one record in bytes.
 const RECORD_BYTES: usize = 128;
 
-/// A record, and who waits for it.
+/// A record, and the channel on which its producer waits for the sync.
 type Append = ([u8; RECORD_BYTES], Sender<()>);
 
 pub(crate) fn one(bench: &Bench) -> Outcome<()> {
@@ -23,7 +23,7 @@ pub(crate) fn many(bench: &Bench) -> Outcome<()> {
     append(bench, 32)
 }
 
-/// Each producer appends a record and waits until it is on stable storage, again and again.
+/// Runs `producers` threads that each repeatedly append a record and wait until it is on stable storage.
 fn append(bench: &Bench, producers: u64) -> Outcome<()> {
     let path = bench.dir.path().join("log");
     let log = File::create(&path)?;
@@ -51,12 +51,12 @@ fn produce(appends: &Sender<Append>, count: u64) {
     let (done, is_done) = channel();
     for _ in 0..count {
         if appends.send(([7; RECORD_BYTES], done.clone())).is_err() || is_done.recv().is_err() {
-            return; // The writer failed, which it says itself.
+            return; // The writer thread failed, and reports its own error.
         }
     }
 }
 
-/// Writes all that waits, syncs once, and tells who waited.
+/// Writes the queued records in batches, syncs once per batch, and notifies their producers.
 fn write(log: &File, queue: &Receiver<Append>) -> io::Result<()> {
     let (mut offset, mut batch, mut waiting) = (0, Vec::new(), Vec::new());
     while let Ok(first) = queue.recv() {
@@ -69,7 +69,7 @@ fn write(log: &File, queue: &Receiver<Append>) -> io::Result<()> {
         log.sync_data()?;
         offset += batch.len() as u64;
         for done in waiting.drain(..) {
-            _ = done.send(()); // Who asked may have ended.
+            _ = done.send(()); // The producer may have exited.
         }
     }
     Ok(())

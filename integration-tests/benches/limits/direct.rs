@@ -99,7 +99,8 @@ fn send(mut source: File, output: &mut TcpStream, bytes: u64) -> io::Result<Hash
     Ok(hasher.finalize())
 }
 
-/// One hop of the chain. Each block has its own writer, so syncing it overlaps with receiving the next.
+/// Runs one receiver of the chain. Each block has its own writer thread, so syncing it overlaps with receiving the
+/// next.
 fn receive(
     mut input: TcpStream,
     mut output: Option<TcpStream>,
@@ -145,7 +146,8 @@ fn create_block(path: &Path, length: u64) -> io::Result<File> {
     })
 }
 
-/// Returns every buffer to the pool, even after a failed write, because the receiver waits for them.
+/// Writes and syncs one block file. Returns every buffer to the pool, even after a failed write, because the receiver
+/// waits for them.
 fn write_block(
     file: &File,
     length: u64,

@@ -1,4 +1,4 @@
-//! Files, without a network.
+//! Measures local file copies and writes, without a network.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -9,14 +9,14 @@ use crate::{Bench, Outcome};
 /// Bytes read, sent or written at a time.
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
 
-/// Bytes that no disk folds.
+/// Returns random bytes, which a disk cannot compress.
 pub(crate) fn noise(bench: &Bench, bytes: usize) -> Vec<u8> {
     let mut noise = vec![0; bytes];
     bench.seams.random.fill(&mut noise);
     noise
 }
 
-/// Writes a file of all bytes, and leaves it.
+/// Creates a file of `bench.bytes` bytes, unless it already exists, and keeps it for later rounds.
 pub(crate) fn cached_file(bench: &Bench, name: &str) -> Outcome<PathBuf> {
     let path = bench.dir.path().join(name);
     if std::fs::metadata(&path).is_ok_and(|found| found.len() == bench.bytes) {
@@ -30,7 +30,7 @@ pub(crate) fn cached_file(bench: &Bench, name: &str) -> Outcome<PathBuf> {
     Ok(path)
 }
 
-/// Copies a file that is in the page cache, piece by piece.
+/// Copies a file that is in the page cache, 1 MiB at a time.
 pub(crate) fn copy(bench: &Bench) -> Outcome<()> {
     let source = cached_file(bench, "source")?;
     let target = bench.dir.path().join("copy");

@@ -1,4 +1,5 @@
-//! Calls over loopback that a server answers from nothing: what any gRPC service costs at the least here.
+//! Measures loopback calls to a server that does no work, which shows the minimum cost of any gRPC service on this
+//! machine.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -79,7 +80,7 @@ async fn call(channel: Channel) -> Result<(), Status> {
     client.unary(request, path, codec).await.map(drop)
 }
 
-/// A service of one method.
+/// A gRPC service with a single method.
 #[derive(Debug, Clone)]
 struct Answers;
 

@@ -1,16 +1,16 @@
-//! What this machine allows: the work of the file system without the file system.
+//! Measures this machine's limits: the raw disk, network and hashing work of the file system, without the file system.
 //!
 //! ```text
 //! cargo bench -p doldam-integration-tests --no-default-features --bench limits -- [--dir DIR] [--json FILE]
 //! ```
-//! Each line is one kind of work: its median over the rounds, and CPU seconds of the whole process for each GiB or
-//! thousand calls. All kinds are done in turn, round by round, so that a drift of the machine meets all alike; the
-//! first round is a warm-up. Divide a figure of the file system by the line of the same work in the same run.
+//! Each output line is one workload: its median rate over the rounds, and the process's CPU seconds per GiB or per
+//! thousand calls. Each round runs all workloads in turn, so that a drift in the machine's speed affects them equally.
+//! The first round is a warm-up. Compare a Doldam figure with the line for the same workload from the same run.
 //!
-//! Files are written anew, and the one before is deleted once the next is there, as blocks come and go: on a virtual
-//! machine memory that was freed a moment ago is cheap to touch, and other memory is not. Work whose files stay, as
-//! those of a put do, is done twice: they are deleted each time when the clock has stopped, and the second time, which
-//! counts, finds their memory.
+//! Each file is newly created, and the previous one is deleted once the next exists, as happens with blocks. This
+//! matters because, on a virtual machine, recently freed memory is cheap to touch and other memory is not. A workload
+//! that keeps its files, as an upload does, runs twice. Its files are deleted after each timed run, so the second run,
+//! which is the one reported, reuses their memory.
 //!
 //! `--direct-put FILE` instead measures the limit of a synced put with three replicas, once and without a warm-up.
 
@@ -31,44 +31,44 @@ use clap::Parser;
 use doldam_runtime::Seams;
 use serde::Serialize;
 
-/// Whatever goes wrong here ends the benchmark.
+/// A result with any error type. Every error ends the benchmark.
 type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 const GIB: f64 = (1_u64 << 30) as f64;
 
-/// Measure what this machine allows.
+/// Measure this machine's raw disk, network and hashing limits.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Folder for files [default: that for temporary files].
+    /// Directory for the benchmark's files [default: the system's temporary directory].
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// MiB that each kind of work moves.
+    /// MiB that each throughput workload transfers.
     #[arg(long, default_value_t = 1024)]
     mib: u64,
-    /// Calls, reads and appends of each kind.
+    /// Number of operations in each gRPC, random read and append workload.
     #[arg(long, default_value_t = 50_000)]
     calls: u64,
-    /// Rounds that count.
+    /// Number of measured rounds, after one warm-up round.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Instead: three hops, hashed and written, with pieces of several sizes and hashing in several places.
+    /// Instead, compare buffer sizes and hashing threads in a three-hop pipeline that hashes and writes.
     #[arg(long)]
     choices: bool,
     /// Instead, store this file once through three hops that hash it, write it with direct I/O and sync it.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["mib", "calls", "rounds", "choices", "only"])]
     direct_put: Option<PathBuf>,
-    /// Only what has this in its name.
+    /// Run only the workloads whose name contains this text.
     #[arg(long, default_value = "")]
     only: String,
-    /// Also write the figures to this file.
+    /// Also write the results to this JSON file.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Given by `cargo bench`.
+    /// Passed by `cargo bench`, and ignored.
     #[arg(long, hide = true)]
     bench: bool,
 }
 
-/// What is to be done in each round, and where.
+/// The amount of work per round, and the directory in which to do it.
 struct Bench {
     seams: Seams,
     dir: tempfile::TempDir,
@@ -76,23 +76,23 @@ struct Bench {
     calls: u64,
 }
 
-/// All rounds of one kind of work.
+/// The results of all rounds of one workload.
 #[derive(Debug, Serialize)]
 struct Row {
-    /// What was done.
+    /// The workload's name.
     what: &'static str,
     /// `MB/s`, `reads/s`, `calls/s` or `appends/s`.
     unit: &'static str,
-    /// Of each round.
+    /// The rate in each round.
     rates: Vec<f64>,
-    /// CPU seconds for each GiB, or each thousand calls, of each round.
+    /// CPU seconds per GiB, or per thousand calls, in each round.
     cpu: Vec<f64>,
 }
 
-/// A kind of work.
+/// A function that runs one workload.
 type Work = fn(&Bench) -> Outcome<()>;
 
-/// All kinds, in the order in which they are done.
+/// The name, unit and function of each workload, in the order in which they run.
 const KINDS: &[(&str, &str, Work)] = &[
     ("copy of a file in the page cache", "MB/s", disk::copy),
     ("write of a file, 1 MiB at a time", "MB/s", disk::write),
@@ -115,7 +115,7 @@ const KINDS: &[(&str, &str, Work)] = &[
     ("appends, synced together, 32 producers", "appends/s", append::many),
 ];
 
-/// How a datanode could do its work.
+/// Alternative designs for a datanode's write path, compared by `--choices`.
 const CHOICES: &[(&str, &str, Work)] = &[
     ("64 KiB at a time", "MB/s", stream::three_hops_64_kib),
     ("256 KiB at a time", "MB/s", stream::three_hops_256_kib),
@@ -180,7 +180,7 @@ fn all_rounds(bench: &Bench, arguments: &Arguments) -> Outcome<Vec<Row>> {
 }
 
 impl Bench {
-    /// Where work leaves files that are to be deleted after it.
+    /// Returns the directory for files that a workload keeps, which are deleted after it is timed.
     fn files(&self) -> PathBuf {
         self.dir.path().join("files")
     }
@@ -195,7 +195,7 @@ impl Bench {
         Ok(second)
     }
 
-    /// Says whether there were any.
+    /// Deletes the files that a workload kept, and returns whether there were any.
     fn delete_files(&self) -> io::Result<bool> {
         let mut any = false;
         for file in fs::read_dir(self.files())? {
@@ -205,7 +205,7 @@ impl Bench {
         Ok(any)
     }
 
-    /// The rate, and CPU seconds for each GiB or thousand calls.
+    /// Runs `work` once. Returns its rate, and the CPU seconds per GiB or per thousand calls.
     fn measure_once(
         &self,
         unit: &str,
@@ -228,7 +228,7 @@ impl Bench {
 /// CPU time of this process, to the hundredth of a second.
 fn cpu_secs() -> io::Result<f64> {
     let stat = fs::read_to_string("/proc/self/stat")?;
-    // Behind the name, which may hold anything but ends with the last parenthesis.
+    // Skip the process name, which may contain any character but ends at the last parenthesis.
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
     let ticks = fields.skip(11).take(2).filter_map(|field| field.parse::<f64>().ok());
     Ok(ticks.sum::<f64>() / 100.0)

@@ -1,4 +1,5 @@
-//! Reads at random places of a cached file: asked for over loopback, read, sent, and hashed by who asked.
+//! Measures random reads of a cached file. A client requests each range over loopback, the server reads and sends it,
+//! and the client hashes it.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -13,7 +14,8 @@ use crate::disk::cached_file;
 use crate::stream::{join, read_piece};
 use crate::{Bench, Outcome};
 
-/// From one place to the next, in groups: no file here has a multiple of this prime.
+/// The stride between read offsets, in 64 KiB groups. It is a prime that divides no file's group count here, so the
+/// reads cover the file.
 const STEP: u64 = 7_368_787;
 
 pub(crate) fn one(bench: &Bench) -> Outcome<()> {
@@ -24,7 +26,7 @@ pub(crate) fn eight(bench: &Bench) -> Outcome<()> {
     reads(bench, 8)
 }
 
-/// Each reader has a connection of its own, and asks for one group after another.
+/// Runs `readers` clients. Each has its own connection, and requests one 64 KiB group at a time.
 fn reads(bench: &Bench, readers: u64) -> Outcome<()> {
     let source = File::open(cached_file(bench, "source")?)?;
     let groups = (bench.bytes / GROUP_BYTES).max(1);
@@ -56,7 +58,7 @@ fn ask(mut server: TcpStream, places: impl Iterator<Item = u64>) -> io::Result<(
     Ok(())
 }
 
-/// Answers until the reader hangs up.
+/// Serves read requests until the reader disconnects.
 fn answer(mut reader: TcpStream, source: &File) -> io::Result<()> {
     reader.set_nodelay(true)?;
     let (mut place, mut group) = ([0; 8], vec![0; GROUP_BYTES as usize]);

@@ -1,4 +1,4 @@
-//! Bytes over loopback connections, hop by hop, with what a datanode must do with them and no more.
+//! Measures a pipeline of loopback connections in which each hop does only the work that a datanode cannot avoid.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -14,26 +14,26 @@ use doldam_proto::limits::GROUP_BYTES;
 use crate::disk::{PIECE_BYTES, cached_file, noise};
 use crate::{Bench, Outcome};
 
-/// Bytes of a file at a hop, as of a block.
+/// The size of each file that a hop writes, which matches the default block size.
 const BLOCK_BYTES: u64 = 128 << 20;
 
-/// What each hop does with what comes in, besides passing it on.
+/// The work that each hop does with the data, besides forwarding it.
 #[derive(Debug, Clone, Copy)]
 struct Duty {
     piece_bytes: usize,
     hashing: Hashing,
     write: bool,
     sync: bool,
-    /// Whether files stay, as those of a put do, instead of going when the next one is there.
+    /// Whether files are kept, as in an upload, instead of being deleted when the next file starts.
     keep: bool,
 }
 
-/// Where a piece is hashed, if it is.
+/// Whether the data is hashed, and on which thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Hashing {
     None,
     Here,
-    /// In a thread of its own, to which each piece is handed.
+    /// On a separate thread, to which each buffer is passed.
     Apart,
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn three_hops_hashed_apart(bench: &Bench) -> Outcome<()> {
     pipeline(bench, 3, Duty { hashing: Hashing::Apart, ..WRITTEN })
 }
 
-/// Sends all bytes through `hops` threads, the client hashing as each of them does.
+/// Sends `bench.bytes` through a chain of `hops` threads. The client hashes the data if the hops do.
 fn pipeline(bench: &Bench, hops: usize, duty: Duty) -> Outcome<()> {
     let piece = noise(bench, duty.piece_bytes);
     thread::scope(|scope| {
@@ -125,13 +125,13 @@ fn pipeline(bench: &Bench, hops: usize, duty: Duty) -> Outcome<()> {
             client.write_all(&piece)?;
         }
         client.shutdown(std::net::Shutdown::Write)?;
-        // The first hop closes when all behind it have.
+        // The first hop closes its connection only after all later hops have finished.
         client.read_to_end(&mut Vec::new())?;
         nodes.into_iter().try_for_each(|node| join(node.join()))
     })
 }
 
-/// One hop: a piece is handed on, then hashed, then written, all in one thread.
+/// Runs one hop, which forwards, hashes and writes each buffer in that order.
 fn receive(
     mut from: TcpStream,
     mut forward: Option<TcpStream>,
@@ -164,7 +164,7 @@ fn receive(
     Ok(())
 }
 
-/// Sends a cached file to a client that does its duty.
+/// Sends a cached file to a client, which hashes and writes it as `duty` specifies.
 fn download(bench: &Bench, duty: Duty) -> Outcome<()> {
     let source = cached_file(bench, "source")?;
     let files = bench.files().join("client");
@@ -188,12 +188,12 @@ fn download(bench: &Bench, duty: Duty) -> Outcome<()> {
     })
 }
 
-/// How a thread ended.
+/// Converts the result of joining a thread, treating a panic as an error.
 pub(crate) fn join(ended: thread::Result<io::Result<()>>) -> Outcome<()> {
     Ok(ended.map_err(|_panicked| io::Error::other("a thread panicked"))??)
 }
 
-/// Whether a whole piece came, rather than the end.
+/// Fills `buffer` from the connection. Returns `false` if the stream ends first.
 pub(crate) fn read_piece(from: &mut TcpStream, buffer: &mut [u8]) -> io::Result<bool> {
     match from.read_exact(buffer) {
         Ok(()) => Ok(true),
@@ -209,7 +209,7 @@ fn take(piece: &[u8], offset: u64, duty: Duty, blocks: &mut Blocks) -> io::Resul
     if duty.write { blocks.write(piece) } else { Ok(()) }
 }
 
-/// Hashes pieces in a thread of its own, one while the next comes in.
+/// Hashes one buffer on a separate thread while the next is being received.
 struct Hasher {
     work: mpsc::SyncSender<(u64, Vec<u8>)>,
     done: mpsc::Receiver<Vec<u8>>,
@@ -219,7 +219,7 @@ impl Hasher {
     fn start<'scope>(scope: &'scope thread::Scope<'scope, '_>, piece_bytes: usize) -> Self {
         let (work, pieces) = mpsc::sync_channel::<(u64, Vec<u8>)>(1);
         let (hashed, done) = mpsc::sync_channel(2);
-        _ = hashed.send(vec![0; piece_bytes]); // The second buffer; nobody has hung up yet.
+        _ = hashed.send(vec![0; piece_bytes]); // Provides the second buffer. The channel is still open.
         scope.spawn(move || {
             for (offset, piece) in pieces {
                 hash(offset, &piece);
@@ -231,7 +231,7 @@ impl Hasher {
         Self { work, done }
     }
 
-    /// Hands a piece over; returns the one before it.
+    /// Passes a buffer to the hashing thread, and returns the previous buffer for reuse.
     fn hash(&mut self, offset: u64, piece: Vec<u8>) -> io::Result<Vec<u8>> {
         let gone = || io::Error::other("the hasher is gone");
         self.work.send((offset, piece)).map_err(|_gone| gone())?;
@@ -245,7 +245,7 @@ fn hash(offset: u64, piece: &[u8]) {
     }
 }
 
-/// Files of a block each; unless they are kept, the one before goes when the next begins.
+/// Writes a stream as one file per block. Unless `keep` is set, the previous file is deleted when the next begins.
 struct Blocks {
     path: PathBuf,
     sync: bool,

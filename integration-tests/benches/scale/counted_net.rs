@@ -1,4 +1,4 @@
-//! TCP whose bytes are counted, the headers of HTTP/2 among them, those of TCP and IP not.
+//! A network wrapper that counts TCP payload bytes. The counts include HTTP/2 headers, but not TCP or IP headers.
 
 use std::io;
 use std::pin::Pin;
@@ -11,14 +11,14 @@ use doldam_runtime::net::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes of all connections together.
+/// The total bytes sent and received on all connections.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) sent: AtomicU64,
     pub(crate) received: AtomicU64,
 }
 
-/// Connections made by another network, counted.
+/// Wraps another network, and counts the bytes on its outgoing connections.
 pub(crate) struct CountedNet {
     pub(crate) inner: Arc<dyn Net>,
     pub(crate) counts: Arc<Counts>,

@@ -1,4 +1,5 @@
-//! A datanode that speaks the protocol and holds what [`tree`](crate::tree) says, and no byte of it.
+//! A simulated datanode. It speaks the heartbeat protocol and reports the replicas that [`tree`](crate::tree) assigns
+//! to it, but stores no data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,23 +24,24 @@ use crate::Outcome;
 use crate::fill::registration;
 use crate::tree::{BLOCK_LENGTH, GENERATION, GROUPS, blocks_of, first_node};
 
-/// Longest wait for the namenode.
+/// Timeout for connecting to the namenode.
 const TIMEOUT: Duration = Duration::from_mins(1);
-/// Messages on their way to the namenode.
+/// Maximum number of heartbeats queued for the namenode.
 const MESSAGES_WAITING: usize = 16;
 
-/// What all datanodes are to make the namenode find out about them, once for each number.
+/// A block report mismatch that every simulated datanode fakes once, to make the namenode investigate it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Question {
-    /// Nothing.
+    /// No mismatch.
     Nothing,
-    /// That the hash of one bucket is another: the namenode lists that one.
+    /// One bucket's hash differs, so the namenode requests that bucket's replica list.
     OneBucket,
-    /// That the hashes of all buckets are: it lists everything.
+    /// All bucket hashes differ, so the namenode requests a full block report.
     AllBuckets,
 }
 
-/// Which datanode, in which cluster.
+/// The parameters of a simulated datanode: the namenode to connect to, and the datanode's position in the simulated
+/// cluster.
 pub(crate) struct Place {
     pub(crate) net: Arc<dyn Net>,
     pub(crate) address: String,
@@ -48,7 +50,7 @@ pub(crate) struct Place {
     pub(crate) blocks: u64,
 }
 
-/// A datanode with its stream.
+/// A simulated datanode with its heartbeat stream.
 pub(crate) struct Datanode {
     id: u32,
     epoch: u64,
@@ -60,12 +62,12 @@ pub(crate) struct Datanode {
     replicas: u64,
     sequence: u64,
     question: Question,
-    /// Buckets to be listed before the question is answered.
+    /// The number of buckets with a faked mismatch that the namenode has not listed yet.
     unlisted: usize,
 }
 
 impl Datanode {
-    /// Registers, and opens the stream.
+    /// Registers with the namenode, and opens the heartbeat stream.
     pub(crate) async fn join(place: Place) -> Outcome<Self> {
         let number = first_node(place.group) + place.member;
         let channel = channel(Arc::clone(&place.net), &place.address, TIMEOUT)?;
@@ -103,13 +105,14 @@ impl Datanode {
         Ok(node)
     }
 
-    /// Beats until `questions` ends, and tells `answered` when a question is.
+    /// Sends heartbeats until `questions` closes. Signals `answered` each time the namenode has finished investigating
+    /// a faked mismatch.
     pub(crate) async fn run(
         mut self,
         mut questions: watch::Receiver<(u64, Question)>,
         answered: tokio::sync::mpsc::Sender<()>,
     ) -> Outcome<()> {
-        // Not all in the same moment.
+        // Stagger the datanodes' heartbeats across the interval.
         let members = f64::from(GROUPS[self.place.group]);
         let apart = self.heartbeat.mul_f64(f64::from(self.place.member) / members);
         let start = tokio::time::Instant::now() + apart;
@@ -133,7 +136,7 @@ impl Datanode {
         }
     }
 
-    /// The hash of each bucket.
+    /// Computes the hash of each block report bucket, and counts the replicas.
     fn add_up(&mut self) {
         for bucket in 0..REPORT_BUCKETS {
             let mut sum = Fingerprint::default();
@@ -154,7 +157,7 @@ impl Datanode {
         blocks_of(members, bucket, self.place.blocks)
     }
 
-    /// A message with the state of the node and nothing else.
+    /// Builds a heartbeat with the datanode's status and no reports.
     fn message(&mut self) -> DatanodeMessage {
         self.sequence += 1;
         let mut sum = Fingerprint::default();
@@ -185,7 +188,7 @@ impl Datanode {
         Ok(self.outbound.send(message).await?)
     }
 
-    /// Returns whether the question is answered now.
+    /// Executes the namenode's commands. Returns whether they completed its investigation of the faked mismatch.
     async fn obey(&mut self, message: NamenodeMessage) -> Outcome<bool> {
         let mut is_answered = false;
         for order in message.orders {
@@ -194,7 +197,7 @@ impl Datanode {
                 Some(Kind::ListBuckets(list)) => {
                     is_answered |= self.list_buckets(&list.buckets).await?;
                 }
-                // All is as the namenode knows it: there is nothing to copy or drop.
+                // The replicas match the namenode's records, so no copy or deletion is expected.
                 other => return Err(format!("an order that nothing calls for: {other:?}").into()),
             }
         }
@@ -220,7 +223,7 @@ impl Datanode {
             }
             buckets.push(BucketHash { bucket, hash: sum.to_bytes().to_vec().into() });
         }
-        // Whoever holds nothing has nothing to list.
+        // A datanode without replicas has no bucket to list, so it is already done.
         let is_answered = self.is_answered();
         let message = DatanodeMessage { buckets_answered: true, buckets, ..self.message() };
         self.outbound.send(message).await?;
@@ -241,7 +244,7 @@ impl Datanode {
         Ok(is_answered)
     }
 
-    /// Whether the question is over now: nothing is left to list.
+    /// Returns whether the faked mismatch is resolved because no buckets remain to be listed, and clears it if so.
     fn is_answered(&mut self) -> bool {
         if self.question == Question::Nothing || self.unlisted > 0 {
             return false;
@@ -251,7 +254,7 @@ impl Datanode {
     }
 }
 
-/// The hash of a set that nobody has.
+/// Returns `sum` with one bit flipped, so that it does not match the namenode's fingerprint.
 fn other_than(sum: Fingerprint) -> Fingerprint {
     let mut bytes = sum.to_bytes();
     bytes[0] ^= 1;

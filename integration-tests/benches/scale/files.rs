@@ -1,4 +1,4 @@
-//! Metadata operations on a namenode of more and more files.
+//! Measures metadata operations on namenodes with increasing numbers of files.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,47 +15,47 @@ use crate::namenode::{Namenode, Restart};
 use crate::tree::{FILES_PER_DIRECTORY, directory_of, path_of, scattered};
 use crate::{Curve, Outcome, Plan, say};
 
-/// Longest time to fill a namenode's folder: ten million files took 14 minutes beside others.
+/// Timeout for populating a namenode's directory. Ten million files take about 14 minutes on a busy machine.
 const FILL_MAX: Duration = Duration::from_mins(40);
-/// Bytes of disk for each file while that lasts.
+/// The disk space needed per file while the namenode's directory is populated.
 const DISK_BYTES_PER_FILE: u64 = 2000;
-/// Why so many are not measured.
+/// The reason reported when a size is skipped because of `--files-max`.
 pub(crate) const TOO_MANY: &str = "more than --files-max";
 
-/// One namenode.
+/// The results for a namenode with one number of files.
 #[derive(Debug, Serialize)]
 pub(crate) struct Point {
     files: u64,
-    /// Through the driver, without gRPC.
+    /// The time to create the files directly through the namenode's driver, without gRPC.
     fill_secs: f64,
-    /// Of checkpoint and journal on disk.
+    /// The size of the checkpoint and the journal on disk.
     state_bytes: u64,
-    /// After `kill -9`, with nothing in the journal that the checkpoint has not.
+    /// A restart after `kill -9`, with no journal records to replay.
     restart: Restart,
-    /// The same with a journal to replay.
+    /// A restart after `kill -9`, with journal records to replay.
     restart_replay: Restart,
-    /// Changes in that journal.
+    /// The number of changes replayed in `restart_replay`.
     replayed_changes: u64,
     resident_started_mib: f64,
-    /// After all of the calls below.
+    /// The namenode's resident memory after the stat, create and list measurements.
     resident_loaded_mib: f64,
-    /// At the most, restarts included.
+    /// The namenode's peak resident memory, including restarts.
     resident_peak_mib: f64,
     stat: Rate,
-    /// Create and close of an empty file.
+    /// The rate of creating and closing an empty file.
     create: Rate,
-    /// A directory's only page, of 1,000 names.
+    /// The rate of listing a directory of 1,000 entries, which fit in one page.
     list_page: Rate,
 }
 
-/// Calls of each kind.
+/// The number of calls of each kind to measure.
 struct Counts {
     stats: u64,
     creates: u64,
     pages: u64,
 }
 
-/// All of them.
+/// Runs the measurement for each number of files.
 pub(crate) async fn measure(plan: &Plan) -> Outcome<Curve<Point>> {
     let mut curve = Curve::new();
     for &files in plan.file_counts() {
@@ -105,13 +105,14 @@ async fn point(plan: &Plan, (dir, fill_secs): (PathBuf, f64), files: u64) -> Out
     Ok(point)
 }
 
-/// A folder with so many files and the seconds it took, or why there is none; made once if several parts need it.
+/// Returns a namenode directory with `files` files and the seconds it took to populate, or the reason why it was
+/// skipped. The directory is created once and shared between benchmark parts.
 pub(crate) async fn filled(plan: &Plan, files: u64) -> Outcome<Result<(PathBuf, f64), String>> {
     if files > plan.files_max {
         return Ok(Err(TOO_MANY.to_owned()));
     }
     let dir = plan.folder().join(format!("files-{files}"));
-    // The seconds, or why it was given up.
+    // This file caches the result: the seconds taken, or the reason for giving up.
     let told = plan.folder().join(format!("files-{files}.told"));
     let made = match std::fs::read_to_string(&told) {
         Ok(told) => told.parse::<f64>().map_err(|_no_seconds| told),
@@ -134,7 +135,7 @@ async fn make(dir: &Path, files: u64) -> Outcome<Result<f64, String>> {
     fill(&Filling { dir: dir.to_owned(), files, flat: false }).await
 }
 
-/// Fills a folder and says how long it took, or that it took too long.
+/// Populates a namenode directory. Returns the seconds taken, or a message if it timed out.
 pub(crate) async fn fill(filling: &Filling) -> Outcome<Result<f64, String>> {
     let clock = Seams::system().clock;
     let began = clock.now();
@@ -187,7 +188,7 @@ async fn creates(namenode: &Namenode, client: &Client, files: u64, count: u64) -
     calls(namenode, 0..count, create).await
 }
 
-/// The path of an empty file that is created in the tree of `files`.
+/// Returns the path of the new empty file `number`, in one of the directories of a tree with `files` files.
 fn new_path(files: u64, number: u64) -> String {
     format!("{}/new-{number:08}", directory_of(scattered(number, files)))
 }

@@ -1,6 +1,6 @@
-//! Fills a namenode's folder as the namenode itself does, without gRPC: through its driver, its journal and its store.
+//! Populates a namenode's directory through the namenode's own driver, journal and store, without gRPC.
 //!
-//! It runs as a process of its own, so that what it leaves behind in memory is in nobody's figures.
+//! It runs as a separate process, so that its memory use does not affect any measurement.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -27,36 +27,38 @@ use crate::tree::{
     nodes_of, path_of,
 };
 
-/// Files on their way at once.
+/// The number of files that are created concurrently.
 const IN_FLIGHT: usize = 1024;
-/// Larger than a namenode's own, so that there are fewer checkpoints.
+/// The limit on uncheckpointed changes in memory. It exceeds the namenode's default, so that there are fewer
+/// checkpoints.
 const OVERLAY_BYTES: usize = 256 << 20;
-/// Time for the last checkpoint.
+/// The time allowed for the final checkpoint at shutdown.
 const STOP_GRACE: Duration = Duration::from_mins(5);
-/// How often to look whether the process that fills a folder has ended.
+/// How often to poll whether the child process has exited.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// What to fill a folder with.
+/// Options for populating a namenode directory.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Filling {
-    /// The namenode's folder.
+    /// The namenode's directory.
     #[arg(long)]
     pub(crate) dir: PathBuf,
-    /// How many files.
+    /// Number of files to create.
     #[arg(long)]
     pub(crate) files: u64,
-    /// All in one directory, and empty.
+    /// Create empty files, all in one directory.
     #[arg(long)]
     pub(crate) flat: bool,
 }
 
-/// Where the files are that [`Filling::flat`] makes.
+/// Returns the directory that holds the files created with [`Filling::flat`].
 pub(crate) fn flat_directory() -> String {
     format!("{ROOT}/flat")
 }
 
 impl Filling {
-    /// Does it in another process, and says whether that was done within `time`; else it is ended.
+    /// Populates the directory in a child process. If that takes longer than `time`, kills the process and returns
+    /// `false`.
     pub(crate) async fn in_a_process(&self, time: Duration) -> Outcome<bool> {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("fill").arg("--dir").arg(&self.dir);
@@ -82,7 +84,7 @@ impl Filling {
         }
     }
 
-    /// Does it here.
+    /// Populates the directory in this process.
     pub(crate) async fn run(&self) -> Outcome<()> {
         let tasks = BackgroundTasks::default();
         let metrics = Arc::new(Metrics::register(&mut Registry::default()));
@@ -120,7 +122,7 @@ impl Filling {
             directory?;
         }
         drop(made);
-        // In order: what is answered below a number follows from the number.
+        // Complete the files in order, because each request's `answered_below` is derived from its sequence number.
         let files = (0..self.files).map(|number| self.write(driver, number));
         let mut written = futures::stream::iter(files).buffered(IN_FLIGHT);
         while let Some(file) = written.next().await {
@@ -173,19 +175,21 @@ async fn register(driver: &Driver, number: u32) -> Outcome<()> {
     }
 }
 
-/// What datanode `number` says of itself.
+/// Returns the registration command of the simulated datanode `number`.
 pub(crate) fn registration(number: u32) -> RegisterNodeCommand {
     let mut uuid = [0; 16];
     uuid[..4].copy_from_slice(&number.to_be_bytes());
     RegisterNodeCommand {
         node_uuid: Bytes::copy_from_slice(&uuid),
         address: format!("node-{number}.scale:9000"),
-        // When a second rack appears the namenode looks at all blocks once, which has nothing to do with heartbeats.
+        // Use a single rack. A second rack would make the namenode scan all blocks once, which would distort the
+        // heartbeat figures.
         rack: "/scale".to_owned(),
     }
 }
 
-/// Change `sequence` of one client, as a client's own: what it was answered is forgotten after a while.
+/// Builds the request context for change number `sequence`. Like a real client, it lets the namenode discard older
+/// entries of its retry cache.
 fn asked(sequence: u64) -> RequestContext {
     let sequence = sequence + 1;
     let answered_below = sequence.saturating_sub(2 * IN_FLIGHT as u64 + 2).max(1);

@@ -1,4 +1,5 @@
-//! More and more datanodes that hold the same blocks together, and what they cost the namenode.
+//! Measures the namenode's cost of heartbeats and block reports as the same blocks are spread over more and more
+//! datanodes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,47 +21,47 @@ use crate::namenode::Namenode;
 use crate::tree::{GROUPS, path_of};
 use crate::{Curve, Outcome, Plan, say};
 
-/// Datanodes that register at once.
+/// The number of datanodes that register concurrently.
 const JOINING: usize = 32;
-/// Longest time for one group, most of it for the namenode to compare everything.
+/// Timeout for measuring one cluster size. Most of the time goes to comparing the full block reports.
 const GROUP_MAX: Duration = Duration::from_mins(15);
-/// Time over which the namenode must not have become less busy.
+/// The namenode counts as settled once its CPU use has stopped falling over a window of this length.
 const CALM: Duration = Duration::from_secs(2);
-/// How often that is looked at.
+/// Maximum number of windows to wait for the namenode to settle.
 const CALM_LOOKS_MAX: u32 = 60;
 
-/// One group of datanodes.
+/// The results for one number of datanodes.
 #[derive(Debug, Serialize)]
 pub(crate) struct Point {
     datanodes: u32,
-    /// That they hold together, each once.
+    /// The total number of blocks on these datanodes, with one replica each.
     blocks: u64,
     heartbeats_per_sec: f64,
-    /// Of one core, in percent, with nothing but heartbeats.
+    /// The namenode's CPU use while it handles only heartbeats, as a percentage of one core.
     namenode_cpu_percent: f64,
-    /// The same without any datanode.
+    /// The namenode's CPU use without any datanode, as a percentage of one core.
     idle_cpu_percent: f64,
-    /// That the namenode receives.
+    /// The heartbeat traffic that the namenode receives.
     bytes_per_sec: f64,
-    /// For all to register, and to be found to hold what they should, beside heartbeats.
+    /// The namenode's CPU time for registering all datanodes and checking their block reports, excluding heartbeats.
     join_namenode_cpu_secs: f64,
-    /// The hash of one bucket of each datanode is another.
+    /// The cost when one block report bucket of each datanode mismatches.
     one_bucket: Comparison,
-    /// The hashes of all buckets are: everything is listed.
+    /// The cost when all buckets mismatch, so that every replica is listed.
     all_buckets: Comparison,
     namenode_peak_mib: f64,
 }
 
-/// The inventories of all datanodes, compared.
+/// The cost of comparing the block reports of all datanodes.
 #[derive(Debug, Serialize)]
 struct Comparison {
     secs: f64,
     namenode_cpu_secs: f64,
-    /// That the namenode receives.
+    /// The bytes that the namenode receives.
     bytes: u64,
 }
 
-/// All of them, with as many blocks as there can be.
+/// Runs the measurement for each number of datanodes, with the largest number of blocks that is feasible.
 pub(crate) async fn measure(plan: &Plan) -> Outcome<Curve<Point>> {
     let mut curve = Curve::new();
     for &blocks in plan.file_counts().iter().rev() {
@@ -93,7 +94,7 @@ async fn measure_groups(
     Ok(())
 }
 
-/// The datanodes, and what is asked of them.
+/// The running simulated datanodes, and the channels that control them.
 struct Group {
     questions: watch::Sender<(u64, Question)>,
     answered: mpsc::Receiver<()>,
@@ -136,7 +137,7 @@ async fn point(plan: &Plan, dir: &Path, blocks: u64, group: usize) -> Outcome<Po
     Ok(point)
 }
 
-/// The namenode's share of one core for a while.
+/// Returns the namenode's CPU use during the period `over`, as a fraction of one core.
 async fn cpu_share(namenode: &Namenode, over: Duration) -> Outcome<f64> {
     let clock = Seams::system().clock;
     let (began, cpu) = (clock.now(), namenode.cpu_secs()?);
@@ -145,7 +146,7 @@ async fn cpu_share(namenode: &Namenode, over: Duration) -> Outcome<f64> {
     Ok((namenode.cpu_secs()? - cpu) / secs)
 }
 
-/// Waits until the namenode is done with what it was just told: it becomes no less busy than it is.
+/// Waits until the namenode has finished its pending work, which is when its CPU use stops falling.
 async fn settle(namenode: &Namenode) -> Outcome<()> {
     let mut before = cpu_share(namenode, CALM).await?;
     for _ in 0..CALM_LOOKS_MAX {
@@ -174,7 +175,7 @@ impl Group {
         while let Some(node) = joined.next().await {
             let node = node?.run(asked.clone(), answer.clone());
             running.push(spawn_detached("datanode", async move {
-                // It would look as if the namenode took too long.
+                // Print the error, because a failed datanode would otherwise look like a slow namenode.
                 node.await.inspect_err(|error| println!("a datanode ended: {error}"))
             }));
         }
@@ -182,7 +183,8 @@ impl Group {
         Ok(Self { questions, answered, running, counts, seams })
     }
 
-    /// Waits until the namenode has compared all inventories, and says what that cost beside heartbeats.
+    /// Fakes a block report mismatch on every datanode, and measures the namenode's work to resolve it. `share` is the
+    /// CPU use of heartbeats alone, which is subtracted.
     async fn ask(
         &mut self,
         namenode: &Namenode,

@@ -1,4 +1,4 @@
-//! One directory of more and more names, listed from its first to its last.
+//! Measures the complete listing of one directory with increasing numbers of entries.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -14,36 +14,36 @@ use crate::machine::{memory, round};
 use crate::namenode::Namenode;
 use crate::{Curve, Outcome, Plan, say};
 
-/// Listings of each directory, after one that warms up.
+/// The number of measured listings of each directory, after one warm-up.
 const ROUNDS: usize = 3;
 
-/// One directory.
+/// The results for one directory size.
 #[derive(Debug, Serialize)]
 pub(crate) struct Point {
     names: u64,
-    /// The median, for a client that does nothing else.
+    /// The median time of a listing, for a client that does nothing else.
     secs: f64,
     names_per_sec: f64,
     client_peak_mib: f64,
     namenode_peak_mib: f64,
-    /// The namenode's before the first listing.
+    /// The namenode's memory before the first listing.
     namenode_started_mib: f64,
-    /// Of the namenode, in microseconds for one name.
+    /// The namenode's CPU time per entry, in microseconds.
     namenode_cpu_micros: f64,
 }
 
-/// A client that lists a directory and ends.
+/// Options of the child process that lists a directory and exits.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Listing {
     /// The namenode's `HOST:PORT`.
     #[arg(long)]
     address: String,
-    /// How many names it must have.
+    /// Expected number of entries.
     #[arg(long)]
     names: u64,
 }
 
-/// What it took.
+/// The time and peak client memory of one listing.
 #[derive(Debug, Serialize, Deserialize)]
 struct Listed {
     secs: f64,
@@ -51,7 +51,7 @@ struct Listed {
 }
 
 impl Listing {
-    /// Does it and prints what it took.
+    /// Lists the directory, checks the order and number of entries, and prints the time and peak memory as JSON.
     pub(crate) async fn run(&self) -> Outcome<()> {
         let (clock, client) = (Seams::system().clock, Client::connect(&self.address).await?);
         let began = clock.now();
@@ -84,7 +84,7 @@ impl Listing {
     }
 }
 
-/// All of them.
+/// Runs the measurement for each directory size.
 pub(crate) async fn measure(plan: &Plan) -> Outcome<Curve<Point>> {
     let all: &[u64] =
         if plan.quick { &[1_000, 5_000] } else { &[1_000, 10_000, 100_000, 1_000_000] };

@@ -1,4 +1,4 @@
-//! Many calls, some of them in flight at once.
+//! Generates load on the namenode with concurrent calls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,22 +11,22 @@ use crate::Outcome;
 use crate::machine::round;
 use crate::namenode::Namenode;
 
-/// Calls in flight at once.
+/// The number of concurrent calls.
 const IN_FLIGHT: usize = 32;
 
-/// How fast one kind of call is.
+/// The measured throughput and CPU cost of one kind of call.
 #[derive(Debug, Serialize)]
 pub(crate) struct Rate {
-    /// All callers together.
+    /// Calls per second, summed over all callers.
     pub(crate) per_second: f64,
-    /// Of the namenode, in microseconds for one call.
+    /// The namenode's CPU time per call, in microseconds.
     pub(crate) namenode_cpu_micros: f64,
 }
 
-/// Makes calls number `calls`.
+/// Invokes `call` concurrently for each number in `calls`, and measures the rate.
 ///
 /// # Errors
-/// The first failure.
+/// Returns the first error of any call.
 pub(crate) async fn calls<F>(
     namenode: &Namenode,
     calls: std::ops::Range<u64>,

@@ -1,4 +1,4 @@
-//! What the system says of a process, and of the machine.
+//! Reads process and machine statistics from the operating system.
 
 use std::fs;
 use std::process::Command;
@@ -7,16 +7,16 @@ use serde::Serialize;
 
 use crate::Outcome;
 
-/// Memory of a process.
+/// The memory use of a process.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Memory {
-    /// Resident now, in MiB.
+    /// The current resident memory, in MiB.
     pub(crate) resident_mib: f64,
-    /// Resident at the most since the start or [`forget_peak`], in MiB.
+    /// The peak resident memory since the process started or since [`forget_peak`], in MiB.
     pub(crate) peak_mib: f64,
 }
 
-/// Memory of process `id`.
+/// Returns the memory use of process `id`.
 pub(crate) fn memory(id: u32) -> Outcome<Memory> {
     let status = fs::read_to_string(format!("/proc/{id}/status"))?;
     let mib = |name: &str| -> Outcome<f64> {
@@ -28,12 +28,12 @@ pub(crate) fn memory(id: u32) -> Outcome<Memory> {
     Ok(Memory { resident_mib: mib("VmRSS:")?, peak_mib: mib("VmHWM:")? })
 }
 
-/// From now on the peak is what is resident now or later.
+/// Resets the peak resident memory of process `id` to its current value.
 pub(crate) fn forget_peak(id: u32) -> Outcome<()> {
     Ok(fs::write(format!("/proc/{id}/clear_refs"), "5")?)
 }
 
-/// CPU seconds of the threads of process `id` so far, far more exact than a hundredth.
+/// Returns the CPU seconds used by the live threads of process `id`, with a resolution far finer than 0.01 s.
 pub(crate) fn cpu_secs(id: u32) -> Outcome<f64> {
     let mut nanos = 0.0;
     for task in fs::read_dir(format!("/proc/{id}/task"))? {
@@ -44,16 +44,16 @@ pub(crate) fn cpu_secs(id: u32) -> Outcome<f64> {
     Ok(nanos / 1e9)
 }
 
-/// CPU seconds of process `id` so far, of threads that have ended too, to the hundredth.
+/// Returns the CPU seconds used by process `id`, including threads that have exited, with a resolution of 0.01 s.
 pub(crate) fn whole_cpu_secs(id: u32) -> Outcome<f64> {
     let stat = fs::read_to_string(format!("/proc/{id}/stat"))?;
-    // Behind the name, which may hold anything but ends with the last parenthesis.
+    // Skip the process name, which may contain any character but ends at the last parenthesis.
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
     let ticks = fields.skip(11).take(2).filter_map(|field| field.parse::<f64>().ok());
     Ok(ticks.sum::<f64>() / 100.0)
 }
 
-/// Bytes of all files below `dir`.
+/// Returns the total size of all files under `dir`, recursively.
 pub(crate) fn bytes_below(dir: &std::path::Path) -> Outcome<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(dir)? {
@@ -64,22 +64,22 @@ pub(crate) fn bytes_below(dir: &std::path::Path) -> Outcome<u64> {
     Ok(bytes)
 }
 
-/// Where and when the figures were taken.
+/// The machine, date and commit of a measurement.
 #[derive(Debug, Serialize)]
 pub(crate) struct Circumstances {
-    /// Year, month and day, UTC.
+    /// The UTC date, as `YYYY-MM-DD`.
     date: String,
-    /// Of the tree that what is measured was built from, if that is known.
+    /// The commit from which the measured binary was built, if known.
     commit: Option<String>,
-    /// Of the kernel.
+    /// The kernel version.
     system: String,
-    /// That programs may use.
+    /// The number of available CPU cores.
     cores: usize,
-    /// Of the machine.
+    /// The machine's total memory.
     memory_gib: f64,
-    /// Processes that wanted a core in the minute before the measurement: others at work make its figures worse.
+    /// The one-minute load average before the measurement. Other running processes make the results worse.
     load_before: f64,
-    /// A smoke test: the figures mean nothing.
+    /// Whether this was a smoke test, whose figures are meaningless.
     quick: bool,
 }
 
@@ -103,10 +103,10 @@ impl Circumstances {
 
 fn commit() -> Option<String> {
     if std::env::var_os("DOLDAM_BIN").is_some() {
-        return None; // It does not say what it was built from.
+        return None; // The commit of an external binary is unknown.
     }
     let commit = git(&["describe", "--always"])?;
-    // They change while figures are taken, and are in no program.
+    // Ignore `docs`: the benchmark writes its results there, and they do not affect the binary.
     let no_documents = ":(top,exclude)docs";
     let changed = git(&["status", "--porcelain", "--untracked-files=no", "--", no_documents])?;
     Some(if changed.is_empty() { commit } else { format!("{commit}-dirty") })
@@ -118,12 +118,13 @@ fn git(arguments: &[&str]) -> Option<String> {
     said.status.success().then(|| String::from_utf8_lossy(&said.stdout).trim().to_owned())
 }
 
-/// To three significant digits, as exact as any of this is.
+/// Rounds to three significant digits, which is the precision of these measurements. Values from 1,000 up are rounded
+/// to integers.
 pub(crate) fn round(value: f64) -> f64 {
     if value == 0.0 || !value.is_finite() {
         return 0.0;
     }
     let scale = 10_f64.powf(2.0 - value.abs().log10().floor());
-    // Dividing by a power of ten below one would leave digits that mean nothing.
+    // Dividing by a power of ten below 1 would introduce floating-point noise.
     if scale >= 1.0 { (value * scale).round() / scale } else { value.round() }
 }

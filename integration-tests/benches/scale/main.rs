@@ -1,16 +1,16 @@
-//! How cost grows as work grows: the figures of the curves in `docs/benchmarks.md`.
+//! Measures how cost grows with scale. It produces the data for the charts in `docs/benchmarks.md`.
 //!
 //! ```text
 //! cargo bench -p doldam-integration-tests --no-default-features --bench scale -- [PART] [--quick] [--out DIR]
 //! ```
-//! Without a part all of them are measured, one after the other. Each writes `scale-<part>.json` into the folder of
-//! `--out`; `integration-tests/benches/scale/plot.py` makes the pictures and tables of them. What does not fit the disk
-//! (20 GB for ten million files) or takes too long is left out, and the figures say so.
+//! Without a part, all parts are measured in turn. Each writes `scale-<part>.json` to the `--out` directory, and
+//! `integration-tests/benches/scale/plot.py` turns those files into charts and tables. A size that does not fit on the
+//! disk (20 GB for ten million files) or takes too long is skipped, and the results record that.
 //!
-//! * [`files`]: a namenode of ten thousand to ten million files: memory, restart, rates of calls.
-//! * [`listing`]: one directory of up to a million names.
-//! * [`heartbeats`]: 1 to 1,000 datanodes that hold ten million blocks together.
-//! * [`streams`]: transfers by 1 to 64 streams at once.
+//! - [`files`]: memory, restart time and call rates of a namenode with ten thousand to ten million files.
+//! - [`listing`]: listing one directory with up to a million entries.
+//! - [`heartbeats`]: 1 to 1,000 datanodes that together hold ten million blocks.
+//! - [`streams`]: transfers with 1 to 64 concurrent streams.
 
 #![expect(clippy::print_stdout, reason = "its output")]
 
@@ -34,53 +34,53 @@ use serde::Serialize;
 
 use self::machine::Circumstances;
 
-/// Whatever goes wrong here ends the benchmark.
+/// Any error. Every error ends the benchmark.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 type Outcome<T> = Result<T, Failure>;
 
-/// Measure how cost grows as work grows.
+/// Measure how cost grows with scale.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// What to measure [default: everything].
+    /// The part to measure [default: all parts].
     #[command(subcommand)]
     part: Option<Part>,
-    /// Small counts, for a smoke test: the figures mean nothing.
+    /// Use small sizes for a smoke test. The figures are meaningless.
     #[arg(long, global = true)]
     quick: bool,
-    /// Most files, and blocks of all datanodes together.
+    /// Maximum number of files, which is also the maximum total number of blocks.
     #[arg(long, global = true, default_value_t = 10_000_000)]
     files_max: u64,
-    /// Folder for the state of namenodes and datanodes [default: that for temporary files].
+    /// Directory for namenode and datanode state [default: the system's temporary directory].
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
-    /// Folder for the figures [default: docs/benchmarks of this repository].
+    /// Directory for the results [default: docs/benchmarks of this repository].
     #[arg(long, global = true)]
     out: Option<PathBuf>,
-    /// Given by `cargo bench`.
+    /// Passed by `cargo bench`, and ignored.
     #[arg(long, hide = true, global = true)]
     bench: bool,
 }
 
-/// A part of it.
+/// A part of the benchmark.
 #[derive(Debug, Clone, Subcommand)]
 enum Part {
-    /// Metadata operations at more and more files.
+    /// Measure metadata operations with increasing numbers of files.
     Files,
-    /// A directory of more and more names.
+    /// Measure listing a directory with increasing numbers of entries.
     Listing,
-    /// Heartbeats of more and more datanodes.
+    /// Measure heartbeats from increasing numbers of datanodes.
     Heartbeats,
-    /// More and more transfers at once.
+    /// Measure increasing numbers of concurrent transfers.
     Streams,
-    /// A namenode's folder; for the other parts.
+    /// Populate a namenode directory. Used internally by the other parts.
     #[command(hide = true)]
     Fill(fill::Filling),
-    /// List a directory and print what it took; for the other parts.
+    /// List a directory and print the time and memory used. Used internally by the other parts.
     #[command(hide = true)]
     List(listing::Listing),
 }
 
-/// What is to be done, and where.
+/// The size limits and directories of a benchmark run.
 struct Plan {
     quick: bool,
     files_max: u64,
@@ -88,10 +88,10 @@ struct Plan {
     out: PathBuf,
 }
 
-/// What was measured of one kind of work.
+/// The results of one benchmark part, with one point per size.
 struct Curve<T> {
     points: Vec<T>,
-    /// What was not, and why.
+    /// The sizes that were skipped, each with the reason.
     left_out: Vec<String>,
 }
 
@@ -118,17 +118,17 @@ impl Plan {
         Ok(Self { quick: arguments.quick, files_max: arguments.files_max, dir, out })
     }
 
-    /// How many files namenodes are to have.
+    /// Returns the numbers of files to measure.
     fn file_counts(&self) -> &'static [u64] {
         if self.quick { &[2_000, 20_000] } else { &[10_000, 100_000, 1_000_000, 10_000_000] }
     }
 
-    /// For whatever is in the way when the measurement ends.
+    /// Returns the temporary directory, which is deleted when the benchmark ends.
     fn folder(&self) -> &Path {
         self.dir.path()
     }
 
-    /// What servers say.
+    /// Returns the path of the namenode's log file.
     fn log(&self) -> PathBuf {
         self.folder().join("namenode.log")
     }
@@ -153,7 +153,7 @@ impl Plan {
     }
 }
 
-/// A line for who waits.
+/// Prints a result as one line of JSON, to show progress.
 fn say(point: &impl Serialize) {
     if let Ok(json) = serde_json::to_string(point) {
         println!("{json}");

@@ -1,4 +1,4 @@
-//! The namenode that is measured: a process of its own.
+//! Runs the namenode under measurement as a separate process.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,30 +13,31 @@ use serde::Serialize;
 use crate::Outcome;
 use crate::machine::{self, Memory, round};
 
-/// Longest wait for an answer: a start replays a journal first.
+/// Timeout for namenode responses. It is long because a starting namenode first replays its journal.
 const TIMEOUT: Duration = Duration::from_mins(5);
-/// Between two looks whether the port is open.
+/// The interval between checks whether the namenode's port is open.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
-/// Connections of the client that measures.
+/// The number of connections that the measuring client opens.
 const CONNECTIONS: usize = 2;
 
-/// A namenode on a folder that was filled.
+/// A namenode process that runs on a populated directory.
 pub(crate) struct Namenode {
     server: Server,
     port: ReservedPort,
     seams: Seams,
 }
 
-/// From the start of the process to its first answer.
+/// The cost of a restart, from the start of the process to its first response.
 #[derive(Debug, Serialize)]
 pub(crate) struct Restart {
     secs: f64,
-    /// Of the namenode.
+    /// The namenode's CPU time.
     cpu_secs: f64,
 }
 
 impl Namenode {
-    /// Starts it on `dir`. Datanodes that nobody simulates are not missed before the measurement ends.
+    /// Starts a namenode on `dir`. Its heartbeat timeouts are so long that datanodes that are not simulated do not
+    /// become stale or dead during the measurement.
     pub(crate) fn start(dir: &Path, log: &Path) -> Self {
         let port = ReservedPort::take();
         let mut command = Command::new(process::binary());
@@ -48,12 +49,13 @@ impl Namenode {
         Self { server, port, seams: Seams::system() }
     }
 
-    /// `HOST:PORT`.
+    /// Returns the namenode's `HOST:PORT`.
     pub(crate) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port.number())
     }
 
-    /// `kill -9`, then the start until it answers what `path` is, and a client.
+    /// Kills the namenode with `kill -9` and restarts it. Returns the cost until it responds to a stat of `path`, and a
+    /// connected client.
     pub(crate) async fn restart(&mut self, path: &str) -> Outcome<(Restart, Client)> {
         self.server.kill();
         let began = self.seams.clock.now();
@@ -64,10 +66,10 @@ impl Namenode {
         Ok((Restart { secs: round(secs), cpu_secs: round(cpu_secs) }, client))
     }
 
-    /// A client, as soon as the namenode answers what `path` is.
+    /// Returns a client as soon as the namenode responds to a stat of `path`.
     pub(crate) async fn client(&self, path: &str) -> Outcome<Client> {
         let deadline = self.seams.clock.now() + TIMEOUT;
-        // The client itself would wait longer and longer between its attempts.
+        // Poll the port directly, because the client's backoff would inflate the measured time.
         while self.seams.net.connect(&self.address()).await.is_err() {
             if self.seams.clock.now() > deadline {
                 return Err("the namenode does not start".into());

@@ -1,5 +1,5 @@
-//! The same bytes in and out, by more and more streams at once from one client: `put` of a local file that is cached,
-//! and reading of what was put, every byte verified and then forgotten.
+//! Measures throughput as one client transfers the same total amount with increasing numbers of concurrent streams. It
+//! uploads a cached local file, and then reads the data back, verifying and discarding every byte.
 
 use std::fs::File;
 use std::io::Write;
@@ -16,41 +16,41 @@ use serde::Serialize;
 use crate::machine::{forget_peak, memory, round};
 use crate::{Curve, Outcome, Plan, say};
 
-/// Streams at once.
+/// The numbers of concurrent streams to measure.
 const STREAMS: [u64; 4] = [1, 4, 16, 64];
-/// Rounds that count, after one that warms up.
+/// The number of measured rounds, after one warm-up.
 const ROUNDS: usize = 3;
-/// Bytes of the local file that are written at a time.
+/// The size of each write when the local source file is created.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Longest wait until the datanodes have dropped what was deleted.
+/// Timeout for the datanodes to delete the replicas of deleted files.
 const DROP_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// So many streams.
+/// The results for one number of concurrent streams.
 #[derive(Debug, Serialize)]
 pub(crate) struct Point {
     streams: u64,
-    /// Of all streams together, in each round.
+    /// The total bytes of all streams in each round.
     bytes: u64,
-    /// Of all streams together; the median.
+    /// The median upload throughput of all streams together.
     put_mb_per_sec: f64,
     put_rounds: Vec<f64>,
-    /// The same, every byte verified.
+    /// The median download throughput of all streams together, with every byte verified.
     get_mb_per_sec: f64,
     get_rounds: Vec<f64>,
     client_peak_mib: f64,
-    /// Of the largest datanode.
+    /// The highest peak memory of any datanode.
     datanode_peak_mib: f64,
     namenode_peak_mib: f64,
 }
 
-/// All of them.
+/// Runs the measurement for each number of streams.
 pub(crate) async fn measure(plan: &Plan) -> Outcome<Curve<Point>> {
     let bytes = if plan.quick { 128 << 20 } else { 1 << 30 };
     let rounds = if plan.quick { 1 } else { ROUNDS };
     let cluster = Cluster::start_as(Layout::new(3).as_shipped()).await;
     let client = cluster.client().await;
     let bench = Bench { cluster, client, bytes };
-    bench.round(1).await?; // It warms up.
+    bench.round(1).await?; // Warm-up.
     let mut curve = Curve::new();
     for streams in STREAMS {
         let point = bench.point(streams, rounds).await?;
@@ -97,7 +97,7 @@ impl Bench {
         })
     }
 
-    /// MB/s of put and get.
+    /// Runs one round, and returns the upload and download throughput in MB/s.
     async fn round(&self, streams: u64) -> Outcome<(f64, f64)> {
         let bytes = self.bytes / streams;
         let source = self.source(bytes)?;
@@ -111,7 +111,7 @@ impl Bench {
         Ok((put, get))
     }
 
-    /// A local file of so many bytes that no disk folds.
+    /// Returns a local file with `bytes` of random data, which a disk cannot compress. Creates it if necessary.
     fn source(&self, bytes: u64) -> Outcome<PathBuf> {
         let path = self.cluster.folder().join(format!("source-{bytes}"));
         if path.exists() {
@@ -122,7 +122,7 @@ impl Bench {
         for _ in 0..bytes / CHUNK_BYTES as u64 {
             file.write_all(&chunk)?;
         }
-        // Else the first round would pay for writing this back.
+        // Sync the file, so that its writeback does not slow down the first round.
         file.sync_all()?;
         Ok(path)
     }
@@ -143,7 +143,7 @@ impl Bench {
         Ok(self.bytes as f64 / 1e6 / secs)
     }
 
-    /// Else the next round would find the datanodes busy with it.
+    /// Waits until the datanodes have deleted all replicas, so that this work does not slow down the next round.
     async fn wait_until_dropped(&self) -> Outcome<()> {
         let dropped = async {
             loop {

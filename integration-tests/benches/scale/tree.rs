@@ -1,19 +1,20 @@
-//! What the namenode is filled with: which files there are, and on which datanodes their blocks lie.
+//! Defines the generated namespace: its files, and the datanodes that hold their blocks.
 //!
-//! Every file has one block. Its four replicas lie on one datanode of each of four groups, of 1, 10, 100 and 1,000
-//! datanodes, so that one state serves to simulate any of these groups: together it holds every block once.
+//! Every file has one block with four replicas, one in each of four groups of 1, 10, 100 and 1,000 datanodes. Each
+//! group therefore holds every block exactly once, and the same namenode state can be used to simulate any of the four
+//! cluster sizes.
 
-/// Files in a directory, unless all are in one.
+/// The number of files per directory, except in the flat layout.
 pub(crate) const FILES_PER_DIRECTORY: u64 = 1000;
-/// Datanodes in each group.
+/// The number of datanodes in each simulated cluster size.
 pub(crate) const GROUPS: [u32; 4] = [1, 10, 100, 1000];
 /// Length of every block.
 pub(crate) const BLOCK_LENGTH: u64 = 1 << 20;
-/// The generation that a block is written under first.
+/// The initial generation stamp of a block.
 pub(crate) const GENERATION: u64 = 1;
-/// Above all files.
+/// The directory that contains all generated files.
 pub(crate) const ROOT: &str = "/scale";
-/// Blocks that follow one another and lie on the same datanodes: one of each bucket of a report.
+/// The number of consecutive blocks that are placed on the same datanodes: one for each block report bucket.
 const RUN_BLOCKS: u64 = doldam_proto::limits::REPORT_BUCKETS as u64;
 
 /// The directory that file `number` is in.
@@ -26,18 +27,19 @@ pub(crate) fn path_of(number: u64) -> String {
     format!("{}/file-{number:08}", directory_of(number))
 }
 
-/// Each of `count` numbers once before any comes again, far from the one before.
+/// Maps `index` to a number below `count`. Consecutive indexes give distant numbers, and every number occurs once
+/// before any repeats.
 pub(crate) fn scattered(index: u64, count: u64) -> u64 {
-    // No count here is a multiple of this prime.
+    // No count used here is a multiple of this prime, so the mapping is a permutation.
     (index % count) * 7_368_787 % count
 }
 
-/// The first datanode of group `group`; datanodes are counted from 1.
+/// Returns the id of the first datanode in `group`. Ids start at 1.
 pub(crate) fn first_node(group: usize) -> u32 {
     1 + GROUPS[..group].iter().sum::<u32>()
 }
 
-/// All datanodes.
+/// Returns the total number of datanodes in all groups.
 pub(crate) fn node_count() -> u32 {
     GROUPS.iter().sum()
 }
@@ -52,7 +54,8 @@ fn member_of(block: u64, members: u32) -> u32 {
     (block / RUN_BLOCKS % u64::from(members)) as u32
 }
 
-/// The blocks in `bucket` of the report of a group's datanode `member`, in order, where blocks are 1 to `blocks`.
+/// Returns the block ids, in order, in one block report `bucket` of datanode `member` of a group. Ids range from 1 to
+/// `blocks`.
 pub(crate) fn blocks_of(
     (member, members): (u32, u32),
     bucket: u32,

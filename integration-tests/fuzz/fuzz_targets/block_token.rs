@@ -1,4 +1,4 @@
-//! A block token.
+//! Fuzzes the parser of block tokens.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! A credentials file.
+//! Fuzzes the parser of credentials files.
 
 #![no_main]
 

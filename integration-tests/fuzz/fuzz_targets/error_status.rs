@@ -1,4 +1,4 @@
-//! Errors in the details of a gRPC status.
+//! Fuzzes the decoding of errors from the details of a gRPC status.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| doldam_integration_tests::parser::error_status(bytes));

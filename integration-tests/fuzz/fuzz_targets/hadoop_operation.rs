@@ -1,4 +1,4 @@
-//! The operations of Hadoop's data transfer protocol.
+//! Fuzzes the parser of operations in Hadoop's data transfer protocol.
 #![no_main]
 
 use doldam_integration_tests::parser;

@@ -1,4 +1,4 @@
-//! A Hadoop client's packet with its checksums.
+//! Fuzzes the parser of a Hadoop client's data packet and its checksums.
 #![no_main]
 
 use doldam_integration_tests::parser;

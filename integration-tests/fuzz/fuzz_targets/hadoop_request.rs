@@ -1,4 +1,4 @@
-//! The requests of Hadoop's `ClientProtocol`.
+//! Fuzzes the parsers of Hadoop's `ClientProtocol` requests.
 #![no_main]
 
 use doldam_integration_tests::parser;

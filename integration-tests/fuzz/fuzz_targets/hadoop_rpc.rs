@@ -1,4 +1,4 @@
-//! A Hadoop client's connection to a namenode, split into arbitrary pieces.
+//! Fuzzes the parser of a Hadoop client's connection to a namenode, with the input split at arbitrary points.
 #![no_main]
 
 use doldam_integration_tests::parser;

@@ -1,4 +1,4 @@
-//! The block token that a Hadoop client passes to a datanode.
+//! Fuzzes the parser of the block token that a Hadoop client passes to a datanode.
 #![no_main]
 
 use doldam_integration_tests::parser;

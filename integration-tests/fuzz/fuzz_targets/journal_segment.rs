@@ -1,4 +1,4 @@
-//! Segments of the namenode's journal.
+//! Fuzzes the parser of the namenode's journal (edit log) segments.
 #![no_main]
 
 use doldam_integration_tests::parser;

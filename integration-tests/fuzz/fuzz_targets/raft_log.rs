@@ -1,4 +1,4 @@
-//! The Raft log of a group's member.
+//! Fuzzes the parser of a namenode's Raft log.
 #![no_main]
 
 use doldam_integration_tests::parser;

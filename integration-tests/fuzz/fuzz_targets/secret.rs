@@ -1,4 +1,4 @@
-//! An access key or a join token.
+//! Fuzzes the parsers of access keys and join tokens.
 
 #![no_main]
 

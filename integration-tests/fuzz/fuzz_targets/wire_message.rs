@@ -1,4 +1,4 @@
-//! Messages of the gRPC services and their checks.
+//! Fuzzes the decoding and validation of gRPC messages.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| doldam_integration_tests::parser::wire_message(bytes));
