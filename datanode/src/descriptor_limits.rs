@@ -6,13 +6,14 @@ use doldam_runtime::pool::PoolLimits;
 use crate::blocks::read::handle_cache::KEPT_MAX;
 use crate::config::DatanodeConfig;
 
-/// A stream needs its socket and two more: a replica's two files, or an open block and the next datanode's socket.
+/// Descriptors per connection: its socket, plus either a replica's two files or an open block and the next datanode's
+/// socket.
 const PER_CONNECTION: usize = 3;
 /// Descriptors per data directory: the lock file, two log segments and the two files of the replica being scrubbed.
 const PER_DIRECTORY: usize = 5;
 /// Descriptors per data thread: its event loop, and the files that its blocking threads open briefly.
 const PER_THREAD: usize = 8;
-/// Each cache holds at most one entry per this many descriptors.
+/// A cache may hold at most the descriptor budget divided by this number of entries.
 const CACHE_DIVISOR: usize = 32;
 
 /// Limits on connections, open files and caches, derived from the file descriptor budget.

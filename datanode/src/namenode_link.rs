@@ -50,7 +50,7 @@ const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How often an unchanged refusal is logged.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_mins(1);
-/// How long a group may be unavailable before failed attempts are logged as warnings.
+/// How long the namenode group may be unavailable before failed attempts are logged as warnings.
 const FAILOVER_QUIET: Duration = Duration::from_secs(5);
 /// The limits on the heartbeat interval that a namenode may request.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(20);

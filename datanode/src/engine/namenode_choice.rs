@@ -11,7 +11,8 @@ use doldam_proto::group::{MEMBERS_MAX, RETIRED_GROUPS_MAX};
 use doldam_proto::id::ClusterId;
 use doldam_proto::wire::{GroupView, Member, MemberRole};
 
-/// Redirects that are followed without a pause in one term. Members with outdated views can redirect in a circle.
+/// Maximum number of redirects that are followed without a pause in one term. Namenodes with outdated views can
+/// redirect in a circle.
 const REDIRECTS_MAX: u32 = 2;
 
 /// Identifies a group of namenodes.

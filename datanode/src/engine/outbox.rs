@@ -48,7 +48,7 @@ pub(crate) enum ReplicaEvent {
     Intact {
         /// The replica's length in bytes.
         length: u64,
-        /// The hash in its sidecar.
+        /// The block hash stored in the replica's sidecar.
         value: ChainingValue,
     },
 }

@@ -4,15 +4,15 @@
 //! small file, or a writer that flushes often, would wait for the disk on every frame. A switch from the page cache to
 //! direct I/O also costs a sync. So a run starts in the page cache, and any other frame ends it.
 
-/// Smallest frame that counts as large, unless the threshold itself is smaller.
+/// Minimum size of a frame that qualifies for bulk writes, unless the router's `threshold` is smaller.
 pub(crate) const LARGE_FRAME_BYTES: u64 = 256 << 10;
 
 /// How a frame is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// To the page cache, on the thread that received it.
+    /// Written to the page cache, on the thread that received the frame.
     Inline,
-    /// On a blocking thread.
+    /// Written on a blocking thread, normally with direct I/O.
     Bulk,
 }
 

@@ -87,7 +87,7 @@ enum Idle {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ending {
-    /// The ledger decides whether the frame is synced.
+    /// An ordinary frame. The packet ledger decides whether it is synced.
     Open,
     Sync,
     Last,
@@ -116,7 +116,7 @@ impl<'a> Framer<'a> {
         receiver: BlockReceiver,
         partial: PartialReplica,
     ) -> Result<Self, Failure> {
-        // The receiver checks these bytes against their hash when they are sent again.
+        // Reload the trailing partial checksum group. The receiver verifies it against its hash when it is resent.
         let mut tail = vec![0; receiver.length() as usize % GROUP];
         let (file, offset) = (partial.file(), receiver.length() - tail.len() as u64);
         file.data()
@@ -138,7 +138,7 @@ impl<'a> Framer<'a> {
         })
     }
 
-    /// Receives packets until the block is complete, and publishes it.
+    /// Receives packets until the block is complete, and then finalizes the replica.
     pub(super) async fn store(
         mut self,
         input: &mut Input,

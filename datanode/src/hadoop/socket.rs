@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::node::Node;
 use crate::stream::failure::{Code, Failure};
 
-/// The least free space for one read.
+/// The minimum free buffer space for one socket read.
 const READ_BYTES: usize = 1 << 10;
 /// How long input is read and discarded after a failure. Otherwise the client's socket write would fail, and it would
 /// blame this datanode.

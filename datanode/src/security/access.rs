@@ -22,7 +22,7 @@ use super::Keys;
 use crate::node::Node;
 use crate::stream::failure::{Code, Failure};
 
-/// How long a request waits for a block key that is newer than this datanode's.
+/// How long a request waits for a block token key that this datanode has not fetched yet.
 const KEY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const TLS_REQUIRED: &str =
     "this cluster is secured, and accepts only TLS connections with credentials";
@@ -41,7 +41,7 @@ impl From<TokenError> for Failure {
     }
 }
 
-/// The tokens of the pieces of a composed block, in order.
+/// Returns the block token of each source range (piece) of a composed block, in order.
 pub(crate) fn piece_tokens(pieces: Option<&wire::BlockPieces>) -> Vec<Bytes> {
     let sources = pieces.into_iter().flat_map(|it| &it.pieces).map(|piece| piece.source.as_ref());
     sources.map(|source| source.map(|it| it.token.clone()).unwrap_or_default()).collect()
@@ -64,7 +64,7 @@ impl Node {
         }
     }
 
-    /// Checks a request that came over TLS.
+    /// Checks the block token of a request that came over TLS.
     pub(crate) async fn authorize(
         &self,
         session: &Session,

@@ -104,7 +104,8 @@ impl FrameBuffer {
         if let Self::Heap(PooledBuffer { buffer, .. }) = self
             && buffer.len() < needed
         {
-            // Growing would double the capacity, and the pool would not keep the buffer.
+            // Allocate the exact size. Growing would double the capacity, and the buffer would be too large for the
+            // pool.
             if buffer.capacity() < needed {
                 *buffer = BytesMut::with_capacity(needed);
             }

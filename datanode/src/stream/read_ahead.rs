@@ -21,7 +21,7 @@ use crate::node::Node;
 
 /// Maximum number of frames that one background read job reads. A stream holds the frames of two jobs.
 const JOB_FRAMES_MAX: usize = 2;
-/// How far the kernel is asked to read ahead of a job.
+/// How many bytes the kernel is asked to prefetch beyond the frames being read.
 const PREFETCH_BYTES: u64 = 8 << 20;
 
 /// Whether a read uses the page cache.
@@ -45,13 +45,13 @@ pub(crate) struct ReadAhead<'a> {
     readable: Readable,
     caching: Caching,
     frame_bytes: u64,
-    /// The part that has not been requested from the disk.
+    /// The part of the range that has not been requested from the disk yet.
     unread: Range<u64>,
-    /// Where the prefetched part ends.
+    /// The offset up to which the kernel has been asked to prefetch.
     prefetched: u64,
     /// The buffer of the most recently returned frame.
     buffer: FrameBuffer,
-    /// The other frames of the last finished job.
+    /// Frames that the last background read has finished, and that have not been returned yet.
     ready: VecDeque<Frame>,
     job: Option<BoxFuture<'static, Result<VecDeque<Frame>, JoinError>>>,
     /// One memory slot for each buffered frame after the first.
@@ -154,7 +154,7 @@ impl<'a> ReadAhead<'a> {
         }
     }
 
-    /// Acquires slots for the next job, and returns how many frames it may read.
+    /// Acquires memory slots for the next background read, and returns how many frames it may read.
     fn frames_to_read_ahead(&mut self) -> usize {
         let left = (self.unread.end - self.unread.start).div_ceil(self.frame_bytes) as usize;
         let wanted = self.ready.len() + left.min(JOB_FRAMES_MAX);

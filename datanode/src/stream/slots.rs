@@ -38,7 +38,7 @@ pub(crate) struct StreamSlots {
 pub(crate) type Slot<'a> = SemaphorePermit<'a>;
 
 impl StreamSlots {
-    /// The slots that `config` allows.
+    /// Creates the slots, `streams_max` of which are shared.
     pub(crate) fn new(config: &DatanodeConfig) -> Self {
         let limit = config.streams_max.min(Semaphore::MAX_PERMITS);
         Self {
@@ -86,7 +86,7 @@ impl StreamSlots {
         self.wait_for(&self.shared).await
     }
 
-    /// A slot for a read, if one is free.
+    /// Returns a memory slot for a read, if one is free.
     pub(crate) fn for_read(&self) -> Option<[Slot<'_>; 2]> {
         Some([self.reads.try_acquire().ok()?, self.shared.try_acquire().ok()?])
     }
@@ -96,7 +96,7 @@ impl StreamSlots {
         self.shared.available_permits() > self.limit - self.limit / 4
     }
 
-    /// A slot for a frame that is read ahead, if there are spare ones.
+    /// Returns a memory slot for a read-ahead frame, if most slots are free.
     pub(crate) fn for_read_ahead(&self) -> Option<[Slot<'_>; 2]> {
         self.has_spare().then(|| self.for_read())?
     }

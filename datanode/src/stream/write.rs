@@ -279,7 +279,7 @@ pub(crate) struct Incoming<'a> {
 }
 
 impl<'a> Incoming<'a> {
-    /// Waits for the right to hold a frame in memory.
+    /// Waits for a memory slot, which permits holding one frame in memory.
     pub(crate) async fn slot(&mut self) -> Result<Slot<'a>, Failure> {
         let started = Instant::now();
         let slot = self.node.streams.for_write(self.downstream).await;

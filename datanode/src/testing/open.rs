@@ -144,7 +144,7 @@ pub(crate) fn finish(
 
 /// The ways in which a crash can lose unsynced directory entries and file contents.
 pub(crate) const LOSSES: [(Names, Bytes); 6] = [
-    (Names::Kept, Bytes::Kept), // `kill -9`
+    (Names::Kept, Bytes::Kept), // Nothing is lost, as after `kill -9`.
     (Names::Kept, Bytes::Synced),
     (Names::Kept, Bytes::Zeroed),
     (Names::Synced, Bytes::Kept),

@@ -178,7 +178,7 @@ fn a_retired_group_is_left_for_the_recovered_namenode_at_a_learned_address() {
     choice.registered(OURS, 1);
     assert_eq!((choice.observe("a", &view(1, 9, 1)), choice.must_leave()), (None, None));
     assert_eq!(choice.watched(), ["a", "c"]);
-    // The next group starts with a lower term.
+    // The group that is formed after the recovery starts with a lower term.
     let regrown = view_of(&["c", "d"], 1, 2, 2);
     choice.observe("c", &GroupView { group_id: vec![8; 16].into(), ..regrown });
     assert_eq!(next(&mut choice), "d");

@@ -241,7 +241,8 @@ async fn a_long_uncached_read_fills_the_cache_only_when_it_is_repeated() {
     store_block(&node.store, key(2), &block, false);
     node.disk.drop_cache();
     let mut connection = node.connect().await;
-    // A short read, an unsynced replica, a first long read and its repetition.
+    // The cases are a short read, an unsynced replica, a first long read and its repetition. Only the first long read
+    // uses direct I/O.
     let reads = [(1, 2 << 20, 0), (2, length, 0), (1, length, length - (1 << 20)), (1, length, 0)];
     for (id, count, direct) in reads {
         let before = node.disk.direct_bytes(DiskOperation::Read);

@@ -1,4 +1,4 @@
-//! Streams at the `streams_max` limit.
+//! Tests block streams at the `streams_max` limit.
 
 use doldam_proto::convert::block_stream::BlockOperation;
 use doldam_proto::file::Durability;

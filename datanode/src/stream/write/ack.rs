@@ -33,7 +33,7 @@ pub(crate) struct AckTracker {
     /// Notified when a frame is forwarded to the next datanode.
     forwarded: Notify,
     work: Work,
-    /// The latest timings from the downstream datanodes. `has_work_behind` is set until they are passed upstream.
+    /// The latest timings from the downstream datanodes. The flag below is set until they are passed upstream.
     work_behind: Mutex<Vec<wire::NodeTiming>>,
     has_work_behind: AtomicBool,
 }

@@ -33,7 +33,7 @@ use crate::stream::slots::Slot;
 /// backpressure.
 const FRAMES_MAX: usize = 6;
 
-/// The new bytes of a verified frame.
+/// The part of a verified frame that is not stored yet.
 pub(crate) struct Payload {
     /// The whole frame.
     pub(crate) buffer: FrameBuffer,

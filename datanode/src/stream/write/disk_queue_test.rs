@@ -1,4 +1,4 @@
-//! Bulk writes through real sockets: acknowledgements, fencing, failures and the page cache.
+//! Tests bulk writes through real sockets: acknowledgements, fencing, failures and the page cache.
 
 use doldam_proto::convert::block_stream::{BlockOperation, ExpectedBlock, Resume, WriteBlock};
 use doldam_proto::file::Durability;
@@ -100,7 +100,7 @@ async fn a_fenced_writer_keeps_the_block_until_its_write_has_ended() {
     node.disk.release_direct_writes();
     node.until_left(key(1), MIB as u64).await;
 
-    // Pipeline recovery resumes inside a sector.
+    // Resume at an offset that is not sector-aligned, as pipeline recovery may.
     let kept = MIB as u64 - 10;
     let chaining_value = tree_of(0, &block[..kept as usize]).1.chaining_value;
     let resume = Some(Resume { length: kept, chaining_value, holders: vec![NodeId(1)] });

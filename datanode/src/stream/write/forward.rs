@@ -154,7 +154,8 @@ pub(crate) async fn watch(
                 let heard = tracker.heard(progress);
                 heard.map_err(|nonsense| Failure::downstream(next, nonsense.to_string()))?;
             }
-            // Checked now: the last frame may have been sent, and acknowledged, during the wait above.
+            // Evaluate this here rather than before the wait, during which the last frame may have been sent and
+            // acknowledged.
             Some(Kind::Done(done)) if tracker.is_finishing() => return Ok(done),
             Some(Kind::Failure(failure)) => return Err(Failure::reported_by(next, failure)),
             Some(Kind::Done(_) | Kind::Read(_)) | None => {

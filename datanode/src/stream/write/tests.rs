@@ -413,7 +413,7 @@ async fn garbage_on_the_port_is_answered_by_a_closed_connection_and_nothing_else
         _ = tokio::time::timeout(crate::testing::cluster::LONG, read.read_to_end(&mut answer))
             .await
             .expect("the connection ends");
-        // A first byte of zero is Hadoop's protocol, in which the version is refused.
+        // A first byte of zero selects Hadoop's protocol, which responds with a version error.
         let is_refusal = bytes[0] == 0 && answer.ends_with(b"expected 28");
         assert!(answer.len() <= 24 || is_refusal, "{answer:?}");
     }
