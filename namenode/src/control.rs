@@ -1,7 +1,9 @@
-//! What keeps the cluster in order: liveness, leases, abandoned files, garbage, inventories and repair.
+//! The namenode's control loop: datanode liveness, leases, lease recovery, garbage collection, block reports and
+//! re-replication.
 //!
-//! The engine's planners decide; this loop tells them what happened, and does what they say through the
-//! [`driver`](crate::driver) and the [`links`] to the datanodes. It is one task: everything it owns has one owner.
+//! The engine's planners make the decisions. This loop passes events to them, and carries out their actions: metadata
+//! changes go through the [`driver`](crate::driver), and datanode commands (`Order`) through the [`links`]. The loop is
+//! a single task, so none of its own state is shared.
 
 pub(crate) mod access_times;
 mod block_reports;
@@ -44,21 +46,21 @@ use crate::engine::repair::{
     Action, Event, OrderEnd, PlannerContext, ProposalEnd, RepairLimits, RepairPlanner, RepairStats,
 };
 
-/// Messages of datanodes that wait; more of them wait in their streams.
+/// The capacity of the queue of datanode messages. When it is full, further messages wait in their streams.
 pub(crate) const MESSAGES_WAITING_MAX: usize = 1024;
-/// Time between two looks at clocks and queues.
+/// The interval at which the control loop checks its timers and queues.
 const TICK: Duration = Duration::from_millis(100);
-/// The same while there is work that was put off to keep each look short.
+/// The shorter interval used while the repair planner has deferred work to keep each iteration short.
 const BUSY_TICK: Duration = Duration::from_millis(5);
-/// Messages of datanodes handled between two looks.
+/// The maximum number of datanode messages handled in one iteration of the loop.
 const MESSAGES_AT_ONCE: usize = 256;
-/// Proposals of the planner under way at once.
+/// The maximum number of metadata changes that the loop has in flight.
 const PROPOSALS_MAX: usize = 128;
 
 type Proposed = (Change, Result<Outcome, FsError>);
 type Orders = BTreeMap<NodeId, Vec<Order>>;
 
-/// The loop and all it owns.
+/// The state of the control loop.
 pub(crate) struct Control {
     driver: Driver,
     cluster_state: Arc<ClusterState>,
@@ -68,13 +70,14 @@ pub(crate) struct Control {
     rng: SeededRng,
     messages: mpsc::Receiver<NodeMessage>,
     questions: mpsc::Receiver<RepairQuery>,
-    /// Changes that wait for their turn to be proposed.
+    /// Metadata changes that are queued until fewer than `PROPOSALS_MAX` are in flight.
     wanted: VecDeque<Change>,
     proposals: FuturesUnordered<BoxFuture<'static, Proposed>>,
     periodic: PeriodicTasks,
-    /// Orders by node, each batch with the condition under which it may be sent.
+    /// Batches of datanode commands. Each is sent once its fence has passed, which means that the state it was planned
+    /// from is durable.
     outgoing: VecDeque<(Fence, Orders)>,
-    /// Orders that could not be sent: the planner is told at the next look.
+    /// Events for datanode commands that could not be sent. The planners receive them in the next iteration.
     unsent: Vec<Event>,
     was_paused: bool,
     was_stuck: usize,
@@ -116,7 +119,7 @@ impl Control {
         Self { inventory: BlockReports::new(interval), ..self }
     }
 
-    /// Runs until the server stops.
+    /// Runs the control loop until the server stops.
     pub(crate) async fn run(mut self, tasks: BackgroundTasks) -> Result<(), Infallible> {
         let stopping = tasks.stopping();
         let mut tick = tokio::time::interval(TICK);
@@ -125,7 +128,7 @@ impl Control {
             let mut events = std::mem::take(&mut self.unsent);
             let is_busy = self.planner.has_backlog();
             tokio::select! {
-                biased; // One history of inputs has one outcome; no arm below is ready for ever.
+                biased; // Keeps runs deterministic. No arm is always ready, so none is starved.
                 () = stopping.cancelled() => break,
                 _ = tick.tick() => self.tick(),
                 Some(done) = self.proposals.next() => self.take_proposed(done, &mut events),
@@ -142,7 +145,7 @@ impl Control {
         Ok(())
     }
 
-    /// Lets the planner see `events` and everything else that happened, and does what it says.
+    /// Passes `events` and all pending datanode state changes to the planners, and carries out their actions.
     fn work(&mut self, events: Vec<Event>) {
         let now = self.cluster_state.now();
         let transitions = self.cluster_state.take_transitions();
@@ -194,11 +197,11 @@ impl Control {
             actions.extend(recovery.poll_actions(now, tables)?);
             Ok(actions)
         });
-        // A store that failed has stopped the process already.
+        // The error can be ignored, because a store failure already stops the process.
         (actions.unwrap_or_default(), index)
     }
 
-    /// Puts proposals in line and returns the orders by node.
+    /// Queues the proposed metadata changes, and returns the datanode commands grouped by node.
     fn sort_out(&mut self, actions: Vec<Action>) -> Orders {
         let mut orders: Orders = BTreeMap::new();
         for action in actions {
@@ -210,8 +213,8 @@ impl Control {
         orders
     }
 
-    /// Hands the orders to the nodes' streams that rest on nothing but what is durable. The planner is told of those
-    /// that cannot be handed over.
+    /// Sends the datanode commands that depend only on durable state. Commands that cannot be sent are reported back to
+    /// the planners.
     fn send_durable(&mut self) {
         while let Some((_, orders)) =
             self.outgoing.pop_front_if(|(fence, _)| self.driver.has_passed(*fence))
@@ -328,7 +331,8 @@ impl Control {
     }
 }
 
-/// What makes the end of a maintenance durable: unless another was begun meanwhile, its node is in service.
+/// Returns the change that records the end of a node's maintenance period. It puts the node back in service, unless
+/// another maintenance period has begun meanwhile.
 fn end_of_maintenance(transition: &Transition) -> Option<Change> {
     let Transition::MaintenanceOver(node, until_ms) = transition else { return None };
     info!(%node, "the maintenance period of a datanode ended");
@@ -339,11 +343,11 @@ fn end_of_maintenance(transition: &Transition) -> Option<Change> {
     }))
 }
 
-/// Resolves when the next batch of orders may go out; never if there is none.
+/// Resolves when the next batch of datanode commands may be sent. Never resolves if there is no batch.
 async fn next_durable(driver: &Driver, next: Option<&(Fence, Orders)>) {
     match next {
         Some((fence, _)) if driver.pass(*fence).await.is_ok() => {}
-        // Nothing waits, or nothing will be durable any more: then this loop is stopped.
+        // Either no batch is queued, or nothing can become durable any more and the loop is about to be stopped.
         Some(_) | None => std::future::pending().await,
     }
 }
@@ -360,7 +364,7 @@ fn event_of(transition: Transition, inventory: &mut BlockReports) -> Option<Even
         Transition::ModeChanged(node) | Transition::MaintenanceOver(node, _) => {
             Some(Event::ModeChanged(node))
         }
-        Transition::CloseStream(..) => None, // The hub closes it.
+        Transition::CloseStream(..) => None, // `ClusterState` closes the stream.
     }
 }
 
@@ -378,7 +382,7 @@ fn proposed(change: Change, outcome: Result<Outcome, FsError>) -> Event {
     Event::Proposed(change, end)
 }
 
-/// `first` and what waits behind it, `count_max` in all; the rest goes on waiting.
+/// Returns `first` and the messages queued after it, up to `count_max` in total. The rest stay in the queue.
 fn with_waiting<T>(first: T, waiting: &mut mpsc::Receiver<T>, count_max: usize) -> Vec<T> {
     let mut all = vec![first];
     while all.len() < count_max {

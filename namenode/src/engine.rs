@@ -1,10 +1,10 @@
-//! What decides, and nothing that does: no I/O, no clock, no async, no randomness, no locks.
+//! The namenode's decision logic, without side effects: no I/O, clock, async code, randomness or locks.
 //!
-//! It has two shapes. What is journaled is [`namespace`]: a command and the state before it give an outcome and
-//! changes. What plans ([`cluster`], [`repair`], [`lease_recovery`]) takes events with their time and hands out
-//! actions.
+//! There are two kinds of engine. [`namespace`] is the journaled state machine: a command and the previous state
+//! determine an outcome and a set of changes. The planners ([`cluster`], [`repair`], [`lease_recovery`]) take
+//! timestamped events and return actions.
 
-// Tests may: what they leave out is not what they test.
+// Tests may use wildcard match arms, because the variants that they omit are not under test.
 #![cfg_attr(not(test), deny(clippy::wildcard_enum_match_arm))]
 
 pub mod cluster;

@@ -10,10 +10,11 @@ use doldam_proto::wire::NoteReadsCommand;
 use doldam_proto::wire::command::Change;
 use parking_lot::Mutex;
 
-/// Files that may wait to be noted; reads of further ones are not, until there is room again.
+/// The maximum number of files with a pending access time update. While the set is full, reads of other files are not
+/// recorded.
 const WAITING_MAX: usize = 100_000;
 
-/// See the module.
+/// The files whose access times need to be updated.
 #[derive(Debug)]
 pub(crate) struct AccessTimes {
     precision_ms: u64,
@@ -21,14 +22,15 @@ pub(crate) struct AccessTimes {
 }
 
 impl AccessTimes {
-    /// Notes reads that are `precision` later than the last one noted; none at all if that is 0.
+    /// Creates an empty set. A read is recorded only if the stored access time is off by at least `precision`. A
+    /// `precision` of 0 disables access times.
     pub(crate) fn new(precision: Duration) -> Self {
         Self { precision_ms: precision.as_millis() as u64, waiting: Mutex::default() }
     }
 
-    /// The file that `status` is of was read.
+    /// Records a read of the file that `status` describes.
     pub(crate) fn note(&self, status: &FileStatus, now_ms: u64) {
-        // A clock that was set back counts, too: the time that is shown becomes right again.
+        // The absolute difference also corrects the access time after the clock was set back.
         if self.precision_ms == 0 || now_ms.abs_diff(status.accessed_ms) < self.precision_ms {
             return;
         }
@@ -38,7 +40,7 @@ impl AccessTimes {
         }
     }
 
-    /// The command that notes the next files, if there are any.
+    /// Returns the change that updates the access times of the next batch of files, or `None` if no update is pending.
     pub(super) fn take(&self) -> Option<Change> {
         let mut waiting = self.waiting.lock();
         let first_left = waiting.iter().nth(READS_NOTED_MAX).copied();

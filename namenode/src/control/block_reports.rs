@@ -1,4 +1,4 @@
-//! Handles heartbeats and block reports: produces planner events and the next step of the comparison.
+//! Handles heartbeats and block reports: turns them into planner events, and requests the next part of a block report.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::engine::repair::Event;
 use crate::engine::tables::{StoreError, Tables};
 
 impl Control {
-    /// Takes one message in.
+    /// Handles one datanode message, and appends the resulting planner events to `events`.
     pub(super) fn take_message(&mut self, message: NodeMessage, events: &mut Vec<Event>) {
         let NodeMessage { node, session, sum, events: reported, buckets, listings, recovered } =
             message;
@@ -30,14 +30,14 @@ impl Control {
                 && cluster.standing(node) != Liveness::Dead
         };
         if !is_current {
-            return; // What happened, happened; but the inventory starts anew with each registration.
+            return; // A stale session's events still count, but block reports restart with each registration.
         }
         let is_awaited = self.planner.awaits(node);
         let (compared, _) = self.driver.peek(|tables| {
             let report = Report { sum, is_awaited, buckets, listings };
             Ok(compare(&mut self.inventory, now, node, &report, tables)?)
         });
-        // A store that failed has stopped the process already.
+        // The error can be ignored, because a store failure already stops the process.
         let Ok((findings, steps)) = compared else { return };
         events.extend(findings);
         for step in steps {
@@ -61,7 +61,7 @@ impl Control {
             Step::ListBuckets(buckets) => order::Kind::ListBuckets(ListBuckets { buckets }),
         };
         let order = self.planner.order(kind, ANSWER_MAX);
-        // One that is not sent is not answered, and asked for again in time.
+        // If the command cannot be sent, it times out without a response and is repeated.
         self.cluster_state.links.send(node, vec![order]);
     }
 
@@ -75,7 +75,7 @@ impl Control {
 
 struct Report {
     sum: (Fingerprint, u64),
-    /// Whether the planner waits for the node to be asked.
+    /// Whether the repair planner is waiting for a fresh block report from this node.
     is_awaited: bool,
     buckets: Option<BTreeMap<u32, Fingerprint>>,
     listings: Vec<(u32, Vec<ReplicaId>)>,

@@ -1,8 +1,8 @@
-//! When each writing client was last heard of.
+//! Tracks when each writing client last renewed its lease.
 //!
-//! Counted on the leader's monotonic clock and stored nowhere: after a restart all leases count as renewed, which
-//! keeps an abandoned file a little longer and never takes one from a writer that is alive. For the same reason hardly
-//! any time passes for leases while this process stands still, as on a frozen machine: it hears nobody then.
+//! Times are measured on the leader's monotonic clock and are not stored. After a restart all leases count as renewed.
+//! That keeps an abandoned file open a little longer, but never takes a file from a live writer. For the same reason,
+//! leases hardly age while this process is paused, as on a frozen machine: it cannot receive renewals then.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,17 +10,17 @@ use std::time::Duration;
 use doldam_proto::id::ClientId;
 use doldam_runtime::clock::Uptime;
 
-/// At least so much may pass between two looks at the leases, however short they are: a machine that is only slow must
-/// not keep them for ever.
+/// The lower bound of the cap on how much leases age between two checks. Without it, very short leases might never
+/// expire on a machine that is merely slow.
 const PASSED_MIN: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The leases of all writing clients, with their soft and hard limits.
 #[derive(Debug)]
 pub(crate) struct Leases {
     soft: Duration,
     hard: Duration,
     by_client: BTreeMap<ClientId, Lease>,
-    /// Time as it passes for leases, and when it was last told.
+    /// The lease clock, which skips long pauses of the process. `told_at` is the uptime of its last update.
     time: Duration,
     told_at: Uptime,
 }
@@ -28,30 +28,31 @@ pub(crate) struct Leases {
 #[derive(Debug, Clone, Copy)]
 struct Lease {
     renewed_at: Duration,
-    /// Whether the client was heard of in this run of the namenode.
+    /// Whether the client has renewed its lease since this namenode started.
     is_heard: bool,
 }
 
 impl Leases {
-    /// Leases that another may take over after `soft`, and that end after `hard`.
+    /// Creates an empty table. Another client may take over a lease after `soft` without a renewal. The lease expires
+    /// after `hard`.
     pub(crate) fn new(soft: Duration, hard: Duration) -> Self {
         let (time, told_at) = (Duration::ZERO, Duration::ZERO);
         Self { soft, hard, by_client: BTreeMap::new(), time, told_at }
     }
 
-    /// The client was writing when this run of the namenode began.
+    /// Adds a lease for a client that was already writing when this namenode started.
     pub(crate) fn inherit(&mut self, client: ClientId, now: Uptime) {
         let renewed_at = self.time_at(now);
         self.by_client.insert(client, Lease { renewed_at, is_heard: false });
     }
 
-    /// The client writes, or says that it still does.
+    /// Creates or renews the client's lease.
     pub(crate) fn renew(&mut self, client: ClientId, now: Uptime) {
         let renewed_at = self.time_at(now);
         self.by_client.insert(client, Lease { renewed_at, is_heard: true });
     }
 
-    /// Renews the lease of a client that is known to write; false if it is not.
+    /// Renews the client's lease. Returns false if the client has none.
     pub(crate) fn renew_known(&mut self, client: ClientId, now: Uptime) -> bool {
         let renewed_at = self.time_at(now);
         let Some(lease) = self.by_client.get_mut(&client) else { return false };
@@ -59,14 +60,15 @@ impl Leases {
         true
     }
 
-    /// Time until another client may take over; zero if it may now.
+    /// Returns the time until the lease reaches its soft limit, or zero if another client may already take it over.
     pub(crate) fn soft_left(&mut self, client: ClientId, now: Uptime) -> Duration {
         let time = self.time_at(now);
         let lease = self.by_client.get(&client);
         lease.map_or(Duration::ZERO, |lease| (lease.renewed_at + self.soft).saturating_sub(time))
     }
 
-    /// Takes out the clients whose leases have ended; if `spares_unheard`, only those that were heard of in this run.
+    /// Removes and returns the clients whose leases have passed the hard limit. With `spares_unheard`, keeps the
+    /// clients that have not renewed since this namenode started.
     pub(crate) fn take_expired(&mut self, now: Uptime, spares_unheard: bool) -> Vec<ClientId> {
         let (time, hard) = (self.time_at(now), self.hard);
         let has_expired = |_: &ClientId, lease: &mut Lease| {
@@ -75,8 +77,9 @@ impl Leases {
         self.by_client.extract_if(.., has_expired).map(|(client, _)| client).collect()
     }
 
-    /// Time as it passes for leases. Clients renew three times within the soft limit: if a quarter of that passes while
-    /// nobody looks, those that are alive are still heard in time.
+    /// Advances the lease clock and returns it. One step is capped at a quarter of the soft limit (or `PASSED_MIN`, if
+    /// that is longer). Clients renew three times per soft limit, so after a pause of this process live clients can
+    /// still renew in time.
     fn time_at(&mut self, now: Uptime) -> Duration {
         let passed = now.saturating_sub(self.told_at);
         self.told_at = self.told_at.max(now);
@@ -98,7 +101,7 @@ mod tests {
         time.saturating_sub(Duration::from_nanos(1))
     }
 
-    /// The namenode runs up to `to`, and looks at the leases now and then.
+    /// Simulates a namenode that runs from `from` to `to` and checks its leases every 10 seconds.
     fn run(leases: &mut Leases, from: Uptime, to: Uptime) {
         let mut now = from;
         while now < to {

@@ -1,4 +1,4 @@
-//! The streams by which orders reach datanodes.
+//! The streams that carry commands (`Order`) to the datanodes.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,13 @@ use tracing::warn;
 
 use crate::engine::cluster::Session;
 
-/// Orders that wait for one stream: more than the planner has under way with one node.
+/// The maximum number of commands queued for one datanode. It exceeds the number that the planner has in flight per
+/// node.
 const ORDERS_WAITING_MAX: usize = 8192;
-/// Orders in one message.
+/// The maximum number of datanode commands in one message.
 const ORDERS_PER_MESSAGE: usize = 1000;
 
-/// One stream at most for each node.
+/// The open command streams, at most one per datanode.
 #[derive(Debug)]
 pub(crate) struct Links {
     epoch: Epoch,
@@ -28,7 +29,7 @@ struct Link {
     orders: mpsc::Sender<Order>,
 }
 
-/// The end of a link at which orders come out.
+/// The receiving end of one datanode's command queue.
 #[derive(Debug)]
 pub(crate) struct LinkEnd {
     epoch: Epoch,
@@ -36,19 +37,19 @@ pub(crate) struct LinkEnd {
 }
 
 impl Links {
-    /// No stream is open.
+    /// Creates an empty set of streams. Every message will carry `epoch`.
     pub(crate) fn new(epoch: Epoch) -> Self {
         Self { epoch, open: Mutex::default() }
     }
 
-    /// A stream opened: what is sent to its node comes out at the end returned. An older one closes.
+    /// Opens a command queue for the node and returns its receiving end. Closes the node's previous queue, if any.
     pub(crate) fn open(&self, node: NodeId, session: Session) -> LinkEnd {
         let (orders, receiver) = mpsc::channel(ORDERS_WAITING_MAX);
         self.open.lock().insert(node, Link { session, orders });
         LinkEnd { epoch: self.epoch, orders: receiver }
     }
 
-    /// The stream of this session ends; a newer one goes on.
+    /// Closes the node's command queue, unless it belongs to another session.
     pub(crate) fn close(&self, node: NodeId, session: Session) {
         let mut open = self.open.lock();
         if open.get(&node).is_some_and(|link| link.session == session) {
@@ -56,7 +57,7 @@ impl Links {
         }
     }
 
-    /// Sends orders to a node, and returns the ids of those that could not be.
+    /// Queues commands for a datanode, and returns the ids of those that could not be queued.
     pub(crate) fn send(&self, node: NodeId, orders: Vec<Order>) -> Vec<u64> {
         let open = self.open.lock();
         let link = open.get(&node);
@@ -75,7 +76,7 @@ impl Links {
 }
 
 impl LinkEnd {
-    /// What waits, as one message; `None` once the link is closed. Cancel-safe.
+    /// Waits for commands and returns them as one message, or `None` once the link is closed. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Option<NamenodeMessage> {
         let mut orders = Vec::new();
         match self.orders.recv_many(&mut orders, ORDERS_PER_MESSAGE).await {
@@ -97,7 +98,8 @@ mod tests {
         (1..=count).map(|order_id| Order { order_id, ..Order::default() }).collect()
     }
 
-    /// How many orders the next message has; `None` if it would be waited for, or the link is closed.
+    /// Returns the epoch and the number of commands of the next message, or `None` if no message is ready or the link
+    /// is closed.
     fn next(end: &mut LinkEnd) -> Option<(u64, usize)> {
         let message = end.next().now_or_never()??;
         Some((message.epoch, message.orders.len()))

@@ -25,20 +25,20 @@ use crate::engine::namespace::view;
 use crate::engine::repair::assess::unsure_blocks;
 use crate::metrics::{Gauges, Metrics};
 
-/// Blocks, names and inodes collected by one command.
+/// The maximum number of blocks, directory entries and inodes that one garbage collection command removes.
 const GARBAGE_ITEMS: u32 = 500;
-/// While so many drops wait for the datanodes no more garbage is collected.
+/// Garbage collection pauses while more replica deletions than this are queued for the datanodes.
 const DROPS_WAITING_MAX: usize = 20_000;
-/// Requests looked at by one command.
+/// The maximum number of retry cache entries that one expiry command examines.
 const FORGET_ITEMS: u32 = 1000;
-/// Time between two rounds of forgetting.
+/// The interval between two rounds of retry cache expiry.
 const FORGET_EVERY: Duration = Duration::from_mins(10);
-/// Time for which reads are gathered before their files' access times are noted.
+/// The interval at which batched access time updates are written.
 const NOTE_READS_EVERY: Duration = Duration::from_secs(5);
-/// Time between two measurements.
+/// The interval between two updates of the metrics.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The schedules and progress of the periodic tasks.
 pub(crate) struct PeriodicTasks {
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
@@ -47,11 +47,12 @@ pub(crate) struct PeriodicTasks {
     collecting: bool,
     forgetting: bool,
     forget_at: Uptime,
-    /// The state has aged up to here.
+    /// The uptime up to which elapsed time has been added to the age of the retry cache entries.
     aged_to: Uptime,
     measure_at: Uptime,
     note_reads_at: Uptime,
-    /// The planners' totals at the last measurement. The counters outlive a leadership, and the planners do not.
+    /// The planners' totals at the last metrics update. The metrics are advanced by the difference, because they
+    /// outlive a leadership and the planners do not.
     counted: [u64; 5],
 }
 
@@ -77,7 +78,7 @@ impl PeriodicTasks {
         }
     }
 
-    /// The changes that are due.
+    /// Runs the tasks that are due, and returns the metadata changes to propose.
     pub(super) fn tick(
         &mut self,
         now: Uptime,
@@ -92,7 +93,7 @@ impl PeriodicTasks {
             changes.push(self.forget(now));
         }
         if now >= self.note_reads_at {
-            // While more wait than one command holds, the next follows at the next tick.
+            // After a batch, check again at the next tick, because more updates may be pending.
             let noted = cluster_state.reads.take();
             self.note_reads_at = if noted.is_some() { now } else { now + NOTE_READS_EVERY };
             changes.extend(noted);
@@ -104,7 +105,7 @@ impl PeriodicTasks {
         changes
     }
 
-    /// A change was applied or refused; what follows from it at once.
+    /// Handles the outcome of a proposed change. Returns the follow-up change to propose immediately, if any.
     pub(super) fn proposed(
         &mut self,
         change: &Change,
@@ -121,8 +122,8 @@ impl PeriodicTasks {
         match change {
             Change::CollectGarbage(_) => {
                 self.collecting = false;
-                // What came meanwhile waits for the next tick. To ask for it and then not to propose it would leave
-                // `collecting` set for ever.
+                // Garbage that appeared meanwhile waits for the next tick. Calling `collect` without proposing its
+                // result would leave `collecting` set forever.
                 if more { self.collect(driver, cluster_state) } else { None }
             }
             Change::ExpireTrash(_) => self.trash.done(outcome),
@@ -134,7 +135,7 @@ impl PeriodicTasks {
                 if outcome.is_err()
                     && let Some(client) = ClientId::from_slice(&expire.client_id)
                 {
-                    cluster_state.leases().renew(client, self.clock.now()); // It expires another time.
+                    cluster_state.leases().renew(client, self.clock.now()); // Retry at the next expiry.
                 }
                 more.then(|| change.clone())
             }
@@ -152,9 +153,11 @@ impl PeriodicTasks {
         self.collecting.then_some(Change::CollectGarbage(command))
     }
 
-    /// The state ages by what passed on the monotonic clock, and at the most by the time between two rounds: what comes
-    /// right after a process stood still for long is not old. So an outcome is taken for at most two rounds older than
-    /// it is, and kept for so much longer.
+    /// Returns the change that expires old retry cache entries.
+    ///
+    /// Entries age by the elapsed monotonic time, capped at one `FORGET_EVERY`, so that entries created right after a
+    /// long pause of the process do not count as old. An entry's age is thus overestimated by at most two rounds, and
+    /// the retention is extended by that much.
     fn forget(&mut self, now: Uptime) -> Change {
         self.forgetting = true;
         let passed = now.saturating_sub(self.aged_to).min(FORGET_EVERY);
@@ -224,7 +227,7 @@ fn set(gauge: &Gauge, value: u64) {
     gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
 }
 
-/// Disks of all nodes but the dead ones, as the report for administrators adds them up.
+/// Updates the capacity and free space gauges. Like the admin report, they sum over all nodes that are not dead.
 fn measure_room(gauges: &Gauges, cluster_state: &ClusterState) {
     let (mut capacity, mut available) = (0_u64, 0_u64);
     for node in
@@ -237,8 +240,8 @@ fn measure_room(gauges: &Gauges, cluster_state: &ClusterState) {
     set(&gauges.available_bytes, available);
 }
 
-/// Nodes that administrators took out of service, what is left on those that are drained, and the dead ones. Who was
-/// told to go and is empty, or may go for a while, is not missed: it does not count as dead.
+/// Updates the gauges for draining nodes, their remaining replicas, nodes in maintenance and dead nodes. A node that is
+/// fully decommissioned or in maintenance may be offline, so it does not count as dead.
 fn measure_leaving(gauges: &Gauges, driver: &Driver, cluster_state: &ClusterState) {
     let (mut draining, mut in_maintenance, mut dead) = (Vec::new(), 0, 0);
     for node in cluster_state.cluster().nodes() {
@@ -266,10 +269,11 @@ fn measure_leaving(gauges: &Gauges, driver: &Driver, cluster_state: &ClusterStat
     }
 }
 
-/// Clients that were silent for so long that what they were writing is given up, or closed if readers see it.
+/// Returns the changes that end the writes of clients whose leases have expired. Invisible files are deleted, and
+/// visible ones are closed.
 ///
-/// In an old copy of the state those are spared that were not heard of since the start. They may have completed their
-/// files in the newer state, and with the very replicas that would be dropped here.
+/// After a restore from a backup, clients that have not renewed since the start are spared. They may have completed
+/// their files after the backup was taken, using the very replicas that would be deleted here.
 fn expired_leases(now: Uptime, driver: &Driver, cluster_state: &ClusterState) -> Vec<Change> {
     let (keeps_newer, _) =
         driver.peek(|tables| Ok(view::ReservedIdRanges::of(tables)?.keeps_any()));

@@ -16,49 +16,49 @@ use crate::engine::repair::policy::pause;
 use crate::engine::repair::{PlannerContext, RepairStats};
 use crate::engine::tables::StoreError;
 
-/// Questions that wait; who asks beyond that is told so.
+/// The maximum number of queued queries. Further queries fail immediately.
 pub(crate) const QUERIES_WAITING_MAX: usize = 16;
 
-/// What is asked.
+/// A request for the current state of re-replication.
 #[derive(Debug)]
 pub(crate) struct RepairQuery {
-    /// Waiting blocks to explain, and stuck files to name, at the most.
+    /// The maximum number of waiting blocks to explain, and of files stuck in lease recovery to list.
     pub(crate) blocks_max: usize,
-    /// Running copies to tell of at the most.
+    /// The maximum number of running copies to list.
     pub(crate) copies_max: usize,
-    /// If there are any, only these blocks are told of, waiting or not.
+    /// If not empty, the response covers only these blocks, whether they are waiting or not.
     pub(crate) about: Vec<BlockId>,
-    /// Where the answer goes.
+    /// The channel for the response.
     pub(crate) answer: oneshot::Sender<RepairView>,
 }
 
-/// Where the asking side puts questions in.
+/// The sending end of the query queue.
 pub(crate) type RepairQueries = mpsc::Sender<RepairQuery>;
 
 /// The current state of re-replication.
 #[derive(Debug)]
 pub(crate) struct RepairView {
     pub(crate) stats: RepairStats,
-    /// How many blocks have how many live good replicas, of those that have too few.
+    /// A histogram of the under-replicated blocks, as (live good replicas, number of blocks).
     pub(crate) at_risk: Vec<(usize, u64)>,
-    /// The oldest first, each with its age.
+    /// The running copies with their ages, oldest first.
     pub(crate) copies: Vec<(CopyTask, Duration)>,
-    /// The nearest to loss first, with the path of their file.
+    /// The blocks waiting for repair with their files' paths, closest to loss first.
     pub(crate) waiting: Vec<(Explanation, Option<String>)>,
-    /// Abandoned files that wait for datanodes, with their paths.
+    /// The files whose lease recovery is waiting for datanodes, with their paths.
     pub(crate) stuck: Vec<(StuckFile, Option<String>)>,
     pub(crate) last_minute: Copied,
     pub(crate) estimate: Option<Duration>,
-    /// Nodes whose sudden absence makes repair hold still.
+    /// The datanodes whose simultaneous loss has paused repair.
     pub(crate) vanished: Vec<NodeId>,
-    /// For how long it does so at the most.
+    /// The maximum duration of a repair pause.
     pub(crate) pause_window: Duration,
     pub(crate) bytes_per_sec: u64,
     pub(crate) balance: BalanceStatus,
 }
 
 impl Control {
-    /// Answers one question.
+    /// Responds to one query.
     pub(super) fn answer(&self, question: RepairQuery) {
         let RepairQuery { blocks_max, copies_max, about, answer } = question;
         let now = self.cluster_state.now();
@@ -88,7 +88,7 @@ impl Control {
             let stuck = self.recovery.stuck(blocks_max).into_iter().map(with_path);
             Ok((waiting?, stuck.collect::<Result<Vec<_>, StoreError>>()?))
         });
-        // A store that failed has stopped the process already.
+        // The error can be ignored, because a store failure already stops the process.
         let Ok((waiting, stuck)) = explained else { return };
         let cluster = self.cluster_state.cluster();
         let stats = self.planner.stats();
@@ -111,10 +111,10 @@ impl Control {
             balance: self.planner.balance_status(now, &cluster),
             stats,
         };
-        let _ = answer.send(view); // Who asked may have gone.
+        let _ = answer.send(view); // The requester may have stopped waiting.
     }
 
-    /// How far the nodes are that are in maintenance.
+    /// Publishes, for each node in maintenance, how many of its blocks still have too few live replicas elsewhere.
     pub(super) fn note_maintenance(&self) {
         let cluster = self.cluster_state.cluster();
         let nodes = cluster.nodes().filter(|node| node.mode.is_maintenance());

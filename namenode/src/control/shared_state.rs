@@ -1,4 +1,5 @@
-//! State shared by the services and the control loop: the cluster view, reservations, leases and links.
+//! State shared by the RPC services and the control loop: the cluster view, space reservations, leases and datanode
+//! command streams.
 //!
 //! Every lock is held only briefly. The lock order is store, cluster, then the rest.
 
@@ -26,29 +27,29 @@ use crate::engine::lease_recovery::{RecoveredReplica, RecoveryStats};
 use crate::engine::repair::policy::pause::{self, PauseLimits};
 use crate::engine::repair::{Event, RepairStats};
 
-/// A datanode's message, checked, on its way to the control loop.
+/// A validated datanode message, queued for the control loop.
 #[derive(Debug)]
 pub(crate) struct NodeMessage {
-    /// Who sent it.
+    /// The datanode that sent the message.
     pub(crate) node: NodeId,
-    /// By which stream.
+    /// The registration whose heartbeat stream carried the message.
     pub(crate) session: Session,
-    /// The set hash and number of its replicas.
+    /// The set hash and the number of the node's replicas.
     pub(crate) sum: (Fingerprint, u64),
-    /// What happened to its replicas and orders.
+    /// Incremental block reports and command results, as planner events.
     pub(crate) events: Vec<Event>,
-    /// The hashes of its buckets, if it was asked for them.
+    /// The hash of each bucket of the node's replicas, if a block report requested them.
     pub(crate) buckets: Option<BTreeMap<u32, Fingerprint>>,
-    /// The contents of buckets it was asked for.
+    /// The replicas in each bucket that a block report requested.
     pub(crate) listings: Vec<(u32, Vec<ReplicaId>)>,
-    /// What it has of blocks whose writers are gone.
+    /// The replicas that the node reports for lease recovery.
     pub(crate) recovered: Vec<RecoveredReplica>,
 }
 
-/// Most blocks kept that were committed with a holder that is not live.
+/// The maximum number of newly committed blocks that are queued for a repair check.
 const DOUBTFUL_MAX: usize = 100_000;
 
-/// See the module.
+/// The in-memory state that the RPC services share with the control loop.
 pub(crate) struct ClusterState {
     clock: Arc<dyn Clock>,
     cluster: RwLock<Cluster>,
@@ -65,9 +66,9 @@ pub(crate) struct ClusterState {
     unknown_replicas: AtomicU64,
     messages: mpsc::Sender<NodeMessage>,
     questions: RepairQueries,
-    /// The datanodes' streams.
+    /// The command streams to the datanodes.
     pub(crate) links: Links,
-    /// Files whose access times are to be noted.
+    /// The files with a pending access time update.
     pub(crate) reads: AccessTimes,
 }
 
@@ -104,7 +105,7 @@ impl ClusterState {
         self.clock.now()
     }
 
-    /// The cluster right now; to be given back at once.
+    /// Locks the cluster view for reading. Hold the guard only briefly.
     pub(crate) fn cluster(&self) -> RwLockReadGuard<'_, Cluster> {
         self.cluster.read()
     }
@@ -113,7 +114,7 @@ impl ClusterState {
         self.leases.lock()
     }
 
-    /// A datanode registered; the command that says so is durable.
+    /// Registers a datanode in the cluster view. Call this after the registration is durable.
     pub(crate) fn register(&self, identity: NodeIdentity, incarnation: u64, version: String) {
         let (id, uuid, address) = (identity.id, identity.uuid, identity.address.clone());
         let mut cluster = self.cluster.write();
@@ -122,22 +123,22 @@ impl ClusterState {
         self.note(transitions);
     }
 
-    /// See [`Cluster::set_external_address`].
+    /// Records a datanode's address for external clients. See [`Cluster::set_external_address`].
     pub(crate) fn set_external_address(&self, node: NodeId, address: String) {
         self.cluster.write().set_external_address(node, address);
     }
 
-    /// See [`Cluster::admit`].
+    /// Decides whether a datanode process may register. See [`Cluster::admit`].
     pub(crate) fn admit(&self, claim: &Claim) -> Result<(), Refusal> {
         self.cluster.write().admit(self.now(), claim)
     }
 
-    /// Records the attempt of a datanode that belongs to `cluster`, which is not ours.
+    /// Records the refused registration of a datanode that belongs to another cluster.
     pub(crate) fn refuse_foreign(&self, claim: &Claim, cluster: ClusterId) -> Refusal {
         self.cluster.write().refuse(self.now(), claim, Conflict::ForeignCluster(cluster))
     }
 
-    /// Forgets a datanode; the command that says so is durable.
+    /// Removes a datanode from the cluster view. Call this after the removal is durable.
     pub(crate) fn forget(&self, node: NodeId) {
         let mut cluster = self.cluster.write();
         let transitions = cluster.forget(self.now(), node);
@@ -164,12 +165,12 @@ impl ClusterState {
         self.changed.notified()
     }
 
-    /// The first message of a heartbeat stream came.
+    /// Opens a datanode's heartbeat stream when its first message arrives, and returns the stream's session.
     pub(crate) fn open_stream(&self, node: NodeId) -> Result<Session, NotRegistered> {
         self.cluster.write().open_stream(node)
     }
 
-    /// A heartbeat came.
+    /// Records a heartbeat and the load that it reports.
     pub(crate) fn heartbeat(
         &self,
         node: NodeId,
@@ -182,7 +183,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// A heartbeat stream ended, however it did.
+    /// Records that a heartbeat stream has ended, for any reason.
     pub(crate) fn stream_closed(&self, node: NodeId, session: Session) {
         self.links.close(node, session);
         let mut cluster = self.cluster.write();
@@ -190,15 +191,15 @@ impl ClusterState {
         self.note(transition.into_iter().collect());
     }
 
-    /// What the node held in this session is known; whether that is news. It says nothing of a node that has
-    /// registered anew since.
+    /// Marks the node's block report as confirmed, and returns whether it was unconfirmed before. Does nothing if the
+    /// node has registered again since `session`.
     pub(crate) fn confirm(&self, node: NodeId, session: Session) -> bool {
         let mut cluster = self.cluster.write();
         let is_current = cluster.node(node).is_some_and(|node| node.session() == session);
         is_current && cluster.confirm(node)
     }
 
-    /// Lets time pass.
+    /// Applies the timeouts that are due at `now`, for datanodes and for space reservations.
     pub(crate) fn tick(&self, now: Uptime) {
         let mut cluster = self.cluster.write();
         let transitions = cluster.tick(now);
@@ -207,7 +208,8 @@ impl ClusterState {
         self.reservations.lock().expire(now);
     }
 
-    /// Called with the cluster locked, so that the order of transitions is the order of events.
+    /// Queues datanode state changes for the control loop. The caller holds the cluster lock, so they are queued in the
+    /// order in which they happened.
     fn note(&self, transitions: Vec<Transition>) {
         if transitions.is_empty() {
             return;
@@ -222,7 +224,7 @@ impl ClusterState {
         self.changed.notify_waiters();
     }
 
-    /// Waits until there may be transitions. Cancel-safe.
+    /// Waits until datanode state changes may be queued. Cancel-safe.
     pub(crate) async fn has_transitions(&self) {
         self.has_transitions.notified().await;
     }
@@ -231,39 +233,40 @@ impl ClusterState {
         std::mem::take(&mut *self.transitions.lock())
     }
 
-    /// Hands a datanode's message to the control loop; waits while that has too much to do. False if it has ended.
+    /// Queues a datanode message for the control loop, waiting while the queue is full. Returns false if the loop has
+    /// stopped.
     pub(crate) async fn deliver(&self, message: NodeMessage) -> bool {
         self.messages.send(message).await.is_ok()
     }
 
-    /// What is reserved on each node.
+    /// Returns a copy of the bytes reserved on each node.
     pub(crate) fn reserved(&self) -> Reserved {
         self.reservations.lock().sums().clone()
     }
 
-    /// A look at what is reserved, without a copy.
+    /// Calls `look` with the bytes reserved on each node, without copying them.
     pub(crate) fn with_reserved<T>(&self, look: impl FnOnce(&Reserved) -> T) -> T {
         look(self.reservations.lock().sums())
     }
 
-    /// A block is about to be written.
+    /// Reserves `bytes` on each of `nodes` for a block that is about to be written.
     pub(crate) fn reserve(&self, inode: InodeId, block: BlockId, nodes: &[NodeId], bytes: u64) {
         self.reservations.lock().reserve(self.now(), (inode, block), nodes, bytes);
     }
 
-    /// These blocks of a write were committed or replaced.
+    /// Releases the space reserved for blocks that were committed or replaced.
     pub(crate) fn release_blocks(&self, inode: InodeId, blocks: impl IntoIterator<Item = BlockId>) {
         let mut reservations = self.reservations.lock();
         blocks.into_iter().for_each(|block| reservations.release_block(inode, block));
     }
 
-    /// A write ended.
+    /// Releases all space reserved for a file whose write has ended.
     pub(crate) fn release_write(&self, inode: InodeId) {
         self.reservations.lock().release_write(inode);
     }
 
-    /// A block was committed with a holder that is not live: whether it is to be repaired is to be looked at, for
-    /// the scan of that holder's blocks may have passed before.
+    /// Queues a repair check for a block that was committed with a location that is not live, or with poor placement.
+    /// The planner's scans may have passed the block before the commit.
     pub(crate) fn note_doubtful(&self, block: BlockId) {
         let mut doubtful = self.doubtful.lock();
         if doubtful.len() < DOUBTFUL_MAX {
@@ -275,12 +278,12 @@ impl ClusterState {
         std::mem::take(&mut *self.doubtful.lock())
     }
 
-    /// A visible file was taken from its writer, and may have to be recovered.
+    /// Records that a visible file has lost its writer, and may need lease recovery.
     pub(crate) fn note_abandoned(&self) {
         self.has_abandoned.store(true, Ordering::Relaxed);
     }
 
-    /// Whether there may be files to recover since the last time.
+    /// Returns whether a file may have lost its writer since the last call.
     pub(crate) fn take_abandoned(&self) -> bool {
         self.has_abandoned.swap(false, Ordering::Relaxed)
     }
@@ -289,12 +292,12 @@ impl ClusterState {
         *self.repair.lock() = (stats, recovery);
     }
 
-    /// The latest figures of the recovery of abandoned files.
+    /// Returns the latest lease recovery statistics.
     pub(crate) fn recovery(&self) -> RecoveryStats {
         self.repair.lock().1
     }
 
-    /// The latest figures of repair.
+    /// Returns the latest repair statistics.
     pub(crate) fn repair(&self) -> RepairStats {
         self.repair.lock().0
     }
@@ -303,12 +306,12 @@ impl ClusterState {
         self.unknown_replicas.store(count, Ordering::Relaxed);
     }
 
-    /// Replicas that are kept although the state does not know their blocks, as far as they were found.
+    /// Returns the number of orphaned replicas that block reports have found so far and that are kept after a restore.
     pub(crate) fn unknown_replicas(&self) -> u64 {
         self.unknown_replicas.load(Ordering::Relaxed)
     }
 
-    /// An administrator's decision about a node is durable.
+    /// Sets a node's admin state. Call this after the change is durable.
     pub(crate) fn set_mode(&self, node: NodeId, mode: Mode) {
         let mut cluster = self.cluster.write();
         let transition = cluster.set_mode(node, mode);
@@ -319,13 +322,14 @@ impl ClusterState {
         *self.maintenance_left.lock() = left;
     }
 
-    /// Blocks of a node in maintenance that have too few live replicas elsewhere; `None` if that is not known yet.
+    /// Returns how many blocks of a node in maintenance have too few live replicas elsewhere, or `None` if that is not
+    /// known yet.
     pub(crate) fn maintenance_left(&self, node: NodeId) -> Option<u64> {
         self.maintenance_left.lock().get(&node).copied()
     }
 
-    /// Repair at this moment, or if any are named what it has to do with these blocks; `None` if too many ask, or the
-    /// control loop has ended.
+    /// Queries the control loop for the state of repair, limited to the blocks in `about` unless that is empty. Returns
+    /// `None` if the query queue is full or the loop has stopped.
     pub(crate) async fn ask_repair(
         &self,
         blocks_max: usize,
@@ -337,7 +341,7 @@ impl ClusterState {
         answered.await.ok()
     }
 
-    /// The control loop is told of an event that did not come with a datanode's message.
+    /// Queues an event that did not come from a datanode. Returns false if the control loop has stopped.
     pub(crate) async fn tell(&self, event: Event) -> bool {
         let message = NodeMessage::of_nobody(event);
         self.deliver(message).await
@@ -345,7 +349,7 @@ impl ClusterState {
 }
 
 impl NodeMessage {
-    /// An event that no datanode reported.
+    /// Wraps an event that did not come from a datanode, using placeholders for the other fields.
     fn of_nobody(event: Event) -> Self {
         Self {
             node: NodeId(0),

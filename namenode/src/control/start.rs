@@ -1,4 +1,4 @@
-//! Builds the state of the control loop from the stored state, at a start and for each new term.
+//! Builds the control loop's state from the stored metadata, at start-up and for each new Raft term.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,12 +21,12 @@ use crate::engine::cluster::{Cluster, Mode, NodeIdentity};
 use crate::engine::namespace::view;
 use crate::server::Server;
 
-/// Lease holders that are read at a time.
+/// The number of lease holders read from the store per batch.
 const LEASES_AT_ONCE: usize = 1000;
 /// How long writes wait for a datanode that the previous leader had already lost.
 const LOST_DATANODE_WAIT: Duration = Duration::from_millis(100);
 
-/// Starts the control loop with the nodes and writers that the state knows.
+/// Starts the control loop with the datanodes and lease holders from the stored metadata.
 pub(crate) async fn start(
     server: &Server,
     driver: &Driver,
@@ -46,7 +46,7 @@ pub(crate) async fn start(
         .with_rejoin_wait(config.rejoin_wait.0);
     for node in &known {
         let replicas = driver.read(|tables| Ok(view::replica_sum(tables, node.id)?.count)).await;
-        // It may have been gone for years. If it stays away, repair has nothing to wait for.
+        // A node without replicas may have been retired long ago, so its absence must not pause repair.
         if replicas? == 0 {
             cluster.write_off(node.id);
         }
@@ -81,7 +81,7 @@ pub(crate) async fn start(
     Ok(cluster_state)
 }
 
-/// The leases of all writers, counted as renewed now.
+/// Returns the leases of all stored lease holders, treated as renewed at `now`.
 async fn inherit_leases(
     config: &NamenodeConfig,
     driver: &Driver,

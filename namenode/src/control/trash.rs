@@ -1,7 +1,7 @@
-//! Lets the trash expire, a slice at a time.
+//! Deletes expired trash in batches.
 //!
-//! What counts is the time that the namenode runs, by its monotonic clock: a wall clock that jumps deletes nothing, and
-//! neither does a long stop.
+//! Trash ages only while the namenode runs, by its monotonic clock. So neither a jump of the wall clock nor a long
+//! downtime deletes anything.
 
 use std::time::Duration;
 
@@ -12,29 +12,29 @@ use doldam_proto::wire::{ExpireTrashCommand, ExpireTrashOutcome, Outcome};
 use doldam_runtime::clock::Uptime;
 use tracing::info;
 
-/// Folders looked at by one command.
+/// The maximum number of trash directories that one command examines.
 const FOLDERS_AT_ONCE: u32 = 200;
-/// Rounds in the time that deleted files are kept, and the shortest and longest time between two.
+/// The number of expiry rounds per retention period. `EVERY` bounds the resulting interval.
 const ROUNDS: u32 = 72;
 const EVERY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_mins(10));
 
-/// See the module.
+/// Schedules the rounds of trash expiry.
 pub(super) struct TrashKeeper {
     keep: Duration,
     every: Duration,
-    /// Up to here the trash was told how old it is.
+    /// The uptime up to which elapsed time has been added to the age of the trash.
     told_at: Uptime,
     running: bool,
 }
 
 impl TrashKeeper {
-    /// Keeps what is deleted for `keep`; for ever if that is 0.
+    /// Creates a schedule that keeps trash for `keep`, or forever if `keep` is 0.
     pub(super) fn new(keep: Duration, now: Uptime) -> Self {
         let every = (keep / ROUNDS).clamp(EVERY.0, EVERY.1);
         Self { keep, every, told_at: now, running: false }
     }
 
-    /// Begins a round if one is due.
+    /// Returns the first command of an expiry round, if a round is due.
     pub(super) fn tick(&mut self, now: Uptime) -> Option<Change> {
         let passed = now.saturating_sub(self.told_at);
         if self.keep.is_zero() || self.running || passed < self.every {
@@ -44,11 +44,11 @@ impl TrashKeeper {
         Some(self.slice(passed, String::new(), String::new()))
     }
 
-    /// A slice is done: the next one, if the round goes on.
+    /// Handles the outcome of one batch. Returns the command for the next batch, unless the round is over.
     pub(super) fn done(&mut self, outcome: &Result<Outcome, FsError>) -> Option<Change> {
         self.running = false;
         let Ok(Outcome { kind: Some(Kind::ExpireTrash(slice)), .. }) = outcome else {
-            return None; // The time that it told of is lost: things are kept for longer.
+            return None; // The elapsed time in that command is lost, so trash is kept longer.
         };
         let ExpireTrashOutcome { more, after_user, after_name, expired } = slice.clone();
         if expired > 0 {
@@ -59,7 +59,7 @@ impl TrashKeeper {
     }
 
     fn slice(&self, passed: Duration, after_user: String, after_name: String) -> Change {
-        // What is deleted between two rounds counts from the one before.
+        // An entry's age counts from the round before its deletion, so keep it for one more interval.
         let keep = self.keep + self.every;
         Change::ExpireTrash(ExpireTrashCommand {
             passed_ms: passed.as_millis() as u64,

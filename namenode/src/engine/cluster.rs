@@ -1,7 +1,8 @@
-//! The datanodes as the namenode sees them: who is there, how far each can be relied on, what it has room for.
+//! The namenode's view of the datanodes: their liveness, admin state and free space.
 //!
-//! Nothing here is journaled: it is what this run of the namenode has seen. Which nodes exist and what they hold
-//! is durable state; after a restart every known node is *awaited* until it registers again or its time is up.
+//! Nothing here is journaled: it reflects only the observations since this namenode started. The list of datanodes and
+//! their replicas is durable state. After a restart, every known node is *awaited* until it registers again or is
+//! declared dead.
 
 pub mod admission;
 pub mod block_report;
@@ -25,7 +26,7 @@ pub use node::{Liveness, Load, Node, NodeIdentity, Session, VolumeLoad};
 /// Time since the namenode started, on a monotonic clock.
 pub type Uptime = Duration;
 
-/// Every datanode that ever registered.
+/// The in-memory state of every datanode that has ever registered.
 #[derive(Debug, Clone)]
 pub struct Cluster {
     limits: LivenessLimits,
@@ -39,7 +40,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts with the nodes that the durable state knows; each is awaited from `now` on.
+    /// Creates the view from the datanodes in the stored metadata. Each is awaited from `now` on.
     pub fn new(
         limits: LivenessLimits,
         known: impl IntoIterator<Item = NodeIdentity>,
@@ -58,32 +59,32 @@ impl Cluster {
         }
     }
 
-    /// Silence from which on a node is dead, and its stream is closed.
+    /// Returns the time without a heartbeat after which a node is declared dead and its stream is closed.
     pub fn dead_after(&self) -> Duration {
         self.limits.dead_after
     }
 
-    /// The node with this id, even if it is forgotten: blocks may still list it.
+    /// Returns the node with this id, even if an administrator removed (forgot) it, because blocks may still list it.
     pub fn node(&self, id: NodeId) -> Option<&Node> {
         self.nodes.get(&id)
     }
 
-    /// The node that calls itself `uuid`.
+    /// Returns the node with this UUID.
     pub fn node_of_uuid(&self, uuid: NodeUuid) -> Option<&Node> {
         self.nodes().find(|node| node.identity.uuid == uuid)
     }
 
-    /// All nodes except forgotten ones, in order of id.
+    /// Returns all nodes in order of id, except those that an administrator removed (forgot).
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.values().filter(|node| !node.forgotten)
     }
 
-    /// What may be done with a node; one that is not known counts as dead.
+    /// Returns a node's liveness. An unknown node counts as dead.
     pub fn standing(&self, id: NodeId) -> Liveness {
         self.nodes.get(&id).map_or(Liveness::Dead, Node::standing)
     }
 
-    /// The node as a peer needs it; `None` if it is not known.
+    /// Returns the node's address, rack and state as sent to clients and datanodes, or `None` if the node is unknown.
     pub fn address(&self, id: NodeId) -> Option<NodeAddress> {
         self.nodes.get(&id).map(Node::to_address)
     }
@@ -95,12 +96,12 @@ impl Cluster {
         }
     }
 
-    /// The external address of a datanode; empty if it has none or is not known.
+    /// Returns the external address of a datanode, or an empty string if it has none or is unknown.
     pub fn external_address(&self, id: NodeId) -> &str {
         self.nodes.get(&id).map_or("", |node| &node.external_address)
     }
 
-    /// How many nodes are in `state`.
+    /// Returns the number of nodes in `state`.
     pub fn count(&self, state: NodeState) -> usize {
         self.nodes().filter(|node| node.standing().state() == state).count()
     }

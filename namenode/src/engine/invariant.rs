@@ -1,18 +1,19 @@
-//! What must hold after every step of the namespace.
+//! Checks the invariants that must hold after every namespace command.
 //!
-//! | property | file |
+//! | Invariant | Module |
 //! |---|---|
-//! | every inode has exactly one place: a name, a reservation or the queue of garbage | [`tree`] |
-//! | every unfinished write has its reservation and its lease, and nothing else has | [`writes`] |
-//! | every block has one owner, and the blocks of a complete file are all of it | [`blocks`] |
-//! | replicas, fingerprints and debts follow from the records of the blocks | [`replicas`] |
-//! | the totals of a directory are the sums of what is below it; changes are noted all the way up | [`directories`] |
-//! | what is kept for snapshots is known by snapshot, and counted where it leads to | [`snapshots`] |
-//! | ids not given yet are above those given, and totals are sums | [`totals`] |
-//! | every extended attribute has its inode, which counts it; permissions are some | [`attributes`] |
+//! | Every inode is in exactly one place: a directory entry, a path reservation or the garbage queue | [`tree`] |
+//! | Path reservations and leases correspond exactly to the unfinished writes | [`writes`] |
+//! | Every block has one owner, and the blocks of a complete file cover all of it | [`blocks`] |
+//! | The replica, fingerprint and mis-replication tables match the block records | [`replicas`] |
+//! | A directory's totals match its subtree, and changes are marked on all ancestors | [`directories`] |
+//! | Values saved for snapshots are indexed by snapshot, and their references are counted | [`snapshots`] |
+//! | The next ids are above all ids in use, and the global counters match the records | [`totals`] |
+//! | Every extended attribute is counted by its inode, and permission bits are valid | [`attributes`] |
 //!
-//! Each check recomputes what the commands keep up to date, from the records that are the truth,
-//! and compares. It reads the whole state: for tests, and for an administrator who doubts a store.
+//! Each check recomputes derived data from the primary records, and compares it with the values that the commands
+//! maintain. The checks read the whole state, so they are meant for tests and for an administrator who suspects a
+//! damaged store.
 
 mod attributes;
 mod blocks;
@@ -31,16 +32,16 @@ use doldam_proto::wire::{BlockRecord, CountersRecord, GarbageRecord, InodeRecord
 use super::records::{self, CONTINUE};
 use super::tables::{StoreError, Table, Tables};
 
-/// Something that must hold and does not.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Where it shows.
+    /// The table in which the violation was found.
     pub table: Table,
-    /// What is wrong.
+    /// A description of the violation.
     pub what: String,
 }
 
-/// Everything that does not hold in `tables`; nothing in a state that commands led to.
+/// Returns all invariant violations in `tables`. A state produced only by commands has none.
 pub fn check(tables: &dyn Tables) -> Vec<Violation> {
     let mut found = Findings::default();
     if let Err(error) = check_all(tables, &mut found) {
@@ -76,7 +77,7 @@ impl Findings {
         self.0.push(Violation { table, what: what.into() });
     }
 
-    /// Both sides of what must be equal, entry by entry.
+    /// Records a violation for each entry that differs between `expected` and `stored`.
     fn compare<K: Ord + std::fmt::Debug, V: PartialEq + std::fmt::Debug>(
         &mut self,
         table: Table,
@@ -94,7 +95,7 @@ impl Findings {
         }
     }
 
-    /// Both sides of what must be equal.
+    /// Records a violation for each key that is in only one of `expected` and `stored`.
     fn compare_sets<K: Ord + std::fmt::Debug>(
         &mut self,
         table: Table,
@@ -110,7 +111,7 @@ impl Findings {
     }
 }
 
-/// The records that several checks need.
+/// An in-memory copy of the records that several checks need.
 struct Snapshot {
     counters: CountersRecord,
     inodes: BTreeMap<InodeId, InodeRecord>,
@@ -165,7 +166,7 @@ impl Snapshot {
         Ok(state)
     }
 
-    /// Whether the inode was unlinked itself.
+    /// Returns whether the inode itself was unlinked, as opposed to one of its ancestors.
     fn is_unlinked(id: InodeId, record: &InodeRecord) -> bool {
         record.parent_id == 0 && id != doldam_proto::id::ROOT_INODE
     }

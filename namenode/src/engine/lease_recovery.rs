@@ -1,10 +1,10 @@
 //! Lease recovery: closes files whose writer is gone.
 //!
 //! The durable state lists the waiting files: those whose lease the namenode holds ([`view::in_recovery`]). An
-//! *attempt* takes a new generation stamp and asks the datanodes what they have of the last block, which fences any
-//! remaining writer. It finds their common prefix (`common_prefix.rs`), has them finalize it, and closes the file with
-//! the replicas that succeeded. A failed or interrupted attempt is followed by another with a newer generation stamp,
-//! so attempts need no durable state.
+//! *attempt* takes a new generation stamp and asks the datanodes to report their replicas of the last block, which
+//! fences any remaining writer. It finds their common prefix (`common_prefix.rs`), has them finalize it, and closes the
+//! file with the replicas that succeeded. A failed or interrupted attempt is followed by another with a newer
+//! generation stamp, so attempts need no durable state.
 //!
 //! A file is never closed shorter than readers saw it, unless that data is lost: every node that may have it has
 //! responded in this attempt, and none has it (`salvage.rs`). While any of them does not respond, the file waits.
@@ -35,85 +35,87 @@ use super::namespace::view::{self, Recovering};
 use super::repair::{Action, Event, OrderEnd, ProposalEnd};
 use super::tables::{StoreError, Tables};
 
-/// Ids of orders of recovery start here, and those of repair end before.
+/// The first id of lease recovery's datanode commands. The repair planner's commands use lower ids.
 pub const FIRST_ORDER: u64 = doldam_proto::limits::RECOVERY_ORDERS_FROM;
-/// Files that are known at once; more are found when these are closed.
+/// The maximum number of files tracked at a time. Further files are picked up as these are closed.
 pub const FILES_MAX: usize = 10_000;
-/// Attempts under way at once: each holds the values of all groups of some replicas.
+/// The maximum number of concurrent recovery attempts. Each keeps the checksums of several replicas in memory.
 pub const ATTEMPTS_MAX: usize = 16;
-/// Time between two looks at the durable state.
+/// The interval at which the metadata is scanned for files that need lease recovery.
 pub const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Time until the next attempt when one came to nothing.
+/// The delay before a failed attempt is retried.
 pub const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// The same when no node had what readers see; a node that comes back is asked at once.
+/// The retry delay when no datanode had the flushed bytes. The attempt is retried immediately if one of the block's
+/// nodes returns.
 pub const PARKED_FOR: Duration = Duration::from_mins(1);
-/// Time for a datanode to answer, besides the time for reading the block.
+/// The timeout for a datanode's response, in addition to the time allowed for reading the block.
 pub const ANSWER_MAX: Duration = Duration::from_secs(20);
-/// Bytes per second at which a datanode reads a block at the least.
+/// The slowest disk read rate that the timeouts allow for, in bytes per second.
 const READ_RATE_MIN: u64 = 16 << 20;
-/// Time for the other datanodes to finish once one has.
+/// How long to wait for the other datanodes after the first has finalized its replica.
 pub const STRAGGLERS_MAX: Duration = Duration::from_secs(10);
 
-/// What a datanode has of a block whose writer is gone.
+/// A datanode's report of its replica of a block under lease recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveredReplica {
-    /// The order that asked for it.
+    /// The id of the datanode command that requested this report.
     pub order: u64,
-    /// Of which block.
+    /// The block being recovered.
     pub block: BlockId,
-    /// Under which generation it was written.
+    /// The generation stamp under which the replica was written.
     pub generation: Generation,
-    /// In bytes; 0 if there is nothing.
+    /// The replica's length in bytes; 0 if the node has no data for the block.
     pub length: u64,
-    /// The value of each group.
+    /// The hash of each 64 KiB checksum group of the replica.
     pub groups: Vec<ChainingValue>,
-    /// Block 0: the root value of its first group.
+    /// For a file's first block, the BLAKE3 root hash of its first checksum group.
     pub first_root: Option<FileDigest>,
-    /// Whether it has what it was asked for; `None` if its node does not say.
+    /// Whether the replica starts with the expected bytes; `None` if the datanode did not report that.
     pub starts: Option<Starts>,
 }
 
-/// Whether what a datanode has of a block leads to what it was asked for. That it does not is said only if nothing else
-/// can be there.
+/// Whether a datanode's replica starts with the prefixes named in the recovery command. A datanode reports a mismatch
+/// only if it could check all its data directories.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Starts {
-    /// To what readers see.
+    /// The replica starts with the flushed bytes, which readers can see.
     pub shown: bool,
-    /// To what is on stable storage.
+    /// The replica starts with the bytes known to be on stable storage.
     pub floor: bool,
-    /// It is a final replica.
+    /// The replica is finalized.
     pub is_replica: bool,
 }
 
-/// Figures for reports.
+/// Lease recovery statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RecoveryStats {
-    /// Files being recovered right now.
+    /// The number of files being recovered.
     pub running: usize,
-    /// Files that wait for their turn or for another attempt.
+    /// The number of files waiting for their first attempt or for a retry.
     pub waiting: usize,
-    /// Of these, files of which no node had what readers see.
+    /// The number of waiting files for which no datanode had the flushed bytes.
     pub stuck: usize,
-    /// Files that were closed shorter than readers had seen them, since the start.
+    /// The number of files closed shorter than their flushed length since the planner started.
     pub shortened: u64,
-    /// Bytes that readers had seen of these and that are lost.
+    /// The total flushed bytes lost from those shortened files.
     pub lost_bytes: u64,
 }
 
-/// A file that waits for datanodes.
+/// A file whose lease recovery is waiting for datanodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StuckFile {
-    /// Which.
+    /// The file's inode id.
     pub inode: InodeId,
-    /// Those that may have what readers see, and did not answer. None: not even what was on stable storage is there.
+    /// The datanodes that may have the flushed bytes and did not respond. If empty, all responded and even the synced
+    /// bytes are lost.
     pub missing: Vec<NodeId>,
 }
 
-/// See the module.
+/// Plans the lease recovery of all files whose writer is gone.
 #[derive(Debug, Default)]
 pub struct LeaseRecoveryPlanner {
     files: BTreeMap<InodeId, Phase>,
-    /// When a phase ends by itself.
+    /// The deadline of each file's current phase.
     timers: BTreeSet<(Uptime, InodeId)>,
     look_at: Uptime,
     looked_to: InodeId,
@@ -124,10 +126,10 @@ pub struct LeaseRecoveryPlanner {
 }
 
 impl LeaseRecoveryPlanner {
-    /// What is to be done at `now`.
+    /// Returns the actions that are due at `now`.
     ///
     /// # Errors
-    /// If the store fails.
+    /// Fails if the store cannot be read.
     pub fn poll_actions(
         &mut self,
         now: Uptime,
@@ -150,10 +152,10 @@ impl LeaseRecoveryPlanner {
         Ok(std::mem::take(&mut self.actions))
     }
 
-    /// Something happened at `now`.
+    /// Handles an event that occurred at `now`.
     ///
     /// # Errors
-    /// If the store fails.
+    /// Fails if the store cannot be read.
     pub fn handle_event(
         &mut self,
         now: Uptime,
@@ -181,7 +183,8 @@ impl LeaseRecoveryPlanner {
                 }
             }
             Event::Proposed(Change::ExpireLease(_), _) => self.look_now(),
-            // What was found comes with its own word; the rest is of no account here.
+            // A successful command's result arrives in a separate report. The other events do not affect lease
+            // recovery.
             Event::Answered(_, _, OrderEnd::Done)
             | Event::NodeConfirmed(_)
             | Event::BlockReportConfirmed { .. }
@@ -203,12 +206,12 @@ impl LeaseRecoveryPlanner {
         Ok(())
     }
 
-    /// There may be files to recover that are not known yet.
+    /// Makes the next poll scan the metadata for new files that need lease recovery.
     pub fn look_now(&mut self) {
         self.look_at = Uptime::ZERO;
     }
 
-    /// A datanode told what it has, or that it has nothing.
+    /// Handles a datanode's report of its replica, which may be empty.
     pub fn recovered(&mut self, now: Uptime, node: NodeId, replica: RecoveredReplica) {
         let order = replica.order;
         let Some((inode, asking)) = self.asking_of(node, order) else { return };
@@ -222,7 +225,7 @@ impl LeaseRecoveryPlanner {
         }
     }
 
-    /// Figures for reports.
+    /// Returns the current statistics.
     pub fn stats(&self) -> RecoveryStats {
         let running = self.running();
         RecoveryStats {
@@ -234,7 +237,7 @@ impl LeaseRecoveryPlanner {
         }
     }
 
-    /// Files that wait for datanodes, at most `max`.
+    /// Returns up to `max` files whose recovery is waiting for datanodes.
     pub fn stuck(&self, max: usize) -> Vec<StuckFile> {
         let stuck = self.files.iter().filter_map(|(inode, phase)| {
             let missing = phase.stuck()?.missing.clone();
@@ -243,7 +246,7 @@ impl LeaseRecoveryPlanner {
         stuck.take(max).collect()
     }
 
-    /// Bytes that readers saw of a file that is about to be closed without them.
+    /// Returns how many flushed bytes the file loses if it is about to be closed, and otherwise 0.
     pub fn closing(&self, inode: InodeId) -> u64 {
         match self.files.get(&inode) {
             Some(Phase::Closing { lost }) => *lost,
@@ -258,7 +261,7 @@ impl LeaseRecoveryPlanner {
         self.files.values().filter(|phase| !matches!(phase, Phase::Waiting { .. })).count()
     }
 
-    /// Finds files in the durable state, a bounded number at a time.
+    /// Scans the metadata for a bounded batch of files that need lease recovery.
     fn look(&mut self, now: Uptime, tables: &dyn Tables) -> Result<(), StoreError> {
         let found = view::in_recovery(tables, self.looked_to, FILES_MAX)?;
         self.looked_to = match found.last() {
@@ -290,7 +293,8 @@ impl LeaseRecoveryPlanner {
         }
     }
 
-    /// The generation is there: asks everybody who can be reached.
+    /// Handles the result of issuing a new generation stamp: asks every reachable datanode of the block to report its
+    /// replica.
     fn begun(
         &mut self,
         now: Uptime,
@@ -333,7 +337,7 @@ impl LeaseRecoveryPlanner {
         Ok(())
     }
 
-    /// All who were asked have answered, or had their time.
+    /// Chooses the block's final length, once all queried datanodes have responded or timed out.
     fn decide(&mut self, now: Uptime, inode: InodeId) {
         let Some(Phase::Asking(asking)) = self.files.get(&inode) else { return };
         let what = asking.what.clone();
@@ -356,7 +360,7 @@ impl LeaseRecoveryPlanner {
         }
     }
 
-    /// Has replicas made of what was decided.
+    /// Commands the chosen datanodes to finalize their replicas at the agreed length.
     fn finish(&mut self, now: Uptime, inode: InodeId, what: Recovering, agreed: Agreed) {
         let timeout = ANSWER_MAX + Duration::from_secs(what.block_bytes / READ_RATE_MIN);
         let kind = order::Kind::Finish(FinishOrder {
@@ -399,7 +403,8 @@ impl LeaseRecoveryPlanner {
         self.timers.insert((until, inode));
     }
 
-    /// All who were ordered have finished or failed, or had their time.
+    /// Proposes to close the file, once all datanodes have finalized their replicas, failed or timed out. Retries later
+    /// if none succeeded.
     fn close(&mut self, now: Uptime, inode: InodeId) {
         let Some(Phase::Finishing(finishing)) = self.files.get(&inode) else { return };
         let Finishing { what, agreed, stored, .. } = finishing;
@@ -421,7 +426,7 @@ impl LeaseRecoveryPlanner {
         self.propose_end(inode, Some(block), generation, lost);
     }
 
-    /// Has the file closed, without `lost` bytes that readers saw.
+    /// Proposes to close the file. `lost` is the number of flushed bytes that could not be recovered.
     fn propose_end(
         &mut self,
         inode: InodeId,
@@ -449,7 +454,7 @@ impl LeaseRecoveryPlanner {
         self.forget(inode);
     }
 
-    /// The node could not do as ordered.
+    /// Handles the failure of a datanode command.
     fn failed(&mut self, now: Uptime, node: NodeId, order: u64) {
         let found = self.files.iter().find(|(_, phase)| phase.order_of(node) == Some(order));
         let found = found.map(|(inode, _)| *inode);
@@ -458,7 +463,7 @@ impl LeaseRecoveryPlanner {
         }
     }
 
-    /// What the node was ordered is void.
+    /// Stops waiting for all commands to a node that disconnected or registered again.
     fn node_left(&mut self, now: Uptime, node: NodeId) {
         let files = self.files.iter().filter(|(_, phase)| phase.order_of(node).is_some());
         let files: Vec<InodeId> = files.map(|(inode, _)| *inode).collect();
@@ -467,7 +472,7 @@ impl LeaseRecoveryPlanner {
         }
     }
 
-    /// No answer is to be expected of the node.
+    /// Stops waiting for the node's response about this file.
     fn give_up_on(&mut self, now: Uptime, node: NodeId, inode: InodeId) {
         match self.files.get_mut(&inode) {
             Some(Phase::Asking(asking)) => {
@@ -486,7 +491,7 @@ impl LeaseRecoveryPlanner {
         }
     }
 
-    /// Files that wait for this node need not wait any longer.
+    /// Schedules an immediate retry for the files that were waiting for this node.
     fn node_came(&mut self, now: Uptime, node: NodeId) {
         let waits = |phase: &Phase| phase.stuck().is_some_and(|stuck| stuck.nodes.contains(&node));
         let files = self.files.iter().filter(|(_, phase)| waits(phase));

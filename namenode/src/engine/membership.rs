@@ -1,4 +1,4 @@
-//! Decides the changes of a group's membership.
+//! Decides the membership changes of a Raft group of namenodes.
 //!
 //! Each change adds or removes at most one voter, so that a quorum of the old membership and a quorum of the new one
 //! always share a member.
@@ -18,7 +18,8 @@ pub(crate) const HADOOP_FEATURE_LEVEL: u32 = 2;
 /// The level from which members store security records, and apply the rules for authenticated callers.
 pub(crate) const SECURITY_FEATURE_LEVEL: u32 = 3;
 
-/// The first membership of a group whose founder's state was last written by `former`.
+/// Returns the initial membership of a new namenode group. `former` is the group that last wrote the founding
+/// namenode's state, if any.
 pub(crate) fn found(
     group: GroupId,
     id: u64,
@@ -34,7 +35,8 @@ pub(crate) fn found(
     }
 }
 
-/// The groups that are retired once `former` is.
+/// Returns the ids of the retired namenode groups after `former` is replaced: `former` and its predecessors, newest
+/// first, up to `RETIRED_GROUPS_MAX`.
 pub(crate) fn retired_after(former: Option<&Membership>) -> Vec<bytes::Bytes> {
     let Some(former) = former else { return Vec::new() };
     let newest_first = std::iter::once(&former.group_id).chain(&former.retired_groups);
@@ -55,7 +57,8 @@ pub(crate) fn has_quorum(membership: &Membership, is_live: impl Fn(u64) -> bool)
     live * 2 > voters(membership).count()
 }
 
-/// The id under which the member `id` rejoins after it has lost data. Every attempt therefore uses the same one.
+/// Derives the id under which member `id` rejoins after it has lost data. It is deterministic, so retries use the same
+/// id.
 pub(crate) fn successor(id: u64) -> u64 {
     let mut bytes = [0; 8];
     blake3::Hasher::new().update(&id.to_le_bytes()).finalize_xof().fill(&mut bytes);
@@ -66,7 +69,7 @@ pub(crate) fn refusal(address: &str, why: impl Into<String>) -> FsError {
     FsError::NotAllowed { path: format!("namenode {address}"), why: why.into() }
 }
 
-/// The membership with the new learner, or `None` if it already is one.
+/// Returns the membership with the joining namenode added as a learner, or `None` if it was already added.
 pub(crate) fn join(
     current: &Membership,
     request: &JoinRequest,
@@ -111,7 +114,7 @@ pub(crate) fn join(
     Ok(Some(next))
 }
 
-/// The membership without `leaving`.
+/// Returns the membership without `leaving`.
 pub(crate) fn remove(current: &Membership, leaving: &MemberRecord) -> Result<Membership, FsError> {
     let mut next = changed(current);
     next.members.retain(|member| member.id != leaving.id);
@@ -122,7 +125,7 @@ pub(crate) fn remove(current: &Membership, leaving: &MemberRecord) -> Result<Mem
     Ok(next)
 }
 
-/// The refusal of a change after which too few voters would be live.
+/// Returns the error for a membership change after which too few voters would be live.
 pub(crate) fn no_quorum(
     address: &str,
     next: &Membership,
@@ -143,7 +146,7 @@ pub(crate) fn improve(
     level_of: impl Fn(u64) -> u32,
 ) -> Option<Membership> {
     let mut ready = current.members.iter().filter(|member| !member.voter && is_ready(member.id));
-    // Two voters stop when either fails, which is worse than one.
+    // Never stop at two voters: the failure of either would halt the group, which is worse than a single voter.
     let needed = if voters(current).count() == 1 { 2 } else { 1 };
     if let Some(learner) = ready.nth(needed - 1) {
         let mut next = changed(current);

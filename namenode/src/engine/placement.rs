@@ -1,8 +1,8 @@
-//! Where the replicas of a block go.
+//! Block placement: chooses the datanodes for a block's replicas.
 //!
-//! First every node that cannot take the block is set aside with its reason ([`explain`]); then a [`policy`] chooses
-//! among the others. With fewer nodes than wanted replicas the answer is shorter; it is an error only when nobody
-//! is left. Chance is an argument, so that one input has one answer.
+//! First, every node that cannot take the block is excluded, with a reason ([`explain`]). Then a [`policy`] chooses
+//! among the rest. If there are fewer nodes than requested replicas, the result is shorter. Placement fails only if no
+//! node is left. The random number generator is an argument, so the result is deterministic.
 
 pub mod explain;
 pub mod policy;
@@ -20,25 +20,25 @@ pub use rng::SeededRng;
 use super::cluster::Cluster;
 use super::cluster::capacity::Reserved;
 
-/// What is to be placed.
+/// A request for datanodes to store one block.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PlacementRequest<'a> {
-    /// How many nodes are wanted.
+    /// The number of datanodes to choose.
     pub replicas: usize,
-    /// Room each must have.
+    /// The free space that each node must have, in bytes.
     pub bytes: u64,
-    /// Where the writer runs; empty if unknown or of no account.
+    /// The writer's host; empty if it is unknown or irrelevant.
     pub client_host: &'a str,
-    /// Nodes that are not to be used.
+    /// The nodes that must not be chosen.
     pub excluded: &'a [NodeId],
     /// Nodes that have the block already: not chosen again, and counted when spreading over racks and hosts.
     pub holders: &'a [NodeId],
 }
 
-/// Chooses up to `request.replicas` distinct nodes, in the order of a pipeline.
+/// Chooses up to `request.replicas` distinct nodes, in pipeline order.
 ///
 /// # Errors
-/// Each node with the reason it was refused, if none is left; nothing if no node ever registered.
+/// If no node is eligible, returns the reason for each. The list is empty if no node has ever registered.
 pub fn place(
     policy: &dyn PlacementPolicy,
     cluster: &Cluster,

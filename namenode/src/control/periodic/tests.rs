@@ -1,5 +1,5 @@
-//! Garbage is collected until none is left, whenever it comes; the state ages by the monotonic clock only; an old copy
-//! ends no writes that may be complete in a newer one.
+//! Tests of the periodic tasks: all garbage is eventually collected, whenever it appears; the retry cache ages only by
+//! the monotonic clock; and a restored namenode does not abort writes that may have completed after the backup.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -24,7 +24,7 @@ use crate::engine::cluster::{Cluster, NodeIdentity};
 
 const RETENTION: Duration = Duration::from_hours(1);
 
-/// A clock whose two times have nothing to do with each other.
+/// A clock whose monotonic time and wall time are set independently.
 #[derive(Default)]
 struct TwoClocks {
     monotonic: ManualClock,
@@ -88,7 +88,7 @@ impl World {
         self.periodic.tick(self.clock.now(), &self.driver, &self.cluster_state)
     }
 
-    /// Makes garbage.
+    /// Creates and deletes a directory, which leaves garbage to collect.
     async fn delete_something(&self) {
         let path = "/d".to_owned();
         let mkdir = MkdirCommand { path: path.clone(), ..MkdirCommand::default() };
@@ -103,7 +103,7 @@ impl World {
         self.periodic.proposed(change, &outcome, &self.driver, &self.cluster_state)
     }
 
-    /// The client begins to write a file.
+    /// Creates a file as `client` and leaves it open.
     async fn write(&self, client: ClientId) {
         let request = RequestId { client_id: client.to_bytes(), sequence: 1, answered_below: 0 };
         let caller = Caller { superuser: true, ..Caller::default() };
@@ -117,7 +117,7 @@ impl World {
         self.driver.propose(asked, Change::Create(create)).await.unwrap();
     }
 
-    /// The leases that end while so much time passes.
+    /// Advances the clock by `time` in ten ticks, and returns the proposed lease expiries.
     fn ended(&mut self, time: Duration) -> Vec<Change> {
         let mut ended = Vec::new();
         for _ in 0..10 {
@@ -138,11 +138,11 @@ async fn garbage_that_comes_at_the_end_of_a_round_is_collected_by_the_next() {
     assert_eq!(world.tick(), std::slice::from_ref(&collect));
     assert_eq!(world.tick(), [], "one round at a time");
     let outcome = world.driver.propose(None, collect.clone()).await;
-    // The round has found nothing more, and then there is something.
+    // New garbage appears after the round has reported that none is left.
     world.delete_something().await;
     assert_eq!(world.proposed(&collect, outcome), None);
     assert_eq!(world.tick(), std::slice::from_ref(&collect));
-    // One that was refused is tried again.
+    // A rejected collection is retried.
     let refused = Err(FsError::Unavailable { why: "full".to_owned() });
     assert_eq!(world.proposed(&collect, refused), None);
     assert_eq!(world.tick(), [collect]);
@@ -162,7 +162,7 @@ async fn the_state_ages_by_the_monotonic_clock_and_never_by_more_than_one_round(
         let kind = outcome::Kind::Garbage(GarbageOutcome { more, items: 0 });
         Ok(Outcome { kind: Some(kind), ..Outcome::default() })
     };
-    // The process stands still for a while at the end.
+    // The last case simulates a long pause of the process.
     for (wall_ms, passed) in [(u64::MAX, FORGET_EVERY), (0, FORGET_EVERY), (7, 99 * FORGET_EVERY)] {
         world.clock.wall_ms.store(wall_ms, Ordering::Relaxed);
         assert_eq!(world.tick(), []);

@@ -17,11 +17,12 @@ use doldam_proto::id::{ClusterId, NodeId, NodeUuid};
 use super::node::Stream;
 use super::{Cluster, Liveness, Node, Transition, Uptime};
 
-/// Most refused processes that are remembered. Further ones are refused but not reported.
+/// The maximum number of refused processes that are remembered. Further processes are refused but not reported.
 const REFUSALS_MAX: usize = 1024;
 /// How long a refusal is remembered after the last attempt. Datanodes retry at least every two seconds.
 const REFUSAL_KEPT: Duration = Duration::from_secs(15);
-/// The same for an older datanode of another cluster, which exits instead of retrying.
+/// How long a refusal is remembered for an older release's datanode from another cluster, which exits instead of
+/// retrying.
 const FINAL_REFUSAL_KEPT: Duration = Duration::from_mins(10);
 
 /// A datanode process that asks to register.
@@ -40,7 +41,7 @@ pub struct Claim {
 pub enum Conflict {
     /// Another process is registered as this datanode.
     DuplicateIdentity(NodeId),
-    /// This datanode has the same address.
+    /// This other datanode already uses the address.
     AddressInUse(NodeId),
     /// Its data directories belong to this other cluster.
     ForeignCluster(ClusterId),
@@ -49,13 +50,14 @@ pub enum Conflict {
 /// The state of a refused [`Claim`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Refusal {
-    /// The cause.
+    /// The reason for the refusal.
     pub conflict: Conflict,
-    /// The first refused attempt.
+    /// The time of the first refused attempt.
     pub since: Uptime,
-    /// The latest refused attempt.
+    /// The time of the latest refused attempt.
     pub last_at: Uptime,
-    /// The attempt that confirmed the conflict; `None` while the incumbent may already be gone.
+    /// The time of the attempt that proved the conflict real. `None` while the process that holds the identity or
+    /// address may already have exited.
     pub confirmed_at: Option<Uptime>,
 }
 
@@ -70,7 +72,8 @@ impl Cluster {
         self
     }
 
-    /// The datanodes that have not been live since the namenode started and are still expected, with the time left.
+    /// Returns the datanodes that have not been live since the namenode started and are still expected, each with its
+    /// remaining wait.
     pub fn returning(&self, now: Uptime) -> impl Iterator<Item = (&Node, Duration)> {
         let any_expected = now < self.last_expected();
         self.nodes().take_while(move |_| any_expected).filter_map(move |node| {
@@ -87,15 +90,16 @@ impl Cluster {
         }
     }
 
-    /// A datanode with a new address is held back for one `rejoin_wait`, and then gets another to return.
+    /// Returns the latest time until which any datanode is expected back. A datanode with a new address is refused for
+    /// one `rejoin_wait`, and then gets a second one to register.
     fn last_expected(&self) -> Uptime {
         self.started.saturating_add(self.rejoin_wait.saturating_mul(2))
     }
 
-    /// Decides whether a process may register.
+    /// Decides whether a datanode process may register.
     ///
     /// # Errors
-    /// If its identity or address is in use. The refusal is remembered.
+    /// Fails if its identity or address is in use. The refusal is remembered.
     pub fn admit(&mut self, now: Uptime, claim: &Claim) -> Result<(), Refusal> {
         let earlier = self.refusals.get(claim).copied();
         let lasting = earlier.filter(|refusal| self.still_applies(claim, refusal));
@@ -139,7 +143,7 @@ impl Cluster {
             if node.identity.id == id {
                 node.incarnation = claim.incarnation;
             } else if node.identity.address == claim.address {
-                // It was unresponsive, and must not become live at this address through a late heartbeat.
+                // The previous owner of the address is unresponsive. A late heartbeat must not make it live again.
                 if node.stream == Stream::Open {
                     transitions.push(Transition::CloseStream(node.identity.id, node.session));
                 }
@@ -151,7 +155,7 @@ impl Cluster {
         transitions
     }
 
-    /// The processes with a confirmed conflict, in order of address.
+    /// Returns the refused processes whose conflict is confirmed, in order of address.
     pub fn refused(&self) -> impl Iterator<Item = (&Claim, &Refusal)> {
         self.refusals.iter().filter(|(_, refusal)| refusal.confirmed_at.is_some())
     }
@@ -174,7 +178,7 @@ impl Cluster {
             let is_in_use = if is_at_home {
                 own.is_connected() && own.incarnation != claim.incarnation
             } else {
-                // An unresponsive incumbent with an open stream may only be stalled.
+                // A registered process that is unresponsive but has an open stream may only be stalled.
                 own.is_connected() || own.has_stream() || is_awaited(own)
             };
             if is_in_use {
@@ -189,13 +193,14 @@ impl Cluster {
         owner.map(|node| Conflict::AddressInUse(node.identity.id))
     }
 
-    /// Whether a confirmed conflict holds even while the incumbent is offline.
+    /// Returns whether an earlier, confirmed refusal still applies. It can apply even while the process that holds the
+    /// identity or address is offline.
     fn still_applies(&self, claim: &Claim, refusal: &Refusal) -> bool {
         let incumbent = |id| self.node(id).filter(|node| !node.forgotten);
         refusal.confirmed_at.is_some()
             && match refusal.conflict {
-                // A copy at another address stays out until its process restarts. Without an incarnation a restart
-                // cannot be seen, and at the same address it may be the incumbent's successor.
+                // A duplicate at another address stays refused until its process restarts. This needs an incarnation,
+                // or the restart cannot be detected. At the same address, the process may be a legitimate successor.
                 Conflict::DuplicateIdentity(id) => incumbent(id).is_some_and(|node| {
                     node.standing.is_present()
                         || (claim.incarnation != 0 && node.identity.address != claim.address)

@@ -27,24 +27,28 @@ use super::Uptime;
 use crate::engine::namespace::view::{self, ReplicaSum};
 use crate::engine::tables::{StoreError, Tables};
 
-/// The default of the longest time between two comparisons with a node whose hash differs.
+/// The default for the longest time between two block reports of a node whose replica hash differs from the namenode's.
 pub const RECONCILE_EVERY: Duration = Duration::from_mins(1);
-/// A hash that is the same for so long stands still. Not "since the last message": while a node drops many replicas its
-/// messages follow each other faster than the drops do.
+/// A node's replica hash counts as stable once it is unchanged for this long. Two equal messages in a row are not
+/// enough: during a mass deletion, messages arrive faster than replicas are deleted.
 pub const STILL_AFTER: Duration = Duration::from_secs(1);
-/// An answer that does not come within this time is asked for anew.
+/// A block report request is repeated if the node does not respond within this time.
 pub const ANSWER_MAX: Duration = Duration::from_secs(30);
-/// A node is asked no more often than this, unless it registers: a difference that only time mends (a drop that was
-/// ordered and may be lost) would else be compared as fast as the network carries it.
+/// The minimum time between two block reports of a node, unless it registers again. Otherwise a difference that
+/// resolves only with time, such as a deletion command that may be lost, would cause reports as fast as the network
+/// allows.
 pub const RECONCILE_PAUSE: Duration = Duration::from_secs(1);
-/// Where somebody waits for very many nodes, each is asked so much more seldom: an answer has 40 kB at the least.
+/// The minimum time between block reports that the planner requests, per datanode in the cluster. This bounds the
+/// traffic in large clusters, because each response has at least 40 kB.
 const AWAITED_PAUSE_PER_NODE: Duration = Duration::from_millis(10);
-/// A node that differs is asked for who waits so much more seldom than it takes to compare it: it may list all it has.
+/// If a node's hash differs, the planner's requests for a block report are spaced by this multiple of the last report's
+/// duration, because the node may have to list all its replicas.
 const AWAITED_PAUSE_FACTOR: u32 = 10;
-/// About how many replicas one question may list, in the answer and in our own memory.
+/// The approximate maximum number of replicas that one request covers. It bounds both the response and the namenode's
+/// memory.
 const LISTED_REPLICAS_MAX: u64 = 50_000;
 
-/// The comparisons with all nodes.
+/// The state of the block report comparison with each datanode.
 #[derive(Debug)]
 pub struct BlockReports {
     nodes: BTreeMap<NodeId, Progress>,
@@ -57,40 +61,41 @@ impl Default for BlockReports {
     }
 }
 
-/// What to do next with a node.
+/// The next step in the block report comparison with a datanode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Ask for the hashes of all its buckets.
+    /// Request the hashes of all the node's buckets.
     ReportBuckets,
-    /// Ask for the contents of these buckets.
+    /// Request the replicas in these buckets.
     ListBuckets(Vec<u32>),
-    /// Its hash is right: the node has what it is listed with.
+    /// The node's replica hash matches, so it has all replicas recorded for it.
     Confirmed,
-    /// All buckets were compared, and nothing is missing: the node has what it was listed with when it was asked, at
-    /// this time.
+    /// All buckets were compared and nothing is missing. The node has all replicas that were recorded for it at this
+    /// time, when the report was requested.
     Shown(Uptime),
 }
 
-/// A replica that is not as the durable state says.
+/// A difference between a datanode's block report and the metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Finding {
-    /// The node holds it and is not in its set, or holds another length.
+    /// The node has this replica, but is not among the block's locations or has a different length.
     Unexpected(ReplicaId),
-    /// The node is in its set and does not hold it.
+    /// The node is among the block's locations, but does not have the replica.
     Missing(BlockId, Generation),
 }
 
 #[derive(Debug)]
 struct Progress {
     phase: Phase,
-    /// The hash of the last message, and when it was first heard.
+    /// The replica hash in the latest heartbeat, and when the node first reported that hash.
     root: Option<(Fingerprint, Uptime)>,
     replicas: u64,
-    /// What is kept on the node of blocks that the state does not know, by bucket.
+    /// The hash and count, per bucket, of the node's orphaned replicas that are kept after a restore.
     unknown: BTreeMap<u32, ReplicaSum>,
     compared_at: Option<Uptime>,
     asked_at: Option<Uptime>,
-    /// Their hash and ours when it was asked, and how long not to ask again for the same difference.
+    /// The node's hash and the namenode's at the last request. `pause` is the delay before the same difference is
+    /// compared again.
     asked_about: Option<(Fingerprint, Fingerprint)>,
     pause: Duration,
     /// How long the last comparison took.
@@ -106,11 +111,11 @@ enum Phase {
 
 #[derive(Debug)]
 struct Lists {
-    /// Asked for and not yet answered, each with what must be in the answer.
+    /// The buckets that were requested and not yet received, each with the replicas that it must contain.
     asked: BTreeMap<u32, BTreeMap<BlockId, (Generation, u64)>>,
-    /// Not yet asked for.
+    /// The differing buckets that have not been requested yet.
     waiting: VecDeque<u32>,
-    /// Something was missing.
+    /// Whether this comparison has found a missing replica.
     has_lost: bool,
     until: Uptime,
 }
@@ -132,27 +137,27 @@ impl Progress {
 }
 
 impl BlockReports {
-    /// Compares a node whose hash differs at least once per `reconcile_every`.
+    /// Creates an empty state. A node whose hash differs is compared at least once per `reconcile_every`.
     pub fn new(reconcile_every: Duration) -> Self {
         Self { nodes: BTreeMap::new(), reconcile_every }
     }
 
-    /// The node registered: all that was known of it is to be found out anew.
+    /// Resets the comparison with a node that has registered.
     pub fn registered(&mut self, node: NodeId) {
         self.nodes.insert(node, Progress::new());
     }
 
-    /// Replicas that are kept although the state does not know their blocks, as far as they were listed.
+    /// Returns the number of orphaned replicas that were reported so far and are kept after a restore.
     pub fn unknown_replicas(&self) -> u64 {
         let sums = self.nodes.values().flat_map(|progress| progress.unknown.values());
         sums.map(|sum| sum.count).sum()
     }
 
-    /// A heartbeat with the hash `root` over `count` replicas came. If `is_awaited`, somebody waits for the node to be
-    /// asked.
+    /// Handles a heartbeat whose hash `root` covers `count` replicas, and returns the next step, if any. `is_awaited`
+    /// means that the repair planner is waiting for a fresh block report from this node.
     ///
     /// # Errors
-    /// If the store fails.
+    /// Fails if the store cannot be read.
     pub fn heartbeat(
         &mut self,
         now: Uptime,
@@ -189,7 +194,8 @@ impl BlockReports {
             progress.compared_at = Some(now);
         }
         let is_wanted = is_awaited && progress.has_rested(now, is_same, nodes);
-        // What nothing can be done about, such as a replica that is newer than the state, is compared ever more seldom.
+        // Back off exponentially for a difference that cannot be fixed, such as a replica that is newer than the
+        // metadata.
         let is_repeated = progress.asked_about == Some((root, ours));
         let pause = if is_repeated { progress.pause } else { RECONCILE_PAUSE };
         let is_old = progress.compared_at.is_none_or(|at| now >= at + self.reconcile_every);
@@ -205,10 +211,10 @@ impl BlockReports {
         Ok(Some(Step::ReportBuckets))
     }
 
-    /// The node answered with the hashes of its buckets; those it leaves out are empty.
+    /// Handles a node's bucket hashes, and returns the next step. Buckets that the node omits are empty.
     ///
     /// # Errors
-    /// If the store fails.
+    /// Fails if the store cannot be read.
     pub fn buckets(
         &mut self,
         now: Uptime,
@@ -242,11 +248,11 @@ impl BlockReports {
         progress.ask_next(now, node, tables)
     }
 
-    /// The node answered with the contents of one bucket. Returns what is not as it should be, and the next step
-    /// once all that was asked for has been answered. An answer nobody asked for says nothing.
+    /// Handles a node's list of the replicas in one bucket. Returns the differences from the metadata, and the next
+    /// step once all requested buckets have arrived. A bucket that was not requested is ignored.
     ///
     /// # Errors
-    /// If the store fails.
+    /// Fails if the store cannot be read.
     pub fn listing(
         &mut self,
         now: Uptime,
@@ -267,7 +273,7 @@ impl BlockReports {
         let mut findings = Vec::new();
         for replica in theirs {
             let identity = (replica.generation, replica.length);
-            // A block may be there under several generations.
+            // A node may have the same block under several generation stamps.
             if expected.get(&replica.block).is_some_and(|known| known.0 == replica.generation) {
                 expected.remove(&replica.block);
             }
@@ -295,7 +301,8 @@ impl BlockReports {
 }
 
 impl Progress {
-    /// Whether the node, one of `nodes`, may be asked again because somebody waits for it.
+    /// Returns whether enough time has passed to request another block report for the planner. `nodes` is the number of
+    /// datanodes in the cluster.
     fn has_rested(&self, now: Uptime, is_same: bool, nodes: u32) -> bool {
         let listing = if is_same { Duration::ZERO } else { self.took * AWAITED_PAUSE_FACTOR };
         let pause = listing.max(AWAITED_PAUSE_PER_NODE * nodes);
@@ -303,7 +310,7 @@ impl Progress {
         self.asked_at.is_none_or(|at| now >= at + pause)
     }
 
-    /// Asks for as many of the waiting buckets as one answer may hold.
+    /// Requests as many of the remaining buckets as fit in one response, or ends the comparison if none remain.
     fn ask_next(
         &mut self,
         now: Uptime,

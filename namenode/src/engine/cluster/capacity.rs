@@ -1,8 +1,8 @@
-//! Space that is promised to blocks being written and not yet counted by the datanode's own figures.
+//! Disk space reserved for blocks that are being written, which the datanodes' heartbeats do not reflect yet.
 //!
-//! A block reserves its full size on each target from allocation until it is committed, replaced or given up.
-//! A reservation also ends by itself, so that nothing that is forgotten blocks a disk for ever; it is in memory
-//! only, for after a restart the datanodes' own figures soon tell the truth.
+//! A block reserves its full size on each target from its allocation until it is committed, replaced or abandoned.
+//! Reservations also expire, so a leaked one cannot take up space forever. They are kept only in memory, because after
+//! a restart the heartbeats soon report the real usage.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,22 +11,22 @@ use doldam_proto::id::{BlockId, InodeId, NodeId};
 
 use super::Uptime;
 
-/// A reservation nobody ended is dropped after this time.
+/// A reservation that was never released expires after this time.
 pub const RESERVATION_MAX: Duration = Duration::from_mins(10);
 
-/// All reservations.
+/// The disk space reservations of all blocks that are being written.
 #[derive(Debug, Default)]
 pub struct Reservations {
     blocks: BTreeMap<(InodeId, BlockId), Reservation>,
     sums: Reserved,
 }
 
-/// What is reserved on each node.
+/// The total bytes reserved on each node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Reserved(BTreeMap<NodeId, u64>);
 
 impl Reserved {
-    /// Bytes reserved on a node.
+    /// Returns the bytes reserved on a node.
     pub fn on(&self, node: NodeId) -> u64 {
         self.0.get(&node).copied().unwrap_or(0)
     }
@@ -40,7 +40,7 @@ struct Reservation {
 }
 
 impl Reservations {
-    /// Reserves `bytes` on each of `nodes` for a block of the write `inode`.
+    /// Reserves `bytes` on each of `nodes` for a block of the file `inode`.
     pub fn reserve(
         &mut self,
         now: Uptime,
@@ -58,14 +58,14 @@ impl Reservations {
         self.blocks.insert((inode, block), reservation);
     }
 
-    /// The block was committed, or its attempt replaced.
+    /// Releases the reservation of a block that was committed or replaced.
     pub fn release_block(&mut self, inode: InodeId, block: BlockId) {
         if let Some(reservation) = self.blocks.remove(&(inode, block)) {
             self.give_back(&reservation);
         }
     }
 
-    /// The write was completed or given up.
+    /// Releases all reservations of a file whose write was completed or aborted.
     pub fn release_write(&mut self, inode: InodeId) {
         let blocks = (inode, BlockId(0))..=(inode, BlockId(u64::MAX));
         let blocks: Vec<_> = self.blocks.range(blocks).map(|(key, _)| key.1).collect();
@@ -74,7 +74,7 @@ impl Reservations {
         }
     }
 
-    /// Drops what nobody ended in time.
+    /// Releases the reservations that have expired.
     pub fn expire(&mut self, now: Uptime) {
         let due = self.blocks.iter().filter(|(_, reservation)| reservation.until <= now);
         let due: Vec<_> = due.map(|(key, _)| *key).collect();
@@ -83,7 +83,7 @@ impl Reservations {
         }
     }
 
-    /// What is reserved on each node now.
+    /// Returns the total bytes reserved on each node.
     pub fn sums(&self) -> &Reserved {
         &self.sums
     }

@@ -1,9 +1,9 @@
-//! From registrations, heartbeats, closed streams and silence to the standing of each node.
+//! Derives each datanode's liveness from its registrations, heartbeats, closed streams and timeouts.
 //!
-//! A closed stream makes a node suspect at once, so a killed process is noticed in milliseconds; silence does the
-//! same after `suspect_after`. Silence of `dead_after` makes it dead, whatever came before. Each registration
-//! admits exactly one heartbeat stream and closes the previous one. [`admission`](super::admission) decides who may
-//! register.
+//! A closed stream makes a node suspect (stale, in HDFS terms) immediately, so a killed process is noticed in
+//! milliseconds. A node also becomes suspect after `suspect_after` without a heartbeat, and dead after `dead_after`,
+//! whatever its previous state. Each registration admits exactly one heartbeat stream and closes the previous one.
+//! [`admission`](super::admission) decides which process may register.
 
 use std::time::Duration;
 
@@ -12,41 +12,43 @@ use doldam_proto::id::NodeId;
 use super::node::{Liveness, Load, Node, NodeIdentity, Session, Stream};
 use super::{Cluster, Uptime};
 
-/// How long a node may be silent.
+/// The heartbeat timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LivenessLimits {
-    /// Silence from which on a node is suspect.
+    /// The time without a heartbeat after which a node is suspect.
     pub suspect_after: Duration,
-    /// Silence from which on it is dead; longer than `suspect_after`.
+    /// The time without a heartbeat after which a node is dead. It is longer than `suspect_after`.
     pub dead_after: Duration,
 }
 
-/// What changed for a node.
+/// A change of a datanode's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transition {
-    /// It registered: what it was ordered before is void, and what it holds is to be confirmed.
+    /// The node registered. Earlier commands to it are void, and its replicas must be confirmed by a block report.
     Registered(NodeId),
-    /// It is there: it may take blocks and orders.
+    /// The node became live, and can receive blocks and commands.
     Live(NodeId),
-    /// It may have left.
+    /// The node became suspect: its stream closed or its heartbeats stopped.
     Suspect(NodeId),
-    /// It is gone.
+    /// The node was declared dead.
     Dead(NodeId),
-    /// An administrator decided something about it.
+    /// An administrator changed the node's admin state.
     ModeChanged(NodeId),
-    /// Its maintenance, which was to last until this time of the wall clock, is over: it is in service again.
+    /// The node's maintenance period expired, and it is back in service. The number is the period's wall-clock end time
+    /// in milliseconds.
     MaintenanceOver(NodeId, u64),
-    /// The stream of this session is to be closed: it was superseded, or its node is dead.
+    /// This session's stream must be closed, because it was superseded or its node is dead.
     CloseStream(NodeId, Session),
 }
 
-/// A heartbeat from a stream that is not, or no longer, the one of the node's latest registration.
+/// The error for a heartbeat on a stream that does not belong to the node's latest registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("datanode {0} must register before it sends heartbeats")]
 pub struct NotRegistered(pub NodeId);
 
 impl Cluster {
-    /// A node registered: it is *joining* until its first heartbeat, and what it holds is to be confirmed.
+    /// Records a registration. The node is *joining* until its first heartbeat, and unconfirmed until its block report
+    /// is processed.
     pub fn register(
         &mut self,
         now: Uptime,
@@ -74,10 +76,11 @@ impl Cluster {
         transitions
     }
 
-    /// The first message of a heartbeat stream came; answers the session the stream belongs to from now on.
+    /// Opens a heartbeat stream when its first message arrives, and returns the session that the stream belongs to.
     ///
     /// # Errors
-    /// Unless the node has registered in this run and has not yet opened a stream since.
+    /// Fails if the node has not registered since the namenode started, or has already opened a stream since it last
+    /// registered.
     pub fn open_stream(&mut self, id: NodeId) -> Result<Session, NotRegistered> {
         let node = self.nodes.get_mut(&id).filter(|node| node.stream == Stream::Admitted);
         let node = node.ok_or(NotRegistered(id))?;
@@ -85,10 +88,10 @@ impl Cluster {
         Ok(node.session)
     }
 
-    /// A heartbeat came over the stream of `session`.
+    /// Records a heartbeat on the stream of `session`, which makes the node live.
     ///
     /// # Errors
-    /// If that is not the open stream of the node's latest registration.
+    /// Fails if that is not the open stream of the node's latest registration.
     pub fn heartbeat(
         &mut self,
         now: Uptime,
@@ -107,7 +110,8 @@ impl Cluster {
         Ok((before != Liveness::Live).then_some(Transition::Live(id)))
     }
 
-    /// The stream of `session` ended. Says nothing about a node that has registered anew since.
+    /// Records that the stream of `session` has ended, which makes the node suspect. Does nothing if the node has
+    /// registered again since.
     pub fn stream_closed(
         &mut self,
         now: Uptime,
@@ -121,14 +125,14 @@ impl Cluster {
         node.lose(now)
     }
 
-    /// What the node holds was compared with what it should hold; whether that is news. It counts only once the node
-    /// itself knows that it holds it.
+    /// Marks the node's block report as confirmed, and returns whether it was unconfirmed before. Does nothing while
+    /// the node still has replicas to verify after a power failure.
     pub fn confirm(&mut self, id: NodeId) -> bool {
         let node = self.nodes.get_mut(&id).filter(|node| node.load.unverified == 0);
         node.is_some_and(|node| !std::mem::replace(&mut node.confirmed, true))
     }
 
-    /// Lets time pass: who has been silent for too long?
+    /// Applies the timeouts that are due at `now`: heartbeats, maintenance periods and remembered refusals.
     pub fn tick(&mut self, now: Uptime) -> Vec<Transition> {
         let limits = self.limits;
         let mut transitions = Vec::new();

@@ -1,13 +1,13 @@
-//! What an administrator decided about a node, beside what is seen of it.
+//! A datanode's admin state (`Mode`), which is independent of its liveness.
 //!
-//! | mode | new replicas | reads, source of copies | its replicas count | ends by |
+//! | Mode | Gets new replicas | Serves reads and copies | Its replicas count | Ends by |
 //! |---|---|---|---|---|
-//! | in service | yes | yes | as its standing says | |
-//! | draining | no | yes | not: others must be enough | recommission |
-//! | maintenance | no | yes | also while it is away, if enough live ones are elsewhere | its time, recommission |
+//! | in service | yes | yes | according to its liveness | |
+//! | draining | no | yes | no | recommissioning |
+//! | maintenance | no | yes | even while offline, if enough live replicas are elsewhere | expiry, recommissioning |
 //!
-//! The decision is durable state; here is what it means in this run. The end of a maintenance is on the monotonic
-//! clock: after a restart it is at most as far away as the maintenance was to last.
+//! The administrator's decision is durable state, and this module holds its in-memory form. Maintenance ends by the
+//! monotonic clock. After a restart, the remaining time is at most the original duration.
 
 use std::time::Duration;
 
@@ -16,29 +16,30 @@ use doldam_proto::id::NodeId;
 use super::{Cluster, Liveness, Node, Transition, Uptime};
 use crate::engine::namespace::view::Decision;
 
-/// See the module.
+/// A datanode's admin state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
-    /// As any node.
+    /// Normal operation.
     #[default]
     InService,
-    /// It is to be emptied.
+    /// Decommissioning: the node's replicas are being moved to other nodes.
     Draining {
-        /// Fewer replicas than wanted are enough if there are too few nodes for more.
+        /// Whether blocks may end up below their replication factor if too few nodes remain.
         accept_fewer: bool,
     },
-    /// It may be away for a while.
+    /// The node may be offline for a limited time without causing re-replication.
     Maintenance {
-        /// Until then.
+        /// The end of the maintenance period, on the monotonic clock.
         until: Uptime,
-        /// The same for people and for the record, by the wall clock.
+        /// The end of the maintenance period in wall-clock milliseconds, as displayed and stored.
         until_ms: u64,
     },
 }
 
 impl Mode {
-    /// What `decision` means at `now`, when the wall clock shows `wall_ms`. A wall clock that jumped makes a
-    /// maintenance end early or late, but never makes it longer than it was to be.
+    /// Converts a stored admin state to its in-memory form. `now` and `wall_ms` are the current monotonic and
+    /// wall-clock times. A jump of the wall clock can move the end of a maintenance period, but the remaining time
+    /// never exceeds its original duration.
     pub fn of(decision: Decision, now: Uptime, wall_ms: u64) -> Self {
         match decision {
             Decision::InService => Self::InService,
@@ -51,59 +52,60 @@ impl Mode {
         }
     }
 
-    /// Whether it may take new replicas, as far as administrators have a say.
+    /// Returns whether the admin state allows the node to receive new replicas.
     pub fn is_in_service(self) -> bool {
         self == Self::InService
     }
 
-    /// Whether it is to be emptied.
+    /// Returns whether the node is being decommissioned.
     pub fn is_draining(self) -> bool {
         matches!(self, Self::Draining { .. })
     }
 
-    /// Whether it may be away.
+    /// Returns whether the node is in maintenance.
     pub fn is_maintenance(self) -> bool {
         matches!(self, Self::Maintenance { .. })
     }
 }
 
 impl Cluster {
-    /// The mode of a node; one that is not known is in service.
+    /// Returns a node's admin state. An unknown node counts as in service.
     pub fn mode(&self, id: NodeId) -> Mode {
         self.node(id).map_or(Mode::InService, |node| node.mode)
     }
 
-    /// An administrator decided; a node that is not known is left out.
+    /// Sets a node's admin state. Does nothing if the node is unknown.
     pub fn set_mode(&mut self, id: NodeId, mode: Mode) -> Option<Transition> {
         let node = self.nodes.get_mut(&id)?;
         node.mode = mode;
         Some(Transition::ModeChanged(id))
     }
 
-    /// Live nodes that may take new replicas.
+    /// Returns the nodes that can receive new replicas: those that are live and in service.
     pub fn takers(&self) -> impl Iterator<Item = &Node> {
         self.nodes().filter(|node| node.standing() == Liveness::Live && node.mode.is_in_service())
     }
 
-    /// Nodes in service that are not dead: how many replicas of a block there can be in the long run.
+    /// Returns the number of nodes that are in service and not dead. This bounds the replicas that a block can keep in
+    /// the long run.
     pub fn nodes_in_service(&self) -> usize {
         let counts = |node: &&Node| node.mode.is_in_service() && node.standing().is_present();
         self.nodes().filter(counts).count()
     }
 
-    /// How many live replicas a block must have elsewhere while a holder is in maintenance.
+    /// Returns how many live replicas a block needs elsewhere while one of its nodes is in maintenance.
     pub fn maintenance_live_min(&self) -> usize {
         self.maintenance_live_min
     }
 
-    /// The same, to be set at the start.
+    /// Sets how many live replicas a block needs elsewhere while one of its nodes is in maintenance.
     #[must_use]
     pub fn with_maintenance_live_min(mut self, live_min: usize) -> Self {
         self.maintenance_live_min = live_min;
         self
     }
 
-    /// Ends what is to end by `now`.
+    /// Returns nodes to service whose maintenance period has expired by `now`.
     pub(super) fn end_maintenances(&mut self, now: Uptime, transitions: &mut Vec<Transition>) {
         for node in self.nodes.values_mut() {
             if let Mode::Maintenance { until, until_ms } = node.mode

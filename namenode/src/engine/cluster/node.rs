@@ -1,52 +1,53 @@
-//! One datanode, and what is allowed with it in each state.
+//! The in-memory state of one datanode, and how each liveness state affects its use.
 //!
-//! | standing | new blocks | reads | source of a copy | its replicas count as | opens by |
+//! | Liveness | New blocks | Read order | Copy source | Its replicas count as | Entered by |
 //! |---|---|---|---|---|---|
 //! | awaited | no | last | no | present | start of the namenode |
 //! | joining | no | last | no | present | registration |
 //! | live | yes | first | yes | live | first heartbeat of a stream |
-//! | suspect | no | last | no | present, but urgent if only one live one is left | closed stream, short silence |
-//! | dead | no | after all others | no | gone | long silence |
+//! | suspect | no | last | no | present, but a sole live replica is copied | closed stream, `suspect_after` |
+//! | dead | no | after all others | no | lost | `dead_after` |
 
 use doldam_proto::id::{NodeId, NodeUuid};
 use doldam_proto::node::{NodeAddress, NodeState};
 
 use super::{Mode, Uptime};
 
-/// Which node it is, as the durable state has it.
+/// A datanode's identity, as stored in the metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeIdentity {
-    /// Short id.
+    /// The short id that the namenode assigned.
     pub id: NodeId,
-    /// As the node knows itself.
+    /// The UUID stored in the node's data directories.
     pub uuid: NodeUuid,
-    /// `HOST:PORT` of its block stream server.
+    /// The `HOST:PORT` of the node's data transfer server.
     pub address: String,
-    /// Such as `/r1`.
+    /// The node's rack, such as `/r1`.
     pub rack: String,
 }
 
-/// One registration of a node; a heartbeat stream belongs to exactly one. Counts up from 1 in each run.
+/// Identifies one registration of a datanode. Each heartbeat stream belongs to exactly one session. Numbers start at 1
+/// whenever the namenode starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Session(pub u64);
 
-/// What may be done with a node; see the table of this module.
+/// A datanode's liveness. The module documentation lists how each state affects the node's use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Liveness {
-    /// Known from an earlier run of the namenode and not heard of in this one.
+    /// Known from the stored metadata, but not registered since the namenode started.
     Awaited,
-    /// Registered, but its heartbeats have not begun.
+    /// Registered, but has not sent a heartbeat yet.
     Joining,
-    /// Heard of lately.
+    /// Has sent a heartbeat recently.
     Live,
-    /// Its stream closed or it fell silent.
+    /// Disconnected, or has missed heartbeats. HDFS calls this stale.
     Suspect,
-    /// Silent for so long that what it held is rebuilt elsewhere.
+    /// Unresponsive for so long that its blocks are re-replicated.
     Dead,
 }
 
 impl Liveness {
-    /// The same for peers, who know three states.
+    /// Maps the liveness to the three states of the wire protocol.
     pub fn state(self) -> NodeState {
         match self {
             Self::Live => NodeState::Live,
@@ -55,112 +56,114 @@ impl Liveness {
         }
     }
 
-    /// Whether it may take new blocks, serve as the source of a copy and be read first.
+    /// Returns whether the node is live, so that it can receive new blocks, serve as a copy source and be read first.
     pub fn is_live(self) -> bool {
         self == Self::Live
     }
 
-    /// Whether its replicas are believed to be there still.
+    /// Returns whether the node's replicas are assumed to still exist.
     pub fn is_present(self) -> bool {
         self != Self::Dead
     }
 
-    /// Whether it was there and left: reason to hurry for blocks with one live replica.
+    /// Returns whether the node is suspect or dead, which makes its blocks with only one live replica urgent.
     pub fn is_lost(self) -> bool {
         matches!(self, Self::Suspect | Self::Dead)
     }
 }
 
-/// What a node last said about itself.
+/// The usage and statistics from a datanode's latest heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Load {
-    /// Bytes of its working volumes.
+    /// The total size of the node's working volumes, in bytes.
     pub capacity: u64,
-    /// Bytes taken by blocks.
+    /// The bytes used by blocks.
     pub used: u64,
-    /// Bytes it would still take.
+    /// The bytes available for new blocks.
     pub available: u64,
-    /// Block streams open right now.
+    /// The number of open block streams.
     pub active_streams: u32,
-    /// Final replicas.
+    /// The number of finalized replicas.
     pub replicas: u64,
-    /// Of these, replicas that a loss of power may have spoiled, and that it has not verified yet.
+    /// The number of finalized replicas that a power failure may have corrupted, and that the node has not verified
+    /// yet.
     pub unverified: u64,
-    /// Paths of volumes that failed, and why.
+    /// The path of each failed volume, with the cause.
     pub failed_volumes: Vec<String>,
-    /// Complete verifications of the working volume that had the fewest.
+    /// The lowest number of complete block scanner passes among the working volumes.
     pub scrub_passes: u64,
-    /// No replica has not been verified for longer, in seconds; 0 before the first verification began.
+    /// The longest time that any replica has gone unverified, in seconds; 0 before the first scan began.
     pub scrub_oldest_secs: u64,
-    /// Its wall clock to ours, in milliseconds; 0 if it is not known.
+    /// How far the node's wall clock is ahead of the namenode's, in milliseconds; 0 if unknown.
     pub clock_ahead_ms: i64,
-    /// Of late, to put a block on stable storage in the slowest volume, in microseconds; 0 if none was written.
+    /// The recent time to sync a block on the slowest volume, in microseconds; 0 if no block was written.
     pub sync_us: u64,
-    /// Each working volume.
+    /// The statistics of each working volume.
     pub volumes: Vec<VolumeLoad>,
-    /// Bytes of blocks that came in since it started.
+    /// The block bytes received since the datanode started.
     pub received_bytes: u64,
-    /// Bytes of blocks that went out since it started.
+    /// The block bytes sent since the datanode started.
     pub sent_bytes: u64,
 }
 
-/// What it said about a volume that works.
+/// The statistics that a datanode reports for one working volume.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct VolumeLoad {
-    /// Where it is on its node.
+    /// The path of the data directory on the datanode.
     pub path: String,
-    /// Bytes of its disk.
+    /// The size of the disk, in bytes.
     pub capacity: u64,
-    /// Bytes it would still take.
+    /// The bytes available for new blocks.
     pub available: u64,
-    /// Of late, to put a block on stable storage there, in microseconds; 0 if none was written.
+    /// The recent time to sync a block on this volume, in microseconds; 0 if no block was written.
     pub sync_us: u64,
 }
 
-/// A datanode in this run of the namenode.
+/// The namenode's in-memory state for one datanode.
 #[derive(Debug, Clone)]
 pub struct Node {
-    /// Which one.
+    /// The node's ids, address and rack.
     pub identity: NodeIdentity,
-    /// Version of its software; empty until it registers.
+    /// The node's software version; empty until it registers.
     pub version: String,
     /// `HOST:PORT` for clients outside its network; empty if it has none, and until it registers.
     pub external_address: String,
-    /// Its last word about itself.
+    /// The usage and statistics from the node's latest heartbeat.
     pub load: Load,
-    /// Whether this run has compared what it holds with what it should hold since it last registered.
-    /// Nothing is deleted on account of replicas of a node that is not confirmed.
+    /// Whether the node's block report has been reconciled with the metadata since it last registered. Replicas on an
+    /// unconfirmed node never justify deleting another replica.
     pub confirmed: bool,
-    /// What an administrator decided about it.
+    /// The node's admin state.
     pub mode: Mode,
     pub(super) standing: Liveness,
     pub(super) heard_at: Uptime,
     pub(super) lost_at: Option<Uptime>,
     pub(super) session: Session,
     pub(super) stream: Stream,
-    /// Identifies the process of its latest registration; 0 if that did not send one.
+    /// Identifies the datanode process that registered last; 0 if that process sent no incarnation number.
     pub(super) incarnation: u64,
-    /// Until when writes wait for it after a namenode restart.
+    /// The time until which writes wait for this node to return after a namenode restart.
     pub(super) expected_until: Uptime,
     pub(super) replaced_by: Option<NodeId>,
-    /// Its absence does not pause repair. The next heartbeat clears this.
+    /// Whether the node is not expected back, so that its absence does not pause repair. The next heartbeat clears
+    /// this.
     pub(super) written_off: bool,
     pub(super) forgotten: bool,
 }
 
-/// Where a session stands with its heartbeat stream.
+/// The state of a session's heartbeat stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stream {
-    /// A registration admits one stream, which is not open yet.
+    /// The node has registered and may open one stream, but has not done so yet.
     Admitted,
-    /// Open.
+    /// The stream is open.
     Open,
-    /// Was open, or never admitted: the node must register.
+    /// The stream has ended or was never admitted. The node must register before it opens another.
     Closed,
 }
 
 impl Node {
-    /// A node that the durable state knows, before it is heard of.
+    /// Creates the state of a known node that has not contacted this namenode yet.
     pub(super) fn awaited(identity: NodeIdentity, now: Uptime) -> Self {
         Self {
             identity,
@@ -182,42 +185,42 @@ impl Node {
         }
     }
 
-    /// What may be done with it.
+    /// Returns the node's liveness.
     pub fn standing(&self) -> Liveness {
         self.standing
     }
 
-    /// When it was last heard of, or the start of this run.
+    /// Returns the time of the node's last heartbeat or registration, or the namenode's start time if there was none.
     pub fn heard_at(&self) -> Uptime {
         self.heard_at
     }
 
-    /// Since when it is suspect or dead; `None` while it is neither.
+    /// Returns when the node became suspect or dead, or `None` if it has sent a heartbeat since or was never lost.
     pub fn lost_at(&self) -> Option<Uptime> {
         self.lost_at
     }
 
-    /// Its latest registration.
+    /// Returns the session of the node's latest registration.
     pub fn session(&self) -> Session {
         self.session
     }
 
-    /// Whether orders reach it.
+    /// Returns whether the node's heartbeat stream is open, so that commands can reach it.
     pub fn has_stream(&self) -> bool {
         self.stream == Stream::Open
     }
 
-    /// Whether a process has registered as this node and is not yet suspected to be gone.
+    /// Returns whether a process has registered as this node and is neither suspect nor dead.
     pub fn is_connected(&self) -> bool {
         matches!(self.standing, Liveness::Joining | Liveness::Live)
     }
 
-    /// The datanode that registered at its address since it was last connected.
+    /// Returns the other datanode that has taken over this node's address, if any.
     pub fn replaced_by(&self) -> Option<NodeId> {
         self.replaced_by
     }
 
-    /// As a peer needs it.
+    /// Returns the node's id, address, rack and state as sent to clients and datanodes.
     pub fn to_address(&self) -> NodeAddress {
         NodeAddress {
             id: self.identity.id,

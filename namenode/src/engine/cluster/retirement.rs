@@ -8,7 +8,8 @@ use doldam_proto::id::NodeId;
 use super::{Cluster, Mode, Node, Transition, Uptime};
 
 impl Node {
-    /// Whether its presence or absence says something about the network, and so counts for the repair pause.
+    /// Returns whether the node should be online. Only such nodes count when deciding whether a mass outage pauses
+    /// repair.
     pub fn is_expected(&self) -> bool {
         self.mode.is_in_service() && !self.written_off && self.replaced_by.is_none()
     }
@@ -32,7 +33,7 @@ impl Cluster {
         transitions
     }
 
-    /// The forgotten datanodes, in order of id.
+    /// Returns the datanodes that an administrator removed (forgot), in order of id.
     pub fn forgotten(&self) -> impl Iterator<Item = &Node> {
         self.nodes.values().filter(|node| node.forgotten)
     }

@@ -11,15 +11,16 @@ use doldam_proto::node::is_on_host;
 
 use super::{Cluster, Node, NodeIdentity};
 
-/// Rack of a node that names none.
+/// The rack of a node that has none configured.
 pub const DEFAULT_RACK: &str = "/default";
-/// Longest name of a rack, in bytes.
+/// The maximum length of a rack name, in bytes.
 pub const RACK_BYTES_MAX: usize = 255;
 
-/// A rack in its one normal form: starts with `/`, no slash at the end; an empty text is the default rack.
+/// Normalizes a rack name, which must start with `/`, by removing trailing slashes. An empty name means the default
+/// rack.
 ///
 /// # Errors
-/// The rule that `text` breaks.
+/// Returns the naming rule that `text` violates.
 pub fn normal_rack(text: &str) -> Result<String, &'static str> {
     let rack = text.trim_end_matches('/');
     if text.is_empty() {
@@ -38,7 +39,7 @@ pub fn normal_rack(text: &str) -> Result<String, &'static str> {
 /// The rack and host of a datanode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location<'a> {
-    /// Such as `/r1`.
+    /// The rack name, such as `/r1`.
     pub rack: &'a str,
     /// The advertised address without its port.
     pub host: &'a str,
@@ -64,7 +65,7 @@ impl SharedDomain<'_> {
 }
 
 impl NodeIdentity {
-    /// Its rack and host.
+    /// Returns the node's rack and host.
     pub fn location(&self) -> Location<'_> {
         let host = self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host);
         Location { rack: &self.rack, host }
@@ -78,7 +79,7 @@ impl Cluster {
         self.node(id).map_or(unknown, |node| node.identity.location())
     }
 
-    /// The distinct hosts of these nodes.
+    /// Returns the distinct hosts of these nodes.
     pub fn hosts<'a>(
         &'a self,
         nodes: impl IntoIterator<Item = &'a NodeId>,
@@ -96,22 +97,22 @@ impl Cluster {
         locations.all(|other| other.rack == first.rack).then_some(SharedDomain::Rack(first.rack))
     }
 
-    /// The rack of a node; the default one if it is not known.
+    /// Returns a node's rack, or the default rack if the node is unknown.
     pub fn rack(&self, id: NodeId) -> &str {
         self.node(id).map_or(DEFAULT_RACK, |node| &node.identity.rack)
     }
 
-    /// The racks these nodes stand in.
+    /// Returns the distinct racks of these nodes.
     pub fn racks<'a>(&'a self, nodes: impl IntoIterator<Item = &'a NodeId>) -> BTreeSet<&'a str> {
         nodes.into_iter().map(|id| self.rack(*id)).collect()
     }
 
-    /// Whether the node runs on the host that `hosts`, a list with commas, are the names of.
+    /// Returns whether the node runs on the given host. `hosts` lists that host's names, separated by commas.
     pub fn is_on_host(&self, id: NodeId, hosts: &str) -> bool {
         self.node(id).is_some_and(|node| is_on_host(&node.identity.address, hosts))
     }
 
-    /// The rack of a host, which is that of any node that runs there; empty if none does.
+    /// Returns the rack of any datanode on the given host, or an empty string if none runs there.
     pub fn rack_of_host(&self, hosts: &str) -> &str {
         let there = |node: &&Node| is_on_host(&node.identity.address, hosts);
         let found = self.nodes().find(there).filter(|_| !hosts.is_empty());

@@ -1,5 +1,4 @@
-//! Every extended attribute belongs to an inode, which knows how many it has; permissions have no bits that mean
-//! nothing.
+//! Checks that every extended attribute belongs to an inode that counts it, and that permissions have only valid bits.
 
 use std::collections::BTreeMap;
 

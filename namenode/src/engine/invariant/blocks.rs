@@ -1,4 +1,4 @@
-//! Blocks have one owner each, and the blocks of a complete file are all of it.
+//! Checks that each block has one owner, and that the blocks of a complete file cover all of it.
 
 use std::collections::BTreeMap;
 
@@ -79,7 +79,7 @@ fn check_block(
     if (block.open.is_some() || block.flushed.is_some())
         && is_written.is_none_or(|write| !write.visible)
     {
-        // What was unlinked keeps them until it is collected.
+        // An unlinked file keeps its open blocks until it is garbage collected.
         if !state.inodes.get(&inode).is_some_and(|record| Snapshot::is_unlinked(inode, record)) {
             wrong("is open in a file that is not visible, or not being written");
         }
@@ -96,8 +96,8 @@ fn check_block(
     }
 }
 
-/// A file with a name: what readers see of its blocks is all of it, and their digest is the file's. Nothing else is
-/// left of one that is closed.
+/// Checks a linked file: its visible blocks must add up to its length and digest. A closed file must have no other
+/// blocks.
 fn check_file(state: &Snapshot, id: InodeId, file: &FileRecord, found: &mut Findings) {
     let mut tree = FileTree::new();
     let mut length = 0_u64;
@@ -106,7 +106,7 @@ fn check_file(state: &Snapshot, id: InodeId, file: &FileRecord, found: &mut Find
         let index = index_for_readers(file, position);
         let Some(block) = state.blocks.get(&(id, index)) else {
             wrong(format!("block {position} is missing"));
-            break; // A damaged count may be anything.
+            break; // A damaged block count may be huge.
         };
         let Some(seen) = seen(block) else {
             wrong(format!("block {position} is visible but has no data"));

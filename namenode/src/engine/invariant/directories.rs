@@ -1,4 +1,5 @@
-//! The totals of a directory are the sums of what is below it; changes there are noted all the way up.
+//! Checks that each directory's totals (content summary) match its subtree, and that changes are marked on all
+//! ancestors.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ pub(super) fn check(
     found: &mut Findings,
 ) -> Result<(), StoreError> {
     if !state.counters.totals_kept {
-        return Ok(()); // Of a state from before; they are counted at the start.
+        return Ok(()); // An older release wrote this state. Its totals are computed at start-up.
     }
     let mut expected: BTreeMap<InodeId, (u64, DirectoryTotals)> = BTreeMap::new();
     for (id, record) in state.inodes.iter().filter(|(_, record)| record.file.is_none()) {
@@ -24,7 +25,7 @@ pub(super) fn check(
     }
     for record in state.inodes.values() {
         let mut above = InodeId(record.parent_id);
-        // Directories that hold each other are another check's finding.
+        // The bound guards against directory cycles, which another check reports.
         for _ in 0..=state.inodes.len() {
             let Some((parent, below)) = expected.get_mut(&above) else { break };
             add(below, &own(record));

@@ -1,4 +1,4 @@
-//! Replicas, fingerprints and debts follow from the records of committed blocks.
+//! Checks that the replica, fingerprint and mis-replication tables match the records of the committed blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What is kept for snapshots is known by snapshot, and counted where it leads to.
+//! Checks that the values saved for snapshots are indexed by snapshot, and that their references to inodes are counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +56,8 @@ pub(super) fn check(
     check_counts(state, tables, found)
 }
 
-/// Of a file that only snapshots see nothing is left that none shows, once all that is gone is collected.
+/// Checks that a file which survives only in snapshots keeps no block that is invisible in all of them. This holds once
+/// all garbage is collected.
 fn check_leftovers(
     state: &Snapshot,
     tables: &dyn Tables,

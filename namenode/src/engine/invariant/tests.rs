@@ -1,5 +1,5 @@
-//! Each property finds its violation: one record is changed in a sound state, and the table it
-//! shows in is named.
+//! Tests that each invariant is checked: one record of a valid state is changed, and a violation must name the expected
+//! table.
 
 use bytes::Bytes;
 use doldam_proto::wire::{CountersRecord, InodeRecord, SkippedBlocks, SkippedRange, TotalsRecord};

@@ -1,5 +1,5 @@
-//! Ids not given yet are above those given, none that was skipped is given, totals are sums, and nodes are known by
-//! both their ids.
+//! Checks that the next ids are above all ids in use, that no skipped block id is in use, that the global counters
+//! match the records, and that each datanode is indexed by both id and UUID.
 
 use std::collections::BTreeMap;
 

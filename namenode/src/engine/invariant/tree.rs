@@ -1,4 +1,5 @@
-//! Every inode has exactly one place, and every way up ends at the root or at something unlinked.
+//! Checks that every inode is in exactly one place, and that every chain of parents ends at the root or at an unlinked
+//! inode.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Reservations, leases and kept requests.
+//! Checks the path reservations, the leases and the retry cache.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,22 +10,22 @@ use doldam_proto::limits::GROUP_BYTES;
 use super::RecoveredReplica;
 use crate::engine::namespace::view::Recovering;
 
-/// What a block is to end as, and who is to make it so.
+/// The final length and hash of a recovered block, and the datanodes that are to finalize it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Agreed {
     pub(super) length: u64,
     pub(super) chaining_value: ChainingValue,
-    /// Of block 0.
+    /// For a file's first block, the digest of a file that ends with this block.
     pub(super) root_value: Option<FileDigest>,
     pub(super) nodes: Vec<NodeId>,
 }
 
-/// The longest start of the block that all replicas agree on that have what readers see; `None` if none has.
+/// Returns the longest common prefix of the replicas that have all flushed bytes, or `None` if no replica has them.
 ///
-/// What one replica alone has behind that is not believed: nobody can say whether it is what was written. If what
-/// readers see ends inside a group, a longer replica is not known to lead to it by its values: its node checks when it
-/// is ordered to make that of it. So a start that is shorter than what readers see never results, and a wrong one
-/// only if two nodes have the same wrong bytes.
+/// Unflushed bytes that only one replica has are discarded, because nothing confirms that the writer sent them. If the
+/// flushed bytes end inside a checksum group, the group hashes of a longer replica cannot prove that it starts with
+/// them. Its datanode checks that when it finalizes the replica. So the result is never shorter than the flushed
+/// length, and is wrong only if two nodes have the same wrong bytes.
 pub(super) fn agree(
     what: &Recovering,
     found: &BTreeMap<NodeId, RecoveredReplica>,
@@ -49,7 +49,8 @@ pub(super) fn agree(
     })
 }
 
-/// Whether a replica has what readers see: as its node says, or as far as its values tell.
+/// Returns whether a replica may have all flushed bytes, according to its datanode's own check or else its group
+/// hashes.
 fn may_lead_to(replica: &RecoveredReplica, what: &Recovering) -> bool {
     if replica.length < what.length || replica.length > what.block_bytes {
         return false;
@@ -62,11 +63,12 @@ fn may_lead_to(replica: &RecoveredReplica, what: &Recovering) -> bool {
     !is_told || subtree_value(&replica.groups[..groups]) == Some(what.chaining_value)
 }
 
-/// Bytes from the start on that two replicas have in common, as far as their values tell.
+/// Returns the length of the common prefix of two replicas, as far as their group hashes prove it.
 fn common_bytes(one: &RecoveredReplica, other: &RecoveredReplica) -> u64 {
     let pairs = one.groups.iter().zip(&other.groups);
     let equal = pairs.take_while(|(one, other)| one == other).count() as u64;
-    // A group that is not full in both is another group, whatever the chance.
+    // Unless the replicas are identical, count only groups that are full in both, even if a partial group's hash
+    // matches.
     let full = one.length.min(other.length) / GROUP_BYTES;
     if one.length == other.length && equal == one.groups.len() as u64 {
         one.length
@@ -75,7 +77,8 @@ fn common_bytes(one: &RecoveredReplica, other: &RecoveredReplica) -> u64 {
     }
 }
 
-/// The values of the first `length` bytes, which all of `good` have; `None` if there is none, or they cannot be told.
+/// Returns the hashes of the first `length` bytes, which all replicas in `good` share. Returns `None` if `good` is
+/// empty or the hashes cannot be derived.
 pub(super) fn start_of(
     what: &Recovering,
     good: &[(&NodeId, &RecoveredReplica)],
@@ -85,7 +88,7 @@ pub(super) fn start_of(
     let groups = first.groups.get(..groups_of(length))?.to_vec();
     let first_root = good.iter().find_map(|(_, replica)| replica.first_root);
     let digest = BlockTree::from_full_groups(what.file_offset, groups, first_root).digest()?;
-    // A file of one group has no digest but the root value of that.
+    // A file's first block needs a root hash. For a single checksum group, it cannot be derived from the group's hash.
     let has_root = digest.root_value.is_some() || what.file_offset != 0;
     has_root.then_some((digest.chaining_value, digest.root_value))
 }

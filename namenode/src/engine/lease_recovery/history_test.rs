@@ -1,6 +1,8 @@
-//! Random replicas with parts of one stream, some of them damaged; random losses of orders and nodes, and restarts.
-//! In the end the file is closed, not shorter than readers saw it, and with nothing but what was written. If all nodes
-//! lost power it may be shorter, but not before all have answered, and not shorter than what was on stable storage.
+//! Property tests of lease recovery. Replicas hold random prefixes of the written data, some of them corrupt. Commands
+//! and nodes are lost at random, and the namenode restarts.
+//!
+//! In the end the file must be closed, with all flushed bytes and only bytes that were written. If all nodes lost power
+//! it may be shorter, but only after all have responded, and never shorter than its synced length.
 
 use std::time::Duration;
 
@@ -31,7 +33,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Near the bounds of groups more often than not.
+/// Generates block lengths, often at or just after a checksum group boundary.
 fn length() -> impl Strategy<Value = u64> {
     prop_oneof![
         1..=BLOCK_BYTES,
@@ -64,7 +66,7 @@ proptest! {
         damages in prop::collection::vec((1..3_u32, any::<Index>()), 0..3),
         ops in prop::collection::vec(op(), 0..40),
     ) {
-        // One node has it all, and is not damaged.
+        // The first node has all flushed bytes and is never corrupted.
         let lengths: Vec<u64> = std::iter::once(flushed.max(written[0])).chain(written).collect();
         let mut world = World::new(&lengths, flushed);
         for (node, at) in damages {
@@ -100,7 +102,7 @@ proptest! {
         closed in any::<bool>(),
         ops in prop::collection::vec(op(), 0..40),
     ) {
-        // Each has at least what is on stable storage, and behind that what the power loss left.
+        // Each replica has at least the synced bytes, followed by any bytes that survived the power failure.
         let (synced, flushed) = (synced.min(flushed), synced.max(flushed));
         let lengths: Vec<u64> = left.iter().map(|(length, ..)| synced.max(*length)).collect();
         let mut world = if closed && synced < flushed {

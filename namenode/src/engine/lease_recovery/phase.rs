@@ -1,4 +1,4 @@
-//! Where a file stands that is being closed.
+//! The phases of one file's lease recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,42 +9,42 @@ use super::common_prefix::Agreed;
 use crate::engine::cluster::Uptime;
 use crate::engine::namespace::view::Recovering;
 
-/// See the module.
+/// The current phase of one file's lease recovery.
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// The next attempt is at this time, or when one of the nodes comes back that the last one needed.
+    /// The next attempt starts at `until`, or earlier if a datanode that the last attempt needed returns.
     Waiting { until: Uptime, stuck: Option<Stuck> },
-    /// A new generation was asked for.
+    /// A new generation stamp has been requested.
     Beginning,
-    /// Datanodes look at what they have.
+    /// The datanodes have been asked to report their replicas.
     Asking(Asking),
-    /// Datanodes make replicas.
+    /// The datanodes are finalizing their replicas.
     Finishing(Finishing),
-    /// The file is about to be closed, without so many bytes that readers saw.
+    /// The file is about to be closed. `lost` is the number of flushed bytes that could not be recovered.
     Closing { lost: u64 },
 }
 
-/// What an attempt came to nothing for.
+/// The datanodes that a failed recovery attempt is waiting for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Stuck {
-    /// Any of them may change that.
+    /// All datanodes that may have part of the block. The return of any of them triggers a retry.
     pub(super) nodes: Vec<NodeId>,
-    /// Those of them that may have what readers see, and did not answer. None: not even what was on stable storage is
-    /// there any more.
+    /// The datanodes that may have the flushed bytes and did not respond. If empty, all responded and even the synced
+    /// bytes are lost.
     pub(super) missing: Vec<NodeId>,
 }
 
 #[derive(Debug)]
 pub(super) struct Asking {
     pub(super) what: Recovering,
-    /// Orders not answered.
+    /// The id of the outstanding command for each datanode that has not responded.
     pub(super) asked: BTreeMap<NodeId, u64>,
     pub(super) found: BTreeMap<NodeId, RecoveredReplica>,
     pub(super) until: Uptime,
 }
 
 impl Asking {
-    /// Who may have what readers see, and did not say of everything it has whether it does.
+    /// Returns the datanodes that may have the flushed bytes and have not conclusively reported whether they do.
     pub(super) fn missing(&self) -> Vec<NodeId> {
         let told = |node: &NodeId| self.found.get(node).is_some_and(|told| told.starts.is_some());
         self.what.must_answer.iter().filter(|node| !told(node)).copied().collect()
@@ -55,14 +55,14 @@ impl Asking {
 pub(super) struct Finishing {
     pub(super) what: Recovering,
     pub(super) agreed: Agreed,
-    /// Orders neither done nor failed.
+    /// The id of the outstanding command for each datanode that has neither finished nor failed.
     pub(super) ordered: BTreeMap<NodeId, u64>,
     pub(super) stored: BTreeSet<NodeId>,
     pub(super) until: Uptime,
 }
 
 impl Finishing {
-    /// Bytes that readers saw and that are no more.
+    /// Returns the number of flushed bytes that could not be recovered.
     pub(super) fn lost(&self) -> u64 {
         self.what.length.saturating_sub(self.agreed.length)
     }
@@ -83,7 +83,7 @@ impl Phase {
         }
     }
 
-    /// The order that this node is working on.
+    /// Returns the id of the outstanding command to this node, if any.
     pub(super) fn order_of(&self, node: NodeId) -> Option<u64> {
         match self {
             Self::Asking(asking) => asking.asked.get(&node).copied(),
@@ -92,7 +92,7 @@ impl Phase {
         }
     }
 
-    /// When it ends by itself.
+    /// Returns the phase's deadline, if it has one.
     pub(super) fn until(&self) -> Option<Uptime> {
         match self {
             Self::Waiting { until, .. } => Some(*until),

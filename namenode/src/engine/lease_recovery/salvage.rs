@@ -15,17 +15,17 @@ use super::RecoveredReplica;
 use super::common_prefix::{Agreed, start_of};
 use crate::engine::namespace::view::{Floor, Recovering};
 
-/// What a block is to end as.
+/// The result of salvaging a block that lost flushed bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum SalvagedLength {
-    /// As a shorter one.
+    /// The block is finalized with this shorter content.
     Block(Agreed),
-    /// As it was committed before it was written on, or not at all.
+    /// The block reverts to its committed content from before the append, or is removed if it has none.
     Nothing,
 }
 
-/// The most that is believed; `None` if not even that is there which was on stable storage. All who may have more have
-/// answered.
+/// Returns the longest trustworthy prefix of the block, or `None` if even the synced bytes are lost. Call this only
+/// after all datanodes that may have more have responded.
 pub(super) fn remains(
     what: &Recovering,
     found: &BTreeMap<NodeId, RecoveredReplica>,
@@ -56,17 +56,18 @@ pub(super) fn remains(
             let agreed = Agreed { length, chaining_value, root_value, nodes };
             (!candidates.is_empty()).then_some(SalvagedLength::Block(agreed))
         }
-        // Two nodes may agree on it; else nobody knows what it was.
+        // The hash at the truncation point is unknown, so only two agreeing replicas could have confirmed the bytes.
         Floor::Cut { .. } => None,
     }
 }
 
-/// Whether it is a replica that is there for good, not a part of which only the names are lost.
+/// Returns whether this is a finalized replica of `generation`, as opposed to an open block that merely has the same
+/// bytes.
 fn is_replica_of(replica: &RecoveredReplica, generation: Generation) -> bool {
     replica.generation == generation && replica.starts.is_some_and(|starts| starts.is_replica)
 }
 
-/// The longest start of whole groups that two of them agree on, and all that have it.
+/// Returns the longest prefix of whole checksum groups on which two candidates agree, with all datanodes that have it.
 fn believed(what: &Recovering, candidates: &[(NodeId, &RecoveredReplica)]) -> Option<Agreed> {
     let full = |replica: &RecoveredReplica| (replica.length / GROUP_BYTES) as usize;
     let common = |one: &RecoveredReplica, other: &RecoveredReplica| {
@@ -93,14 +94,14 @@ fn believed(what: &Recovering, candidates: &[(NodeId, &RecoveredReplica)]) -> Op
         .collect();
     let length = count as u64 * GROUP_BYTES;
     if length >= what.length {
-        return None; // It is not what readers saw, so some of it is wrong.
+        return None; // No replica matches the flushed bytes, so a prefix this long must be corrupt.
     }
     let (chaining_value, root_value) = start_of(what, &good, length)?;
     let nodes = good.iter().map(|(node, _)| **node).collect();
     Some(Agreed { length, chaining_value, root_value, nodes })
 }
 
-/// Whether a group has nothing but zeros.
+/// Returns whether the checksum group at `index` contains only zeros.
 fn is_blank(file_offset: u64, index: usize, groups: &[ChainingValue]) -> bool {
     static ZEROS: [u8; GROUP_BYTES as usize] = [0; GROUP_BYTES as usize];
     let offset = file_offset + index as u64 * GROUP_BYTES;

@@ -1,5 +1,5 @@
-//! One abandoned file for tests: the real state machine in memory, datanodes as the bytes they have, and the planner
-//! between them. Time moves when a test says so, and orders arrive when it says so.
+//! A test fixture with one file under lease recovery: the real namespace in memory, the planner, and datanodes modeled
+//! as byte vectors. The test controls the clock and the delivery of commands.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -35,22 +35,22 @@ pub(super) struct World {
     pub(super) planner: LeaseRecoveryPlanner,
     pub(super) inode: InodeId,
     pub(super) block: BlockId,
-    /// What the writer wrote of the block.
+    /// The bytes that the writer wrote to the block.
     pub(super) stream: Vec<u8>,
-    /// What each node has of it.
+    /// The block's bytes on each datanode.
     pub(super) bytes: BTreeMap<NodeId, Vec<u8>>,
-    /// Nodes where that is a replica of the first generation.
+    /// The datanodes whose bytes are a finalized replica with the first generation stamp.
     pub(super) replicas: BTreeSet<NodeId>,
-    /// Datanodes are of a version that says nothing of what they are asked for.
+    /// Whether the datanodes act like an older release, which does not report `Starts`.
     pub(super) is_old: bool,
-    /// Orders on their way.
+    /// The datanode commands that were sent but not yet delivered.
     pub(super) orders: VecDeque<(NodeId, Order)>,
     cluster: Cluster,
     sessions: BTreeMap<NodeId, Session>,
     sequence: u64,
 }
 
-/// What identifies `bytes` as the start of a first block.
+/// Returns the digest of a file's first block with these bytes.
 pub(super) fn digest(bytes: &[u8]) -> BlockDigest {
     tree(bytes).digest().unwrap()
 }
@@ -63,24 +63,24 @@ fn tree(bytes: &[u8]) -> BlockTree {
     tree
 }
 
-/// `length` bytes of which no two groups are equal.
+/// Returns `length` bytes in which no two checksum groups are equal.
 pub(super) fn stream(length: u64) -> Vec<u8> {
     (0..length).map(|at| (at % 251) as u8 ^ (at / GROUP) as u8).collect()
 }
 
 impl World {
-    /// A file of which `written` bytes were written to each of these nodes and `flushed` are visible, and whose writer
-    /// is gone.
+    /// Creates a file whose writer is gone. Each datanode has the number of bytes given in `written`, and `flushed`
+    /// bytes are visible.
     pub(super) fn new(written: &[u64], flushed: u64) -> Self {
         Self::written(written, 0, 0, flushed)
     }
 
-    /// The same with the first `synced` bytes on stable storage, if that is not 0.
+    /// Like `new`, but the first `synced` bytes are on stable storage.
     pub(super) fn synced(written: &[u64], synced: u64, flushed: u64) -> Self {
         Self::written(written, 0, synced, flushed)
     }
 
-    /// The same of a file that was closed with `closed` bytes on all nodes, and appended to on all.
+    /// Like `synced`, but the file was closed at `closed` bytes and then appended to on all nodes.
     pub(super) fn appended(written: &[u64], closed: u64, synced: u64, flushed: u64) -> Self {
         Self::written(written, closed, synced, flushed)
     }
@@ -178,7 +178,7 @@ impl World {
         id
     }
 
-    /// The node registers and beats.
+    /// Registers the node and sends its first heartbeat.
     pub(super) fn come(&mut self, id: NodeId) {
         let number = id.0 as u8;
         let (address, rack) = (format!("h{number}:1"), "/r".to_owned());
@@ -197,7 +197,7 @@ impl World {
         self.tell(transition);
     }
 
-    /// The stream of a node ends, and what it was ordered is lost.
+    /// Closes the node's stream and discards its undelivered commands.
     pub(super) fn leave(&mut self, id: NodeId) {
         self.orders.retain(|(node, _)| *node != id);
         let transition = self.cluster.stream_closed(self.now, id, self.sessions[&id]);
@@ -251,12 +251,12 @@ impl World {
         applied.outcome
     }
 
-    /// What the planner wants right now, and nothing of it done.
+    /// Returns the planner's current actions without carrying them out.
     pub(super) fn actions(&mut self) -> Vec<Action> {
         self.planner.poll_actions(self.now, &self.tables).unwrap()
     }
 
-    /// Does what the planner wants until it wants nothing; its orders are on their way then.
+    /// Polls the planner until it has no more actions. Applies its changes, and queues its commands in `orders`.
     pub(super) fn poll(&mut self) {
         loop {
             let actions = self.actions();
@@ -272,7 +272,7 @@ impl World {
         }
     }
 
-    /// Applies a change, and tells the planner.
+    /// Applies a change and reports the result to the planner.
     pub(super) fn propose(&mut self, change: Change) {
         let end = match self.try_apply(change.clone(), false) {
             Ok(_) => ProposalEnd::Changed,
@@ -281,7 +281,7 @@ impl World {
         self.event(&Event::Proposed(change, end));
     }
 
-    /// Lets time pass, with all nodes beating that are there.
+    /// Advances the clock, sends a heartbeat from each connected node, and polls the planner.
     pub(super) fn pass(&mut self, time: Duration) {
         self.now += time;
         let here: Vec<NodeId> =
@@ -292,13 +292,13 @@ impl World {
         self.poll();
     }
 
-    /// The namenode starts anew; orders of before may still arrive.
+    /// Simulates a namenode restart. Commands sent earlier may still be delivered.
     pub(super) fn restart(&mut self) {
         self.planner = LeaseRecoveryPlanner::default();
         self.poll();
     }
 
-    /// The order at `position` arrives, is carried out and answered.
+    /// Delivers and runs the queued command at `position`, and passes the response to the planner.
     pub(super) fn arrive(&mut self, position: usize) {
         let Some((node, order)) = self.orders.remove(position) else { return };
         let bytes = self.bytes[&node].clone();
@@ -350,7 +350,7 @@ impl World {
         }
     }
 
-    /// Everything on its way arrives, and so on until nothing is.
+    /// Delivers commands until none is left.
     pub(super) fn settle(&mut self) {
         self.poll();
         while !self.orders.is_empty() {
@@ -358,13 +358,14 @@ impl World {
         }
     }
 
-    /// Length of the file if it is closed.
+    /// Returns the file's length if it is closed.
     pub(super) fn ended(&self) -> Option<u64> {
         let status = view::stat(&self.tables, &FsPath::parse("/f").unwrap()).unwrap();
         (!status.being_written).then_some(status.length)
     }
 
-    /// Length and holders of the block if the file is closed, which is then checked to be the start of the stream.
+    /// Returns the block's length and locations if the file is closed, and asserts that it is a prefix of the written
+    /// bytes.
     pub(super) fn closed(&self) -> Option<(u64, Vec<NodeId>)> {
         let path = FsPath::parse("/f").unwrap();
         let status = view::stat(&self.tables, &path).unwrap();

@@ -1,4 +1,4 @@
-//! Exact actions, and what becomes of a file.
+//! Tests of lease recovery: the planner's exact actions, and the resulting file.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,7 +38,7 @@ fn every_node_is_asked_under_a_new_generation_then_finishes_what_all_have() {
     assert_eq!(world.actions(), [], "once");
     world.propose(begin);
     let block_id = world.block.0;
-    // 1 was the writer's, 2 took it from the writer, 3 is this attempt's.
+    // Generation stamp 1 was the writer's, 2 revoked its lease, and 3 belongs to this attempt.
     let recover = Kind::Recover(RecoverOrder {
         block_id,
         generation: 3,
@@ -154,7 +154,7 @@ fn a_restart_begins_anew_and_late_answers_to_older_orders_say_nothing() {
     world.restart();
     assert_eq!(world.orders.len(), 2, "asked again");
     world.orders.extend(late);
-    world.arrive(2); // What it stores is of an older generation.
+    world.arrive(2); // This late command finalizes a replica with an older generation stamp.
     assert_eq!(world.closed(), None);
     let late = world.orders.remove(2).unwrap();
     world.arrive(0);
@@ -171,7 +171,8 @@ fn a_restart_begins_anew_and_late_answers_to_older_orders_say_nothing() {
     assert_eq!(block.generation, Generation(4));
 }
 
-/// What a file ends as of which node 1 is away, and comes back, and none of the nodes has what readers saw.
+/// Returns the final length of a file whose flushed bytes no datanode has. Node 1 is offline at first, and recovery
+/// must wait for it.
 fn ends_once_all_have_answered(mut world: World) -> Option<u64> {
     world.leave(NodeId(1));
     world.settle();
@@ -192,7 +193,7 @@ fn ends_once_all_have_answered(mut world: World) -> Option<u64> {
 
 #[test]
 fn what_nobody_has_any_more_is_given_up_down_to_what_is_on_stable_storage() {
-    // Groups are believed on which two agree; else what was synced, else nothing.
+    // Whole groups on which two replicas agree are kept. Otherwise only the synced bytes are kept, if there are any.
     for (written, synced, expected) in [
         ([GROUP + 5, GROUP + 4, GROUP + 3], GROUP + 3, Some(GROUP + 3)),
         ([2 * GROUP + 1, 2 * GROUP, GROUP + 3], GROUP + 3, Some(2 * GROUP)),

@@ -1,4 +1,4 @@
-//! Why a node was refused, for the user who reads "no datanode can take a block".
+//! Decides which datanodes can take a block, and gives the reasons shown to the user when none can.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,30 +9,30 @@ use super::{Candidate, PlacementRequest};
 use crate::engine::cluster::capacity::Reserved;
 use crate::engine::cluster::{Cluster, Liveness, Mode, Node};
 
-/// What stands against a node.
+/// The reason why a datanode cannot take a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefusalReason {
-    /// Not heard of since the namenode started.
+    /// The node has not registered since the namenode started.
     Awaited,
-    /// Registered, but no heartbeat yet.
+    /// The node has registered, but has not sent a heartbeat yet.
     Joining,
-    /// Its connection closed or it is silent.
+    /// The node is disconnected or unresponsive.
     Suspect,
-    /// Silent for long.
+    /// The node has been declared dead.
     Dead,
-    /// It is to be emptied.
+    /// The node is being decommissioned.
     Draining,
-    /// It may go away any time.
+    /// The node is in maintenance, and may go offline at any time.
     Maintenance,
-    /// The writer asked not to use it.
+    /// The writer excluded the node.
     Excluded,
-    /// Has the block already.
+    /// The node already has the block.
     Holder,
-    /// Not enough room left.
+    /// The node has too little free space.
     Full {
-        /// What it could still take.
+        /// The node's free space, less its reservations.
         free_bytes: u64,
-        /// What is needed.
+        /// The space that the block needs.
         needed_bytes: u64,
     },
 }
@@ -56,14 +56,14 @@ impl std::fmt::Display for RefusalReason {
 }
 
 impl RefusalReason {
-    /// The same without what follows a colon, for many nodes at once.
+    /// Returns the reason without the details after its colon, for summarizing many nodes.
     fn in_short(self) -> String {
         let text = self.to_string();
         text.split(':').next().unwrap_or_default().to_owned()
     }
 }
 
-/// What stands against `node`, the first reason that applies; or the room it has.
+/// Returns the node's unreserved free space if it can take the block, or else the first reason why it cannot.
 pub(crate) fn judge(
     node: &Node,
     reserved: &Reserved,
@@ -95,7 +95,7 @@ pub(crate) fn judge(
     Ok(free_bytes)
 }
 
-/// The nodes nothing stands against.
+/// Returns the nodes that can take the block.
 pub(super) fn candidates<'a>(
     cluster: &'a Cluster,
     reserved: &Reserved,
@@ -113,7 +113,8 @@ pub(super) fn candidates<'a>(
     cluster.nodes().filter_map(candidate).collect()
 }
 
-/// Each refused node with its reason; of very many the first ones, and how many more there are for each reason.
+/// Returns each ineligible node with its reason. If there are more than `REFUSALS_MAX`, the last entry counts the
+/// remaining nodes by reason.
 pub(super) fn refusals(
     cluster: &Cluster,
     reserved: &Reserved,
@@ -135,7 +136,7 @@ pub(super) fn refusals(
             *rest.entry(reason.in_short()).or_default() += 1;
         }
         let mut rest: Vec<(String, usize)> = rest.into_iter().collect();
-        rest.sort_by_key(|(_, count)| Reverse(*count)); // Should not all of them arrive.
+        rest.sort_by_key(|(_, count)| Reverse(*count)); // Most frequent first, in case the text is truncated.
         let reasons: Vec<String> =
             rest.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
         let (node, reason) = (format!("{} more", all - shown), reasons.join(", "));
@@ -144,5 +145,5 @@ pub(super) fn refusals(
     refusals
 }
 
-/// Most entries of an error that arrive where it is read.
+/// The maximum number of entries in a placement error that reach the client.
 const REFUSALS_MAX: usize = 16;

@@ -1,4 +1,4 @@
-//! The seam between "who could" and "who shall".
+//! The interface for placement policies, which choose targets among the eligible datanodes.
 
 use doldam_proto::id::NodeId;
 
@@ -6,29 +6,30 @@ use super::{PlacementRequest, SeededRng};
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::Location;
 
-/// A node that could take the block.
+/// A datanode that is eligible to store the block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Candidate<'a> {
-    /// Which.
+    /// The node's id.
     pub node: NodeId,
-    /// Its rack and host.
+    /// The node's rack and host.
     pub location: Location<'a>,
-    /// Bytes it could still take after all that is promised.
+    /// The node's free space, less its reservations.
     pub free_bytes: u64,
-    /// Block streams open on it.
+    /// The number of block streams open on the node.
     pub active_streams: u32,
 }
 
 impl Candidate<'_> {
-    /// How likely it is to be drawn: by free space, and less the more it has to do.
+    /// Returns the node's weight for random selection. It grows with free space and shrinks with the number of open
+    /// streams.
     pub fn weight(&self) -> u64 {
         ((self.free_bytes >> 20).max(1) << 10).div_ceil(1 + u64::from(self.active_streams))
     }
 }
 
-/// Chooses targets.
+/// A block placement policy.
 pub trait PlacementPolicy: Send + Sync {
-    /// Picks up to `request.replicas` of `candidates`, none twice, in the order of a pipeline.
+    /// Picks up to `request.replicas` distinct nodes from `candidates`, in pipeline order.
     fn choose(
         &self,
         cluster: &Cluster,

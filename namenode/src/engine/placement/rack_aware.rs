@@ -1,7 +1,8 @@
-//! HDFS's rule: the first replica near the writer, the second on another rack, the third on the rack of the second,
-//! the rest spread. One rack can fail without loss, and a write crosses between racks only once.
+//! HDFS's default placement policy: the first replica near the writer, the second on another rack, the third on the
+//! rack of the second, and the rest spread evenly. One rack can fail without data loss, and a write crosses between
+//! racks only once.
 //!
-//! Hosts come before that rule: a host gets a second replica only when every candidate's host has one.
+//! Spreading over hosts takes priority: a host gets a second replica only when every candidate's host has one.
 
 use doldam_proto::id::NodeId;
 
@@ -9,12 +10,12 @@ use super::{Candidate, PlacementPolicy, PlacementRequest, SeededRng};
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::Location;
 
-/// The rule, as `doldam explain` prints it.
+/// A description of the policy, which `doldam explain` prints.
 pub const RULE: &str = "the first replica goes to the writer's local datanode if there is one, the second to another \
     rack, the third to the rack of the second, and the rest to the racks with the fewest replicas; replicas share a \
     host only if no other host is available; free space breaks ties";
 
-/// The policy of this module.
+/// The rack-aware placement policy.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RackAware;
 
@@ -53,7 +54,7 @@ impl PlacementPolicy for RackAware {
     }
 }
 
-/// What the next node should be like; if none is, any will do.
+/// The preferred location of the next replica. If no candidate matches, the preference is ignored.
 #[derive(Debug, Clone, Copy)]
 enum NodePreference<'a> {
     Host(&'a str),
@@ -63,7 +64,7 @@ enum NodePreference<'a> {
     Spread,
 }
 
-/// The index of the next target: on a host with the fewest replicas, and there as `wish` says if possible.
+/// Returns the index of the next target. It is on a host with the fewest replicas, and matches `wish` if possible.
 fn pick(
     cluster: &Cluster,
     candidates: &[Candidate<'_>],

@@ -5,12 +5,12 @@
 pub struct SeededRng(u64);
 
 impl SeededRng {
-    /// The sequence of `seed`.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next number.
+    /// Returns the next pseudorandom number.
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;
@@ -19,12 +19,13 @@ impl SeededRng {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `end`; 0 if `end` is 0. The bias of below 2⁻⁶⁴ per value does not matter here.
+    /// Returns a number below `end`, or 0 if `end` is 0. The bias of less than 2⁻⁶⁴ per value is negligible here.
     pub fn below(&mut self, end: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(end)) >> 64) as u64
     }
 
-    /// An index into `weights`, each with a probability by its weight; `None` if all are 0.
+    /// Returns a random index into `weights`, with a probability proportional to its weight, or `None` if all weights
+    /// are 0.
     pub fn weighted(&mut self, weights: impl Iterator<Item = u64> + Clone) -> Option<usize> {
         let sum: u64 = weights.clone().fold(0, u64::saturating_add);
         let mut point = self.below(sum);
@@ -37,7 +38,7 @@ impl SeededRng {
         })
     }
 
-    /// Brings `items` into random order.
+    /// Shuffles `items` in place.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for end in (1..items.len()).rev() {
             let other = self.below(end as u64 + 1) as usize;

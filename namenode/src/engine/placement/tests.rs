@@ -1,4 +1,4 @@
-//! Tests of placement: who is refused and why, and where the replicas of a block come to stand.
+//! Tests of block placement: which datanodes are rejected and why, and where replicas are placed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const LIMITS: LivenessLimits =
     LivenessLimits { suspect_after: Duration::from_secs(3), dead_after: Duration::from_secs(30) };
 const GIB: u64 = 1 << 30;
 
-/// Live nodes 1, 2, ... on these racks, each with its own host `h<id>` and 10 GiB free.
+/// Returns a cluster of live nodes 1, 2, ... on these racks, each with its own host `h<id>` and 10 GiB free.
 fn cluster(racks: &[&str]) -> Cluster {
     let mut cluster = Cluster::new(LIMITS, [], Duration::ZERO);
     for (id, rack) in (1..).zip(racks) {

@@ -50,7 +50,8 @@ fn cluster(incarnation: u64) -> Cluster {
     cluster
 }
 
-/// The newcomer tries every second up to second 3, while datanode 1 keeps running.
+/// Confirms a conflict: `newcomer` tries to register every second up to second 3, while datanode 1 keeps sending
+/// heartbeats.
 fn confirm(cluster: &mut Cluster, newcomer: &Claim) -> Conflict {
     for second in 0..3 {
         beat(cluster, at(second), FIRST);

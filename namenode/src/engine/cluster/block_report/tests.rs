@@ -1,4 +1,4 @@
-//! Tests of the inventory: when a node is asked, what for, and what is concluded from its answers.
+//! Tests of block reports: when they are requested, which buckets are requested, and which differences are found.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,7 +37,7 @@ fn buckets(blocks: &[u64]) -> BTreeMap<u32, Fingerprint> {
     buckets
 }
 
-/// A state in which the node holds these blocks.
+/// Returns metadata in which `NODE` has replicas of these blocks.
 fn state(blocks: &[u64]) -> MemoryTables {
     let mut tables = MemoryTables::new();
     let mut set = WriteSet::new(&tables);
@@ -59,7 +59,7 @@ fn beat(inventory: &mut BlockReports, now: Duration, theirs: &[u64], ours: &[u64
     inventory.heartbeat(now, NODE, root, false, &state(ours)).unwrap()
 }
 
-/// The same while somebody waits for the node.
+/// Sends a heartbeat while the planner is waiting for a block report from the node.
 fn awaited_beat(
     inventory: &mut BlockReports,
     now: Duration,
@@ -70,7 +70,8 @@ fn awaited_beat(
     inventory.heartbeat(now, NODE, root, true, &state(ours)).unwrap()
 }
 
-/// An inventory that waits for the lists of the buckets in which `theirs` and `ours` differ.
+/// Runs a comparison up to the request for the buckets in which `theirs` and `ours` differ, and returns those buckets
+/// too.
 fn asked_for_lists(theirs: &[u64], ours: &[u64]) -> (BlockReports, Vec<u32>) {
     let mut inventory = BlockReports::default();
     inventory.registered(NODE);
@@ -268,7 +269,7 @@ fn each_generation_of_a_block_is_there_or_missing_by_itself() {
     assert_eq!(findings, [Finding::Unexpected(newer), missing]);
 }
 
-/// The same state when it is an old copy, and blocks 5 to 8 are newer.
+/// Like `state`, but restored from a backup: block ids 5 to 8 may have been allocated after it.
 fn old_copy(blocks: &[u64], discarded: bool) -> MemoryTables {
     let mut tables = state(blocks);
     let mut set = WriteSet::new(&tables);

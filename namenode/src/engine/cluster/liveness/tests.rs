@@ -1,4 +1,4 @@
-//! Tests of liveness: exact transitions, on both sides of each time limit.
+//! Tests of datanode liveness: the exact state changes just before and at each timeout.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn just_before(time: Duration) -> Uptime {
     time.saturating_sub(Duration::from_nanos(1))
 }
 
-/// A cluster in which the node registered and was heard of at time zero.
+/// Returns a cluster in which the node registered and sent a heartbeat at time zero.
 fn live() -> (Cluster, Session) {
     let mut cluster = Cluster::new(LIMITS, [], Duration::ZERO);
     let registered = cluster.register(Duration::ZERO, identity(), "1".into());
