@@ -2,18 +2,19 @@
 //!
 //! [`RepairPlanner`] takes events ([`handle_event`](RepairPlanner::handle_event)) and returns actions
 //! ([`poll_actions`](RepairPlanner::poll_actions)), in any order, with a monotonic time. It reads the state but never
-//! changes it: it proposes changes, and receives their results ([`Event::Proposed`]). It stores nothing. The durable
-//! state and the block reports recover whatever a restart or a full queue loses.
+//! changes it: it proposes changes, and receives their results ([`Event::Proposed`]). It persists nothing. Work that is
+//! lost to a restart or a full queue is found again from the durable state and the block reports.
 //!
-//! [`policy`] and [`balance`] decide what a block needs besides its number of replicas. [`explain`] says why it waits.
+//! [`policy`] and [`balance`] decide which copies a block needs besides reaching its replication factor. [`explain`]
+//! reports why a block is waiting.
 //!
 //! Guarantees:
 //!
-//! * A copy comes only from a live node, and the limits per node hold.
-//! * A replica is deleted only after its removal from the block's locations is durable, and only while enough others
+//! - A copy comes only from a live node, and the limits per node hold.
+//! - A replica is deleted only after its removal from the block's locations is durable, and only while enough others
 //!   are known to exist.
-//! * A good replica is removed only after the others were confirmed ([`replica_set::pending_removals`]).
-//! * No replica is added while it may still be deleted ([`replica_set::pending_additions`]).
+//! - A good replica is removed only after the others were confirmed ([`replica_set::pending_removals`]).
+//! - No replica is added while it may still be deleted ([`replica_set::pending_additions`]).
 
 pub mod assess;
 pub mod balance;
@@ -60,150 +61,151 @@ use super::namespace::view::{self, Block};
 use super::placement::SeededRng;
 use super::tables::{StoreError, Tables};
 
-/// Settings of repair.
+/// The settings of re-replication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepairLimits {
-    /// What each node may copy at once.
+    /// The limits on concurrent copies per datanode.
     pub budget: BudgetLimits,
-    /// When repair holds still.
+    /// The conditions under which a mass outage pauses repair.
     pub pause: PauseLimits,
-    /// Time for any copy, besides the time for its bytes.
+    /// The base timeout of a copy. The time to transfer the block at `copy_rate_min` is added to it.
     pub copy_timeout: Duration,
-    /// Bytes per second below which a copy is given up.
+    /// The slowest transfer rate that the copy timeout allows for, in bytes per second.
     pub copy_rate_min: u64,
-    /// Bytes per second of all copies together; 0 is no limit.
+    /// The cluster-wide rate limit of copies, in bytes per second; 0 means unlimited.
     pub bytes_per_sec: u64,
-    /// Blocks that are tracked at the most.
+    /// The maximum number of blocks in the repair queue.
     pub tracked_max: usize,
 }
 
-/// What happened.
+/// An input to the repair and lease recovery planners.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// The node is there: live, or live again.
+    /// The datanode became live.
     NodeLive(NodeId),
-    /// Its connection closed or it fell silent.
+    /// The datanode disconnected or stopped sending heartbeats.
     NodeSuspect(NodeId),
-    /// It counts as lost.
+    /// The datanode was declared dead.
     NodeDead(NodeId),
-    /// An administrator decided something about it, or a maintenance is over.
+    /// The datanode's admin state was changed, or its maintenance period expired.
     ModeChanged(NodeId),
-    /// Blocks are to be moved until every node is as near to the mean.
+    /// An administrator started the balancer, which moves blocks until every node's utilization is near the mean.
     BalanceStarted {
-        /// How far a node's used share may be from the mean, in millionths.
+        /// How far a node's utilization may be from the mean, in parts per million.
         threshold_ppm: u64,
-        /// Limit of all moves together; 0 is none.
+        /// The cluster-wide rate limit of balancer moves, in bytes per second; 0 means unlimited.
         bytes_per_sec: u64,
     },
-    /// No more moves are to be started.
+    /// An administrator stopped the balancer. No further moves are started.
     BalanceStopped,
     /// An administrator ended the repair pause.
     RepairResumed,
-    /// It registered: orders it had are void, except that it may still drop what it was told to.
+    /// The datanode registered. Earlier commands to it are void, except that it may still run earlier deletions.
     NodeRegistered(NodeId),
-    /// What it holds was compared with the state.
+    /// The datanode's first block report since it registered was reconciled with the metadata.
     NodeConfirmed(NodeId),
-    /// It has all that it was listed with when it was asked.
+    /// A block report showed that the datanode has all replicas that were recorded for it when the report was
+    /// requested.
     BlockReportConfirmed {
-        /// Which.
+        /// The datanode that sent the report.
         node: NodeId,
-        /// When it was asked.
+        /// When the report was requested.
         at: Uptime,
     },
-    /// Blocks whose replicas, or their wanted number, changed.
+    /// The locations or the replication factor of these blocks changed.
     BlocksChanged(Vec<BlockId>),
-    /// More blocks were touched than could be told.
+    /// More blocks changed than could be queued for the planner, so it must rescan the metadata.
     Overflowed,
-    /// These replicas are nobody's, and the change that made them so is durable.
+    /// These replicas no longer belong to any block, and the change that released them is durable.
     OrphanReplicas(Vec<(NodeId, BlockId, Generation)>),
-    /// The node says that it has stored a replica.
+    /// The datanode reported that it has stored a replica.
     Stored(NodeId, ReplicaId, ChainingValue),
-    /// The node says that it no longer has a replica.
+    /// The datanode reported that it no longer has a replica.
     Dropped(NodeId, BlockId, Generation),
-    /// The node has the start of a block that nobody is writing there any more.
+    /// The datanode has an unfinished replica that no writer is using.
     Open(NodeId, BlockId, Generation),
-    /// The node found its own replica bad and put it aside.
+    /// The datanode found its replica corrupt and quarantined it.
     Bad(NodeId, BlockId, Generation),
-    /// The node holds a quarantined replica that matches its own sidecar, which has this hash.
+    /// The datanode has a quarantined replica that matches its own checksum file (sidecar), which contains this hash.
     Intact(NodeId, ReplicaId, ChainingValue),
-    /// A reader says that the replica on this node is bad.
+    /// A reader reported the replica on this datanode as corrupt.
     Suspected(NodeId, BlockId, Generation),
-    /// The inventory of the node shows something.
+    /// The datanode's block report differs from the metadata.
     Found(NodeId, Finding),
-    /// The node finished an order, or failed at it.
+    /// The datanode command with this id has ended.
     Answered(NodeId, u64, OrderEnd),
-    /// A change that was proposed is applied and durable, or was refused.
+    /// A proposed change was applied durably, or was rejected.
     Proposed(Change, ProposalEnd),
 }
 
-/// How an order ended.
+/// The result of a datanode command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OrderEnd {
-    /// As ordered.
+    /// The command succeeded.
     Done,
-    /// It could not be done.
+    /// The command failed on the datanode.
     Failed,
-    /// It could not be sent: its node never heard of it.
+    /// The command could not be sent, so the datanode never received it.
     Unsent,
 }
 
-/// How a proposal ended.
+/// The result of a proposed metadata change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProposalEnd {
-    /// The state changed by it.
+    /// The change modified the state.
     Changed,
-    /// There was nothing to change.
+    /// The change was accepted, but had no effect.
     Unchanged,
-    /// It was refused, or the namenode had too much to do.
+    /// The change was rejected, or the namenode was overloaded.
     Refused,
 }
 
-/// What to do.
+/// Work that a planner requests from the control loop.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
-    /// Give the node this order, once the state the planner has read is durable.
+    /// Send this command to the datanode, once the state that the planner has read is durable.
     Order(NodeId, Order),
-    /// Journal and apply this change, and tell the planner how it ended.
+    /// Journal and apply this change, and report the result to the planner.
     Propose(Change),
 }
 
-/// What the planner sees of the world.
+/// The read-only state that the planner consults.
 #[derive(Clone, Copy)]
 pub struct PlannerContext<'a> {
-    /// The datanodes.
+    /// The namenode's view of the datanodes.
     pub cluster: &'a Cluster,
-    /// Room promised to writers.
+    /// The disk space reserved for blocks that are being written.
     pub reserved: &'a Reserved,
-    /// The durable state, or one that is about to be.
+    /// The metadata. It may include changes that are not durable yet.
     pub tables: &'a dyn Tables,
 }
 
-/// Figures for reports.
+/// Re-replication statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RepairStats {
-    /// Conditions of the blocks that are tracked.
+    /// The numbers of under-replicated, missing and corrupt blocks in the repair queue.
     pub counts: under_replicated::Counts,
-    /// Copies under way.
+    /// The number of copies in progress.
     pub running: usize,
-    /// Blocks that wait.
+    /// The number of blocks waiting for a copy or a removal.
     pub waiting: usize,
-    /// Drops that wait.
+    /// The number of queued replica deletions.
     pub drops_waiting: usize,
-    /// So many nodes are missing that nothing is copied.
+    /// Whether repair is paused because too many datanodes went offline together.
     pub paused: bool,
-    /// Bytes of copies that tracked blocks need.
+    /// The total bytes that the blocks in the repair queue still need copied.
     pub todo_bytes: u64,
-    /// Confirmed copies since the start.
+    /// The copies completed since the planner started.
     pub copied: Copied,
-    /// Copies that failed since the start.
+    /// The number of copies that failed since the planner started.
     pub failures: u64,
-    /// Copies under way to balance.
+    /// The number of balancer moves in progress.
     pub moves_running: usize,
-    /// Blocks whose replicas all agree with each other and disagree with the metadata.
+    /// The number of blocks whose replicas all agree with each other and disagree with the metadata.
     pub disputed: usize,
 }
 
-/// See the module.
+/// Decides which replicas are copied, verified and deleted.
 #[derive(Debug)]
 pub struct RepairPlanner {
     limits: RepairLimits,
@@ -216,13 +218,13 @@ pub struct RepairPlanner {
     scans: Scans,
     pending_removals: PendingRemovals,
     disputes: disputes::Disputes,
-    /// Removals that were proposed, one for a block at most.
+    /// The replica removals that were proposed and have no result yet, at most one per block.
     removing: BTreeMap<BlockId, Removal>,
-    /// Replicas said to be lost or bad, whose change of the set is under way: nothing may rest on them.
+    /// Replicas reported lost or corrupt whose metadata update is in flight. No decision may rely on them.
     doubted: BTreeSet<(BlockId, NodeId, SuspectedFault)>,
-    /// Last failed pair of source and target per block, for the next attempt to choose others.
+    /// The source and target of each block's last failed copy, so that the retry can choose other nodes.
     failed: BTreeMap<BlockId, (NodeId, NodeId)>,
-    /// Targets of copies that broke, which keep what came for a while: the next attempt goes there, once.
+    /// The target of each block's interrupted copy. It keeps the partial data for a while, so one retry goes there.
     resumable: BTreeMap<BlockId, NodeId>,
     actions: Vec<Action>,
     last_order: u64,
@@ -234,30 +236,30 @@ pub struct RepairPlanner {
     /// Whether the datanodes that accept replicas may have changed since the last update of `topology`.
     topology_changed: bool,
     balancing: Option<Balancing>,
-    /// Blocks being moved, and those whose move the figures of the nodes may not show yet.
+    /// The balancer moves that are in progress, or that the nodes' reported usage may not reflect yet.
     moves: BTreeMap<BlockId, Move>,
 }
 
-/// What a replica in a set is said to be, and so what change of the set is under way.
+/// The reported fault of a listed replica, which determines the metadata change in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum SuspectedFault {
-    /// Not there: it is to leave the set.
+    /// The replica is missing, and is being removed from the block's locations.
     Lost,
-    /// Bad: it is to be marked so.
+    /// The replica is corrupt, and is being marked as such.
     Bad,
 }
 
-/// Blocks looked at in one call.
+/// The number of blocks that each scan examines per poll.
 const SLICE_BLOCKS: usize = 128;
-/// Ready blocks planned in one call.
+/// The maximum number of ready blocks planned per poll.
 const PLANNED_MAX: usize = 256;
-/// Drops handed out in one call.
+/// The maximum number of deletion commands issued per poll.
 const DROPS_AT_ONCE: usize = 1024;
-/// Time for a drop or a verification.
+/// The timeout for deleting or verifying a replica.
 const SHORT_ORDER_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl RepairPlanner {
-    /// Starts without knowledge: it looks at all debts first.
+    /// Creates a planner with an empty queue. It starts by scanning all blocks recorded as mis-replicated.
     pub fn new(limits: RepairLimits, now: Uptime) -> Self {
         Self {
             limits,
@@ -287,11 +289,11 @@ impl RepairPlanner {
         }
     }
 
-    /// What is to be done at `now`. Does a bounded amount of work: call again at once while
-    /// [`has_backlog`](Self::has_backlog), else at the next event or tick.
+    /// Returns the actions that are due at `now`. Each call does a bounded amount of work. Call it again immediately
+    /// while [`has_backlog`](Self::has_backlog) is true, and otherwise at the next event or tick.
     ///
     /// # Errors
-    /// If the store fails.
+    /// Fails if the store cannot be read.
     pub fn poll_actions(
         &mut self,
         now: Uptime,
@@ -301,7 +303,7 @@ impl RepairPlanner {
         self.give_up_overdue(now, around)?;
         let has_stream = |node| around.cluster.node(node).is_some_and(Node::has_stream);
         for block in self.drops.expire(now, has_stream) {
-            self.queue.unpark(block); // Its node may take it again.
+            self.queue.unpark(block); // The node can be a copy target for this block again.
         }
         self.pending_additions.expire(now);
         self.queue.unpark_due(now);
@@ -344,19 +346,20 @@ impl RepairPlanner {
         Ok(std::mem::take(&mut self.actions))
     }
 
-    /// Whether another call of [`poll_actions`](Self::poll_actions) has something to do at once.
+    /// Returns whether another call of [`poll_actions`](Self::poll_actions) has work to do immediately.
     pub fn has_backlog(&self) -> bool {
         let has_plans = self.queue.has_ready() || self.pending_removals.has_news();
         self.scans.has_work() || (!self.paused && has_plans)
     }
 
-    /// Whether something waits for the node to be asked what it holds, and for [`Event::BlockReportConfirmed`].
+    /// Returns whether a pending removal needs a fresh block report ([`Event::BlockReportConfirmed`]) from this node.
     pub fn awaits(&self, node: NodeId) -> bool {
         self.pending_removals.awaits(node)
     }
 
-    /// Blocks are ready for which there is room again. All that wait to lose a replica share the room for partings, and
-    /// with what is ready already: else many would be planned only to wait again.
+    /// Marks blocked blocks as ready where their resource has capacity again. The blocks that wait to remove a replica
+    /// share the free slots for pending removals with each other and with the blocks that are already ready. Otherwise
+    /// many would be planned only to be blocked again.
     fn unblock(&mut self, now: Uptime) {
         let hands = self.queue.hands();
         let losing = hands.iter().filter(|hand| matches!(hand, Resource::Deletions(_))).count();
@@ -369,11 +372,11 @@ impl RepairPlanner {
         }
     }
 
-    /// How many of the blocks that wait for this may be planned now.
+    /// Returns how many of the blocks that wait for the resource `hand` may be planned now.
     fn room(&self, now: Uptime, hand: Resource) -> usize {
         match hand {
             Resource::RateLimiter if !self.pace.may_start(now) => 0,
-            // What leaves its set is to be dropped soon after, for what the others showed grows old.
+            // A removed replica must be deleted promptly, because the confirmation of the other replicas gets stale.
             Resource::Deletions(node) => {
                 let drops = DELETIONS_PENDING_MAX.saturating_sub(self.drops.pending(node));
                 drops.min(self.pending_removals.room()).min(PLANNED_MAX)
@@ -384,7 +387,7 @@ impl RepairPlanner {
         }
     }
 
-    /// Figures for reports.
+    /// Returns the current statistics.
     pub fn stats(&self) -> RepairStats {
         RepairStats {
             counts: self.queue.counts(),
@@ -400,33 +403,34 @@ impl RepairPlanner {
         }
     }
 
-    /// Blocks of `node`, which is in maintenance, that had too few live replicas elsewhere when they were last gone
-    /// through; `None` if that is not known yet.
+    /// Returns how many blocks of a node in maintenance had too few live replicas elsewhere in the last complete scan,
+    /// or `None` before the first.
     pub fn left_on(&self, node: NodeId) -> Option<u64> {
         self.scans.left_on(node)
     }
 
-    /// Copies under way, the oldest first.
+    /// Returns the copies in progress, oldest first.
     pub fn copies(&self) -> impl Iterator<Item = &CopyTask> {
         self.tasks.iter()
     }
 
-    /// How many tracked blocks have how many live good replicas, of those that have too few.
+    /// Returns a histogram of the queued under-replicated blocks: the number of blocks for each count of live good
+    /// replicas.
     pub fn at_risk(&self) -> &BTreeMap<usize, u64> {
         self.queue.at_risk()
     }
 
-    /// What was confirmed, and how fast.
+    /// Returns the totals and the recent rate of completed copies.
     pub fn progress(&self) -> &Progress {
         &self.progress
     }
 
-    /// When it holds still, and how fast it may copy.
+    /// Returns the planner's settings.
     pub fn limits(&self) -> &RepairLimits {
         &self.limits
     }
 
-    /// An order with the next id.
+    /// Creates a datanode command with the next id.
     pub fn order(&mut self, kind: order::Kind, timeout: Duration) -> Order {
         self.last_order += 1;
         let deadline_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
@@ -437,7 +441,8 @@ impl RepairPlanner {
         self.paused = pause::is_paused(cluster, &self.limits.pause, now);
     }
 
-    /// Looks at blocks of a node that is draining or in maintenance; how many of them still need a copy.
+    /// Assesses a batch of blocks of a node that is draining or in maintenance, and returns how many still need a copy
+    /// before the node may go offline.
     fn consider_pass(
         &mut self,
         pass: &PassSlice,
@@ -447,7 +452,7 @@ impl RepairPlanner {
         let is_confirmed = |id: &NodeId| cluster.node(*id).is_some_and(|node| node.confirmed);
         let needs = |block: &Block| {
             let mut assessment = Assessment::of(block, cluster);
-            // The node may be stopped when nothing needs a copy. So what others may have lost does not count.
+            // The node may be stopped once no block needs a copy, so replicas on unconfirmed nodes must not count.
             assessment.live.retain(is_confirmed);
             assessment.live.is_empty() || maintenance::copies_needed(&assessment) > 0
         };

@@ -1,9 +1,8 @@
-//! The state the engine decides on, as ordered tables of bytes: the seam to the store.
+//! The interface between the engine and the metadata store: ordered tables of byte keys and values.
 //!
-//! `get` and `scan` are all that [`apply`](super::namespace) needs to know the past; what it
-//! changes goes to a [`WriteSet`], which becomes part of the state only as a whole. Keys are
-//! big-endian so that their byte order is the order of what they name; the layout of each key
-//! stands in the file of its table.
+//! [`apply`](super::namespace) reads the state only through `get` and `scan`. Its changes go to a [`WriteSet`], which
+//! is applied atomically. Keys are big-endian, so their byte order matches their numeric order. Each table's key layout
+//! is documented in that table's source file.
 
 mod changes;
 mod memory;
@@ -15,20 +14,20 @@ use bytes::Bytes;
 pub use self::changes::{Change, Changes, WriteSet};
 pub use self::memory::MemoryTables;
 
-/// A table. The numbers are persistent: never change or reuse one.
+/// A metadata table. The numbers are stored on disk: never change or reuse one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Table {
-    /// Counters and the identity of the cluster: name -> value.
+    /// Name -> value, for the global counters and the cluster's identity.
     Meta = 1,
     /// Inode id -> `InodeRecord`.
     Inodes = 2,
     /// (parent inode id, name) -> inode id.
     Children = 3,
-    /// (parent inode id, name) -> inode id of the write that will appear there: one writer per
-    /// path.
+    /// (parent inode id, name) -> inode id of the unfinished file that has reserved this path. It enforces one writer
+    /// per path.
     Pending = 4,
-    /// (client id, inode id) -> nothing: what a client is writing.
+    /// (client id, inode id) -> nothing. Lists the files that each client is writing.
     Leases = 5,
     /// (inode id, block index) -> `BlockRecord`.
     Blocks = 6,
@@ -36,37 +35,38 @@ pub enum Table {
     BlockOwners = 7,
     /// (node id, bucket, block id) -> (generation, length) of every good replica.
     Replicas = 8,
-    /// (node id, bucket) -> fingerprint and count.
+    /// (node id, bucket) -> set hash and count of the node's replicas, for block reports.
     Fingerprints = 9,
     /// Node id -> `NodeRecord`.
     Nodes = 10,
     /// Node uuid -> node id.
     NodeUuids = 11,
-    /// Position -> `GarbageRecord`: unlinked, its blocks and children still to be collected.
+    /// Queue position -> `GarbageRecord`. Lists the unlinked inodes whose blocks and children have yet to be collected.
     Garbage = 12,
-    /// (client id, sequence) -> `RequestRecord`.
+    /// (client id, sequence) -> `RequestRecord`. This is the retry cache.
     Requests = 13,
-    /// Block id -> nothing: committed, and its replicas are not what is wanted.
+    /// Block id -> nothing. Lists the committed blocks that are under-replicated, over-replicated or have a corrupt
+    /// replica.
     Misreplicated = 14,
     /// (inode id, name) -> value of an extended attribute.
     Xattrs = 15,
-    /// Inode id of a directory -> `TotalsRecord`: what is below it, and what is set for it.
+    /// Inode id of a directory -> `TotalsRecord`, which holds its content summary and its settings.
     Totals = 16,
     /// (inode id of a directory, name) -> `SnapshotRecord`.
     Snapshots = 17,
-    /// (table, key, directory, snapshot) -> `HistoryRecord`: what snapshots see of what has changed.
+    /// (table, key, directory, snapshot) -> `HistoryRecord`, the old value of a changed record as snapshots see it.
     History = 18,
-    /// (snapshot, table, key) -> nothing: the same by snapshot.
+    /// (snapshot, table, key) -> nothing. Indexes `History` by snapshot.
     HistoryOf = 19,
-    /// Inode id -> `KeptRecord`: what snapshots have to do with an inode that is not where they see it.
+    /// Inode id -> `KeptRecord`. Tracks the snapshots' references to an inode that was moved or deleted.
     SnapshotRefs = 20,
 }
 
 impl Table {
-    /// How many tables there are.
+    /// The number of tables.
     pub const COUNT: usize = 20;
 
-    /// Every table, in order of their numbers.
+    /// All tables, in order of their numbers.
     pub const ALL: [Self; Self::COUNT] = [
         Self::Meta,
         Self::Inodes,
@@ -90,7 +90,7 @@ impl Table {
         Self::SnapshotRefs,
     ];
 
-    /// The place of the table in [`ALL`](Self::ALL).
+    /// Returns the table's index in [`ALL`](Self::ALL).
     pub const fn index(self) -> usize {
         self as usize - 1
     }
@@ -100,63 +100,63 @@ impl Table {
 pub const RECOVERY: &str = "To recover, keep this directory and restore a backup into a new one with \
                             `doldam admin restore FILE --dir DIR`";
 
-/// The store failed. The namenode stops: it must not answer from a state it cannot read.
+/// A failure of the metadata store. The namenode stops, because it must not serve a state that it cannot read.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The medium or the storage engine failed.
+    /// The disk or the storage engine failed.
     #[error("the metadata store failed while {what}")]
     Storage {
-        /// Which operation.
+        /// The operation that failed.
         what: &'static str,
-        /// The engine's own words.
+        /// The storage engine's error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// A record that does not decode or contradicts another.
+    /// A record cannot be decoded, or contradicts another record.
     #[error("damaged metadata in table {table:?}: {what}. {RECOVERY}")]
     Damaged {
-        /// Where.
+        /// The table that contains the record.
         table: Table,
-        /// What is wrong.
+        /// A description of the damage.
         what: String,
     },
-    /// Written by another version of Doldam.
+    /// The store has a format version that this release cannot read.
     #[error("the metadata store has format version {found}, but this release reads {known}")]
     UnknownVersion {
-        /// What the store says.
+        /// The store's format version.
         found: u64,
-        /// What this program reads and writes.
+        /// The format version that this release reads and writes.
         known: u64,
     },
     /// A file of the store is damaged.
     #[error("the metadata store is damaged: {what}. {RECOVERY}")]
     DamagedStore {
-        /// The file, the offset and what is wrong there.
+        /// The file, the offset and a description of the damage.
         what: String,
     },
 }
 
 impl StoreError {
-    /// Whether stored data is wrong, as opposed to a disk that fails.
+    /// Returns whether the stored data is corrupt, as opposed to an I/O failure.
     pub const fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged { .. } | Self::DamagedStore { .. })
     }
 }
 
-/// Called with each entry of a scan, in order of keys.
+/// The callback of a scan. It receives each key and value, in key order.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// Read access to a state.
+/// Read access to the metadata tables.
 pub trait Tables {
-    /// The value at `key`.
+    /// Returns the value at `key`.
     ///
     /// # Errors
-    /// If the store fails.
+    /// Fails if the store cannot be read.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// Visits the entries from `from` on, in order of keys, until `visit` breaks or the table ends.
+    /// Visits the entries in key order, starting at `from`, until `visit` breaks or the table ends.
     ///
     /// # Errors
-    /// If the store fails.
+    /// Fails if the store cannot be read.
     fn scan(
         &self,
         table: Table,

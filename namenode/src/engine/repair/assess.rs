@@ -1,8 +1,8 @@
-//! How well a block is kept, seen through what is known of its holders right now.
+//! Assesses a block's replication from the current state of the datanodes that hold it.
 //!
-//! When a node comes back, what it is listed with counts for repair at once: it nearly always has it still, and copies
-//! would be wasted. For whoever asks whether all is well it counts only when the node is confirmed: they may stop the
-//! next one on the strength of the answer.
+//! When a node returns, its recorded replicas count for repair immediately: it nearly always still has them, and copies
+//! would be wasted. For health reports they count only once its block report is confirmed, because an administrator may
+//! rely on the report to stop the next node.
 
 use doldam_proto::id::NodeId;
 
@@ -13,74 +13,74 @@ use crate::engine::cluster::{Cluster, Liveness, Mode, Node};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::tables::{StoreError, Tables};
 
-/// The holders of a block by what may be expected of them.
+/// A block's replica locations, classified by the state of their datanodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Assessment {
-    /// Length of the block.
+    /// The block's length in bytes.
     pub bytes: u64,
-    /// Replicas the file asks for.
+    /// The file's replication factor.
     pub wanted: usize,
-    /// Replicas there are to be on nodes that stay; see [`decommission::goal`].
+    /// The number of replicas required on nodes that are not draining; see [`decommission::goal`].
     pub goal: usize,
     /// Good replicas on live nodes.
     pub live: Vec<NodeId>,
-    /// Good replicas on nodes that are about to join or awaited after a restart.
+    /// Good replicas on nodes that are joining, or have not registered since the namenode restarted.
     pub awaited: Vec<NodeId>,
     /// Good replicas on suspect nodes.
     pub suspect: Vec<NodeId>,
-    /// Replicas that were good when their nodes died.
+    /// Replicas on dead nodes, which were good when the nodes died.
     pub dead: Vec<NodeId>,
-    /// Good replicas on nodes that are away, suspect or dead, but may be: they are in maintenance.
+    /// Good replicas on nodes in maintenance that are suspect or dead.
     pub excused: Vec<NodeId>,
-    /// Of the live, awaited and suspect ones: those on nodes that are to be emptied.
+    /// The subset of `live`, `awaited` and `suspect` that is being decommissioned.
     pub draining: Vec<NodeId>,
-    /// Of the live and awaited ones: those on nodes in maintenance, which may go any time.
+    /// The subset of `live` and `awaited` that is in maintenance, and may go offline at any time.
     pub leaving: Vec<NodeId>,
-    /// Holders of replicas that are known to be bad.
+    /// The nodes whose replicas are known to be corrupt.
     pub bad: Vec<NodeId>,
-    /// The replicas that stay are all in one rack or on one host, and a datanode elsewhere could take one.
+    /// Whether the remaining replicas are all in one rack or on one host, although a datanode elsewhere could take one.
     pub needs_spreading: bool,
-    /// Live replicas there must be elsewhere while a holder is in maintenance.
+    /// The number of live replicas required elsewhere while one of the block's nodes is in maintenance.
     pub maintenance_live_min: usize,
 }
 
-/// The counts of an assessment that reports need.
+/// A summary of a block's replication, for the repair queue and for reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Health {
-    /// Good replicas on live nodes.
+    /// The number of good replicas on live nodes.
     pub live: usize,
-    /// Replicas the file asks for.
+    /// The file's replication factor.
     pub wanted: usize,
-    /// Replicas that are known to be bad.
+    /// The number of replicas known to be corrupt.
     pub bad: usize,
-    /// Bytes of the copies that are needed.
+    /// The total bytes of the copies that the block needs.
     pub todo_bytes: u64,
 }
 
 impl Health {
-    /// Fewer live good replicas than wanted.
+    /// Returns whether the block has fewer live good replicas than its replication factor.
     pub fn is_under_replicated(self) -> bool {
         self.live < self.wanted
     }
 
-    /// No live good replica.
+    /// Returns whether the block has no live good replica.
     pub fn is_missing(self) -> bool {
         self.live == 0
     }
 
-    /// A bad replica is not yet replaced and gone.
+    /// Returns whether the block has a corrupt replica that has not been removed yet.
     pub fn is_corrupt(self) -> bool {
         self.bad > 0
     }
 
-    /// Nothing to report.
+    /// Returns whether the block is neither under-replicated nor corrupt.
     pub fn is_healthy(self) -> bool {
         !self.is_under_replicated() && !self.is_corrupt()
     }
 }
 
 impl Assessment {
-    /// Sorts the holders of a block.
+    /// Classifies the block's replica locations by the state of their datanodes.
     pub fn of(block: &Block, cluster: &Cluster) -> Self {
         let bytes = block.length;
         Self { bytes, ..Self::of_holders(block.wanted, &block.good, &block.bad, cluster) }
@@ -99,13 +99,14 @@ impl Assessment {
         assessment
     }
 
-    /// The datanodes with a good replica that are neither lost nor draining.
+    /// Returns the datanodes whose good replica still counts: those that are not draining, and not dead outside
+    /// maintenance.
     fn staying(&self) -> Vec<NodeId> {
         let present = [&self.live, &self.awaited, &self.suspect, &self.excused];
         present.into_iter().flatten().copied().filter(|id| !self.draining.contains(id)).collect()
     }
 
-    /// The host or rack that has all replicas of a mis-replicated block.
+    /// Returns the host or rack that has all replicas of a mis-replicated block.
     pub fn crowded_domain<'a>(&self, cluster: &'a Cluster) -> Option<SharedDomain<'a>> {
         self.needs_spreading.then(|| cluster.shared_domain(&self.staying())).flatten()
     }
@@ -127,13 +128,13 @@ impl Assessment {
         }
     }
 
-    /// The counts.
+    /// Summarizes the assessment as counts.
     pub fn health(&self) -> Health {
         let todo_bytes = self.bytes.saturating_mul(self.copies_needed() as u64);
         Health { live: self.live.len(), wanted: self.wanted, bad: self.bad.len(), todo_bytes }
     }
 
-    /// Whether the set of replicas is exactly as wanted, all of them live: nothing is to be done or awaited.
+    /// Returns whether the block needs no attention: it has exactly the required replicas, all live and well placed.
     pub fn is_settled(&self) -> bool {
         let others = [&self.awaited, &self.suspect, &self.dead, &self.excused, &self.draining];
         self.live.len() == self.wanted
@@ -142,13 +143,13 @@ impl Assessment {
             && self.copies_needed() == 0
     }
 
-    /// How many of the live replicas are on nodes that are not confirmed, and may have lost them.
+    /// Returns how many live replicas are on nodes without a confirmed block report, which may have lost them.
     pub fn unconfirmed(&self, cluster: &Cluster) -> usize {
         let may_lack = |id: &&NodeId| cluster.node(**id).is_none_or(|node| !node.confirmed);
         self.live.iter().filter(may_lack).count()
     }
 
-    /// How many copies to make now; 0 without a live replica, for nobody could serve as the source.
+    /// Returns how many copies to make now. Returns 0 if no live replica can serve as the source.
     pub fn copies_needed(&self) -> usize {
         if self.live.is_empty() {
             return 0;
@@ -157,10 +158,10 @@ impl Assessment {
         shortage.max(usize::from(self.needs_spreading))
     }
 
-    /// How many copies to make now for the number of replicas alone.
+    /// Returns how many copies are needed to reach the replication factor, ignoring placement and maintenance.
     ///
-    /// Suspect holders count as present, for they are usually back in a moment; but a block whose last live replica
-    /// is alone with suspect ones is copied once at once.
+    /// Replicas on suspect nodes count as present, because those nodes usually return quickly. But if only one replica
+    /// is live and the others are on suspect nodes, one copy is made immediately.
     pub fn shortage(&self) -> usize {
         if self.live.is_empty() {
             return 0;
@@ -172,12 +173,12 @@ impl Assessment {
         self.goal.saturating_sub(present - self.draining.len()).max(urgent)
     }
 
-    /// Whether copies are needed for the placement alone.
+    /// Returns whether the block needs a copy only to improve its placement.
     pub fn only_spreads(&self) -> bool {
         self.needs_spreading && self.shortage() == 0 && maintenance::copies_needed(self) == 0
     }
 
-    /// Why the next copy is made.
+    /// Returns the reason for the block's next copy.
     pub fn reason(&self) -> CopyReason {
         let here = self.live.len() + self.awaited.len() + self.suspect.len() + self.excused.len();
         if self.shortage() > 0 && (here < self.goal || self.draining.is_empty()) {
@@ -191,10 +192,10 @@ impl Assessment {
         }
     }
 
-    /// The holder whose place a new replica takes: one that is dead, else one that is suspect, if the set is full.
+    /// Returns the location that a new replica replaces if the block already lists enough: a dead node, or else a
+    /// suspect one.
     ///
-    /// A holder that comes back after all reports its replica by its inventory, joins the set again, and whatever is
-    /// then too much is trimmed.
+    /// If the replaced node returns, its block report adds the replica again, and any excess replica is then removed.
     pub fn holder_to_replace(&self) -> Option<NodeId> {
         let holders = self.live.len() + self.awaited.len() + self.suspect.len() + self.dead.len();
         let holders = holders + self.excused.len() - self.draining.len();
@@ -204,12 +205,12 @@ impl Assessment {
     }
 }
 
-/// At least so many blocks have a replica that may be lost: its node is awaited, or silent, or back and not confirmed.
-/// Several nodes may have the same blocks, so it is the number of the one with the most. Repair knows the blocks of the
-/// dead ones.
+/// Returns a lower bound on the number of blocks with a replica that may be lost, because its node is awaited, suspect,
+/// or back but unconfirmed. Nodes may share blocks, so the bound is the replica count of the largest such node. Dead
+/// nodes are left out, because the repair queue already counts their blocks.
 ///
 /// # Errors
-/// If the store fails.
+/// Fails if the store cannot be read.
 pub fn unsure_blocks(cluster: &Cluster, tables: &dyn Tables) -> Result<u64, StoreError> {
     let is_unsure = |node: &&Node| {
         let standing = node.standing();
@@ -222,7 +223,7 @@ pub fn unsure_blocks(cluster: &Cluster, tables: &dyn Tables) -> Result<u64, Stor
     Ok(most)
 }
 
-/// Clusters and assessments for the tests of the policies.
+/// Fixtures for the tests of the repair policies.
 #[cfg(test)]
 pub(super) mod testing {
     use std::time::Duration;
@@ -232,7 +233,7 @@ pub(super) mod testing {
     use super::*;
     use crate::engine::cluster::{LivenessLimits, Load, NodeIdentity, Uptime};
 
-    /// Live and confirmed nodes 1, 2, ... on these racks.
+    /// Returns a cluster of live, confirmed nodes 1, 2, ... on these racks.
     pub(crate) fn cluster(racks: &[&str]) -> Cluster {
         let limits = LivenessLimits {
             suspect_after: Duration::from_secs(3),
@@ -250,7 +251,7 @@ pub(super) mod testing {
         cluster
     }
 
-    /// The stream of a node ends, and so much time passes; the others beat on.
+    /// Closes a node's stream, and advances the clock to `after` while the other nodes send heartbeats.
     pub(crate) fn lose(cluster: &mut Cluster, node: u32, after: Uptime) {
         let session = |cluster: &Cluster, id| cluster.node(id).unwrap().session();
         let lost = NodeId(node);
@@ -263,7 +264,7 @@ pub(super) mod testing {
         cluster.tick(after);
     }
 
-    /// A block with good replicas on these nodes.
+    /// Assesses a block with good replicas on the nodes in `good`.
     pub(crate) fn assess(cluster: &Cluster, wanted: u32, good: &[u32]) -> Assessment {
         let good: Vec<NodeId> = good.iter().copied().map(NodeId).collect();
         Assessment::of_holders(wanted, &good, &[], cluster)
@@ -284,7 +285,7 @@ mod tests {
         dead_after: Duration::from_secs(30),
     };
 
-    /// Nodes 1 to 4 live, 5 and 6 suspect, 7 and 8 dead, 9 awaited.
+    /// Returns a cluster in which nodes 1 to 4 are live, 5 and 6 suspect, 7 and 8 dead, and 9 awaited.
     fn cluster() -> Cluster {
         let identity = |id: u32| NodeIdentity {
             id: NodeId(id),
@@ -336,7 +337,7 @@ mod tests {
             (3, &[1, 5, 7], 1),
             (3, &[5, 6], 0),
             (1, &[1, 5], 0),
-            (3, &[1, 5, 9], 0), // the awaited one is about to be heard of
+            (3, &[1, 5, 9], 0), // The awaited node is expected to register soon.
             (4, &[1, 5, 9], 1),
         ] {
             assert_eq!(assess(wanted, replicas).copies_needed(), copies, "{wanted} {replicas:?}");

@@ -1,13 +1,13 @@
-//! Which nodes have too much and which could take it, so that all are about equally full.
+//! The balancer's policy: decides which nodes give up blocks and which receive them, to even out utilization.
 //!
-//! As HDFS does: a node whose used share is more than the threshold above the share of all nodes together gives, one
-//! that is as far below takes. If there are only givers or only takers (a new, empty node is far below, the others are
-//! a little above), everybody on the other side of the mean takes part. A block moves only if neither end of the move
-//! passes the mean by it, so moves come to an end.
+//! As in HDFS, a node whose utilization is more than the threshold above the cluster's mean is a source (a *giver*),
+//! and one that is as far below is a target (a *taker*). If there are only sources or only targets, all nodes on the
+//! other side of the mean take part. That happens when a new, empty node is far below the mean and the others are
+//! slightly above it. A block moves only if the move takes neither node past the mean, so balancing terminates.
 //!
-//! The figures of a node may show a move already that still counts as under way, or not. Whoever would have too much
-//! only if they did not show it gives nothing, and whoever would have room only if they did takes nothing: else what
-//! was moved is moved back, and there again.
+//! A node's reported usage may or may not reflect a move that still counts as in progress. So a node is a source only
+//! if it is too full even after its outgoing moves, and a target only if it has space even after its incoming moves.
+//! Otherwise blocks would be moved back and forth.
 
 pub mod moves;
 
@@ -15,80 +15,80 @@ use std::cmp::Reverse;
 
 use doldam_proto::id::NodeId;
 
-/// A million: shares are parts of it.
+/// 100% in parts per million, the unit of utilization.
 pub const WHOLE_PPM: u64 = 1_000_000;
 
-/// How full a node is.
+/// A datanode's disk usage, as the balancer sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fill {
-    /// Which.
+    /// The node's id.
     pub node: NodeId,
-    /// Bytes of replicas.
+    /// The bytes used by replicas, as the node last reported.
     pub used: u64,
-    /// Bytes that come by moves, if they are not among `used` already.
+    /// The bytes of incoming moves, which `used` may or may not include yet.
     pub coming: u64,
-    /// Bytes that go by moves, if they are among `used` still.
+    /// The bytes of outgoing moves, which `used` may or may not still include.
     pub going: u64,
-    /// Bytes of replicas it could hold: what it has and what it would still take.
+    /// The node's capacity for replicas: its used bytes plus its free space.
     pub room: u64,
 }
 
 impl Fill {
-    /// Bytes it would have at this share.
+    /// Returns the bytes that the node would use at a utilization of `ppm`.
     fn at(&self, ppm: u64) -> u64 {
         let bytes = u128::from(self.room) * u128::from(ppm) / u128::from(WHOLE_PPM);
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
-    /// The least that it may have.
+    /// Returns a lower bound on the node's usage once its moves finish.
     fn least(&self) -> u64 {
         self.used.saturating_sub(self.going)
     }
 
-    /// The most that it may have.
+    /// Returns an upper bound on the node's usage once its moves finish.
     fn most(&self) -> u64 {
         self.used.saturating_add(self.coming)
     }
 
-    /// How far it is from the share `mean_ppm` for sure.
+    /// Returns a lower bound on the distance between the node's utilization and `mean_ppm`.
     fn distance(&self, mean_ppm: u64) -> u64 {
         let above = share_ppm(self.least(), self.room).saturating_sub(mean_ppm);
         above.max(mean_ppm.saturating_sub(share_ppm(self.most(), self.room)))
     }
 }
 
-/// Bytes a node is to give or to take until it is at the mean.
+/// The bytes that a node must give up or receive to reach the mean utilization.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Side {
-    /// Which.
+    /// The node's id.
     pub node: NodeId,
-    /// How much.
+    /// The bytes to move off or onto the node.
     pub bytes: u64,
 }
 
-/// What balancing comes to right now.
+/// The cluster's current imbalance, and the nodes that balancing involves.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Balance {
-    /// Used share of all nodes together.
+    /// The utilization of the whole cluster, in parts per million.
     pub mean_ppm: u64,
-    /// The largest distance of a node from it.
+    /// The largest distance of any node's utilization from the mean.
     pub farthest_ppm: u64,
-    /// Bytes beyond the threshold on one side or the other.
+    /// The bytes left to move: the total excess above the threshold or the total deficit below it, whichever is larger.
     pub left_bytes: u64,
-    /// Who gives, the one with most first.
+    /// The source nodes, largest excess first.
     pub givers: Vec<Side>,
-    /// Who takes, the one with most room first.
+    /// The target nodes, largest deficit first.
     pub takers: Vec<Side>,
 }
 
 impl Balance {
-    /// Whether no node is farther from the mean than the threshold.
+    /// Returns whether every node is within the threshold of the mean.
     pub fn is_reached(&self) -> bool {
         self.givers.is_empty() && self.takers.is_empty()
     }
 }
 
-/// Compares the nodes.
+/// Computes the cluster's imbalance, and chooses the source and target nodes.
 pub fn weigh(fills: &[Fill], threshold_ppm: u64) -> Balance {
     let mean_ppm = share_ppm(sum_of(fills, |fill| fill.used), sum_of(fills, |fill| fill.room));
     let (high, low) = (mean_ppm + threshold_ppm, mean_ppm.saturating_sub(threshold_ppm));
@@ -107,7 +107,7 @@ pub fn weigh(fills: &[Fill], threshold_ppm: u64) -> Balance {
     let takers = |ceiling| fills.iter().filter(below(ceiling));
     let floor = if givers(high).next().is_some() { high } else { mean_ppm };
     let ceiling = if takers(low).next().is_some() { low } else { mean_ppm };
-    // The mean is rounded down: what is above it by less than a millionth is at it.
+    // The mean is rounded down, so targets may be filled to one part per million above it.
     balance.givers = givers(floor)
         .map(|fill| Side { node: fill.node, bytes: fill.least().saturating_sub(fill.at(mean_ppm)) })
         .collect();
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn what_was_moved_is_not_moved_back_whether_figures_show_it_or_not() {
-        // Of the three that gave and of the one that took: nobody's, the taker's, everybody's.
+        // The reported usage reflects the moves on no node, only on the target, or on all nodes.
         for (gave, took) in [(400, 0), (400, 300), (300, 300)] {
             let mut fills = fills(&[gave, gave, gave, took]);
             fills[..3].iter_mut().for_each(|fill| fill.going = 100);

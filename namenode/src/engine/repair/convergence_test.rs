@@ -1,7 +1,9 @@
-//! The planner against the real state machine: nodes die, return, lose and spoil replicas at random; then the trouble
-//! ends, and every block must get all its good replicas back, on two racks at least. Meanwhile administrators drain
-//! nodes, take them away for maintenance and balance. On the way no drop may take a last good replica, nothing is
-//! removed before enough others are listed, and the limits per node must hold.
+//! A property test of the repair planner against the real namespace. Nodes die, return, lose replicas and corrupt them
+//! at random. Meanwhile administrators drain nodes, put them in maintenance and run the balancer. Once the faults stop,
+//! every block must regain all its good replicas, on at least two racks.
+//!
+//! Throughout, no deletion may take the last good replica, no replica is removed before enough others are listed, and
+//! the limits per node must hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,15 +23,15 @@ use crate::engine::invariant;
 use crate::engine::namespace::view;
 use crate::engine::placement::SeededRng;
 
-/// What happens in one second.
+/// A fault or an operation that happens in one simulated second.
 #[derive(Debug, Clone)]
 enum Trouble {
     Nothing,
     Kill(usize),
     Return(usize),
-    /// The node keeps its stream and loses a replica.
+    /// The node loses a replica but stays connected.
     Lose(usize, usize),
-    /// A replica rots, and the node's scrubber finds it.
+    /// A replica becomes corrupt, and the node's block scanner detects it.
     Rot(usize, usize),
     Write(usize),
     Delete(usize),
@@ -59,16 +61,16 @@ fn trouble() -> impl Strategy<Value = Trouble> {
     ]
 }
 
-/// An order on its way.
+/// A datanode command that was sent and has not run yet.
 struct InFlight {
     owner: NodeId,
     order: wire::Order,
-    /// When it is carried out.
+    /// When the command runs.
     due: Uptime,
-    /// The registrations of all nodes when it was given.
+    /// The sessions of all nodes when the command was issued.
     sessions: BTreeMap<NodeId, Session>,
-    /// A copy whose target left or turned out to have the block: void for the planner, here on its way until its
-    /// source notices.
+    /// Whether the planner has written this copy off, for example because its target disconnected or already had the
+    /// block. The simulation keeps it in flight until its source notices.
     is_void: bool,
 }
 
@@ -76,13 +78,13 @@ struct Simulation {
     world: World,
     inventory: BlockReports,
     rng: SeededRng,
-    /// Good replicas on each disk; bad ones were put aside.
+    /// The good replicas on each node's disk. Quarantined replicas are not included.
     disks: BTreeMap<NodeId, BTreeSet<BlockId>>,
     up: BTreeSet<NodeId>,
     files: Vec<(String, BlockId)>,
-    /// Ordered and not carried out.
+    /// The datanode commands that were sent and have not run yet.
     orders: Vec<InFlight>,
-    /// Whether orders and events may be lost on the way.
+    /// Whether commands and events may be lost in transit.
     lossy: bool,
 }
 
@@ -175,9 +177,9 @@ impl Simulation {
         }
     }
 
-    /// A replica on `node` that may vanish or rot: not the last good one anywhere, those that are about to be dropped
-    /// not counted, and of a block all of whose other replicas are where the namenode believes them to be. Two losses
-    /// before the first can have been noticed are beyond any promise.
+    /// Picks a replica on `node` that the test may delete or corrupt. It must not be the last good replica, not
+    /// counting those about to be deleted, and all of the block's listed replicas must really exist. A second loss
+    /// before the first can be noticed is outside the guarantees.
     fn replica_that_may_go(&self, node: NodeId, index: usize) -> Option<BlockId> {
         let disk = &self.disks[&node];
         let block = *disk.iter().nth(index % disk.len().max(1))?;
@@ -215,7 +217,8 @@ impl Simulation {
         self.files.push((path, block));
     }
 
-    /// One second: heartbeats, time, the planner, and what was ordered.
+    /// Simulates one second: sends heartbeats, advances the clock, polls the planner and runs the commands that are
+    /// due.
     fn second(&mut self) {
         self.world.now += Duration::from_secs(1);
         for node in self.up.clone() {
@@ -236,7 +239,7 @@ impl Simulation {
         assert_eq!(invariant::check(&self.world.tables), []);
     }
 
-    /// A node answers the questions about its inventory at once.
+    /// Runs a node's block report comparison to its end, with immediate responses.
     fn compare(&mut self, node: NodeId, mut step: Option<Step>) {
         loop {
             step = match step {
@@ -304,7 +307,7 @@ impl Simulation {
         }
     }
 
-    /// A copy that is cancelled counts no longer, though it may arrive all the same.
+    /// Stops counting a cancelled copy, although it may still complete.
     fn note_cancelled(&mut self, node: NodeId, order: &wire::Order) {
         let Some(order::Kind::Cancel(cancel)) = &order.kind else { return };
         let is_it = |flight: &&mut InFlight| {
@@ -313,7 +316,7 @@ impl Simulation {
         self.orders.iter_mut().filter(is_it).for_each(|flight| flight.is_void = true);
     }
 
-    /// The promise: whatever is ordered to be dropped, another good replica is on a live node, or nobody owns it.
+    /// Asserts that a deletion leaves another good replica on a live node, unless the block's file is deleted.
     fn check_drop(&self, node: NodeId, order: &wire::Order) {
         let Some(order::Kind::Drop(drop)) = &order.kind else { return };
         let block = BlockId(drop.block_id);
@@ -326,8 +329,8 @@ impl Simulation {
         assert!(others.count() > 0, "the last good replica of block {block} would be dropped");
     }
 
-    /// The promise: a replica that is there leaves its set only if as many others as are wanted are listed on live
-    /// nodes, or, if fewer are accepted for a drained node, as many as there are nodes for.
+    /// Asserts that an existing replica is removed only if enough others are listed on live nodes: the replication
+    /// factor or, for a drain with `accept_fewer`, one per node in service.
     fn check_removal(&self, change: &Change) {
         let Change::RemoveReplica(removal) = change else { return };
         let (id, node) = (BlockId(removal.block_id), NodeId(removal.node_id));
@@ -413,8 +416,8 @@ impl Simulation {
         }
     }
 
-    /// The trouble ends: all nodes return, nothing is lost any more, and time passes. All are in service but one that
-    /// is drained.
+    /// Ends the faults: all nodes return, no more messages are lost, and time passes. All nodes are in service, except
+    /// `drained`.
     fn heal(&mut self, drained: NodeId) {
         self.lossy = false;
         for index in 0..self.disks.len() {
@@ -422,7 +425,8 @@ impl Simulation {
             self.world.set_mode(self.node(index).0, Mode::InService);
         }
         self.world.set_mode(drained.0, Mode::Draining { accept_fewer: false });
-        // An inventory is asked for once a minute at the least, and a lost drop is forgotten after a minute.
+        // A node that differs sends a block report at least once a minute, and a lost deletion times out after a
+        // minute.
         (0..300).for_each(|_| self.second());
         self.world.event(Event::BalanceStopped);
         (0..120).for_each(|_| self.second());
@@ -500,7 +504,7 @@ fn what_is_one_too_many_stays_if_a_folder_fails_unheard_that_was_to_keep_another
             }
             simulation.files.push(("/f".to_owned(), block));
             (0..5).for_each(|_| simulation.second());
-            // All was compared. Now one is gone, and then there is one too many.
+            // All block reports are done. One replica is lost unnoticed, and then the replication factor is lowered.
             simulation.disks.get_mut(&NodeId(*lost)).unwrap().remove(&block);
             let (path, replication) = ("/f".to_owned(), wanted);
             let command = wire::SetReplicationCommand { path, replication };

@@ -17,7 +17,8 @@ use crate::engine::cluster::Uptime;
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::tables::StoreError;
 
-/// The most blocks whose disputes are remembered. Further ones are kept too, but not counted.
+/// The maximum number of disputed blocks that are tracked. The replicas of further blocks are kept too, but not
+/// counted.
 const DISPUTES_MAX: usize = 10_000;
 
 /// The lengths and hashes that datanodes reported for disputed replicas.
@@ -43,7 +44,7 @@ impl Disputes {
         }
     }
 
-    /// Ends the dispute: the block is healthy or gone, or a replica matches the metadata.
+    /// Forgets a block's conflicting hashes, because it is healthy or deleted, or a replica matches the metadata.
     pub(super) fn forget(&mut self, block: BlockId) {
         self.reports.remove(&block);
         self.unanimous.remove(&block);
@@ -79,7 +80,7 @@ impl RepairPlanner {
             self.verifications.end(node, block.id);
             self.order_verification(now, node, &block, around);
         } else {
-            // Finds out whether the others agree with this replica or with the metadata.
+            // Verify the other replicas, to find out whether they agree with this one or with the metadata.
             for other in block.good.iter().filter(|other| **other != node) {
                 self.order_verification(now, *other, &block, around);
             }

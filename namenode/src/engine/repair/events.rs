@@ -21,10 +21,10 @@ use crate::engine::namespace::view::{self, Block, ReplicaVerdict};
 use crate::engine::tables::StoreError;
 
 impl RepairPlanner {
-    /// Something happened at `now`.
+    /// Handles an event that occurred at `now`.
     ///
     /// # Errors
-    /// If the store fails.
+    /// Fails if the store cannot be read.
     pub fn handle_event(
         &mut self,
         now: Uptime,
@@ -95,7 +95,7 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// A node is to be emptied, may be away, or is in service again: all its blocks are looked at.
+    /// Handles a change of a node's admin state by rescanning its blocks and the repair queue.
     fn mode_changed(&mut self, now: Uptime, node: NodeId, around: &PlannerContext<'_>) {
         self.topology_changed = true;
         match around.cluster.mode(node) {
@@ -111,7 +111,7 @@ impl RepairPlanner {
         }
     }
 
-    /// Looks at a block: is there something to do, to wait for, or nothing?
+    /// Assesses a block and updates its state in the repair queue: ready for planning, watched, or removed.
     pub(super) fn consider(
         &mut self,
         id: BlockId,
@@ -130,7 +130,7 @@ impl RepairPlanner {
             || over_replicated::removal(&assessment, around.cluster, None).is_some()
         {
             if let Some((Place::Parked(until), _)) = self.queue.place(id) {
-                self.queue.park(id, health, until); // It waits on, and is told as it is now.
+                self.queue.park(id, health, until); // Keep it parked, but update its health.
             } else {
                 self.queue.make_ready(id, health);
             }
@@ -192,8 +192,8 @@ impl RepairPlanner {
         }
     }
 
-    /// Has a replica join the set of its block, unless it may yet be dropped: then it is left to the next comparison
-    /// with its node. See [`pending_additions`](super::replica_set::pending_additions).
+    /// Proposes to add a replica to its block's locations. If a deletion of the replica may still run, leaves it to the
+    /// node's next block report. See [`pending_additions`](super::replica_set::pending_additions).
     fn propose_add(
         &mut self,
         node: NodeId,
@@ -222,7 +222,7 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// The node has dropped what it had of a block under this generation.
+    /// Handles a node's report that it deleted its replica with this generation stamp.
     fn dropped(
         &mut self,
         now: Uptime,
@@ -230,15 +230,16 @@ impl RepairPlanner {
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         self.drops.dropped(node, id, generation);
-        self.queue.unpark(id); // The node may take it again.
+        self.queue.unpark(id); // The node can be a copy target for this block again.
         if this_generation(id, generation, around)?.is_none() {
-            return Ok(()); // It can be in no set, nor join one.
+            return Ok(()); // A replica of another generation is not listed, and cannot be added.
         }
         self.pending_additions.denied(now, (node, id, generation));
         self.lost(node, id, generation, around)
     }
 
-    /// The node no longer holds a replica that it may be in the set for.
+    /// Handles a replica that its node no longer has, by proposing to remove it from the block's locations if it is
+    /// listed.
     pub(super) fn lost(
         &mut self,
         node: NodeId,
@@ -248,7 +249,7 @@ impl RepairPlanner {
     ) -> Result<(), StoreError> {
         let Some(block) = this_generation(id, generation, around)? else { return Ok(()) };
         if block.good == [node] {
-            return self.bad(node, id, generation, around); // The last one never leaves its set.
+            return self.bad(node, id, generation, around); // The last replica is marked corrupt, never removed.
         }
         if block.good.contains(&node) || block.bad.contains(&node) {
             self.doubted.insert((id, node, SuspectedFault::Lost));
@@ -261,8 +262,8 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// The node has a part of a block that nobody is writing there any more. It tells so until it is ordered to drop
-    /// it.
+    /// Handles a report of an unfinished replica that no writer is using. The node repeats the report until it is
+    /// commanded to delete the replica.
     fn open(
         &mut self,
         node: NodeId,
@@ -275,7 +276,8 @@ impl RepairPlanner {
                 self.finish(node, &block, around);
                 return Ok(());
             }
-            // Finished without this node. What a holder lacks may be in its part, and a copy may be on its way.
+            // The block was committed. Keep the partial replica if the node is listed, because it may hold bytes that
+            // the node's replica lacks, or if a copy to the node is in progress.
             !block.good.contains(&node)
                 && !block.bad.contains(&node)
                 && !block.good.is_empty()
@@ -290,11 +292,12 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// No good replica of the block is left, but the node has an open part of it. A crash may have taken only the names
-    /// from a replica: if all bytes are there, and are right, the node makes it one again, and tells.
+    /// Commands a node to finalize its unfinished replica of a block that has no good replica left. A crash may have
+    /// undone only the renames that finalized it. If all bytes are present and correct, the node finalizes the replica
+    /// again and reports it.
     ///
-    /// Not while the block is written on: its writer, or who recovers it, may go on with that very part. The node tells
-    /// of it again.
+    /// Does nothing while the block is being written, because the writer or lease recovery may resume that very
+    /// replica. The node will report it again.
     fn finish(&mut self, node: NodeId, block: &Block, around: &PlannerContext<'_>) {
         if block.being_written || !around.cluster.node(node).is_some_and(Node::has_stream) {
             return;
@@ -310,7 +313,8 @@ impl RepairPlanner {
         self.actions.push(Action::Order(node, order));
     }
 
-    /// The node holds a replica that is bad. It tells so until it is ordered to drop it.
+    /// Handles a node's report of a corrupt replica. The node repeats the report until it is commanded to delete the
+    /// replica.
     pub(super) fn bad(
         &mut self,
         node: NodeId,
@@ -335,7 +339,7 @@ impl RepairPlanner {
                 })));
             }
         } else if !block.bad.contains(&node) && !block.good.is_empty() {
-            // It has left its set already, and the order to drop it was lost.
+            // The replica was already removed from the block's locations, but the deletion command was lost.
             self.drop_if_reachable(node, id, generation, DeletionReason::Bad, around);
         }
         Ok(())
@@ -389,7 +393,7 @@ impl RepairPlanner {
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let replica = match finding {
-            // Each comparison finds the same until the set has changed.
+            // Every block report finds this again until the pending removal is applied.
             Finding::Missing(block, _)
                 if self.doubted.contains(&(block, node, SuspectedFault::Lost)) =>
             {
@@ -412,7 +416,7 @@ impl RepairPlanner {
             || self.removing.contains_key(&replica.block)
             || self.pending_additions.is_denied(now, &key);
         if is_leaving {
-            return Ok(()); // It is on its way out, or gone; the next comparison tells.
+            return Ok(()); // The replica is being deleted or is already gone. The next block report will show which.
         }
         let standing = view::standing(around.tables, node, &replica)?;
         if matches!(standing, ReplicaVerdict::Unlisted | ReplicaVerdict::Contradiction)
@@ -432,7 +436,8 @@ impl RepairPlanner {
                 self.drop_if_reachable(node, block, generation, DeletionReason::Unowned, around);
                 Ok(())
             }
-            // Of another length, if it is known at all: then its own check shows that it is bad.
+            // If the node is listed for the block, its replica has the wrong length, and verification will mark it
+            // corrupt.
             ReplicaVerdict::Contradiction => {
                 self.verify(now, node, replica.block, replica.generation, around)
             }
@@ -440,8 +445,9 @@ impl RepairPlanner {
         }
     }
 
-    /// The replica may have other bytes than its block. It goes if enough others surely are there. Else its node
-    /// compares the value: if that is right it tells of the replica, and if not it takes it for bad.
+    /// Handles a replica whose block id may have been allocated twice because of a restore, so that its content may
+    /// differ from the block's. It is deleted if enough other replicas are confirmed. Otherwise its node checks it
+    /// against the block's hash, and reports it as stored or as corrupt.
     fn found_ambiguous(
         &mut self,
         now: Uptime,
@@ -471,14 +477,14 @@ impl RepairPlanner {
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         if end == OrderEnd::Unsent && self.drops.unsent(now, node, order) {
-            return Ok(()); // It is ordered again.
+            return Ok(()); // The deletion will be sent again.
         }
         if let Some(block) = self.drops.answered(node, order) {
             self.queue.unpark(block);
             return Ok(());
         }
         if end == OrderEnd::Done {
-            return Ok(()); // A copy ends with the word of its target.
+            return Ok(()); // A copy is complete only when its target reports the replica.
         }
         match self.tasks.get(order) {
             Some(task) if task.source == node && !task.is_stored => {
@@ -490,7 +496,7 @@ impl RepairPlanner {
     }
 }
 
-/// The committed block, if it is of this generation.
+/// Returns the committed block, if it has this generation stamp.
 fn this_generation(
     id: BlockId,
     generation: Generation,

@@ -1,4 +1,4 @@
-//! Why a block waits, for the administrator who asks.
+//! Explains to administrators why a block has not been repaired yet.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -17,58 +17,58 @@ use crate::engine::placement::PlacementRequest;
 use crate::engine::placement::explain::{RefusalReason, judge};
 use crate::engine::tables::StoreError;
 
-/// What a block waits for.
+/// The reason why a block is waiting for repair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WaitReason {
-    /// It is next in turn.
+    /// The block is queued and only waits for its turn.
     InTurn,
-    /// Repair holds still.
+    /// Repair is paused because too many datanodes went offline together.
     Paused,
-    /// No live node has a good replica: these have one, and one of them must come back.
+    /// No live node has a good replica. One of the offline nodes that have one must return.
     NoLiveReplica,
-    /// The limit of all copies together is used up.
+    /// The cluster-wide rate limit of copies has been reached.
     RateLimiter,
-    /// All holders send, or all possible targets receive, as much as they may.
+    /// All possible sources, or all possible targets, are at their copy limit.
     Busy,
-    /// No node can take a replica.
+    /// No datanode can accept another replica.
     NoTarget,
-    /// The last attempts failed.
+    /// The previous copies failed, and the block is waiting for a retry.
     Failed {
-        /// How many of them.
+        /// The number of failed attempts.
         failures: u32,
     },
-    /// Copies are under way.
+    /// Copies are in progress.
     UnderWay,
-    /// It has too few replicas, and the nodes that have the others may be back in a moment.
+    /// The block has too few live replicas, but the nodes with the others may return soon.
     HoldersAway,
-    /// A replica is to leave, and it is not yet confirmed what the other holders have.
+    /// A replica is to be removed, but block reports have not confirmed the other replicas yet.
     Unconfirmed,
 }
 
-/// A block that is not as it should be.
+/// An explanation of why a block has not been repaired yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
-    /// Which.
+    /// The block being explained.
     pub block: Block,
-    /// Good replicas on live nodes.
+    /// The number of good replicas on live nodes.
     pub live: usize,
-    /// Replicas its file asks for.
+    /// The file's replication factor.
     pub wanted: usize,
-    /// What it waits for.
+    /// The reason why the block is waiting.
     pub why: WaitReason,
-    /// What stands against each node that could help, at most [`NODES_MAX`] of them.
+    /// For each relevant node, the reason why it cannot help; at most [`NODES_MAX`] entries.
     pub nodes: Vec<(NodeId, String)>,
-    /// Nodes beyond these that something stands against.
+    /// The number of further nodes that were omitted from `nodes`.
     pub more_nodes: usize,
-    /// It is looked at again after this time at the latest.
+    /// The longest time until the block is retried, if it is waiting for a timer.
     pub retry_in: Option<Duration>,
 }
 
-/// Most nodes that one explanation names.
+/// The maximum number of nodes listed in one explanation.
 const NODES_MAX: usize = 100;
 
 impl WaitReason {
-    /// As a sentence.
+    /// Returns the reason as a message for administrators.
     pub fn sentence(&self) -> String {
         match self {
             Self::InTurn => "next in the queue".to_owned(),
@@ -93,10 +93,10 @@ impl WaitReason {
 }
 
 impl RepairPlanner {
-    /// Up to `count` blocks that wait, the nearest to loss first.
+    /// Explains up to `count` waiting blocks, closest to loss first.
     ///
     /// # Errors
-    /// If the store fails.
+    /// Fails if the store cannot be read.
     pub fn explain_waiting(
         &self,
         now: Uptime,
@@ -110,10 +110,10 @@ impl RepairPlanner {
         Ok(explanations)
     }
 
-    /// Why the block is not as it should be; `None` if it is, or if it is gone.
+    /// Explains why a block has not been repaired yet. Returns `None` if it needs no repair or was deleted.
     ///
     /// # Errors
-    /// If the store fails.
+    /// Fails if the store cannot be read.
     pub fn explain(
         &self,
         now: Uptime,
@@ -178,7 +178,7 @@ impl RepairPlanner {
         }
     }
 
-    /// What stands against each node that could help, as [`first`] tells it.
+    /// Returns, for each relevant node, the reason why it cannot help. The list is truncated by [`first`].
     fn what_stands_against(
         &self,
         block: &Block,
@@ -210,7 +210,8 @@ impl RepairPlanner {
         }
     }
 
-    /// What stands against each node as the source or the target of a copy, likewise.
+    /// Returns, for each node, the reason why it cannot be the source or target of a copy, and the number of nodes
+    /// omitted.
     fn against_copies(
         &self,
         block: &Block,
@@ -230,7 +231,7 @@ impl RepairPlanner {
                 } else if !self.budget.may_send(id, block.length) {
                     Some("is at its limit for outgoing repair copies".into())
                 } else {
-                    // It can send, and that is all that it can do.
+                    // The node can be a source, but not a target.
                     Some(RefusalReason::Holder.to_string().into())
                 };
             }
@@ -259,7 +260,7 @@ impl RepairPlanner {
     }
 }
 
-/// The first [`NODES_MAX`] of `nodes`, and how many more there are.
+/// Returns the first [`NODES_MAX`] entries of `nodes`, and the number of remaining entries.
 fn first<R: Into<String>>(
     mut nodes: impl Iterator<Item = (NodeId, R)>,
 ) -> (Vec<(NodeId, String)>, usize) {

@@ -1,4 +1,4 @@
-//! Tests of hosts as failure domains in repair, trimming and balancing.
+//! Tests that re-replication, excess replica removal and balancing treat hosts as failure domains.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use doldam_proto::id::{BlockId, NodeId};
 use super::Event;
 use super::test_world::World;
 
-/// Datanodes 1, 2, ... on these hosts of one rack.
+/// Returns a cluster of datanodes 1, 2, ... on these hosts, all in one rack.
 fn world(hosts: &[&str]) -> World {
     let mut world = World::new(&[]);
     for host in hosts {
@@ -17,7 +17,7 @@ fn world(hosts: &[&str]) -> World {
     world
 }
 
-/// The number of replicas of a block, and of their hosts.
+/// Returns a block's number of replicas, and the number of distinct hosts that they are on.
 fn spread(world: &World, block: BlockId) -> (usize, usize) {
     let good: Vec<NodeId> = world.good(block).into_iter().map(NodeId).collect();
     (good.len(), world.cluster.hosts(&good).len())

@@ -1,5 +1,5 @@
-//! Tests of what there is of a block besides its replicas: parts that writers left, commits that wait, and what may
-//! have other bytes.
+//! Tests of repair with unfinished replicas, deferred commits, and replicas whose block id is ambiguous after a
+//! restore.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -146,7 +146,7 @@ fn a_commit_that_comes_into_force_late_is_looked_at_again() {
     };
     let commits = vec![commit];
     world.apply(Change::CommitBlocks(wire::CommitBlocksCommand { inode_id, commits }));
-    // One of those that have it is lost, and nothing that is in force so far.
+    // A node with the new generation dies. Nothing is copied yet, because the commit takes effect only with the flush.
     world.lose(2);
     world.advance_to(Duration::from_mins(10));
     assert_eq!(copies(&world.poll()), []);
@@ -173,7 +173,7 @@ fn a_node_that_drops_an_old_part_of_a_block_may_take_the_block_as_soon_as_it_has
     assert_eq!(copied.iter().map(|copy| copy.2).collect::<Vec<_>>(), [1]);
 }
 
-/// A block whose id a newer state gave too.
+/// Creates a block whose id was also allocated in a newer state that a restore discarded.
 fn given_twice(wanted: u32, holders: &[u32]) -> (World, BlockId) {
     let mut world = World::new(&["/a", "/b", "/c"]);
     let block = world.file("/f", wanted, holders);
@@ -193,7 +193,7 @@ fn what_may_have_other_bytes_is_dropped_if_enough_others_are_there() {
 #[test]
 fn what_may_have_other_bytes_counts_by_its_value_if_others_may_be_gone() {
     let (mut world, block) = given_twice(1, &[1]);
-    // It is back, and nobody knows yet what it still has.
+    // Node 1 has returned, but its block report is not confirmed yet.
     world.come_back(1);
     world.event(Event::Found(NodeId(3), Finding::Unexpected(replica(block))));
     world.event(Event::Found(NodeId(3), Finding::Unexpected(replica(block))));

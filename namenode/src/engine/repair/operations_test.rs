@@ -1,4 +1,4 @@
-//! Tests of what administrators ask for: draining, maintenance, racks, and the answer to "why does it wait".
+//! Tests of decommissioning, maintenance, rack placement, and the explanations of why a block is waiting.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +26,7 @@ fn remove(block: BlockId, node: u32) -> Change {
     Change::RemoveReplica(RemoveReplicaCommand { block_id: block.0, generation: 1, node_id: node })
 }
 
-/// Carries out what is proposed and stores what is copied, until there is nothing more to do; all drops on the way.
+/// Applies proposals and completes copies until the planner is idle. Returns all deletions that it issued.
 fn settle(world: &mut World) -> Vec<(u64, u32)> {
     let mut dropped = Vec::new();
     for _ in 0..1000 {

@@ -1,4 +1,4 @@
-//! What to do for one block now, and what becomes of copies that fail.
+//! Plans the copies, removals and deletions for one block, and handles failed copies.
 
 use std::time::Duration;
 
@@ -23,30 +23,30 @@ use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::{PlacementRequest, RackAware, SeededRng, place};
 use crate::engine::tables::StoreError;
 
-/// After this time a refused proposal is made again.
+/// The delay before a rejected proposal is repeated.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// After this time a block that no node can take is looked at again; sooner if a node joins.
+/// The delay before retrying a block that no node can accept. It is retried sooner if a node joins.
 pub(super) const PARKED_FOR: Duration = Duration::from_mins(1);
-/// Longest wait after failed attempts.
+/// The longest backoff after failed copies.
 const RETRY_MAX: Duration = Duration::from_mins(1);
-/// What came of looking for a pair of nodes.
+/// The result of choosing a source and a target for a copy.
 enum Pair {
     Found(NodeId, NodeId),
-    /// There is one, but this hand of it is full.
+    /// A suitable pair exists, but this resource is exhausted.
     Busy(Resource),
-    /// There is none.
+    /// No suitable pair exists.
     None,
 }
 
-/// What came of looking for a target.
+/// The result of choosing a target for a copy.
 enum Target {
     Free(NodeId),
-    /// This one would do, and all like it receive as much as they may.
+    /// This node is suitable, but it and all other suitable nodes are at their limit for incoming copies.
     Busy(NodeId),
 }
 
 impl RepairPlanner {
-    /// Plans what one block needs.
+    /// Starts the copies or the removal that one block needs.
     pub(super) fn plan(
         &mut self,
         now: Uptime,
@@ -63,17 +63,18 @@ impl RepairPlanner {
         let under_way = self.tasks.of_block(id).count();
         let needed = assessment.copies_needed().saturating_sub(under_way);
         let is_leaving = self.removing.contains_key(&id);
-        // Who is the fullest may be another by now: what has begun goes on.
+        // Stick to a removal that has begun, even if another node has become the fullest since.
         let preferred = self.pending_removals.leaves(id).or_else(|| self.moved_from(id));
         let removal = over_replicated::removal(&assessment, around.cluster, preferred);
-        // While another replica may be about to leave, the set is not sure: what comes of that is told.
+        // Remove nothing while another change to the block's locations is in flight. Its result triggers a new
+        // assessment.
         let may_remove = under_way == 0 && !is_leaving && !self.is_doubted(id);
         let mut removal = removal.filter(|_| may_remove);
         if is_leaving {
             self.queue.watch(id, health);
         } else if needed > 0 {
             self.start_copies(now, &block, &assessment, needed, around, rng);
-            // What cannot be spread for now is not kept from the rest.
+            // A block whose placement cannot be improved for now may still have a replica removed.
             removal = removal.filter(|_| assessment.only_spreads() && self.queue.is_parked(id));
         } else if assessment.is_settled() && under_way == 0 {
             self.forget(id);
@@ -87,7 +88,8 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// Removes a replica from the set of its block: a good one once those that stay have shown that they are there.
+    /// Removes a replica from its block's locations. A good replica is removed only after fresh block reports have
+    /// confirmed the remaining ones.
     fn remove(
         &mut self,
         now: Uptime,
@@ -215,7 +217,7 @@ impl RepairPlanner {
         }
     }
 
-    /// A node for a new replica: one without the block if there is any, else one whose own replica is bad.
+    /// Chooses the target of a copy. Prefers nodes without the block, and falls back to nodes whose replica is corrupt.
     fn choose_target(
         &self,
         block: &Block,
@@ -248,7 +250,7 @@ impl RepairPlanner {
         None
     }
 
-    /// The target of the attempt before, if it would do: it has a part already.
+    /// Returns the previous attempt's target if it is still eligible, because it already has part of the block.
     fn target_that_resumes(
         &self,
         block: &Block,
@@ -287,20 +289,20 @@ impl RepairPlanner {
             .or_else(|| choose(&[]).map(Target::Busy))
     }
 
-    /// The next attempt goes to the same target, which keeps what came for a while. Not twice in a row: it may be
-    /// the target that fails.
+    /// Makes the next attempt use the same target, which keeps the partial data for a while. This never happens twice
+    /// in a row, because the target may be the cause of the failure.
     pub(super) fn note_resumable(&mut self, task: CopyTask) {
         if !task.resumes && task.reason != CopyReason::Balance {
             self.resumable.insert(task.block, task.target);
         }
     }
 
-    /// Time a copy of `bytes` may take.
+    /// Returns the timeout for a copy of `bytes`.
     pub(super) fn timeout_for(&self, bytes: u64) -> Duration {
         self.limits.copy_timeout + Duration::from_secs(bytes / self.limits.copy_rate_min.max(1))
     }
 
-    /// A copy failed or is overdue: the block is tried again later, with other nodes if there are any.
+    /// Handles a copy that failed or timed out. The block is retried after a backoff, with other nodes if possible.
     pub(super) fn fail_task(
         &mut self,
         now: Uptime,
@@ -318,13 +320,13 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// The copy of `block` to `target` is over; `None` if there was none.
+    /// Ends the copy of `block` to `target` and returns its task, or `None` if there was none.
     pub(super) fn end_task(&mut self, block: BlockId, target: NodeId) -> Option<CopyTask> {
         let order = self.tasks.find(block, target)?;
         self.release_task(order)
     }
 
-    /// Gives up the copies that a node which left had a part in, and plans them anew at once.
+    /// Aborts the copies from or to a node that disconnected, and plans their blocks again immediately.
     pub(super) fn end_tasks_of(
         &mut self,
         node: NodeId,
@@ -332,7 +334,7 @@ impl RepairPlanner {
     ) -> Result<(), StoreError> {
         for order in self.tasks.of_node(node) {
             if self.tasks.get(order).is_some_and(|task| task.is_stored) {
-                continue; // It is being added.
+                continue; // The replica is already being added to the block's locations.
             }
             if let Some(task) = self.release_task(order) {
                 if task.target != node {
@@ -356,7 +358,7 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// Whether a replica of the block may be about to leave its set, so that what the set shows is not sure.
+    /// Returns whether a replica of the block was reported lost or corrupt, and the metadata does not reflect that yet.
     pub(super) fn is_doubted(&self, block: BlockId) -> bool {
         let of_block = (block, NodeId(0), SuspectedFault::Lost)
             ..=(block, NodeId(u32::MAX), SuspectedFault::Bad);
@@ -371,8 +373,9 @@ impl RepairPlanner {
         Some(task)
     }
 
-    /// Orders drops, each only if it is still right: much may have changed since it was queued. One that is not is
-    /// left out. Its node shows a good replica by its inventory, and tells of a bad one and of a part every minute.
+    /// Issues the queued deletions. Each is checked again first, because much may have changed since it was queued, and
+    /// is discarded if it is no longer safe. Such a replica is found again later: a good one by a block report, and a
+    /// corrupt or unfinished one because its node reports it every minute.
     pub(super) fn hand_out_drops(
         &mut self,
         now: Uptime,
@@ -398,7 +401,8 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// Orders a drop, under its old number if that order may be lost: so it is carried out once all the same.
+    /// Issues a deletion command. A command that may have been lost is repeated with its old id (`before`), so that it
+    /// runs at most once.
     fn order_drop(
         &mut self,
         now: Uptime,
@@ -408,20 +412,20 @@ impl RepairPlanner {
         cluster: &Cluster,
     ) {
         let (block_id, generation) = (drop.block.0, drop.generation.0);
-        // Whatever was heard in which order: as bad goes only what its node knows to be bad.
+        // Reports may arrive out of order, so the node deletes a corrupt replica only if it still considers it corrupt.
         let only_bad = drop.why == DeletionReason::Bad;
         let order = order::Kind::Drop(DropOrder { block_id, generation, only_bad });
         let mut order = self.order(order, SHORT_ORDER_TIMEOUT);
         order.order_id = before.unwrap_or(order.order_id);
-        // It may be so long on its way: of a node that is silent for longer the stream is closed.
+        // The command can be in transit for up to `dead_after`, when the stream of an unresponsive node is closed.
         let until = now + SHORT_ORDER_TIMEOUT + cluster.dead_after();
         self.drops.ordered(order.order_id, node, drop, until);
         self.actions.push(Action::Order(node, order));
     }
 
-    /// Whether `node` may drop its replica by what is known now: it is not in the set, nor on its way into it (see
-    /// [`pending_additions`](super::replica_set::pending_additions)), and what stays is enough. Of a block that is gone
-    /// nothing has to stay.
+    /// Returns whether `node` may delete its replica: the replica is not listed, is not being added (see
+    /// [`pending_additions`](super::replica_set::pending_additions)), and enough others remain. If the block was
+    /// deleted, none need remain.
     fn may_drop(
         &self,
         node: NodeId,
@@ -434,7 +438,7 @@ impl RepairPlanner {
         let Some(block) = view::block(around.tables, drop.block)? else { return Ok(true) };
         let is_current = block.generation == drop.generation;
         let is_listed = block.good.contains(&node) || block.bad.contains(&node);
-        // What comes in place of the old one must not be taken for it.
+        // The deletion must not hit a new replica that is being copied to the same node.
         let is_coming = self.tasks.find(drop.block, node).is_some();
         if (is_current && (is_listed || is_coming)) || self.is_doubted(drop.block) {
             return Ok(false);
@@ -449,8 +453,8 @@ impl RepairPlanner {
                 let goal = decommission::goal(assessment.wanted, &[node], around.cluster).max(1);
                 over_replicated::sure_replicas(&assessment, around.cluster) >= goal
             }
-            // It may be all that is left, until one that is listed has shown its replica: who comes back may have lost
-            // its disk.
+            // This replica may be the last data left, until a block report confirms a listed one. A returning node may
+            // have lost its disk.
             DeletionReason::Surplus
             | DeletionReason::Drained
             | DeletionReason::Bad
@@ -461,7 +465,7 @@ impl RepairPlanner {
     }
 }
 
-/// The node that is best for one more replica, if any outside of `excluded` would do.
+/// Returns the best node for one more replica, or `None` if no node outside `excluded` is eligible.
 fn place_one(
     block: &Block,
     holders: &[NodeId],

@@ -1,4 +1,4 @@
-//! Rules that change what repair does: decommissioning, maintenance, racks and the safety pause.
+//! Policies that modify repair: decommissioning, maintenance, rack placement and the pause after a mass outage.
 
 pub mod decommission;
 pub mod maintenance;

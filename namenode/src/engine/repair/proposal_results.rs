@@ -15,7 +15,7 @@ use crate::engine::cluster::Uptime;
 use crate::engine::tables::StoreError;
 
 impl RepairPlanner {
-    /// A change that was proposed is applied, or was refused.
+    /// Handles the result of a proposed change, which was applied or rejected.
     pub(super) fn proposed(
         &mut self,
         now: Uptime,
@@ -70,7 +70,7 @@ impl RepairPlanner {
         }
     }
 
-    /// A replica was to join the set of its block.
+    /// Handles the result of a proposal to add a replica to its block's locations.
     fn joined(
         &mut self,
         now: Uptime,
@@ -91,7 +91,7 @@ impl RepairPlanner {
         self.consider(block, around)
     }
 
-    /// A replica was to leave the set of its block.
+    /// Handles the result of a proposal to remove a replica from its block's locations.
     fn left(
         &mut self,
         now: Uptime,
@@ -109,7 +109,7 @@ impl RepairPlanner {
                 Removal::Bad(_) => Some(DeletionReason::Bad),
                 Removal::Gone(_) => None,
             },
-            // Its node did not list it: it may have just found it bad, and keeps it in quarantine.
+            // The node reported the replica missing, but may have just quarantined it. Delete it as corrupt.
             Entry::Occupied(_) | Entry::Vacant(_) => Some(DeletionReason::Bad),
         };
         self.move_left(now, block, node);
@@ -118,13 +118,14 @@ impl RepairPlanner {
         }
         self.after_proposal(now, block, end, around)?;
         if is_doubted && end == ProposalEnd::Refused {
-            // The others may have left before it, and the last one stays. But nothing may rest on it.
+            // The removal is rejected if this has become the last replica. Mark it corrupt, so that nothing relies on
+            // it.
             self.bad(node, block, generation, around)?;
         }
         Ok(())
     }
 
-    /// A copy was to become a replica of its block.
+    /// Ends a copy after the proposal to add its replica has a result, and updates the statistics.
     fn after_copy(&mut self, now: Uptime, block: BlockId, node: NodeId, end: ProposalEnd) {
         let task = self.end_task(block, node);
         if let Some(task) = task.filter(|_| end == ProposalEnd::Changed) {
@@ -139,7 +140,7 @@ impl RepairPlanner {
         }
     }
 
-    /// Looks at the block again; a refused proposal is not repeated at once.
+    /// Assesses the block again. If the proposal was rejected, delays the retry by `RETRY_AFTER`.
     fn after_proposal(
         &mut self,
         now: Uptime,

@@ -1,4 +1,5 @@
-//! Tests of replicas that are about to join their sets, and about to be dropped: one of the two, whatever comes first.
+//! Tests of races between adding a replica to its block's locations and deleting it. Only the first of the two may take
+//! effect.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::engine::cluster::block_report::{ANSWER_MAX, Finding};
 
 const EXTRA: NodeId = NodeId(3);
 
-/// A block of node 1 alone, of which node 3 has a replica, too.
+/// Creates a block that is listed only on node 1. The tests give node 3 an unlisted replica of it.
 fn with_an_extra() -> (World, BlockId) {
     let mut world = World::new(&["/a", "/b", "/c"]);
     let block = world.file("/f", 1, &[1]);
@@ -139,25 +140,25 @@ fn a_drop_that_could_not_be_sent_is_ordered_again_unless_the_replica_is_wanted_b
     }
 }
 
-/// What happens next.
+/// One step of a randomized test run.
 #[derive(Debug, Clone, Copy)]
 enum Step {
-    /// A node lists what it holds ...
+    /// A node produces a block report.
     List(u32),
-    /// ... and some time later that is looked at.
+    /// The namenode processes the node's earlier block report.
     Read(u32),
-    /// A node says that it has the block.
+    /// A node sends an incremental report that it has the block.
     Tell(u32),
-    /// What a node has is taken for nobody's.
+    /// The planner is told that the node's replica is orphaned.
     Disown(u32),
-    /// The oldest change is applied.
+    /// The oldest proposed change is applied.
     Apply,
-    /// A node carries out its oldest order.
+    /// A node runs its oldest command.
     Obey(u32),
     SetReplication(u32),
     Wait(u64),
     Register(u32),
-    /// The namenode is started again.
+    /// The namenode restarts.
     Restart,
 }
 
@@ -176,28 +177,29 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Whether a node had the block, and was in its set, at some time.
+/// A block report in transit: whether the node had the block, and was listed for it, at time `at`.
 struct List {
     at: Uptime,
     has_it: bool,
     is_good: bool,
 }
 
-/// One block, and all that is on its way between the namenode and three nodes.
+/// A model of one block, with all reports, changes and commands in flight between the namenode and three nodes.
 struct Crossing {
     world: World,
     block: BlockId,
     holders: BTreeSet<u32>,
     lists: BTreeMap<u32, List>,
     changes: VecDeque<Change>,
-    /// Each with the time from which on its node does not carry it out any more.
+    /// The commands in flight to each node, each with the deadline after which the node no longer runs it.
     orders: BTreeMap<u32, VecDeque<(wire::Order, Uptime)>>,
-    /// How the orders that a node answered had ended, by their numbers: it carries out none twice.
+    /// The results of finished commands, by node and command id. A node never runs a command twice.
     ended: BTreeMap<(u32, u64), OrderEnd>,
 }
 
 impl Crossing {
-    /// Node 3 is in the set. Node 1 has a replica, too, and is the one that stays if one is too much.
+    /// Creates a block that is listed on node 3. Node 1 has an unlisted replica, which is the one kept if there is an
+    /// excess.
     fn new() -> Self {
         let mut world = World::new(&["/a", "/b", "/c"]);
         world.shows_at_once = false;
@@ -238,7 +240,7 @@ impl Crossing {
             Step::Restart => {
                 self.lists.clear();
                 self.changes.clear();
-                self.orders.clear(); // Each node forgets them when it registers.
+                self.orders.clear(); // Each node discards its pending commands when it registers.
                 self.ended.clear();
                 self.world.planner = RepairPlanner::new(LIMITS, self.world.now);
                 (1..=3).for_each(|node| self.world.come_back(node));
@@ -253,7 +255,8 @@ impl Crossing {
         self.lists.insert(node, List { at: self.world.now, has_it, is_good });
     }
 
-    /// As the inventory does it: what joined the set after the list was asked for is not missing.
+    /// Processes a node's block report like `BlockReports` does: a replica added after the report was requested does
+    /// not count as missing.
     fn read(&mut self, node: u32) {
         let list = self.lists.remove(&node);
         let Some(list) = list.filter(|list| self.world.now < list.at + ANSWER_MAX) else { return };
@@ -309,7 +312,7 @@ impl Crossing {
                 Action::Propose(change) => self.changes.push_back(change),
                 Action::Order(node, order) => {
                     let time = Duration::from_millis(u64::from(order.deadline_ms));
-                    // Its time begins when it reaches its node, which may be late.
+                    // The timeout starts when the command reaches the node, which may take up to `dead_after`.
                     let until = self.world.now + LIVENESS.dead_after + time;
                     self.orders.entry(node.0).or_default().push_back((order, until));
                 }
@@ -318,7 +321,7 @@ impl Crossing {
         self.check();
     }
 
-    /// Somebody always has the block, and nobody in its set is about to drop it.
+    /// Asserts that some node still has the block, and that no listed node is about to delete it.
     fn check(&self) {
         assert!(!self.holders.is_empty(), "nobody has it any more");
         let drops = |(order, until): &(wire::Order, Uptime)| match &order.kind {
@@ -334,7 +337,7 @@ impl Crossing {
         }
     }
 
-    /// Nothing is late any more.
+    /// Delivers all reports, changes and commands promptly, until the state settles.
     fn settle(&mut self) {
         for _ in 0..150 {
             self.take(Step::Wait(1));

@@ -1,9 +1,13 @@
-//! Which parts of the durable state are still to be looked at, a slice at a time.
+//! Incremental scans of the metadata for blocks that need repair. Each scan advances one batch at a time.
 //!
-//! The debts are scanned at the start, every few minutes and after the queue overflowed; the replicas of a node
-//! when it becomes suspect and again when it is dead; the tracked blocks when a node comes back. The replicas of a node
-//! that is draining or in maintenance are gone through again and again, all blocks once when a rack appeared; both only
-//! while little else is waiting. Nothing scans all blocks at once.
+//! - The blocks recorded as mis-replicated (*debts*) are scanned at the start, periodically, and after the repair queue
+//!   overflowed.
+//! - A node's blocks are scanned when it becomes suspect, and again when it is declared dead.
+//! - The blocks in the repair queue are scanned when a node returns.
+//! - The blocks of a node that is draining or in maintenance are scanned repeatedly, in *passes*.
+//! - All blocks are scanned once for their placement when a rack or host appears.
+//!
+//! The last two run only while little else is waiting.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,71 +19,72 @@ use crate::engine::cluster::Uptime;
 use crate::engine::namespace::view;
 use crate::engine::tables::{StoreError, Tables};
 
-/// The debts are scanned again after this time, in case something was missed.
+/// The interval at which the mis-replicated blocks are rescanned, in case an event was missed.
 pub const RESCAN_EVERY: Duration = Duration::from_mins(1);
 
-/// What is still to be looked at.
+/// The positions of all scans in progress.
 #[derive(Debug)]
 pub struct Scans {
-    /// After which block to go on with each node; `None` is the start.
+    /// The last block scanned for each node; `None` if its scan has not begun.
     nodes: BTreeMap<NodeId, Option<BlockId>>,
     debts: Option<BlockId>,
     tracked: Option<BlockId>,
     tracked_again: bool,
     debts_at: Uptime,
-    /// Nodes that are draining or in maintenance.
+    /// The repeated scans of the nodes that are draining or in maintenance.
     passes: BTreeMap<NodeId, Pass>,
-    /// After which of all blocks to go on looking for those that are to be spread.
+    /// The last block checked by the placement scan over all blocks; `None` if that scan is not running.
     placement: Option<BlockId>,
     placement_again: bool,
-    /// Whether the last slice left something of the two.
+    /// Whether the last batch left a node's pass or the placement scan unfinished.
     has_more: bool,
 }
 
-/// How far the blocks of a node were gone through.
+/// The progress of the repeated scan over one node's blocks.
 #[derive(Debug, Clone, Copy, Default)]
 struct Pass {
     after: Option<BlockId>,
     is_running: bool,
     started: Uptime,
     next_at: Uptime,
-    /// Blocks seen in this pass that still need something.
+    /// The number of blocks seen in this pass that still need a copy.
     needy: u64,
-    /// The same of the latest pass that is complete.
+    /// The final value of `needy` in the last complete pass.
     left: Option<u64>,
 }
 
-/// While more blocks than this are ready or wait for a copy, blocks of draining nodes and of bad placement wait.
+/// The scans of draining nodes and of block placement pause while this many blocks are ready or waiting for a copy.
 const WAITING_MAX: usize = 1024;
-/// Time between two passes over a node of which all is done.
+/// The interval between two passes over a node whose blocks need no more copies.
 const PASS_EVERY: Duration = Duration::from_mins(1);
-/// The same at the least, while something is left to do.
+/// The minimum interval between two passes while some of the node's blocks still need copies.
 const PASS_EVERY_MIN: Duration = Duration::from_secs(1);
 
-/// Blocks to look at.
+/// The next batch of blocks to assess.
 #[derive(Debug, Default)]
 pub struct Slice {
-    /// Tracked ones, after a node came back or was confirmed: what could not be done before may be possible now.
+    /// Blocks from the repair queue, rescanned because a node returned or was confirmed and their repair may have
+    /// become possible.
     pub tracked: Vec<BlockId>,
-    /// In debt, or on a node that left.
+    /// Blocks that are mis-replicated, or that are on a node that went offline.
     pub found: Vec<BlockId>,
-    /// A part of the pass over a node.
+    /// The next batch of blocks of a node that is draining or in maintenance.
     pub leaving: Option<PassSlice>,
 }
 
-/// A part of the pass over a node that is draining or in maintenance.
+/// One batch of the scan over a node that is draining or in maintenance.
 #[derive(Debug)]
 pub struct PassSlice {
-    /// The node.
+    /// The node being scanned.
     pub node: NodeId,
-    /// Blocks to look at.
+    /// The blocks to assess.
     pub blocks: Vec<BlockId>,
-    /// Whether the pass ends with them.
+    /// Whether this is the last batch of the pass.
     pub is_last: bool,
 }
 
 impl Scans {
-    /// At the start all debts are to be looked at.
+    /// Creates the scan state, with a scan of the mis-replicated blocks already started.
     pub fn new(now: Uptime) -> Self {
         let start = Some(BlockId(0));
         let nodes = BTreeMap::new();
@@ -96,17 +101,17 @@ impl Scans {
         }
     }
 
-    /// The blocks of `node` are to be looked at, from the first.
+    /// Starts or restarts a scan of the blocks on `node`.
     pub fn start_node(&mut self, node: NodeId) {
         self.nodes.insert(node, None);
     }
 
-    /// The blocks of `node` are of no interest any more.
+    /// Cancels the scan of the blocks on `node`.
     pub fn stop_node(&mut self, node: NodeId) {
         self.nodes.remove(&node);
     }
 
-    /// The tracked blocks are to be looked at again.
+    /// Schedules a complete scan of the blocks in the repair queue.
     pub fn start_tracked(&mut self) {
         match self.tracked {
             Some(_) => self.tracked_again = true,
@@ -114,22 +119,22 @@ impl Scans {
         }
     }
 
-    /// The debts are to be looked at again.
+    /// Starts a scan of the mis-replicated blocks, unless one is running.
     pub fn start_debts(&mut self) {
         self.debts.get_or_insert(BlockId(0));
     }
 
-    /// The blocks of `node` are to be gone through again and again, beginning now.
+    /// Starts repeated scans of the blocks on `node`, beginning now.
     pub fn start_passes(&mut self, now: Uptime, node: NodeId) {
         self.passes.insert(node, Pass { next_at: now, ..Pass::default() });
     }
 
-    /// The node is in service again.
+    /// Stops the repeated scans of a node that is back in service.
     pub fn stop_passes(&mut self, node: NodeId) {
         self.passes.remove(&node);
     }
 
-    /// Of the blocks of a slice of a pass so many still need something.
+    /// Records that `needy` blocks of this batch still need a copy. After the last batch, schedules the next pass.
     pub fn passed(&mut self, now: Uptime, slice: &PassSlice, needy: u64) {
         let Some(pass) = self.passes.get_mut(&slice.node) else { return };
         pass.needy += needy;
@@ -137,7 +142,7 @@ impl Scans {
             let took = now.saturating_sub(pass.started);
             let wait = match pass.needy {
                 0 => PASS_EVERY,
-                // A tenth of the time at the most is spent on looking.
+                // Spend at most a tenth of the time on scanning.
                 _ => (took * 10).clamp(PASS_EVERY_MIN, PASS_EVERY),
             };
             let left = Some(pass.needy);
@@ -145,12 +150,12 @@ impl Scans {
         }
     }
 
-    /// How many blocks of `node` still needed something when they were last gone through; `None` if that is not known.
+    /// Returns how many blocks of `node` still needed a copy in the last complete pass, or `None` before the first.
     pub fn left_on(&self, node: NodeId) -> Option<u64> {
         self.passes.get(&node)?.left
     }
 
-    /// All blocks are to be looked at for their placement.
+    /// Schedules a scan that checks the placement of all blocks.
     pub fn start_placement(&mut self) {
         match self.placement {
             Some(_) => self.placement_again = true,
@@ -158,15 +163,15 @@ impl Scans {
         }
     }
 
-    /// Whether there is anything to look at now.
+    /// Returns whether any scan has a batch ready.
     pub fn has_work(&self) -> bool {
         !self.nodes.is_empty() || self.debts.is_some() || self.tracked.is_some() || self.has_more
     }
 
-    /// What to look at next: about `count` blocks of each kind.
+    /// Returns the next blocks to assess: up to `count` from each running scan.
     ///
     /// # Errors
-    /// If the store fails.
+    /// Fails if the store cannot be read.
     pub fn next_slice(
         &mut self,
         now: Uptime,
@@ -216,7 +221,7 @@ impl Scans {
         Ok(slice)
     }
 
-    /// A part of the pass that is running, or of the one that is due for longest.
+    /// Returns the next batch of the running pass, or else starts the pass that is most overdue.
     fn next_of_passes(
         &mut self,
         now: Uptime,

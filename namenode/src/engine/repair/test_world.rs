@@ -1,5 +1,5 @@
-//! A small cluster for tests: the real state machine in memory, datanodes as sets of replicas, and the planner
-//! between them. Time moves when a test says so.
+//! A small cluster for tests: the real namespace in memory, the repair planner, and datanodes modeled as sets of
+//! replicas. The test controls the clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -46,23 +46,24 @@ pub(super) struct World {
     pub(super) cluster: Cluster,
     pub(super) planner: RepairPlanner,
     pub(super) sessions: BTreeMap<NodeId, Session>,
-    /// Bytes that nodes still take, where that is not very much.
+    /// The free space of the nodes for which a test has overridden it.
     room: BTreeMap<NodeId, u64>,
-    /// Nodes report what the state says that they hold, on disks for a hundred blocks.
+    /// Whether nodes report their usage according to the metadata, on disks with space for 100 blocks.
     measures_disks: bool,
-    /// Nodes that are waited for show at once that they have what they are listed with. Else a test asks them.
+    /// Whether the block reports that the planner waits for are confirmed automatically. Otherwise the test must send
+    /// them.
     pub(super) shows_at_once: bool,
     rng: SeededRng,
     sequence: u64,
 }
 
 impl World {
-    /// A cluster with live and confirmed nodes 1, 2, ... on these racks.
+    /// Creates a cluster of live, confirmed nodes 1, 2, ... on these racks.
     pub(super) fn new(racks: &[&str]) -> Self {
         Self::with_limits(racks, LIMITS)
     }
 
-    /// The same with a planner of other limits.
+    /// Like `new`, but with custom repair limits.
     pub(super) fn with_limits(racks: &[&str], limits: RepairLimits) -> Self {
         let mut world = Self {
             now: Duration::ZERO,
@@ -85,12 +86,12 @@ impl World {
         world
     }
 
-    /// One more node, live and confirmed.
+    /// Adds a live, confirmed node on a host of its own.
     pub(super) fn join(&mut self, rack: &str) -> NodeId {
         self.join_on(rack, &format!("h{}", self.sessions.len() + 1))
     }
 
-    /// One more node, live and confirmed, on a host that may run others.
+    /// Adds a live, confirmed node on a host that may run other nodes.
     pub(super) fn join_on(&mut self, rack: &str, host: &str) -> NodeId {
         let number = self.sessions.len() as u8 + 1;
         let neighbors = self.cluster.nodes().filter(|node| node.identity.location().host == host);
@@ -120,13 +121,13 @@ impl World {
         self.beat(id);
     }
 
-    /// The node comes back: registers, and beats once.
+    /// Registers the node again and sends one heartbeat.
     pub(super) fn come_back(&mut self, id: u32) {
         let identity = self.cluster.node(NodeId(id)).unwrap().identity.clone();
         self.register(identity);
     }
 
-    /// The node comes back in another rack, with all it had.
+    /// Registers the node again in another rack, and confirms its replicas.
     pub(super) fn move_to_rack(&mut self, id: u32, rack: &str) {
         let mut identity = self.cluster.node(NodeId(id)).unwrap().identity.clone();
         rack.clone_into(&mut identity.rack);
@@ -140,7 +141,7 @@ impl World {
         }
     }
 
-    /// A heartbeat of one node.
+    /// Sends one heartbeat from the node.
     pub(super) fn beat(&mut self, id: NodeId) {
         let load = self.load(id);
         let session = self.sessions[&id];
@@ -148,7 +149,7 @@ impl World {
         self.tell(transition);
     }
 
-    /// Carries out what is proposed and stores what is copied, until there is nothing more to do.
+    /// Applies proposals and completes copies until the planner is idle.
     pub(super) fn settle(&mut self) {
         for _ in 0..100 {
             let actions = self.poll();
@@ -173,7 +174,7 @@ impl World {
         Load { capacity, used, available, ..Load::default() }
     }
 
-    /// All nodes have disks for a hundred blocks from now on.
+    /// Makes all nodes report their real usage, on disks with space for 100 blocks.
     pub(super) fn measure_disks(&mut self) {
         self.measures_disks = true;
         self.beat_all();
@@ -185,24 +186,24 @@ impl World {
         }
     }
 
-    /// The node takes so many more bytes.
+    /// Sets the free space that the node reports.
     pub(super) fn set_room(&mut self, node: u32, bytes: u64) {
         self.room.insert(NodeId(node), bytes);
         self.beat(NodeId(node));
     }
 
-    /// An administrator decides.
+    /// Sets the node's admin state.
     pub(super) fn set_mode(&mut self, node: u32, mode: Mode) {
         let transition = self.cluster.set_mode(NodeId(node), mode);
         self.tell(transition);
     }
 
-    /// Good replicas that the state lists for a node.
+    /// Returns the number of good replicas that the metadata lists for a node.
     pub(super) fn replicas_on(&self, node: u32) -> u64 {
         view::replica_sum(&self.tables, NodeId(node)).unwrap().count
     }
 
-    /// Why a block waits.
+    /// Returns the planner's explanation of why a block is waiting.
     pub(super) fn explain(&self, block: BlockId) -> Option<Explanation> {
         let reserved = Reserved::default();
         let around =
@@ -221,14 +222,14 @@ impl World {
         self.planner.balance_status(self.now, &self.cluster)
     }
 
-    /// The stream of a node ends.
+    /// Closes the node's heartbeat stream.
     pub(super) fn lose(&mut self, id: u32) {
         let id = NodeId(id);
         let transition = self.cluster.stream_closed(self.now, id, self.sessions[&id]);
         self.tell(transition);
     }
 
-    /// Moves the clock on; all nodes but the lost ones beat at the new time.
+    /// Advances the clock, and sends a heartbeat from each live node.
     pub(super) fn advance_to(&mut self, now: Uptime) {
         self.now = now;
         for id in self.live() {
@@ -266,7 +267,7 @@ impl World {
         self.planner.handle_event(self.now, event, &around).unwrap();
     }
 
-    /// All the planner wants to do now.
+    /// Polls the planner until it has no more work, and returns all its actions.
     pub(super) fn poll(&mut self) -> Vec<Action> {
         let reserved = Reserved::default();
         let mut actions = Vec::new();
@@ -285,7 +286,7 @@ impl World {
         }
     }
 
-    /// Every live node that is waited for is asked, and has all that it is listed with. Whether there was any.
+    /// Confirms a block report for each live node that the planner is waiting for. Returns whether there were any.
     fn show_awaited(&mut self) -> bool {
         let mut awaited = self.live();
         awaited.retain(|node| self.planner.awaits(*node));
@@ -295,7 +296,7 @@ impl World {
         !awaited.is_empty()
     }
 
-    /// Applies a change as the driver does, with the planner told what the driver tells it.
+    /// Applies a change, and sends the planner the same events as the real driver would.
     pub(super) fn apply(&mut self, change: Change) -> Outcome {
         self.try_apply(change).unwrap()
     }
@@ -338,7 +339,7 @@ impl World {
         Ok(outcome)
     }
 
-    /// Carries a proposal out and tells the planner how it ended.
+    /// Applies a proposed change, and reports the result to the planner.
     pub(super) fn carry_out(&mut self, change: Change) -> ProposalEnd {
         let end = match self.try_apply(change.clone()) {
             Ok(Outcome { kind: Some(outcome::Kind::Replica(replica)), .. }) if !replica.changed => {
@@ -351,7 +352,7 @@ impl World {
         end
     }
 
-    /// A complete file of one block on these nodes.
+    /// Creates a closed file with one block on these nodes.
     pub(super) fn file(&mut self, path: &str, wanted: u32, nodes: &[u32]) -> BlockId {
         let created = self.apply(Change::Create(wire::CreateCommand {
             path: path.to_owned(),
@@ -383,12 +384,12 @@ impl World {
         view::block(&self.tables, id).unwrap().unwrap()
     }
 
-    /// The good holders of a block, in order of ids.
+    /// Returns the ids of the nodes with a good replica of the block.
     pub(super) fn good(&self, id: BlockId) -> BTreeSet<u32> {
         self.block(id).good.iter().map(|node| node.0).collect()
     }
 
-    /// The target has stored its copy.
+    /// Reports that `node` has stored a copy of the block.
     pub(super) fn store(&mut self, block: BlockId, node: u32) {
         self.event(Event::Stored(NodeId(node), replica(block), VALUE));
     }
@@ -398,7 +399,7 @@ pub(super) fn replica(block: BlockId) -> ReplicaId {
     ReplicaId { block, generation: Generation(1), length: LENGTH }
 }
 
-/// The sum over the replicas of a disk.
+/// Returns the set hash and the number of these replicas, as a heartbeat would report them.
 pub(super) fn sum<'a>(blocks: impl IntoIterator<Item = &'a BlockId>) -> (Fingerprint, u64) {
     let (mut sum, mut count) = (Fingerprint::default(), 0);
     for block in blocks {
@@ -408,7 +409,7 @@ pub(super) fn sum<'a>(blocks: impl IntoIterator<Item = &'a BlockId>) -> (Fingerp
     (sum, count)
 }
 
-/// The copies among actions, as (block, source, target).
+/// Returns the copy commands in `actions`, as (block, source, target).
 pub(super) fn copies(actions: &[Action]) -> Vec<(u64, u32, u32)> {
     let copy = |action: &Action| match action {
         Action::Order(source, wire::Order { kind: Some(wire::order::Kind::Copy(copy)), .. }) => {
@@ -419,7 +420,7 @@ pub(super) fn copies(actions: &[Action]) -> Vec<(u64, u32, u32)> {
     actions.iter().filter_map(copy).collect()
 }
 
-/// The drops among actions, as (block, node).
+/// Returns the deletion commands in `actions`, as (block, node).
 pub(super) fn drops(actions: &[Action]) -> Vec<(u64, u32)> {
     let drop = |action: &Action| match action {
         Action::Order(node, wire::Order { kind: Some(wire::order::Kind::Drop(drop)), .. }) => {
@@ -430,7 +431,7 @@ pub(super) fn drops(actions: &[Action]) -> Vec<(u64, u32)> {
     actions.iter().filter_map(drop).collect()
 }
 
-/// The cancelled copies among actions, as (order of the copy, source).
+/// Returns the cancellations in `actions`, as (id of the copy command, source).
 pub(super) fn cancelled(actions: &[Action]) -> Vec<(u64, u32)> {
     let cancel = |action: &Action| match action {
         Action::Order(node, wire::Order { kind: Some(wire::order::Kind::Cancel(cancel)), .. }) => {
@@ -441,7 +442,7 @@ pub(super) fn cancelled(actions: &[Action]) -> Vec<(u64, u32)> {
     actions.iter().filter_map(cancel).collect()
 }
 
-/// The proposals among actions.
+/// Returns the proposed changes in `actions`.
 pub(super) fn proposals(actions: &[Action]) -> Vec<Change> {
     let change = |action: &Action| match action {
         Action::Propose(change) => Some(change.clone()),

@@ -1,4 +1,4 @@
-//! Tests of the planner: what happened goes in, the exact actions come out, on both sides of each time limit.
+//! Tests of the repair planner: the exact actions for given events, just before and at each timeout.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -183,7 +183,7 @@ fn a_copy_that_broke_goes_on_at_its_target_once_and_then_elsewhere() {
     world.advance_to(Duration::from_secs(3));
     let (source, _, elsewhere) = ordered(&world.poll());
     assert_ne!(elsewhere, target, "it may be the target that fails");
-    // A source that is gone says nothing against the target.
+    // The loss of the source does not count against the target, so the target is reused.
     world.lose(source.0);
     let [(_, _, target)] = copies(&world.poll())[..] else { panic!("one copy") };
     assert_eq!(target, elsewhere);

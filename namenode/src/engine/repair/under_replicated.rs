@@ -14,7 +14,7 @@ use super::assess::Health;
 use super::copy::budget::Resource;
 use crate::engine::cluster::Uptime;
 
-/// What is tracked.
+/// The blocks that need repair, each with its health and its state in the queue.
 #[derive(Debug)]
 pub struct RepairQueue {
     tracked_max: usize,
@@ -28,14 +28,14 @@ pub struct RepairQueue {
     overflowed: bool,
 }
 
-/// How many tracked blocks are in what condition.
+/// The number of queued blocks in each unhealthy condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
-    /// With fewer live good replicas than wanted.
+    /// Blocks with fewer live good replicas than their replication factor.
     pub under_replicated: u64,
-    /// Without any live good replica.
+    /// Blocks without any live good replica.
     pub missing: u64,
-    /// With a bad replica.
+    /// Blocks with a corrupt replica.
     pub corrupt: u64,
 }
 
@@ -46,21 +46,21 @@ struct Tracked {
     failures: u32,
 }
 
-/// Where a tracked block is.
+/// A block's state in the repair queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// To be looked at.
+    /// The block is ready to be planned.
     Ready,
-    /// Waits for budget.
+    /// The block is waiting for this resource.
     Blocked(Resource),
-    /// Waits for this time.
+    /// The block will be retried at this time.
     Parked(Uptime),
-    /// Something is under way, or only time will tell.
+    /// The block is waiting for an event, such as the end of a copy or a node's timeout.
     Watched,
 }
 
 impl RepairQueue {
-    /// Tracks at most `tracked_max` blocks.
+    /// Creates a queue that holds at most `tracked_max` blocks.
     pub fn new(tracked_max: usize) -> Self {
         Self {
             tracked_max,
@@ -75,34 +75,34 @@ impl RepairQueue {
         }
     }
 
-    /// There is something to do for the block.
+    /// Marks the block as ready to be planned.
     pub fn make_ready(&mut self, block: BlockId, health: Health) {
         self.set(block, health, Place::Ready);
     }
 
-    /// The block waits for budget of this node in this direction.
+    /// Marks the block as waiting for the resource `hand`.
     pub fn block_on(&mut self, block: BlockId, health: Health, hand: Resource) {
         self.set(block, health, Place::Blocked(hand));
     }
 
-    /// Nothing can be done for the block before `until`, unless something changes.
+    /// Defers the block until `until`, unless an event wakes it earlier.
     pub fn park(&mut self, block: BlockId, health: Health, until: Uptime) {
         self.set(block, health, Place::Parked(until));
     }
 
-    /// The block is counted, and what happens next comes from outside.
+    /// Keeps the block in the statistics without scheduling it. A later event will reassess it.
     pub fn watch(&mut self, block: BlockId, health: Health) {
         self.set(block, health, Place::Watched);
     }
 
-    /// Nothing is wrong with the block any more, or it is gone.
+    /// Removes a block that is healthy again or was deleted.
     pub fn forget(&mut self, block: BlockId) {
         if let Some(tracked) = self.blocks.remove(&block) {
             self.leave(block, tracked);
         }
     }
 
-    /// Takes the most urgent ready block; it is watched until it is put elsewhere.
+    /// Takes the most urgent ready block. It stays in the queue as `Watched` until its state is set again.
     pub fn pop_ready(&mut self) -> Option<BlockId> {
         let (_, block) = self.ready.pop_first()?;
         if let Some(tracked) = self.blocks.get_mut(&block) {
@@ -111,7 +111,7 @@ impl RepairQueue {
         Some(block)
     }
 
-    /// A node has budget again: the `count` most urgent of the blocks that wait for it are ready.
+    /// Marks as ready the `count` most urgent blocks that are waiting for the resource `hand`.
     pub fn unblock(&mut self, hand: Resource, count: usize) {
         let waiting = self.blocked.range((hand, 0, BlockId(0))..);
         let waiting = waiting.take_while(|(other, _, _)| *other == hand).take(count);
@@ -121,7 +121,7 @@ impl RepairQueue {
         }
     }
 
-    /// What blocks wait for.
+    /// Returns the distinct resources that blocks are waiting for.
     pub fn hands(&self) -> Vec<Resource> {
         let mut hands = Vec::new();
         let mut next = self.blocked.first();
@@ -133,7 +133,7 @@ impl RepairQueue {
         hands
     }
 
-    /// What was parked until `now` or earlier is ready.
+    /// Marks as ready the parked blocks whose retry time has come.
     pub fn unpark_due(&mut self, now: Uptime) {
         while let Some((_, block)) = self.parked.first().copied().filter(|(until, _)| *until <= now)
         {
@@ -141,26 +141,26 @@ impl RepairQueue {
         }
     }
 
-    /// If the block is parked, it is ready now.
+    /// Marks the block as ready if it is parked.
     pub fn unpark(&mut self, block: BlockId) {
         if self.is_parked(block) {
             self.wake(block);
         }
     }
 
-    /// Counts another failed attempt for the block, and answers how many there were.
+    /// Counts another failed attempt for the block, and returns the total.
     pub fn count_failure(&mut self, block: BlockId) -> u32 {
         let Some(tracked) = self.blocks.get_mut(&block) else { return 1 };
         tracked.failures = tracked.failures.saturating_add(1);
         tracked.failures
     }
 
-    /// Whether the block waits for its time.
+    /// Returns whether the block is waiting for its retry time.
     pub fn is_parked(&self, block: BlockId) -> bool {
         self.blocks.get(&block).is_some_and(|tracked| matches!(tracked.place, Place::Parked(_)))
     }
 
-    /// If the block is ready, it is so only from `until` on.
+    /// Defers the block until `until` if it is ready.
     pub fn park_ready(&mut self, block: BlockId, until: Uptime) {
         let tracked = self.blocks.get(&block).copied();
         if let Some(tracked) = tracked.filter(|tracked| tracked.place == Place::Ready) {
@@ -168,34 +168,34 @@ impl RepairQueue {
         }
     }
 
-    /// Up to `count` tracked blocks after `after`, in order of ids.
+    /// Returns up to `count` queued blocks with ids above `after`, in order of id.
     pub fn tracked_after(&self, after: BlockId, count: usize) -> Vec<BlockId> {
         let from = (Bound::Excluded(after), Bound::Unbounded);
         self.blocks.range(from).map(|(block, _)| *block).take(count).collect()
     }
 
-    /// How many blocks are ready.
+    /// Returns the number of ready blocks.
     pub fn ready(&self) -> usize {
         self.ready.len()
     }
 
-    /// Whether a block is ready.
+    /// Returns whether any block is ready.
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Blocks that wait for a copy or removal.
+    /// Returns the number of blocks that are waiting for a copy or a removal.
     pub fn waiting(&self) -> usize {
         self.ready.len() + self.blocked.len() + self.parked.len()
     }
 
-    /// Blocks that something is to be done for at once, or as soon as there is budget.
+    /// Returns the number of blocks that are ready, or are waiting only for a resource.
     pub fn waiting_at_once(&self) -> usize {
         self.ready.len() + self.blocked.len()
     }
 
-    /// Whether fewer than `count` blocks are ready or wait for a copy. Those that only wait to lose a replica do not
-    /// count: that may take long where a node has much to drop.
+    /// Returns whether fewer than `count` blocks are ready or waiting for a copy. Blocks that only wait for a removal
+    /// do not count, because a node with many deletions can delay those for a long time.
     pub fn has_fewer_to_copy(&self, count: usize) -> bool {
         let (first, last) = losing();
         let others = self.blocked.range(..first);
@@ -203,12 +203,12 @@ impl RepairQueue {
         self.ready.len() + others.take(count).count() < count
     }
 
-    /// Where the block is, and how often it failed; `None` if it is not tracked.
+    /// Returns the block's state and its number of failed attempts, or `None` if it is not in the queue.
     pub fn place(&self, block: BlockId) -> Option<(Place, u32)> {
         self.blocks.get(&block).map(|tracked| (tracked.place, tracked.failures))
     }
 
-    /// Up to `count` of the blocks that wait, the nearest to loss first.
+    /// Returns up to `count` waiting or missing blocks, those with the fewest live replicas first.
     pub fn nearest_to_loss(&self, count: usize) -> Vec<BlockId> {
         let waits = |tracked: &Tracked| match tracked.place {
             Place::Ready | Place::Blocked(_) | Place::Parked(_) => true,
@@ -227,22 +227,23 @@ impl RepairQueue {
         nearest.into_iter().take(count).map(|(_, block)| block).collect()
     }
 
-    /// How many tracked blocks have how many live good replicas, of those that have too few.
+    /// Returns a histogram of the queued under-replicated blocks: the number of blocks for each count of live good
+    /// replicas.
     pub fn at_risk(&self) -> &BTreeMap<usize, u64> {
         &self.at_risk
     }
 
-    /// Bytes of the copies that tracked blocks need.
+    /// Returns the total bytes that the queued blocks still need copied.
     pub fn todo_bytes(&self) -> u64 {
         self.todo_bytes
     }
 
-    /// The conditions of all tracked blocks.
+    /// Returns the numbers of under-replicated, missing and corrupt blocks in the queue.
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// Whether blocks had to give way since the last call.
+    /// Returns whether the full queue has evicted or rejected a block since the last call.
     pub fn take_overflowed(&mut self) -> bool {
         std::mem::take(&mut self.overflowed)
     }
@@ -275,8 +276,8 @@ impl RepairQueue {
         self.blocks.insert(block, Tracked { health, place, failures });
     }
 
-    /// Lets the least urgent ready block, or one that only waits to lose a replica, give way to one with this health,
-    /// if that is more urgent.
+    /// Evicts the least urgent block that is ready or only waits for a removal, if a block with this `health` is more
+    /// urgent. Returns whether a block was evicted.
     fn make_room(&mut self, health: Health) -> bool {
         self.overflowed = true;
         let (first, last) = losing();
@@ -314,7 +315,7 @@ impl RepairQueue {
     }
 }
 
-/// The first and the last place of blocks that wait to lose a replica, among those that are blocked.
+/// Returns the first and last possible keys in `blocked` of the blocks that are waiting for a replica removal.
 fn losing() -> ((Resource, usize, BlockId), (Resource, usize, BlockId)) {
     let first = (Resource::Deletions(NodeId(0)), 0, BlockId(0));
     (first, (Resource::Deletions(NodeId(u32::MAX)), usize::MAX, BlockId(u64::MAX)))

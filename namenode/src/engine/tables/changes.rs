@@ -1,4 +1,4 @@
-//! Changes that are not yet part of a state, and a view of a state with such changes on top.
+//! Uncommitted changes to the tables, and a view that overlays them on a base state.
 
 use std::collections::{BTreeMap, btree_map};
 use std::iter::Peekable;
@@ -8,17 +8,17 @@ use bytes::Bytes;
 
 use super::{StoreError, Table, Tables, Visit};
 
-/// What becomes of one key.
+/// A change to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// It has this value from now on.
+    /// Sets the key to this value.
     Put(Bytes),
-    /// It is not there any more.
+    /// Deletes the key.
     Delete,
 }
 
 impl Change {
-    /// The new value; `None` for a deletion.
+    /// Returns the new value, or `None` for a deletion.
     pub const fn value(&self) -> Option<&Bytes> {
         match self {
             Self::Put(value) => Some(value),
@@ -26,7 +26,7 @@ impl Change {
         }
     }
 
-    /// Visits the new entry, if there is one.
+    /// Calls `visit` with the new entry, unless the change is a deletion.
     pub(crate) fn visit(&self, key: &[u8], visit: &mut Visit<'_>) -> ControlFlow<()> {
         match self {
             Self::Put(value) => visit(key, value),
@@ -34,7 +34,8 @@ impl Change {
         }
     }
 
-    /// Visits the changes up to `key`, then the entry of the state below unless it was changed.
+    /// Merges changes into a scan: visits the changes up to and including `key`, and then the base entry unless a
+    /// change replaced it.
     pub(crate) fn visit_merged<'a>(
         changes: &mut Peekable<impl Iterator<Item = (&'a Bytes, &'a Self)>>,
         key: &[u8],
@@ -59,7 +60,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// No changes.
+    /// Creates an empty set of changes.
     pub fn new() -> Self {
         Self::default()
     }
@@ -69,41 +70,41 @@ impl Changes {
         self.tables[table.index()].insert(key, change)
     }
 
-    /// The change of `key`, if there is one.
+    /// Returns the change to `key`, if any.
     pub fn get(&self, table: Table, key: &[u8]) -> Option<&Change> {
         self.tables[table.index()].get(key)
     }
 
-    /// The changes of one table from `from` on, in order of keys.
+    /// Returns one table's changes in key order, starting at `from`.
     pub fn range(&self, table: Table, from: Bound<&[u8]>) -> btree_map::Range<'_, Bytes, Change> {
         self.tables[table.index()].range::<[u8], _>((from, Bound::Unbounded))
     }
 
-    /// How many keys change.
+    /// Returns the number of changed keys.
     pub fn len(&self) -> usize {
         self.tables.iter().map(BTreeMap::len).sum()
     }
 
-    /// Whether nothing changes.
+    /// Returns whether there are no changes.
     pub fn is_empty(&self) -> bool {
         self.tables.iter().all(BTreeMap::is_empty)
     }
 
-    /// Every change, in order of tables and keys.
+    /// Iterates over all changes, ordered by table and key.
     pub fn iter(&self) -> impl Iterator<Item = (Table, &Bytes, &Change)> {
         Table::ALL.into_iter().zip(&self.tables).flat_map(|(table, changes)| {
             changes.iter().map(move |(key, change)| (table, key, change))
         })
     }
 
-    /// Every change, in order of tables and keys.
+    /// Consumes the set and yields all changes, ordered by table and key.
     pub fn into_entries(self) -> impl Iterator<Item = (Table, Bytes, Change)> {
         Table::ALL.into_iter().zip(self.tables).flat_map(|(table, changes)| {
             changes.into_iter().map(move |(key, change)| (table, key, change))
         })
     }
 
-    /// Adds later changes: where both change a key, `later` counts.
+    /// Adds the changes in `later`, which win where both change the same key.
     pub fn merge(&mut self, later: Self) {
         for (earlier, later) in self.tables.iter_mut().zip(later.tables) {
             earlier.extend(later);
@@ -111,7 +112,7 @@ impl Changes {
     }
 }
 
-/// A state with uncommitted changes on top, read as if they were part of it.
+/// A base state overlaid with uncommitted changes. Reads see the changes.
 pub struct WriteSet<'a> {
     base: &'a dyn Tables,
     changes: Changes,
@@ -124,7 +125,7 @@ impl std::fmt::Debug for WriteSet<'_> {
 }
 
 impl<'a> WriteSet<'a> {
-    /// Starts without changes.
+    /// Creates an empty write set over `base`.
     pub fn new(base: &'a dyn Tables) -> Self {
         Self { base, changes: Changes::new() }
     }
@@ -134,22 +135,22 @@ impl<'a> WriteSet<'a> {
         self.changes.insert(table, Bytes::copy_from_slice(key), Change::Put(value.into()));
     }
 
-    /// Removes `key`; no error if it is not there.
+    /// Removes `key`, which need not exist.
     pub fn delete(&mut self, table: Table, key: &[u8]) {
         self.changes.insert(table, Bytes::copy_from_slice(key), Change::Delete);
     }
 
-    /// The state without the changes.
+    /// Returns the base state, without the changes.
     pub fn base(&self) -> &'a dyn Tables {
         self.base
     }
 
-    /// What was changed so far.
+    /// Returns the changes made so far.
     pub const fn changes(&self) -> &Changes {
         &self.changes
     }
 
-    /// What was changed; the caller makes it part of the state, or drops it.
+    /// Returns the changes, for the caller to apply or discard.
     pub fn into_changes(self) -> Changes {
         self.changes
     }
@@ -177,7 +178,7 @@ impl Tables for WriteSet<'_> {
             flow
         })?;
         if !broke {
-            // A break here ends the scan just as the end of the changes does.
+            // The scan ends here whether or not `visit` breaks.
             let _ = changes.try_for_each(|(key, change)| change.visit(key, visit));
         }
         Ok(())

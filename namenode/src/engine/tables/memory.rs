@@ -1,4 +1,4 @@
-//! A state held in memory alone: the simplest [`Tables`], for tests and models.
+//! An in-memory implementation of [`Tables`], for tests and models.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -7,19 +7,19 @@ use bytes::Bytes;
 
 use super::{Change, Changes, StoreError, Table, Tables, Visit};
 
-/// A state in ordered maps, gone when dropped.
+/// Metadata tables held in ordered maps, without persistence.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemoryTables {
     tables: [BTreeMap<Bytes, Bytes>; Table::COUNT],
 }
 
 impl MemoryTables {
-    /// An empty state.
+    /// Creates empty tables.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Makes `changes` part of the state.
+    /// Applies `changes` to the tables.
     pub fn apply_changes(&mut self, changes: Changes) {
         for (table, key, change) in changes.into_entries() {
             match change {
@@ -29,7 +29,7 @@ impl MemoryTables {
         }
     }
 
-    /// The entries of one table, in order of keys.
+    /// Returns the entries of one table, in key order.
     pub fn entries(&self, table: Table) -> &BTreeMap<Bytes, Bytes> {
         &self.tables[table.index()]
     }
@@ -46,7 +46,7 @@ impl Tables for MemoryTables {
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        // A break and the end of the table are the same to the caller, who knows which it was.
+        // The result is ignored, because the caller already knows whether its `visit` broke.
         let _ = self.tables[table.index()]
             .range::<[u8], _>((from, Bound::Unbounded))
             .try_for_each(|(key, value)| visit(key, value));

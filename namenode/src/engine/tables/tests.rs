@@ -1,4 +1,4 @@
-//! The numbers of tables, and sets of changes.
+//! Tests of the table numbers and of change sets.
 
 use bytes::Bytes;
 

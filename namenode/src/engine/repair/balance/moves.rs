@@ -1,13 +1,12 @@
-//! Carrying balancing out: choosing blocks for `balance`, copying them, and having the replica that
-//! was copied trimmed.
+//! Runs the balancer: chooses the blocks to move, copies them, and has the source replicas removed.
 //!
-//! It is done only while no block waits for repair. A move is a copy like any other; when it is confirmed the block
-//! has one replica too many, and the one on the fuller node is trimmed. What of it is forgotten in a restart is trimmed
-//! by the ordinary rule.
+//! The balancer runs only while no block is waiting for repair. A move is an ordinary copy. Once it is confirmed, the
+//! block has an excess replica, and the one on the source node is removed. If a restart forgets a move, the ordinary
+//! rule for over-replicated blocks chooses the replica to remove.
 //!
-//! It ends only while no move is under way and no node is between live and dead. That nothing fits is said only after
-//! all blocks were looked at in such a time: until then the figures are bounds, and blocks are passed over that are
-//! merely busy.
+//! A run ends only while no move is in progress and every node in service is either live or dead. It reports that no
+//! block fits only after it has examined all blocks under those conditions. Until then the usage figures are only
+//! bounds, and blocks that are merely busy get skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,50 +25,50 @@ use crate::engine::repair::policy::rack_repair;
 use crate::engine::repair::{PlannerContext, RepairPlanner};
 use crate::engine::tables::StoreError;
 
-/// Blocks of one node looked at in one call.
+/// The maximum number of blocks examined per source node in one poll.
 const SLICE_BLOCKS: usize = 128;
-/// Nodes that give in one call.
+/// The maximum number of source nodes examined in one poll.
 const GIVERS_AT_ONCE: usize = 8;
-/// Time between two looks if the first found nothing to begin.
+/// The delay before the next attempt, after one that started no move.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// The figures of a node show a move after this time at the latest.
+/// The longest time until a node's reported usage reflects a finished move.
 const SETTLES_WITHIN: Duration = Duration::from_secs(3);
-/// A move that nobody ended counts for so long after its copy is overdue.
+/// A move that is never reported as finished is forgotten this long after its copy's timeout.
 const FORGOTTEN_AFTER: Duration = Duration::from_mins(2);
 
-/// How a balancing ended.
+/// The reason why a balancer run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BalanceEnd {
     /// Every node is within the threshold.
     Reached,
-    /// An administrator stopped it.
+    /// An administrator stopped the balancer.
     Stopped,
-    /// No block that may be moved fits into what is left to move.
+    /// No movable block fits into the remaining imbalance.
     NothingFits,
 }
 
-/// The latest balancing, for reports.
+/// The status of the current or latest balancer run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BalanceStatus {
-    /// Whether one is under way.
+    /// Whether the balancer is running.
     pub is_running: bool,
-    /// How the latest one ended.
+    /// Why the latest run ended; `None` while it is running, or if there was none.
     pub ended: Option<BalanceEnd>,
-    /// How far a node may be from the mean.
+    /// How far a node's utilization may be from the mean, in parts per million.
     pub threshold_ppm: u64,
-    /// Limit of all moves together; 0 is none.
+    /// The cluster-wide rate limit of moves, in bytes per second; 0 means unlimited.
     pub bytes_per_sec: u64,
-    /// Copies under way for it.
+    /// The number of moves in progress.
     pub moves_running: usize,
-    /// What it moved.
+    /// The replicas and bytes that this run has moved.
     pub moved: Copied,
-    /// Since its start.
+    /// The duration of the run so far, or until it ended.
     pub elapsed: Duration,
-    /// What is to be done right now; of one that ended by itself, what it found last.
+    /// The current imbalance or, for a run that finished by itself, the imbalance at its end.
     pub balance: Balance,
 }
 
-/// The balancing that is under way, or the latest one.
+/// The state of the current or latest balancer run.
 #[derive(Debug)]
 pub(crate) struct Balancing {
     threshold_ppm: u64,
@@ -77,19 +76,22 @@ pub(crate) struct Balancing {
     started: Uptime,
     look_at: Uptime,
     ended: Option<(Uptime, BalanceEnd)>,
-    /// What made it end by itself. It stops right at the threshold, so later figures would soon belie that end.
+    /// The imbalance when the run finished by itself. It is saved because a run stops right at the threshold, so later
+    /// usage figures could soon contradict its result.
     at_end: Option<Balance>,
     moved: Copied,
-    /// Where to go on with each giver.
+    /// The scan position in each source node's blocks.
     cursors: BTreeMap<NodeId, Cursor>,
-    /// Givers of which all blocks were looked at since the last move began.
+    /// The source nodes whose blocks were all examined without result since the last move started.
     fruitless: BTreeSet<NodeId>,
-    /// Whether something was under way meanwhile, so that they may have something to give after all.
+    /// Whether other work was in progress during the scan, so that the `fruitless` nodes may have movable blocks after
+    /// all.
     is_unsure: bool,
 }
 
 impl Balancing {
-    /// No giver is left and nothing is under way: it ends, or looks at all of them once more.
+    /// Ends the run once no source node is left and no move is in progress. If the scan was inconclusive, scans all
+    /// source nodes again instead.
     fn conclude(&mut self, now: Uptime, balance: Balance) {
         let end = if balance.is_reached() { BalanceEnd::Reached } else { BalanceEnd::NothingFits };
         if end == BalanceEnd::NothingFits && std::mem::take(&mut self.is_unsure) {
@@ -101,30 +103,30 @@ impl Balancing {
     }
 }
 
-/// How far the blocks of a giver were looked at.
+/// The progress of the scan over one source node's blocks.
 #[derive(Debug, Clone, Copy, Default)]
 struct Cursor {
     after: Option<BlockId>,
-    /// Whether one of them was moved, or will be.
+    /// Whether this scan has moved a block, or found one that will be moved later.
     has_moved: bool,
 }
 
-/// What came of trying to move a block.
+/// The result of trying to move a block.
 enum Try {
     Moved,
-    /// It is too large, or no taker may have it.
+    /// The block is too large, or no target node can take it.
     Unfit,
-    /// It could be moved, but for the limits.
+    /// The block is movable, but must wait for the copy or rate limits.
     Later,
 }
 
-/// A block on its way from one node to another.
+/// A block that the balancer is moving between two nodes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Move {
     from: NodeId,
     to: NodeId,
     bytes: u64,
-    /// Until then the figures of the two nodes may not show it.
+    /// The time until which the two nodes' reported usage may not reflect the move.
     until: Uptime,
 }
 
@@ -150,12 +152,12 @@ impl RepairPlanner {
         }
     }
 
-    /// The node whose replica of `block` is to go because it was copied to another.
+    /// Returns the source node of a move of `block`, whose replica should be the one removed.
     pub(crate) fn moved_from(&self, block: BlockId) -> Option<NodeId> {
         self.moves.get(&block).map(|moved| moved.from)
     }
 
-    /// The new replica of a moved block is confirmed.
+    /// Counts a move whose new replica has been confirmed.
     pub(crate) fn move_arrived(&mut self, bytes: u64) {
         if let Some(balancing) = &mut self.balancing {
             balancing.moved.copies += 1;
@@ -163,14 +165,14 @@ impl RepairPlanner {
         }
     }
 
-    /// The old replica of a moved block left its set.
+    /// Records that a moved block's source replica was removed from its locations.
     pub(crate) fn move_left(&mut self, now: Uptime, block: BlockId, node: NodeId) {
         if let Some(moved) = self.moves.get_mut(&block).filter(|moved| moved.from == node) {
             moved.until = now + SETTLES_WITHIN;
         }
     }
 
-    /// The copy of a block failed.
+    /// Forgets the move of a block whose copy failed.
     pub(crate) fn move_failed(&mut self, block: BlockId) {
         self.moves.remove(&block);
     }
@@ -179,7 +181,7 @@ impl RepairPlanner {
         self.tasks.iter().filter(|task| task.reason == CopyReason::Balance).count()
     }
 
-    /// The latest balancing and what is left for it.
+    /// Returns the status of the current or latest balancer run.
     pub fn balance_status(&self, now: Uptime, cluster: &Cluster) -> BalanceStatus {
         let Some(balancing) = &self.balancing else { return BalanceStatus::default() };
         let end = balancing.ended.map_or(now, |(at, _)| at);
@@ -196,7 +198,7 @@ impl RepairPlanner {
         }
     }
 
-    /// Starts moves, if there is nothing better to do.
+    /// Starts balancer moves, unless repair is paused or blocks are waiting for it.
     pub(crate) fn balance(
         &mut self,
         now: Uptime,
@@ -231,7 +233,7 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// Looks at a slice of the blocks of one giver.
+    /// Examines a batch of one source node's blocks, and starts moves for those that fit.
     fn move_some_of(
         &mut self,
         now: Uptime,
@@ -255,7 +257,7 @@ impl RepairPlanner {
                     Try::Moved => cursor.has_moved = true,
                     Try::Unfit => {}
                     Try::Later => {
-                        // Not fruitless: it goes on with this block.
+                        // The node still has a movable block. The next scan resumes with it.
                         (cursor.has_moved, is_stopped) = (true, true);
                         break;
                     }
@@ -275,7 +277,7 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// Whether something is under way with the block, which ends by itself.
+    /// Returns whether a copy, removal or deletion of the block is in progress, so that it cannot be moved yet.
     fn is_busy(&self, id: BlockId, balance: &Balance) -> bool {
         self.tasks.of_block(id).next().is_some()
             || self.removing.contains_key(&id)
@@ -328,7 +330,7 @@ impl RepairPlanner {
         Try::Moved
     }
 
-    /// How full the nodes are that take part: the live ones in service.
+    /// Returns the disk usage of the nodes that take part in balancing: those that are live and in service.
     fn fills(&self, cluster: &Cluster) -> Vec<Fill> {
         let mut moving: BTreeMap<NodeId, (u64, u64)> = BTreeMap::new();
         for each in self.moves.values() {
@@ -347,7 +349,7 @@ impl RepairPlanner {
     }
 }
 
-/// The block, if it is as it should be.
+/// Returns the block if the balancer may move it: it is not empty, not deleted and needs no repair.
 fn movable(id: BlockId, around: &PlannerContext<'_>) -> Result<Option<Block>, StoreError> {
     let block = view::block(around.tables, id)?.filter(|block| !block.unlinked);
     let is_settled = |block: &Block| Assessment::of(block, around.cluster).is_settled();

@@ -1,32 +1,32 @@
-//! How much each node may be asked to copy at once, so that healing does not starve clients.
+//! Limits the concurrent copies per datanode, so that re-replication does not starve clients.
 
 use std::collections::BTreeMap;
 
 use doldam_proto::id::NodeId;
 
-/// What one node may send, and what one may receive, for repair at the same time.
+/// The limits on a datanode's concurrent repair copies. They apply separately to sending and receiving.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BudgetLimits {
-    /// Copies in each direction.
+    /// The maximum number of concurrent copies in each direction.
     pub copies_max: usize,
-    /// Bytes in each direction; a single copy may be larger.
+    /// The maximum bytes in flight in each direction. A single copy may exceed this.
     pub bytes_max: u64,
 }
 
-/// One direction of one node: what a block may have to wait for.
+/// A limited resource that a block in the repair queue may have to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resource {
-    /// The node as a source.
+    /// The node's budget for outgoing copies.
     Sends(NodeId),
-    /// The node as a target.
+    /// The node's budget for incoming copies.
     Receives(NodeId),
-    /// The node as one that is to drop what leaves its set.
+    /// The node's capacity for pending replica deletions.
     Deletions(NodeId),
-    /// No node: the limit of all copies together.
+    /// The cluster-wide rate limit of copies.
     RateLimiter,
 }
 
-/// What is under way on each node.
+/// Tracks each datanode's incoming and outgoing copies against the limits.
 #[derive(Debug)]
 pub struct Budget {
     limits: BudgetLimits,
@@ -41,7 +41,7 @@ struct Use {
 }
 
 impl Budget {
-    /// Nothing is under way.
+    /// Creates a budget with no copies in progress.
     pub fn new(limits: BudgetLimits) -> Self {
         Self { limits, outgoing: BTreeMap::new(), incoming: BTreeMap::new() }
     }
@@ -56,12 +56,13 @@ impl Budget {
         self.has_room(&self.incoming, node, bytes)
     }
 
-    /// Copies that `node` is sending.
+    /// Returns the number of copies that `node` is sending.
     pub fn sending(&self, node: NodeId) -> usize {
         self.outgoing.get(&node).map_or(0, |used| used.copies)
     }
 
-    /// How many more copies the hand could take, if they are small. Where other limits hold it is as many as ever.
+    /// Returns how many more small copies fit in the budget for `hand`. For resources that are limited elsewhere,
+    /// returns `copies_max`.
     pub fn room(&self, hand: Resource) -> usize {
         let used = match hand {
             Resource::Sends(node) => self.outgoing.get(&node),
@@ -75,7 +76,7 @@ impl Budget {
         }
     }
 
-    /// A copy starts.
+    /// Charges a new copy to the budgets of its source and target.
     pub fn take(&mut self, source: NodeId, target: NodeId, bytes: u64) {
         for (uses, node) in [(&mut self.outgoing, source), (&mut self.incoming, target)] {
             let used = uses.entry(node).or_default();
@@ -84,7 +85,7 @@ impl Budget {
         }
     }
 
-    /// A copy ended, however it did.
+    /// Releases the budget of a copy that has ended, successfully or not.
     pub fn give_back(&mut self, source: NodeId, target: NodeId, bytes: u64) {
         for (uses, node) in [(&mut self.outgoing, source), (&mut self.incoming, target)] {
             let Some(used) = uses.get_mut(&node) else { continue };

@@ -1,8 +1,9 @@
-//! Ends copies that nobody needs any more, because a holder is back or fewer replicas are wanted.
+//! Cancels copies that are no longer needed, because a datanode has returned or the replication factor was lowered.
 //!
-//! Only once enough replicas are *known* to be there, by inventories that were compared: a node that returns with an
-//! empty disk ends no copy. Nothing rests on a cancelled copy having ended. If it arrives all the same it is a replica
-//! like any other that was not expected: it joins its set, and what is then too much is trimmed.
+//! A copy is cancelled only once block reports have *confirmed* enough replicas, so a node that returns with an empty
+//! disk cancels nothing. Correctness does not depend on the cancellation taking effect. If the copy completes anyway,
+//! it is handled like any unexpected replica: it is added to the block's locations, and any excess replica is then
+//! removed.
 
 use doldam_proto::wire::{CancelOrder, order};
 
@@ -13,8 +14,8 @@ use crate::engine::repair::replica_set::over_replicated;
 use crate::engine::repair::{Action, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT};
 
 impl RepairPlanner {
-    /// Ends the copies of a block beyond those it needs, the youngest first. Moves are not for the block's sake and go
-    /// on.
+    /// Cancels the copies that a block no longer needs, newest first. Balancer moves are not cancelled, because they
+    /// serve another purpose.
     pub(crate) fn cancel_needless(
         &mut self,
         block: &Block,
@@ -39,7 +40,7 @@ impl RepairPlanner {
             return;
         }
         let is_stored = |order: &u64| self.tasks.get(*order).is_some_and(|task| task.is_stored);
-        coming.sort_by_key(|order| !is_stored(order)); // Stable: else the oldest first.
+        coming.sort_by_key(|order| !is_stored(order)); // The sort is stable, so ties stay oldest first.
         for copy_order_id in coming.split_off(needed) {
             if self.tasks.get(copy_order_id).is_some_and(|task| !task.is_stored)
                 && let Some(task) = self.release_task(copy_order_id)

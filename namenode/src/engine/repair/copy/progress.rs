@@ -1,26 +1,26 @@
-//! How fast copies are confirmed: their bytes and number within the last minute, and what that means for what is left.
+//! Measures the throughput of re-replication over the last minute, and estimates the remaining time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::engine::cluster::Uptime;
 
-/// What is looked back at.
+/// The period over which throughput is measured.
 const WINDOW: Duration = Duration::from_mins(1);
 
-/// Counts confirmed copies by the second.
+/// Counts the completed copies, per second and in total.
 #[derive(Debug, Default)]
 pub struct Progress {
     seconds: VecDeque<(u64, Copied)>,
     total: Copied,
 }
 
-/// An amount of copies.
+/// A number of copied replicas and their total size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Copied {
-    /// Replicas.
+    /// The number of replicas copied.
     pub copies: u64,
-    /// Their bytes.
+    /// The total bytes copied.
     pub bytes: u64,
 }
 
@@ -32,7 +32,7 @@ impl Copied {
 }
 
 impl Progress {
-    /// A copy of `bytes` was confirmed.
+    /// Records a completed copy of `bytes`.
     pub fn confirmed(&mut self, now: Uptime, bytes: u64) {
         let one = Copied { copies: 1, bytes };
         self.total.add(one);
@@ -47,12 +47,12 @@ impl Progress {
         }
     }
 
-    /// All since the start.
+    /// Returns the copies completed since the planner started.
     pub fn total(&self) -> Copied {
         self.total
     }
 
-    /// Within the last minute.
+    /// Returns the copies completed within the last minute.
     pub fn last_minute(&self, now: Uptime) -> Copied {
         let mut sum = Copied::default();
         for (second, copied) in &self.seconds {
@@ -63,7 +63,8 @@ impl Progress {
         sum
     }
 
-    /// How long `bytes` take at the rate since the first copy of the last minute; `None` if there was none.
+    /// Estimates the time to copy `bytes`, at the rate since the first copy of the last minute. Returns `None` if no
+    /// copy completed in that minute.
     pub fn estimate(&self, now: Uptime, bytes: u64) -> Option<Duration> {
         let within = |second: u64| second + WINDOW.as_secs() > now.as_secs();
         let first =

@@ -1,8 +1,8 @@
-//! Copies that were ordered: whose they are, until when, and whether they arrived.
+//! Tracks the replica copies in progress: their nodes, their deadlines, and whether the target has stored them.
 //!
-//! A task is owned by its source, which got the order. It ends when its new replica is part of the block's set, when
-//! a node says that it failed, when a node it needs leaves, or at its deadline. Until then it counts as a replica to
-//! come, so that nothing is ordered twice.
+//! A task belongs to its source node, which received the command. It ends when the new replica is added to the block's
+//! locations, when a node reports a failure, when its source or target disconnects, or at its deadline. Until then it
+//! counts as a pending replica, so that no copy is requested twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,42 +13,42 @@ use crate::engine::cluster::Uptime;
 /// The reason for a replica transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CopyReason {
-    /// There are too few replicas.
+    /// The block is under-replicated.
     Repair,
-    /// A holder is draining.
+    /// One of the block's nodes is being decommissioned.
     Drain,
-    /// A holder may go away for a while.
+    /// One of the block's nodes is in maintenance, and too few live replicas are elsewhere.
     Maintenance,
-    /// All replicas are on one rack.
+    /// All replicas are in one rack or on one host.
     Spread,
-    /// A node is fuller than others.
+    /// The balancer is moving the block off an over-utilized node.
     Balance,
 }
 
-/// One ordered copy.
+/// A replica copy in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CopyTask {
-    /// Of which block.
+    /// The block being copied.
     pub block: BlockId,
-    /// Who was told to send.
+    /// The datanode that was commanded to send the block.
     pub source: NodeId,
-    /// Who is to receive.
+    /// The datanode that receives the block.
     pub target: NodeId,
-    /// How much.
+    /// The block's length in bytes.
     pub bytes: u64,
-    /// What for.
+    /// Why the block is copied.
     pub reason: CopyReason,
-    /// Since when.
+    /// When the copy was requested.
     pub started: Uptime,
-    /// When to give up.
+    /// The deadline after which the copy counts as failed.
     pub until: Uptime,
-    /// The target was chosen because it may have a part of an attempt before.
+    /// Whether the target was chosen because it may have partial data from the previous attempt.
     pub resumes: bool,
-    /// The target has stored it, and the change of the set is under way.
+    /// Whether the target has stored the replica, which is being added to the block's locations.
     pub is_stored: bool,
 }
 
-/// All ordered copies, by the id of their order.
+/// All copies in progress, by the id of their datanode command.
 #[derive(Debug, Default)]
 pub struct Tasks {
     copies: BTreeMap<u64, CopyTask>,
@@ -57,14 +57,14 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    /// A copy was ordered.
+    /// Adds the task for the copy command with id `order`.
     pub fn start(&mut self, order: u64, task: CopyTask) {
         self.by_block.entry(task.block).or_default().insert(order);
         self.by_until.insert((task.until, order));
         self.copies.insert(order, task);
     }
 
-    /// The copy is over; `None` if it was before.
+    /// Removes and returns a command's task, or `None` if it has already ended.
     pub fn end(&mut self, order: u64) -> Option<CopyTask> {
         let task = self.copies.remove(&order)?;
         self.by_until.remove(&(task.until, order));
@@ -77,7 +77,7 @@ impl Tasks {
         Some(task)
     }
 
-    /// Notes that the target has stored it; the task if that is news.
+    /// Records that `target` has stored `block`. Returns the task, unless there is none or it was already marked.
     pub fn mark_stored(&mut self, block: BlockId, target: NodeId) -> Option<CopyTask> {
         let order = self.find(block, target)?;
         let task = self.copies.get_mut(&order).filter(|task| !task.is_stored)?;
@@ -85,51 +85,51 @@ impl Tasks {
         Some(*task)
     }
 
-    /// The order by which `target` is to get `block`.
+    /// Returns the id of the command that copies `block` to `target`.
     pub fn find(&self, block: BlockId, target: NodeId) -> Option<u64> {
         let orders = self.by_block.get(&block)?;
         let is_it = |order: &&u64| self.copies.get(order).is_some_and(|task| task.target == target);
         orders.iter().find(is_it).copied()
     }
 
-    /// The task of an order.
+    /// Returns the task of the command with id `order`.
     pub fn get(&self, order: u64) -> Option<&CopyTask> {
         self.copies.get(&order)
     }
 
-    /// Copies of `block` under way.
+    /// Returns the copies of `block` that are in progress.
     pub fn of_block(&self, block: BlockId) -> impl Iterator<Item = &CopyTask> {
         let orders = self.by_block.get(&block).into_iter().flatten();
         orders.filter_map(|order| self.copies.get(order))
     }
 
-    /// Orders of copies of `block`.
+    /// Returns the command ids of the copies of `block`.
     pub fn orders_of_block(&self, block: BlockId) -> impl Iterator<Item = u64> {
         self.by_block.get(&block).into_iter().flatten().copied()
     }
 
-    /// Orders whose source or target is `node`.
+    /// Returns the command ids of the copies whose source or target is `node`.
     pub fn of_node(&self, node: NodeId) -> Vec<u64> {
         let has_part = |task: &CopyTask| task.source == node || task.target == node;
         self.copies.iter().filter(|(_, task)| has_part(task)).map(|(order, _)| *order).collect()
     }
 
-    /// Orders whose time is up at `now`.
+    /// Returns the command ids of the copies whose deadline has passed at `now`.
     pub fn due(&self, now: Uptime) -> Vec<u64> {
         self.by_until.iter().take_while(|(until, _)| *until <= now).map(|(_, id)| *id).collect()
     }
 
-    /// All of them, the oldest first.
+    /// Returns all copies in progress, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &CopyTask> {
         self.copies.values()
     }
 
-    /// How many are under way.
+    /// Returns the number of copies in progress.
     pub fn len(&self) -> usize {
         self.copies.len()
     }
 
-    /// Whether none is.
+    /// Returns whether no copy is in progress.
     pub fn is_empty(&self) -> bool {
         self.copies.is_empty()
     }

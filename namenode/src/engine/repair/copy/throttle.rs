@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::engine::cluster::Uptime;
 
-/// What was not used within this time is lost, so that a pause is not made up for by a burst.
+/// Unused rate is saved for at most this long, so that an idle period is not followed by a large burst.
 const BURST: Duration = Duration::from_secs(1);
 
-/// Says when the next copy may start.
+/// A rate limiter that decides when the next copy may start.
 #[derive(Debug, Clone, Copy)]
 pub struct RateLimiter {
     bytes_per_sec: u64,
@@ -15,12 +15,12 @@ pub struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// At most `bytes_per_sec`; 0 is no limit.
+    /// Creates a limiter for `bytes_per_sec`; 0 means unlimited.
     pub fn new(bytes_per_sec: u64) -> Self {
         Self { bytes_per_sec, next_at: Duration::ZERO }
     }
 
-    /// The limit; 0 is none.
+    /// Returns the rate limit; 0 means unlimited.
     pub fn bytes_per_sec(&self) -> u64 {
         self.bytes_per_sec
     }
@@ -30,7 +30,7 @@ impl RateLimiter {
         self.next_at <= now
     }
 
-    /// A copy of `bytes` starts at `now`.
+    /// Charges a copy of `bytes` that starts at `now`, which delays the next one.
     pub fn take(&mut self, now: Uptime, bytes: u64) {
         if self.bytes_per_sec == 0 {
             return;
@@ -51,7 +51,7 @@ mod tests {
     fn the_next_copy_waits_until_those_before_are_paid_for() {
         let mut pace = RateLimiter::new(1000);
         pace.take(START, 3000);
-        let paid = START + Duration::from_secs(2); // one second had been saved
+        let paid = START + Duration::from_secs(2); // One second of burst was available.
         assert!(!pace.may_start(paid.saturating_sub(Duration::from_nanos(1))));
         assert!(pace.may_start(paid));
     }

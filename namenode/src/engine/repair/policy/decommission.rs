@@ -7,10 +7,10 @@ use doldam_proto::id::NodeId;
 use crate::engine::cluster::{Cluster, Mode};
 use crate::engine::repair::assess::Assessment;
 
-/// How many replicas a block is to have on nodes that stay.
+/// Returns how many replicas a block needs on nodes that are not draining.
 ///
-/// That is what its file wants; only if a holder is drained with the word that fewer are enough, it is no more than
-/// there are nodes for.
+/// This is the replication factor, `wanted`. If one of the block's nodes is drained with `accept_fewer`, it is capped
+/// at the number of nodes in service.
 pub fn goal(wanted: usize, draining: &[NodeId], cluster: &Cluster) -> usize {
     let accepts_fewer =
         |node: &NodeId| matches!(cluster.mode(*node), Mode::Draining { accept_fewer: true });
@@ -21,8 +21,8 @@ pub fn goal(wanted: usize, draining: &[NodeId], cluster: &Cluster) -> usize {
     }
 }
 
-/// The next replica to leave the set of a block that has `sure` replicas on live, confirmed nodes that stay. Where
-/// fewer are accepted for one node, that says nothing of another.
+/// Returns the next draining node whose replica may be removed, given `sure` replicas on live, confirmed nodes that are
+/// not draining. A node's `accept_fewer` applies only to its own replica.
 pub fn replica_to_leave(assessment: &Assessment, sure: usize, cluster: &Cluster) -> Option<NodeId> {
     let may_leave = |node: &&NodeId| sure >= goal(assessment.wanted, &[**node], cluster).max(1);
     assessment.draining.iter().find(may_leave).copied()

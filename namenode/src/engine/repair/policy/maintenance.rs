@@ -1,9 +1,9 @@
-//! A node that may be away for a while: its replicas still count, and are not made elsewhere, as long as each of its
-//! blocks has enough live replicas on nodes that are not in maintenance.
+//! Maintenance: a node may be offline for a limited time. Its replicas still count and are not re-replicated, as long
+//! as each of its blocks has enough live replicas on nodes that are not in maintenance.
 
 use crate::engine::repair::assess::Assessment;
 
-/// How many copies a block needs for this alone.
+/// Returns how many copies a block needs only because some of its nodes are in maintenance.
 pub fn copies_needed(assessment: &Assessment) -> usize {
     if assessment.leaving.is_empty() && assessment.excused.is_empty() {
         return 0;
@@ -14,7 +14,7 @@ pub fn copies_needed(assessment: &Assessment) -> usize {
         .saturating_sub(staying(assessment))
 }
 
-/// Live replicas on nodes that are neither in maintenance nor draining.
+/// Returns the number of live replicas on nodes that are neither in maintenance nor draining.
 fn staying(assessment: &Assessment) -> usize {
     let goes = |node| assessment.leaving.contains(node) || assessment.draining.contains(node);
     assessment.live.iter().filter(|node| !goes(node)).count()

@@ -1,4 +1,5 @@
-//! When many nodes vanish at once it is the network, not the nodes: copying would only make it worse.
+//! Pauses repair when many datanodes go offline together. The likely cause is a network failure, which re-replication
+//! would only make worse.
 //!
 //! Only [expected](Node::is_expected) datanodes count, as missing or as present. Those that are decommissioned,
 //! draining, in maintenance, replaced or written off do not.
@@ -7,18 +8,18 @@ use std::time::Duration;
 
 use crate::engine::cluster::{Cluster, Node, Uptime};
 
-/// When repair holds still.
+/// The conditions under which a mass outage pauses repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PauseLimits {
-    /// Share of the nodes, in percent, that must be exceeded.
+    /// The percentage of nodes that the missing nodes must exceed.
     pub share_percent: usize,
-    /// How many nodes must be missing at the least.
+    /// The minimum number of missing nodes.
     pub nodes_min: usize,
-    /// What is missing for longer counts as lost, not as vanished: repair goes on with those that are left.
+    /// Nodes that are missing for longer than this no longer count, so repair resumes with the remaining nodes.
     pub window: Duration,
 }
 
-/// Whether so many of the nodes that were there until lately are missing that repair holds still.
+/// Returns whether so many nodes went offline recently that repair is paused.
 pub fn is_paused(cluster: &Cluster, limits: &PauseLimits, now: Uptime) -> bool {
     let vanished = vanished(cluster, limits, now).count();
     let is_there = |node: &&Node| node.lost_at().is_none() && node.is_expected();
@@ -26,7 +27,7 @@ pub fn is_paused(cluster: &Cluster, limits: &PauseLimits, now: Uptime) -> bool {
     vanished >= limits.nodes_min && vanished * 100 > limits.share_percent * (vanished + there)
 }
 
-/// The nodes that were there until lately and are missing.
+/// Returns the expected nodes that went offline within the last `limits.window` and have not returned.
 pub fn vanished<'a>(
     cluster: &'a Cluster,
     limits: &PauseLimits,
@@ -49,7 +50,7 @@ mod tests {
     const LIMITS: PauseLimits =
         PauseLimits { share_percent: 50, nodes_min: 3, window: Duration::from_mins(10) };
 
-    /// `count` nodes of which the first `lost` closed their streams at time zero.
+    /// Returns a cluster of `count` nodes, of which the first `lost` disconnected at time zero.
     fn cluster(count: u32, lost: u32) -> Cluster {
         let limits = LivenessLimits {
             suspect_after: Duration::from_secs(3),

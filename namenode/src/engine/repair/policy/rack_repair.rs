@@ -10,7 +10,8 @@ use doldam_proto::id::NodeId;
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::{Location, SharedDomain};
 
-/// Whether two or more replica locations share a host or rack, and a live datanode in service is outside it.
+/// Returns whether a block's two or more replicas are all on one host or in one rack, although a live datanode in
+/// service is outside it.
 pub fn needs_spreading(holders: &[NodeId], cluster: &Cluster) -> bool {
     holders.len() > 1
         && cluster.shared_domain(holders).is_some_and(|domain| {
@@ -47,7 +48,8 @@ pub fn in_words(holders: &[NodeId], cluster: &Cluster) -> String {
     format!("all on rack {rack}; no other rack has a datanode that accepts blocks; {hosts}")
 }
 
-/// Whether the holders keep at least two racks (or the one they had) and as many hosts if one replica moves.
+/// Returns whether moving a replica from `from` to `to` keeps the block on as many hosts, and on at least two racks if
+/// it had two.
 pub fn keeps_spread(holders: &[NodeId], from: NodeId, to: NodeId, cluster: &Cluster) -> bool {
     let after = holders.iter().filter(|node| **node != from).chain([&to]);
     cluster.racks(after.clone()).len() >= cluster.racks(holders).len().min(2)
@@ -59,7 +61,7 @@ pub fn keeps_spread(holders: &[NodeId], from: NodeId, to: NodeId, cluster: &Clus
 pub struct TopologyWatch {
     /// Racks that accepted replicas at the last update.
     racks: BTreeSet<String>,
-    /// Whether several hosts did, while some host ran several datanodes.
+    /// Whether, at the last update, several hosts accepted replicas and some host ran several datanodes.
     had_several_hosts: bool,
     /// The last rack and host of each datanode.
     locations: BTreeMap<NodeId, (String, String)>,

@@ -21,28 +21,29 @@ use doldam_proto::id::{BlockId, Generation, NodeId};
 
 use crate::engine::cluster::Uptime;
 
-/// Most drops one node is working on.
+/// The maximum number of deletions in flight to one node.
 pub const DELETIONS_PENDING_MAX: usize = 4096;
-/// Most drops that wait for one node.
+/// The maximum number of deletions queued for one node.
 pub const DROPS_WAITING_MAX: usize = 100_000;
-/// After this time an order that could not be sent is given again.
+/// The delay before a command that could not be sent is issued again.
 const UNSENT_FOR: Duration = Duration::from_secs(1);
 
-/// Why a replica is to be dropped; each reason has its own condition.
+/// The reason for deleting a replica. Each reason has its own safety condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeletionReason {
-    /// Its block is gone, or it never became part of its block.
+    /// The block was deleted, or the replica never became part of it.
     Unowned,
-    /// There are more than wanted.
+    /// The block is over-replicated.
     Surplus,
-    /// Its node is to be emptied, and there are enough others.
+    /// The node is being decommissioned, and enough other replicas exist.
     Drained,
-    /// It is bad or may be, and there is another that is not.
+    /// The replica is or may be corrupt, and a good one exists.
     Bad,
 }
 
 impl DeletionReason {
-    /// Whether it holds whatever becomes of the other replicas for a moment.
+    /// Returns whether the reason stays valid whatever happens to the other replicas, so that a lost command may be
+    /// repeated.
     fn is_lasting(self) -> bool {
         match self {
             Self::Unowned | Self::Bad => true,
@@ -51,34 +52,34 @@ impl DeletionReason {
     }
 }
 
-/// A replica to be dropped.
+/// A replica to delete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deletion {
-    /// Of which block.
+    /// The replica's block.
     pub block: BlockId,
-    /// Of which generation.
+    /// The replica's generation stamp.
     pub generation: Generation,
-    /// Why.
+    /// The reason for the deletion.
     pub why: DeletionReason,
 }
 
-/// What a node has of a block under one generation; it may have parts under several.
+/// Identifies a replica by node, block and generation stamp. A node may hold several generations of a block.
 pub type Key = (NodeId, BlockId, Generation);
 
-/// All drops. What one of them costs does not depend on how many there are.
+/// All queued and in-flight replica deletions. They are indexed, so handling one does not require scanning the others.
 #[derive(Debug, Default)]
 pub struct Deletions {
     waiting: BTreeMap<NodeId, Waiting>,
     ordered: BTreeMap<Key, Ordered>,
     by_order: BTreeMap<u64, Key>,
-    /// The drops each node is working on.
+    /// The number of deletions in flight to each node.
     working: BTreeMap<NodeId, usize>,
     until: BTreeSet<(Uptime, u64)>,
-    /// Drops whose orders may be lost, by the time from which on each is to be ordered again.
+    /// The deletions whose commands may have been lost, by node and by the time at which to send them again.
     lost: BTreeMap<NodeId, BTreeSet<(Uptime, BlockId, Generation)>>,
 }
 
-/// What waits for one node, each replica once.
+/// The queued deletions of one node, without duplicates.
 #[derive(Debug, Default)]
 struct Waiting {
     order: VecDeque<(BlockId, Generation)>,
@@ -90,14 +91,14 @@ struct Ordered {
     order: u64,
     why: DeletionReason,
     until: Uptime,
-    /// How many orders of this number may have reached the node.
+    /// How many times a command with this id may have reached the node.
     times: u32,
-    /// From when on it is to be ordered again, if it may be lost.
+    /// When to send the command again, if it may have been lost.
     again_at: Option<Uptime>,
 }
 
 impl Deletions {
-    /// Queues a drop. Beyond the bound it is left to the node's inventory.
+    /// Queues a deletion. If the node's queue is full, the replica is left for a later block report to find.
     pub fn push(&mut self, node: NodeId, drop: Deletion) {
         if self.ordered.contains_key(&key(node, &drop)) {
             return;
@@ -112,7 +113,7 @@ impl Deletions {
         }
     }
 
-    /// The next drop for `node`, unless it has enough to do.
+    /// Takes the next queued deletion for `node`, unless the node has too many in flight.
     pub fn next_for(&mut self, node: NodeId) -> Option<Deletion> {
         if self.working.get(&node).is_some_and(|working| *working >= DELETIONS_PENDING_MAX) {
             return None;
@@ -129,7 +130,7 @@ impl Deletions {
         next
     }
 
-    /// The next drop of `node` that is to be ordered again at `now`, with the number of its order.
+    /// Takes the next deletion for `node` that is due to be sent again, with its original command id.
     pub fn next_lost(&mut self, now: Uptime, node: NodeId) -> Option<(u64, Deletion)> {
         let first = self.lost.get(&node)?.first().copied();
         let (at, block, generation) = first.filter(|(at, ..)| *at <= now)?;
@@ -139,8 +140,8 @@ impl Deletions {
         Some((ordered.order, Deletion { block, generation, why: ordered.why }))
     }
 
-    /// The drop, which [`next_for`](Self::next_for) or [`next_lost`](Self::next_lost) gave, was ordered; until `until`
-    /// it may be carried out.
+    /// Records that a deletion from [`next_for`](Self::next_for) or [`next_lost`](Self::next_lost) was issued. The node
+    /// may run it until `until`.
     pub fn ordered(&mut self, order: u64, node: NodeId, drop: &Deletion, until: Uptime) {
         let key = key(node, drop);
         let before = self.end(key);
@@ -154,14 +155,14 @@ impl Deletions {
         *self.working.entry(node).or_default() += 1;
     }
 
-    /// This node answered an order; the block if it was a drop of its own.
+    /// Handles a node's response to a command. Returns the block if the command was a deletion sent to this node.
     pub fn answered(&mut self, node: NodeId, order: u64) -> Option<BlockId> {
         let key = *self.by_order.get(&order).filter(|key| key.0 == node)?;
         self.end(key);
         Some(key.1)
     }
 
-    /// An order could not be sent to this node; whether it is a drop that is ordered again.
+    /// Handles a command that could not be sent. Returns whether it is a deletion that will be sent again.
     pub fn unsent(&mut self, now: Uptime, node: NodeId, order: u64) -> bool {
         let Some(key) = self.by_order.get(&order).filter(|key| key.0 == node) else { return false };
         let ordered = self.ordered.get_mut(key).filter(|ordered| ordered.why.is_lasting());
@@ -171,7 +172,8 @@ impl Deletions {
         true
     }
 
-    /// The drop that may be lost is not right any more. It is over if no order of it can have reached its node.
+    /// Gives up on resending a deletion that is no longer safe. It is forgotten only if no earlier command can have
+    /// reached the node.
     pub fn give_up(&mut self, node: NodeId, drop: &Deletion) {
         let key = key(node, drop);
         if self.ordered.get(&key).is_some_and(|ordered| ordered.times == 0) {
@@ -179,8 +181,8 @@ impl Deletions {
         }
     }
 
-    /// The node said that it dropped a replica. If that was ordered more than once the last order may still be on its
-    /// way: its answer is waited for.
+    /// Handles a node's report that it deleted a replica. If the command was sent more than once, the last one may
+    /// still be in transit, so the deletion stays in flight until the node responds to it.
     pub fn dropped(&mut self, node: NodeId, block: BlockId, generation: Generation) {
         let key = (node, block, generation);
         if self.ordered.get(&key).is_some_and(|ordered| ordered.times <= 1) {
@@ -188,8 +190,8 @@ impl Deletions {
         }
     }
 
-    /// The node registered: what it was ordered before has reached it by now, or never will. Until `until` it may be
-    /// carried out.
+    /// Handles a node's registration. Earlier commands have either reached it by now or never will, and it may run them
+    /// until `until`.
     pub fn registered(&mut self, now: Uptime, node: NodeId, until: Uptime) {
         let of_node =
             (node, BlockId(0), Generation(0))..=(node, BlockId(u64::MAX), Generation(u64::MAX));
@@ -203,8 +205,8 @@ impl Deletions {
         }
     }
 
-    /// Forgets drops that can no longer be carried out, and returns their blocks. Those of a node without a stream wait
-    /// until it has registered.
+    /// Forgets the deletions that have timed out, and returns their blocks. The deletions of a disconnected node are
+    /// kept until it registers again.
     pub fn expire(&mut self, now: Uptime, has_stream: impl Fn(NodeId) -> bool) -> Vec<BlockId> {
         let mut blocks = Vec::new();
         while let Some((until, order)) = self.until.first().copied()
@@ -237,7 +239,7 @@ impl Deletions {
         Some(ended)
     }
 
-    /// The drop is no more among those that may be lost.
+    /// Removes a deletion from those that are to be sent again.
     fn forget_lost(&mut self, node: NodeId, drop: (Uptime, BlockId, Generation)) {
         if let btree_map::Entry::Occupied(mut lost) = self.lost.entry(node) {
             lost.get_mut().remove(&drop);
@@ -247,46 +249,46 @@ impl Deletions {
         }
     }
 
-    /// The node is gone: what waits for it is left to its inventory.
+    /// Discards the queued deletions of an offline node. Its block report will find those replicas again.
     pub fn forget_waiting(&mut self, node: NodeId) {
         self.waiting.remove(&node);
     }
 
-    /// Whether this very replica may be about to be dropped.
+    /// Returns whether a deletion of this replica was issued and may still run.
     pub fn is_under_way(&self, key: &Key) -> bool {
         self.ordered.contains_key(key)
     }
 
-    /// Whether a drop of this very replica waits to be ordered, if it is right then.
+    /// Returns whether a deletion of this replica is queued and not yet issued.
     pub fn is_waiting(&self, (node, block, generation): &Key) -> bool {
         let waiting = self.waiting.get(node);
         waiting.is_some_and(|waiting| waiting.why.contains_key(&(*block, *generation)))
     }
 
-    /// Whether `node` may be about to drop something of `block`.
+    /// Returns whether `node` has a deletion in flight for any generation of `block`.
     pub fn is_ordered(&self, node: NodeId, block: BlockId) -> bool {
         let of_block = (node, block, Generation(0))..=(node, block, Generation(u64::MAX));
         self.ordered.range(of_block).next().is_some()
     }
 
-    /// Nodes for which drops wait, or are to be ordered again.
+    /// Returns the nodes with deletions that are queued or are to be sent again.
     pub fn nodes_waiting(&self) -> BTreeSet<NodeId> {
         self.waiting.keys().chain(self.lost.keys()).copied().collect()
     }
 
-    /// Drops that wait for `node`, or that it is working on.
+    /// Returns the number of deletions that are queued or in flight for `node`.
     pub fn pending(&self, node: NodeId) -> usize {
         let waiting = self.waiting.get(&node).map_or(0, |waiting| waiting.order.len());
         waiting + self.working.get(&node).copied().unwrap_or_default()
     }
 
-    /// All drops that wait.
+    /// Returns the number of queued deletions for all nodes.
     pub fn waiting(&self) -> usize {
         self.waiting.values().map(|waiting| waiting.order.len()).sum()
     }
 }
 
-/// Notes that a drop is to be ordered again from `at` on.
+/// Schedules a deletion to be sent again at `at`.
 fn order_again(
     lost: &mut BTreeMap<NodeId, BTreeSet<(Uptime, BlockId, Generation)>>,
     (node, block, generation): Key,
@@ -304,17 +306,18 @@ fn key(node: NodeId, drop: &Deletion) -> Key {
     (node, drop.block, drop.generation)
 }
 
-/// Verifications that were ordered, so that many readers of one bad replica cause one check.
+/// The replica verifications in flight. They are tracked so that many reports of one corrupt replica cause only one
+/// check.
 #[derive(Debug, Default)]
 pub struct Verifications {
     until: BTreeMap<(NodeId, BlockId), Uptime>,
 }
 
-/// Most verifications under way in the whole cluster.
+/// The maximum number of verifications in flight in the whole cluster.
 pub const VERIFICATIONS_MAX: usize = 10_000;
 
 impl Verifications {
-    /// Whether a verification may be ordered now; if so it counts as ordered until `until`.
+    /// Returns whether a verification may be issued now. If so, records it as in flight until `until`.
     pub fn start(&mut self, now: Uptime, key: (NodeId, BlockId), until: Uptime) -> bool {
         if self.until.len() >= VERIFICATIONS_MAX {
             self.until.retain(|_, until| *until > now);
@@ -327,12 +330,12 @@ impl Verifications {
         true
     }
 
-    /// What was under way on a node ended with its stream.
+    /// Forgets a node's verifications, which ended when its stream closed.
     pub fn forget_node(&mut self, node: NodeId) {
         self.until.retain(|(other, _), _| *other != node);
     }
 
-    /// The check of a replica ended.
+    /// Records that the verification of a replica has ended.
     pub fn end(&mut self, node: NodeId, block: BlockId) {
         self.until.remove(&(node, block));
     }

@@ -11,21 +11,22 @@ use crate::engine::cluster::{Cluster, Node};
 use crate::engine::repair::assess::Assessment;
 use crate::engine::repair::policy::decommission;
 
-/// A replica to remove from the set of a block.
+/// A replica to remove from its block's locations, and the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Removal {
-    /// A good one more than wanted: the node is then told to drop it.
+    /// A good replica beyond the replication factor. The node is then commanded to delete it.
     Surplus(NodeId),
-    /// A good one on a draining node, enough others being there: the node is then told to drop it.
+    /// A good replica on a draining node, while enough others exist. The node is then commanded to delete it.
     Drained(NodeId),
-    /// A bad one that was replaced: the node is then told to drop it.
+    /// A corrupt replica that has been replaced. The node is then commanded to delete it.
     Bad(NodeId),
-    /// On a dead node, and enough others are there. If the node returns, its inventory brings it up again.
+    /// A replica on a dead node, while enough others exist. If the node returns, its block report finds the replica
+    /// again.
     Gone(NodeId),
 }
 
 impl Removal {
-    /// The node.
+    /// Returns the node that holds the replica.
     pub fn node(self) -> NodeId {
         match self {
             Self::Surplus(node) | Self::Drained(node) | Self::Bad(node) | Self::Gone(node) => node,
@@ -33,9 +34,10 @@ impl Removal {
     }
 }
 
-/// What to remove next, if anything; of a surplus the replica on `preferred`, if that is one of them.
+/// Returns the next replica to remove, if any. Among excess replicas, chooses the one on `preferred` if there is one.
 ///
-/// While a holder is in maintenance no surplus is removed: what it left behind must stay until it is back.
+/// No excess replica is removed while one of the block's nodes is in maintenance: the copies made for it must stay
+/// until it is back in service.
 pub fn removal(
     assessment: &Assessment,
     cluster: &Cluster,
@@ -59,7 +61,8 @@ pub fn removal(
     }
 }
 
-/// The nodes that keep the others when a good replica is removed, as many as there are to be; `None` if no good one is.
+/// Returns the nodes whose replicas must be confirmed before a good replica is removed, as many as must remain. Returns
+/// `None` if the replica to remove is corrupt or on a dead node.
 pub fn keepers(
     assessment: &Assessment,
     removal: Removal,
@@ -74,7 +77,8 @@ pub fn keepers(
     Some(others.take(enough.max(1)).collect())
 }
 
-/// How many replicas are known to be there and to stay: on live nodes with a confirmed inventory that are not draining.
+/// Returns the number of replicas that are known to exist and will stay: those on live, confirmed nodes that are not
+/// draining.
 pub fn sure_replicas(assessment: &Assessment, cluster: &Cluster) -> usize {
     sure(assessment, cluster).count()
 }
@@ -84,7 +88,8 @@ fn sure(assessment: &Assessment, cluster: &Cluster) -> impl Iterator<Item = Node
     assessment.live.iter().copied().filter(move |id| cluster.node(*id).is_some_and(is_sure))
 }
 
-/// The replica whose loss costs least: by most replicas on its host, then in its rack, then by least free space.
+/// Returns the best replica to remove: the one with the most replicas on its host, then in its rack, then with the
+/// least free space.
 fn least_missed(holders: &[NodeId], cluster: &Cluster) -> Option<NodeId> {
     let locations: Vec<_> = holders.iter().map(|id| cluster.location(*id)).collect();
     holders.iter().copied().max_by_key(|id| {
@@ -105,7 +110,7 @@ mod tests {
     use super::*;
     use crate::engine::cluster::{LivenessLimits, Load, Mode, NodeIdentity};
 
-    /// Live and confirmed nodes 1, 2, ... with (rack, room).
+    /// Returns a cluster of live, confirmed nodes 1, 2, ..., each given as (rack, free space).
     fn cluster(nodes: &[(&str, u64)]) -> Cluster {
         let limits = LivenessLimits {
             suspect_after: Duration::from_secs(3),

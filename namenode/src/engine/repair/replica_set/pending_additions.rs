@@ -26,22 +26,25 @@ use super::deletions::Key;
 use crate::engine::cluster::Uptime;
 use crate::engine::cluster::block_report::ANSWER_MAX;
 
-/// A list is not older than this when it is looked at.
+/// The maximum age of a block report when it is processed.
 const LISTED_WITHIN: Duration = ANSWER_MAX;
 
-/// See the module.
+/// The replicas being added to their blocks' locations, and those that their nodes recently reported deleted or corrupt
+/// (*denied*).
 #[derive(Debug, Default)]
 pub struct PendingAdditions {
-    /// Replicas for which a change that adds them is under way, and whether they were denied since.
+    /// The replicas whose addition is in flight, and whether the node has since reported each deleted or corrupt.
     proposed: BTreeMap<Key, bool>,
-    /// Replicas that were denied, and until when a list may not know it.
+    /// The replicas reported deleted or corrupt, each with the time until which an older block report may still list
+    /// it.
     denied: BTreeMap<Key, Uptime>,
-    /// The same in the order of time, with those that were denied again or are there again.
+    /// The entries of `denied` in order of expiry, including those that were since renewed or cleared.
     denials: VecDeque<(Uptime, Key)>,
 }
 
 impl PendingAdditions {
-    /// Whether a change that adds the replica may be proposed; if so it is under way until it has [ended](Self::ended).
+    /// Starts the addition of a replica, or returns false if one is already in flight. It is in flight until it has
+    /// [ended](Self::ended).
     pub fn start(&mut self, key: Key) -> bool {
         match self.proposed.entry(key) {
             btree_map::Entry::Vacant(entry) => {
@@ -52,17 +55,18 @@ impl PendingAdditions {
         }
     }
 
-    /// Whether a change that adds the replica is under way.
+    /// Returns whether an addition of the replica is in flight.
     pub fn is_under_way(&self, key: &Key) -> bool {
         self.proposed.contains_key(key)
     }
 
-    /// The change was applied or refused. Whether the replica was denied meanwhile.
+    /// Ends an addition that was applied or rejected. Returns whether the node reported the replica deleted or corrupt
+    /// meanwhile.
     pub fn ended(&mut self, key: &Key) -> bool {
         self.proposed.remove(key).unwrap_or(false)
     }
 
-    /// The node says that it has the replica.
+    /// Records the node's report that it has the replica.
     pub fn told(&mut self, key: &Key) {
         self.denied.remove(key);
         if let Some(is_denied) = self.proposed.get_mut(key) {
@@ -70,7 +74,7 @@ impl PendingAdditions {
         }
     }
 
-    /// The node says that it no longer has the replica, or that it is bad.
+    /// Records the node's report that the replica is deleted or corrupt.
     pub fn denied(&mut self, now: Uptime, key: Key) {
         let until = now + LISTED_WITHIN;
         self.denied.insert(key, until);
@@ -80,12 +84,13 @@ impl PendingAdditions {
         }
     }
 
-    /// Whether a list that shows the replica may be older than the word of its node that it is not there.
+    /// Returns whether the node reported the replica deleted or corrupt so recently that a block report listing it may
+    /// be stale.
     pub fn is_denied(&self, now: Uptime, key: &Key) -> bool {
         self.denied.get(key).is_some_and(|until| *until > now)
     }
 
-    /// Forgets denials that every list knows by now.
+    /// Forgets reports of deleted or corrupt replicas once no older block report can still arrive.
     pub fn expire(&mut self, now: Uptime) {
         while let Some((until, key)) = self.denials.pop_front_if(|(until, _)| *until <= now) {
             if self.denied.get(&key) == Some(&until) {

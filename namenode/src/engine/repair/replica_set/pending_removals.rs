@@ -1,16 +1,16 @@
 //! Good replicas that wait to be removed, because their block is over-replicated or their node is draining.
 //!
-//! A block's locations reflect each node's last comparison. One of them may just have lost its replica with a disk, so
-//! the excess replica could be the last. A removal therefore waits. The nodes with the remaining replicas, as many as
-//! the replication factor, are compared again. The replica is removed once each of them has confirmed everything listed
-//! for it, in response to a request made after the wait began. A node that lacks its replica is removed instead, and
-//! the block is assessed again.
+//! A block's locations reflect each node's last block report. One of the nodes may just have lost its replica with a
+//! disk, so the excess replica could be the last. A removal therefore waits. The nodes with the remaining replicas (the
+//! *keepers*), as many as the replication factor, are asked for a new block report. The replica is removed once each of
+//! them has confirmed everything listed for it, in response to a request made after the wait began. A node that lacks
+//! its replica is removed instead, and the block is assessed again.
 //!
-//! A comparison covers a whole node ([`block_report`](crate::engine::cluster::block_report)) and serves all removals
-//! that wait for it, so a million removals cost a few requests per node. The number of pending removals is bounded, and
-//! the others wait in the repair queue.
+//! A report covers a whole node ([`block_report`](crate::engine::cluster::block_report)) and serves all removals that
+//! wait for it, so a million removals cost a few requests per node. The number of pending removals is bounded, and the
+//! others wait in the repair queue.
 //!
-//! A comparison cannot reveal what the node has not noticed: an idle disk that failed since its last check
+//! A report cannot reveal a failure that the node has not noticed: an idle disk that failed since its last check
 //! (`disk_check_interval`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,32 +21,33 @@ use doldam_proto::id::{BlockId, NodeId};
 use super::deletions::Key;
 use crate::engine::cluster::Uptime;
 
-/// Most partings under way.
+/// The maximum number of pending removals.
 pub const PARTINGS_MAX: usize = 65_536;
-/// A block whose replica has been parting for so long is looked at again: it may be gone, or others may keep it by now.
+/// A block whose removal has been pending this long is assessed again: it may have been deleted, or its other locations
+/// may have changed.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
-/// Who leaves, and who stays.
+/// A replica to remove, and the nodes that must first confirm their replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingRemoval {
-    /// The replica that is to leave.
+    /// The replica to remove.
     pub leaves: Key,
-    /// The nodes that have the others, as many as there are to be.
+    /// The nodes with the replicas that must remain.
     pub keepers: Vec<NodeId>,
 }
 
-/// See the module.
+/// The replica removals that are waiting for block reports to confirm the remaining replicas.
 #[derive(Debug, Default)]
 pub struct PendingRemovals {
     under_way: BTreeMap<BlockId, UnderWay>,
-    /// Each under the first of its keepers that is still to be shown.
+    /// The pending removals, each indexed by the first node that has yet to confirm its replica.
     awaited: BTreeSet<(NodeId, Uptime, BlockId)>,
     look_at: BTreeSet<(Uptime, BlockId)>,
-    /// When each node was last asked of which the answer showed that nothing is missing.
+    /// For each node, when its latest block report without missing replicas was requested.
     asked_at: BTreeMap<NodeId, Uptime>,
-    /// The keepers that are to be asked, and when the latest parting of each began.
+    /// The nodes from which a block report is needed, each with the start time of the newest removal that waits for it.
     wanted: BTreeMap<NodeId, Uptime>,
-    /// Nodes that were shown since the partings that wait for them were gone through.
+    /// The nodes with a new block report, whose waiting removals have not been processed yet.
     block_changes: BTreeSet<NodeId>,
 }
 
@@ -54,14 +55,14 @@ pub struct PendingRemovals {
 struct UnderWay {
     parting: PendingRemoval,
     since: Uptime,
-    /// The keeper under which it is in `awaited`; `None` once all were shown.
+    /// The node under which this removal is indexed in `awaited`; `None` once all nodes have confirmed.
     awaits: Option<NodeId>,
     look_at: Uptime,
 }
 
 impl PendingRemovals {
-    /// Whether the replica may leave now; then its parting is over. If not it is under way from now on, unless it was
-    /// already, and its block is [due](Self::due) when that may have changed.
+    /// Returns whether the replica may be removed now, which ends its wait. Otherwise records the removal as pending,
+    /// if it is not already. Its block becomes [due](Self::due) when the result may have changed.
     pub fn may_leave(&mut self, now: Uptime, parting: PendingRemoval) -> bool {
         let (_, block, _) = parting.leaves;
         let before = self.end(block).filter(|before| before.parting == parting);
@@ -79,7 +80,7 @@ impl PendingRemovals {
         false
     }
 
-    /// The node was asked at this time, and has all that it was listed with then.
+    /// Records that a block report requested at `asked_at` confirmed all replicas then listed for the node.
     pub fn shown(&mut self, node: NodeId, asked_at: Uptime) {
         self.asked_at.insert(node, asked_at);
         if self.wanted.get(&node).is_some_and(|since| *since <= asked_at) {
@@ -88,12 +89,13 @@ impl PendingRemovals {
         self.block_changes.insert(node);
     }
 
-    /// Whether a parting waits for this node to be asked.
+    /// Returns whether a pending removal needs a fresh block report from this node.
     pub fn awaits(&self, node: NodeId) -> bool {
         !self.under_way.is_empty() && self.wanted.contains_key(&node)
     }
 
-    /// The next block whose replica may be able to leave now, or has been parting for long.
+    /// Returns the next block whose removal is fully confirmed, or has been pending for long enough to be assessed
+    /// again.
     pub fn due(&mut self, now: Uptime) -> Option<BlockId> {
         while let Some(node) = self.block_changes.first().copied() {
             let asked_at = self.asked_at.get(&node).copied().unwrap_or_default();
@@ -120,22 +122,22 @@ impl PendingRemovals {
         Some(block)
     }
 
-    /// Whether blocks may be due because of what was shown.
+    /// Returns whether new block reports may have confirmed some removals.
     pub fn has_news(&self) -> bool {
         !self.block_changes.is_empty()
     }
 
-    /// The node whose replica of `block` is parting.
+    /// Returns the node whose replica of `block` is pending removal.
     pub fn leaves(&self, block: BlockId) -> Option<NodeId> {
         self.under_way.get(&block).map(|under_way| under_way.parting.leaves.0)
     }
 
-    /// No replica of `block` is to leave any more.
+    /// Cancels the pending removal for `block`, if any.
     pub fn forget(&mut self, block: BlockId) {
         self.end(block);
     }
 
-    /// Gives all partings up, for what their keepers showed grows old. Whether there were any.
+    /// Cancels all pending removals, whose confirmations would get stale. Returns whether there were any.
     pub fn clear(&mut self) -> bool {
         let had_any = !self.under_way.is_empty();
         let asked_at = std::mem::take(&mut self.asked_at);
@@ -143,7 +145,7 @@ impl PendingRemovals {
         had_any
     }
 
-    /// How many more may begin.
+    /// Returns how many more removals may be pending.
     pub fn room(&self) -> usize {
         PARTINGS_MAX.saturating_sub(self.under_way.len())
     }
@@ -158,7 +160,7 @@ impl PendingRemovals {
     }
 }
 
-/// The first of `keepers` of which no answer is known to a question that was asked at `since` or later.
+/// Returns the first of `keepers` that has not confirmed its replicas in a block report requested at or after `since`.
 fn first_to_be_shown(
     keepers: &[NodeId],
     since: Uptime,

@@ -1,4 +1,4 @@
-//! Tests of balancing: what is moved, how fast, and when it is over.
+//! Tests of the balancer: which blocks it moves, how fast, and when it ends.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::engine::repair::test_world::{LENGTH, LIVENESS, World, copies, drops};
 
 const TWO_PERCENT: u64 = 20_000;
 
-/// Three nodes that each have the same blocks, on disks for a hundred, and an empty fourth.
+/// Returns three nodes that hold the same blocks, and an empty fourth. Each disk has space for 100 blocks.
 fn with_an_empty_node(blocks: usize) -> (World, Vec<BlockId>) {
     let mut world = World::new(&["/a", "/a", "/a"]);
     world.measure_disks();
@@ -26,7 +26,8 @@ fn start(world: &mut World, threshold_ppm: u64, bytes_per_sec: u64) {
     world.event(Event::BalanceStarted { threshold_ppm, bytes_per_sec });
 }
 
-/// Lets up to `seconds` pass, in which all is done that is ordered and no block has fewer replicas than wanted.
+/// Runs the balancer for up to `seconds`, carrying out all commands and asserting that no block becomes
+/// under-replicated.
 fn run_for(world: &mut World, blocks: &[BlockId], seconds: u64) -> BalanceStatus {
     for _ in 0..seconds * 4 {
         world.settle();
@@ -92,7 +93,8 @@ fn blocks_that_are_only_busy_are_waited_for() {
     assert_eq!(run_for(&mut world, &blocks, 200).ended, Some(BalanceEnd::Reached));
 }
 
-/// While figures may or may not show a move, what a giver has for sure is often less than a block above the mean.
+/// While moves are in progress, the lower bound on a source node's usage is often less than one block above the mean.
+/// That must not end the run.
 #[test]
 fn it_says_that_nothing_fits_only_when_less_than_a_block_is_left() {
     let (mut world, blocks) = with_an_empty_node(41);

@@ -1,4 +1,4 @@
-//! Tests of copies that a node's return makes needless.
+//! Tests that copies are cancelled when a datanode's return makes them unnecessary.
 
 use doldam_proto::id::{BlockId, NodeId};
 
@@ -21,7 +21,8 @@ fn when_the_node_is_back_what_waited_for_it_is_cancelled() {
     assert_eq!(world.planner.stats().waiting, 0);
 }
 
-/// A block of nodes 1 to 3 that is being copied since node 3 died, and the order of the copy.
+/// Creates a block on nodes 1 to 3 that is being copied because node 3 died. Also returns the copy's command id and
+/// source node.
 fn copied_for_a_dead_node() -> (World, BlockId, u64, u32) {
     let mut world = World::new(&["/a", "/a", "/a", "/a"]);
     let block = world.file("/f", 3, &[1, 2, 3]);
