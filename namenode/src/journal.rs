@@ -1,30 +1,32 @@
-//! The one write path: every change of the namespace is a record here before anybody is told of it.
+//! The journal (edit log): every namespace change is recorded here before it is acknowledged.
 //!
-//! A journal is a folder of segments, files of fixed length that hold records one after another.
-//! Records are written in batches, each with one write and one sync, by one thread ([`CommitLoop`])
-//! that takes all that waits ([`JournalWriter::append`]).
+//! A journal is a directory of segments, which are fixed-length files of consecutive records. One thread
+//! ([`CommitLoop`]) takes all queued records ([`JournalWriter::append`]) and writes them as a batch, with one write and
+//! one sync.
 //!
-//! **What is promised.** A record whose callback said `Ok` is found again by every later
-//! [`Replay`], in order, whatever crashed in between; or the journal refuses to be opened and says
-//! in which file, at which offset and from which index on it is damaged. It never goes on without a
-//! record that was acknowledged. Records that were appended and not acknowledged may or may not be
-//! found; nothing else ever is.
+//! **Guarantee.** A record whose callback received `Ok` is found by every later [`Replay`], in order, whatever crashed
+//! in between. Otherwise the journal refuses to open, and reports the file, the offset and the first index of the
+//! damage. It never continues without a record that was acknowledged. Records that were appended but not acknowledged
+//! may or may not be found. Nothing else is ever found.
 //!
-//! **Torn or damaged.** A crash may leave the last batch in part; it is cut off at the next start.
-//! The same bytes further back are damage. Three things tell them apart: each record says how far
-//! the journal was durable when it was written; a mark in the segment's header says so again,
-//! written when the journal falls idle; and a record is built so that one written in part shows.
-//! Only one case is left open: the last batch, acknowledged in the milliseconds before a crash, of
-//! which the medium then lost whole sectors. The layout stands in `docs/formats.md`.
+//! **Torn or damaged.** A crash may leave the last batch partly written (*torn*), and the next start cuts it off. The
+//! same bytes earlier in the journal are damage. Three things distinguish the two cases:
+//!
+//! - Each record states how far the journal was durable when it was written.
+//! - A *mark* in the segment's header states that too, and is written when the journal becomes idle.
+//! - The record format makes a partial write recognizable.
+//!
+//! Only one case goes undetected: the last batch was acknowledged in the milliseconds before a crash, and the disk then
+//! lost whole sectors of it. The layout is documented in `docs/formats.md`.
 //!
 //! **Covered damage.** Records that the checkpoint already contains are not needed. Damage that is confined to them is
 //! skipped and reported as [`CoveredDamage`].
 //!
-//! **A failed write or sync is final.** Nothing is retried, since a sync that succeeds later proves
-//! nothing; everything waiting and everything after is refused, and the process stops.
+//! **A failed write or sync is final.** Nothing is retried, because a later successful sync proves nothing. All queued
+//! and later records are rejected, and the process stops.
 //!
-//! Left to others: what a payload means, the clock, threads (the [`CommitLoop`] and the
-//! [`SegmentKeeper`] want one each), and locking the folder.
+//! The caller is responsible for the meaning of payloads, the clock, the threads (the [`CommitLoop`] and the
+//! [`SegmentKeeper`] need one each), and locking the directory.
 
 mod appender;
 mod covered;
@@ -64,17 +66,17 @@ pub(crate) use self::segment::create_after;
 pub use self::segment_allocator::SegmentKeeper;
 use crate::engine::tables::RECOVERY;
 
-/// Why the journal cannot go on.
+/// An error in reading or writing the journal.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// The medium failed.
+    /// A disk operation failed.
     #[error("{what} {path} failed", path = path.display())]
     Io {
-        /// Which operation.
+        /// The operation that failed.
         what: &'static str,
-        /// Of which file.
+        /// The file or directory that the operation used.
         path: PathBuf,
-        /// The system's words.
+        /// The operating system's error.
         source: io::Error,
     },
     /// Acknowledged records that the checkpoint does not contain cannot be read.
@@ -84,77 +86,78 @@ pub enum JournalError {
         path = path.display()
     )]
     Damaged {
-        /// Which file.
+        /// The damaged segment file.
         path: PathBuf,
-        /// Where in it.
+        /// The byte offset of the damage.
         offset: u64,
-        /// The first record that cannot be read.
+        /// The index of the first record that cannot be read.
         index: JournalIndex,
-        /// What is wrong.
+        /// A description of the damage.
         what: &'static str,
     },
-    /// Written by another version of Doldam.
+    /// A segment has a format version that this release cannot read.
     #[error(
         "{path} has format version {found}, but this release reads {known}",
         path = path.display()
     )]
     UnknownVersion {
-        /// Which file.
+        /// The segment file.
         path: PathBuf,
-        /// What it says.
+        /// The segment's format version.
         found: u32,
-        /// What this program reads and writes.
+        /// The format version that this release reads and writes.
         known: u32,
     },
-    /// Records that the state needs were removed, or belong to another state.
+    /// The journal starts after the end of the checkpoint: needed records were removed, or the journal belongs to
+    /// another checkpoint.
     #[error(
         "{dir} has no record before {first}, but the state requires all records from {needed}. {RECOVERY}",
         dir = dir.display()
     )]
     MissingStart {
-        /// The journal's folder.
+        /// The journal directory.
         dir: PathBuf,
-        /// Its first record.
+        /// The index of the journal's first record.
         first: JournalIndex,
-        /// The first record the state does not have.
+        /// The index of the first record that the checkpoint does not contain.
         needed: JournalIndex,
     },
-    /// The state has records that the journal does not: segments were lost, or belong to another
-    /// state.
+    /// The journal ends before the end of the checkpoint: segments were lost, or the journal belongs to another
+    /// checkpoint.
     #[error(
         "{dir} ends with record {last}, but the state already includes the records before {needed}. {RECOVERY}",
         dir = dir.display()
     )]
     MissingEnd {
-        /// The journal's folder.
+        /// The journal directory.
         dir: PathBuf,
-        /// Its last record.
+        /// The index of the journal's last record.
         last: JournalIndex,
-        /// The first record the state does not have.
+        /// The index of the first record that the checkpoint does not contain.
         needed: JournalIndex,
     },
-    /// A record that fits no batch.
+    /// A record exceeds the maximum batch size.
     #[error("record {index} has {bytes} bytes, but the limit is {bytes_max}")]
     TooLarge {
-        /// The record.
+        /// The record's index.
         index: JournalIndex,
-        /// Bytes it would take.
+        /// The record's size on disk.
         bytes: usize,
-        /// Bytes it may take.
+        /// The maximum size on disk.
         bytes_max: usize,
     },
-    /// A record that does not follow the one before. Nothing was appended.
+    /// A record's index or epoch does not follow that of the previous record. Nothing was appended.
     #[error("record {found} was appended, expected {expected}")]
     OutOfOrder {
-        /// What comes next.
+        /// The index that the next record must have.
         expected: JournalIndex,
-        /// What came.
+        /// The index of the rejected record.
         found: JournalIndex,
     },
-    /// An earlier write or sync failed: nothing is written any more.
+    /// An earlier write or sync failed, so the journal accepts no more records.
     #[error("the journal failed earlier")]
     Failed {
-        /// That failure.
+        /// The original failure.
         source: Arc<JournalError>,
     },
     /// The journal was closed.
@@ -163,7 +166,7 @@ pub enum JournalError {
 }
 
 impl JournalError {
-    /// Whether stored records are wrong or missing, as opposed to a disk that fails.
+    /// Returns whether stored records are corrupt or missing, as opposed to an I/O failure.
     pub(crate) const fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged { .. } | Self::MissingStart { .. } | Self::MissingEnd { .. })
     }
@@ -178,16 +181,16 @@ impl JournalError {
     }
 }
 
-/// Settings of a journal.
+/// The journal's settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JournalOptions {
-    /// Length of new segments; rounded up to 4 KiB. Two of them are open for writing at most.
+    /// The length of new segments, rounded up to a multiple of 4 KiB. At most two segments are open for writing.
     pub segment_bytes: u64,
-    /// Most bytes written with one sync, and so the most of one record.
+    /// The maximum bytes written per sync. This also limits the size of one record.
     pub batch_bytes_max: usize,
-    /// Bytes that may wait; who appends more waits too.
+    /// The maximum bytes in the append queue. Appends block while it is full.
     pub queue_bytes_max: usize,
-    /// How long the journal is idle before it marks what it has acknowledged.
+    /// How long the journal must be idle before it records the last acknowledged index in the segment's header.
     pub mark_after: Duration,
 }
 
@@ -203,7 +206,7 @@ impl Default for JournalOptions {
 }
 
 impl JournalOptions {
-    /// The same settings, within what the format allows and consistent with each other.
+    /// Returns the settings, clamped to the format's limits and made consistent with each other.
     fn checked(mut self) -> Self {
         self.segment_bytes = self
             .segment_bytes

@@ -155,9 +155,9 @@ impl PeriodicTasks {
 
     /// Returns the change that expires old retry cache entries.
     ///
-    /// Entries age by the elapsed monotonic time, capped at one `FORGET_EVERY`, so that entries created right after a
-    /// long pause of the process do not count as old. An entry's age is thus overestimated by at most two rounds, and
-    /// the retention is extended by that much.
+    /// Entries age by the elapsed monotonic time, capped at the interval between two rounds, so that entries created
+    /// right after a long pause of the process do not count as old. An entry's age is thus overestimated by at most two
+    /// rounds, and the retention is extended by that much.
     fn forget(&mut self, now: Uptime) -> Change {
         self.forgetting = true;
         let passed = now.saturating_sub(self.aged_to).min(FORGET_EVERY);

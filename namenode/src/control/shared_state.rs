@@ -265,8 +265,8 @@ impl ClusterState {
         self.reservations.lock().release_write(inode);
     }
 
-    /// Queues a repair check for a block that was committed with a location that is not live, or with poor placement.
-    /// The planner's scans may have passed the block before the commit.
+    /// Queues a repair check for a block that was committed with poor placement, or on a node that is not live or not
+    /// in service. The planner's scans may have passed the block before the commit.
     pub(crate) fn note_doubtful(&self, block: BlockId) {
         let mut doubtful = self.doubtful.lock();
         if doubtful.len() < DOUBTFUL_MAX {

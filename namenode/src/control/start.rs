@@ -23,7 +23,7 @@ use crate::server::Server;
 
 /// The number of lease holders read from the store per batch.
 const LEASES_AT_ONCE: usize = 1000;
-/// How long writes wait for a datanode that the previous leader had already lost.
+/// How long writes wait for a datanode that the previous leader already considered offline.
 const LOST_DATANODE_WAIT: Duration = Duration::from_millis(100);
 
 /// Starts the control loop with the datanodes and lease holders from the stored metadata.

@@ -13,9 +13,9 @@ use doldam_proto::wire::{JoinRequest, MemberRecord, Membership};
 /// Members must apply every entry identically. A release that adds a command, or changes what one writes, raises this
 /// number and does so only once the stored [`Membership::feature_level`] has reached it.
 pub(crate) const FEATURE_LEVEL: u32 = SECURITY_FEATURE_LEVEL;
-/// The level from which members apply the changes of Hadoop clients.
+/// The feature level from which namenodes apply the changes of Hadoop clients.
 pub(crate) const HADOOP_FEATURE_LEVEL: u32 = 2;
-/// The level from which members store security records, and apply the rules for authenticated callers.
+/// The feature level from which namenodes store security records, and apply the rules for authenticated callers.
 pub(crate) const SECURITY_FEATURE_LEVEL: u32 = 3;
 
 /// Returns the initial membership of a new namenode group. `former` is the group that last wrote the founding
@@ -137,7 +137,8 @@ pub(crate) fn no_quorum(
     refusal(address, format!("no quorum would remain without it; first start or remove {down}"))
 }
 
-/// The change that the leader makes by itself, if any: it promotes a learner, or raises the feature level.
+/// Returns the membership change that the leader makes automatically, if any: it promotes a learner, or raises the
+/// feature level.
 ///
 /// `is_ready` means live and caught up. `level_of` is 0 for a member whose level is unknown.
 pub(crate) fn improve(
@@ -167,7 +168,7 @@ fn changed(current: &Membership) -> Membership {
 mod tests {
     use super::*;
 
-    /// Members 1, 2, ... at `nn1:1`, `nn2:1`, ...; the first `voters` vote.
+    /// Returns a group with members 1, 2, ... at `nn1:1`, `nn2:1`, ..., of which the first `voters` vote.
     fn group(voters: u64, learners: u64) -> Membership {
         let record = |id| MemberRecord { id, address: format!("nn{id}:1"), voter: id <= voters };
         let members = (1..=voters + learners).map(record).collect();

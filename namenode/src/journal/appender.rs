@@ -1,4 +1,4 @@
-//! Writes batches to the newest segment and begins the next one when it is full. No threads here.
+//! Writes batches to the newest segment, and starts the next segment when it is full. The caller provides the thread.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,28 +11,28 @@ use super::record::{self, Record};
 use super::segment::{Mark, Segment, SegmentHeader};
 use super::segment_allocator::{SegmentList, Spares};
 
-/// Most records of one batch: their distance from the last acknowledged one has 16 bits.
+/// The maximum number of records in a batch. Each stores its distance from the last acknowledged record in 16 bits.
 pub(super) const BATCH_RECORDS_MAX: usize = u16::MAX as usize;
 
-/// The writing end of a journal, used by one thread.
+/// The writing end of a journal. Only one thread uses it.
 pub(super) struct Appender {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     pub(super) spares: Arc<Spares>,
     pub(super) list: Arc<SegmentList>,
     pub(super) segment: Segment,
-    /// Where the next record goes.
+    /// The byte offset of the next record in the segment.
     pub(super) position: u64,
-    /// The last record; it is durable.
+    /// The index of the last record, which is durable.
     pub(super) last: JournalIndex,
-    /// The newest epoch.
+    /// The newest epoch in which the journal was written.
     pub(super) epoch: Epoch,
-    /// Reused for every batch.
+    /// The encoding buffer, reused for every batch.
     pub(super) buffer: Vec<u8>,
 }
 
 impl Appender {
-    /// Begins a journal in an empty folder.
+    /// Creates a journal in an empty directory.
     pub(super) fn begin(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
@@ -58,11 +58,11 @@ impl Appender {
         })
     }
 
-    /// Writes `batch` with one write and one sync; returns the bytes it took. The records follow
-    /// the last one, and all of them fit one segment.
+    /// Writes `batch` with one write and one sync, and returns its size in bytes. The records must follow the last
+    /// record, and must fit in one segment together.
     ///
     /// # Errors
-    /// If the medium fails. Nothing may be appended after that.
+    /// Fails if the write or sync fails. Nothing may be appended after that.
     pub(super) fn append(&mut self, batch: &[Record]) -> Result<usize, JournalError> {
         let Some(newest) = batch.last() else { return Ok(0) };
         self.buffer.clear();
@@ -84,15 +84,15 @@ impl Appender {
         Ok(self.buffer.len())
     }
 
-    /// Whether the mark lags behind.
+    /// Returns whether the mark in the segment's header already covers the last record.
     pub(super) fn is_marked(&self) -> bool {
         self.segment.mark.acknowledged == self.last
     }
 
-    /// Makes durable that all up to the last record was acknowledged.
+    /// Durably records in the segment's header that all records up to the last were acknowledged.
     ///
     /// # Errors
-    /// If the medium fails. Nothing may be appended after that.
+    /// Fails if the write or sync fails. Nothing may be appended after that.
     pub(super) fn mark(&mut self) -> Result<(), JournalError> {
         self.write_mark(false)
     }
@@ -102,7 +102,8 @@ impl Appender {
         self.segment.sync()
     }
 
-    /// Begins the next segment. The old one is sealed after: a sealed one without a next is damage.
+    /// Starts the next segment. The old one is sealed only afterwards, because a sealed segment without a successor
+    /// counts as damage.
     fn rotate(&mut self) -> Result<(), JournalError> {
         let prepared = self.spares.take()?;
         let header = SegmentHeader {

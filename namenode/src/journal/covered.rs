@@ -1,4 +1,4 @@
-//! Finds the way past damage in the part of the journal that the checkpoint already covers.
+//! Skips damage in the part of the journal that the checkpoint already contains.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -14,11 +14,11 @@ use super::window::Window;
 /// Damage that was skipped because the checkpoint contains all the affected records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CoveredDamage {
-    /// The segment.
+    /// The damaged segment file.
     pub path: PathBuf,
-    /// Where the damage begins.
+    /// The byte offset at which the damage begins.
     pub offset: u64,
-    /// What is wrong.
+    /// A description of the damage.
     pub what: String,
 }
 
@@ -31,15 +31,17 @@ impl fmt::Display for CoveredDamage {
 
 /// The segments of a journal.
 pub(super) struct Listing {
-    /// Number and first record of each, oldest first.
+    /// The number and first record index of each segment, oldest first.
     pub(super) segments: Vec<(u64, JournalIndex)>,
-    /// Those before this place are listed only so that they get removed. Each claims to hold no records.
+    /// The position in `segments` of the oldest readable segment. Earlier ones are listed as empty, only so that they
+    /// get removed.
     pub(super) oldest_readable: usize,
-    /// Why the one before `oldest_readable` cannot be used.
+    /// The damage in the segment just before `oldest_readable`.
     pub(super) damage: Option<CoveredDamage>,
 }
 
-/// Reads the segment headers. Those from the one with the record `from` on must be intact and without gaps.
+/// Reads the segment headers. The segment that contains record `from`, and all later ones, must be intact and without
+/// gaps.
 pub(super) fn read_headers(
     disk: &dyn Disk,
     dir: &Path,
@@ -88,15 +90,15 @@ fn first_index_of(
     }
 }
 
-/// What follows an unreadable record.
+/// Where reading can resume after an unreadable record.
 pub(super) enum Resume {
     /// The record `index` begins at `position`, or will be written there.
     At { position: u64, index: JournalIndex },
-    /// No later record. The segment holds only zeros from `end` on.
+    /// No later record exists. The segment holds only zeros from `end` on.
     Nothing { end: u64 },
 }
 
-/// Looks for the first record after `expected`, which should be at `start` and cannot be read.
+/// Searches for the first record after record `expected`, which should be at offset `start` but cannot be read.
 pub(super) fn resume(
     segment: &Segment,
     window: &mut Window,

@@ -17,7 +17,7 @@ use super::{CoveredDamage, JournalError, Replay};
 const BATCHES: &[&[usize]] = &[&[100, 50], &[1700], &[1500], &[900, 10], &[40, 300]];
 const FIRST_OF_SECOND_SEGMENT: u64 = 5;
 
-/// The segment and the byte range of each record.
+/// Returns the segment number and the byte range of each record.
 fn extents(records: &[Record]) -> Vec<(u64, std::ops::Range<usize>)> {
     let mut position = RECORDS_START as usize;
     let extent = |record: &Record| {
@@ -35,7 +35,7 @@ fn copy_of(disk: &CrashDisk) -> Arc<CrashDisk> {
     disk.after_crash(&SeededRandom::new(0))
 }
 
-/// The records from `from` on are found, and a record that is appended then is found after them.
+/// Asserts that the records from `from` on can be replayed, and that a newly appended record follows them.
 fn assert_usable(disk: &Arc<CrashDisk>, records: &[Record], from: u64, what: &str) {
     let mut expected = records[from as usize - 1..].to_vec();
     let (found, end) = read_all(disk, from).unwrap_or_else(|error| panic!("{what}: {error}"));
@@ -51,7 +51,7 @@ fn a_flipped_byte_is_skipped_exactly_if_the_checkpoint_covers_its_record() {
     for marked in [true, false] {
         let (good, records) = journal_of(BATCHES, marked);
         for (index, (segment, extent)) in (1_u64..).zip(extents(&records)) {
-            // The whole header, and a sample of the payload up to its last byte.
+            // Corrupt every byte of the header, and a sample of the payload that includes its last byte.
             let header = extent.start..extent.start + 32;
             for offset in header.chain(extent.rev().step_by(97)) {
                 for from in 1..=records.len() as u64 + 1 {
@@ -124,7 +124,7 @@ fn inspecting_reports_covered_damage_in_every_segment_and_changes_nothing() {
     disk.damage(&segment_path(1), |bytes| bytes[fourth] ^= 1);
     disk.damage(&segment_path(2), |bytes| {
         bytes[fifth + 40] ^= 1;
-        bytes[end] = 1; // A torn record, which a start would erase.
+        bytes[end] = 1; // A torn record, which opening for writing would erase.
     });
     let contents = || disk.paths().iter().map(|path| disk.bytes_of(path)).collect::<Vec<_>>();
     let before = contents();

@@ -1,4 +1,5 @@
-//! Random lives of a journal on a disk that crashes, against a plain list of what was appended.
+//! Property tests that run random appends, failures and crashes on a journal, and compare it with a plain list of the
+//! appended records.
 
 use std::sync::Arc;
 
@@ -15,14 +16,14 @@ use super::{CommitLoop, JournalOptions, JournalWriter};
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Payload lengths of a batch.
+    /// Appends a batch with these payload lengths.
     Append(Vec<usize>),
     Mark,
-    /// Segments are to have so many bytes from the next start on.
+    /// Sets the segment size, which takes effect at the next restart.
     Configure(u64),
-    /// Removes segments before this share of what is acknowledged, in percent.
+    /// Removes the segments before this percentage of the acknowledged records.
     Remove(u64),
-    /// A batch whose write or a sync on the way fails, then the machine crashes.
+    /// Appends a batch during which a write or sync fails, and then the machine crashes.
     CrashInAppend {
         batch: Vec<usize>,
         after_syncs: u64,
@@ -33,7 +34,7 @@ enum Step {
     Crash {
         seed: u64,
     },
-    /// The same failure, but only the process dies: what it wrote can still be read.
+    /// Like `CrashInAppend`, but only the process dies, so its unsynced writes can still be read.
     DieInAppend {
         batch: Vec<usize>,
         after_syncs: u64,
@@ -45,7 +46,8 @@ fn batch() -> impl Strategy<Value = Vec<usize>> {
     prop::collection::vec(payload_bytes, 1..3)
 }
 
-/// Most often the sync of the batch itself fails, else one of those that begin a segment.
+/// Generates the number of syncs before the failure. Usually the batch's own sync fails, and otherwise one that starts
+/// a new segment.
 fn after_syncs() -> impl Strategy<Value = u64> {
     prop_oneof![2 => Just(0), 1 => 1..5_u64]
 }
@@ -71,18 +73,18 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A journal and what is known of it.
+/// A journal under test, and a model of its expected contents.
 struct World {
     disk: Arc<CrashDisk>,
     writer: JournalWriter,
     commit_loop: CommitLoop,
-    /// Everything that was ever appended and may be found.
+    /// All appended records that a replay may find.
     appended: Vec<Record>,
-    /// How many of those must be found.
+    /// How many of the `appended` records were acknowledged, and so must be found.
     acknowledged: usize,
-    /// The first record that is still wanted.
+    /// The index of the first record that is still needed.
     from: u64,
-    /// Of the next start.
+    /// The segment size for the next restart.
     segment_bytes: u64,
 }
 
@@ -112,7 +114,7 @@ impl World {
         self.writer.remove_before(JournalIndex(before)).unwrap();
     }
 
-    /// Reads the disk as a new process does, and compares.
+    /// Reopens the journal as a new process would, and compares its records with the model.
     fn restart(&mut self, disk: Arc<CrashDisk>) {
         self.disk = disk;
         let skipped = self.from as usize - 1;
@@ -122,7 +124,7 @@ impl World {
         assert!(total <= self.appended.len(), "records out of nowhere");
         assert!(found == self.appended[skipped..total], "other records than were appended");
         assert_eq!(end.last_index(), JournalIndex(total as u64));
-        // What was found may be shown to the world: it must stay, even if nothing more is written.
+        // Replayed records may be served to clients, so they must survive a crash even if nothing more is written.
         let again = self.disk.after_crash(&SeededRandom::new(total as u64));
         assert!(read_all(&again, self.from).unwrap().0 == found, "found once and lost after");
         self.appended.truncate(total);
@@ -191,7 +193,7 @@ fn a_record_read_after_a_failed_sync_survives_the_next_crash() {
 fn a_segment_that_was_never_finished_is_forgotten() {
     let mut world = World::new();
     world.append(&[1200, 1200]);
-    // Preparing the next segment succeeds, naming it does not.
+    // Preallocating the next segment succeeds, but the failure comes before it is renamed into place.
     world.disk.fail_after_syncs(1, Fault::Power);
     world.append(&[1200, 1200]);
     assert_eq!(world.acknowledged, 2);

@@ -1,4 +1,4 @@
-//! What the medium may do to a journal: each bit, each length, each sector, each file.
+//! Tests of disk damage to a journal: every flipped bit, truncation, lost sector and lost file.
 
 use std::sync::Arc;
 
@@ -10,17 +10,17 @@ use super::segment::RECORDS_START;
 use super::test_disk::CrashDisk;
 use super::test_journal::{FOLDER, journal_of, read_all, record_of, segment_path, start_small};
 
-/// Two segments; the second has room left.
+/// Payload lengths that fill one segment and part of a second.
 const BATCHES: &[&[usize]] =
     &[&[100, 50], &[700], &[1500, 20, 3], &[900], &[600, 10], &[40], &[300, 0, 1, 250]];
 
-/// Bytes of the file up to the end of its last record.
+/// Returns the offset of the end of the segment's last record.
 fn used_bytes(disk: &CrashDisk, number: u64) -> usize {
     let bytes = disk.bytes_of(&segment_path(number));
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
-/// Either all records are there, or the journal refuses to be read.
+/// Asserts that a replay either finds all records or fails. Returns whether it failed.
 fn assert_nothing_is_lost(disk: &Arc<CrashDisk>, records: &[Record], what: &str) -> bool {
     match read_all(disk, 1) {
         Ok((found, _)) => {
@@ -46,7 +46,7 @@ fn flip_every_bit(marked: bool, segments: &[u64]) {
             let in_header = bit / 8 < SECTOR_BYTES;
             let in_records = (RECORDS_START as usize..used).contains(&(bit / 8));
             assert!(refused || !(in_header || in_records), "{what} went unnoticed");
-            // The end may have been mended: begin again with the same bytes.
+            // The replay may have repaired the end of the segment, so restore the original bytes.
             disk.damage(&path, |bytes| bytes.clone_from(&untouched));
         }
     }
@@ -82,7 +82,7 @@ fn a_segment_cut_at_any_byte_is_refused() {
     }
 }
 
-/// Whether losing each sector of the records is noticed, in order.
+/// Zeroes each sector of records in turn, and returns for each whether the loss was detected or harmless.
 fn lose_each_sector(marked: bool) -> Vec<bool> {
     let (disk, records) = journal_of(BATCHES, marked);
     let mut noticed = Vec::new();
@@ -125,7 +125,7 @@ fn a_torn_mark_leaves_the_one_before() {
     let path = segment_path(1);
     let untouched = disk.bytes_of(&path);
     for mark in [512, 1024] {
-        // One mark is torn, and the second record with all after it is gone.
+        // Tear one of the two marks, and erase the second record and all later ones.
         disk.damage(&path, |bytes| {
             bytes[mark + 8..mark + 32].fill(0);
             bytes[4096 + 64..].fill(0);
@@ -202,7 +202,7 @@ fn a_journal_that_does_not_reach_what_the_state_has_is_refused() {
 fn a_torn_end_is_cut_off_and_does_not_come_back() {
     let (disk, records) = journal_of(&[&[10], &[600, 600, 600]], false);
     let path = segment_path(1);
-    // Of the second batch the sector with the second header did not arrive.
+    // The sector with the header of the second batch's second record never reached the disk.
     let second = 4096 + 64 + 640;
     let sector = second / SECTOR_BYTES * SECTOR_BYTES;
     disk.damage(&path, |bytes| bytes[sector..sector + SECTOR_BYTES].fill(0));

@@ -1,4 +1,4 @@
-//! One thread writes for all: everything that waits becomes one batch, one write and one sync.
+//! Group commit: one thread writes all queued records as one batch, with one write and one sync.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,34 +16,33 @@ use super::replay::JournalEnd;
 use super::segment_allocator::{SegmentKeeper, SegmentList, Spares};
 use super::{JournalError, JournalOptions};
 
-/// Called on the journal's thread, once, with what became of the records; in order of appending. It
-/// must not block, nor append to the journal.
+/// The completion callback of an append. It is called once, on the journal's thread, in the order of the appends. It
+/// must not block or append to the journal.
 pub type AppendDone = Box<dyn FnOnce(Result<(), JournalError>) + Send>;
 
 /// Called on the journal's thread after each batch that became durable.
 pub type OnBatch = Box<dyn Fn(WrittenBatch) + Send>;
 
-/// Figures of one batch, for metrics.
+/// The statistics of one written batch, for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WrittenBatch {
-    /// How many records it has.
+    /// The number of records in the batch.
     pub records: usize,
-    /// Bytes on disk.
+    /// The batch's size on disk, in bytes.
     pub bytes: usize,
-    /// Time of writing and syncing, and of beginning a segment if that was needed.
+    /// The time to write and sync the batch, including the start of a new segment if one was needed.
     pub took: Duration,
 }
 
-/// Begins to write at the end of a journal, in `epoch`, which is durable when this returns.
+/// Opens a journal for appending at `end`, in `epoch`. The epoch is durable when this returns.
 ///
-/// The [`CommitLoop`] must be run, on a thread of its own; the [`SegmentKeeper`] should be, on
-/// another.
+/// The caller must run the [`CommitLoop`] on a dedicated thread, and should run the [`SegmentKeeper`] on another.
 ///
 /// # Errors
-/// If the medium fails.
+/// Fails if a disk operation fails.
 ///
 /// # Panics
-/// If `epoch` is 0 or less than [`JournalEnd::last_epoch`].
+/// Panics if `epoch` is 0 or less than [`JournalEnd::last_epoch`].
 pub fn start(
     end: JournalEnd,
     epoch: Epoch,
@@ -108,7 +107,7 @@ fn open_appender(
     Ok(appender)
 }
 
-/// Where records are appended; shared by all who do. Dropping it closes the journal.
+/// The handle for appending records, shared by all writers. Dropping it closes the journal.
 pub struct JournalWriter {
     shared: Arc<Shared>,
     list: Arc<SegmentList>,
@@ -124,14 +123,14 @@ impl std::fmt::Debug for JournalWriter {
 }
 
 impl JournalWriter {
-    /// Hands over records that follow the last ones handed over. `done` is called when all of them
-    /// are durable, or will never be. Waits while too much is waiting already.
+    /// Queues records, which must directly follow those queued before. `done` is called when all of them are durable,
+    /// or when they have failed. Blocks while the queue is full.
     ///
-    /// Without records `done` is called at once.
+    /// If `records` is empty, `done` is called immediately.
     ///
     /// # Errors
-    /// If the records do not follow or are too large, the journal has failed or was closed. Nothing
-    /// was appended then, and `done` is not called.
+    /// Fails if the records are out of order or too large, or if the journal has failed or is closed. Nothing is
+    /// appended then, and `done` is not called.
     pub fn append(&self, records: Vec<Record>, done: AppendDone) -> Result<(), JournalError> {
         if records.is_empty() {
             done(Ok(()));
@@ -145,7 +144,7 @@ impl JournalWriter {
         while !queue.waiting.is_empty() && queue.bytes + bytes > shared.options.queue_bytes_max {
             shared.room.block_once(&mut queue);
             queue.check_open()?;
-            // Another one may have appended meanwhile.
+            // Another thread may have appended during the wait.
             queue.check_records(&records, shared.options.batch_bytes_max)?;
         }
         queue.push(records, bytes, done);
@@ -154,8 +153,8 @@ impl JournalWriter {
         Ok(())
     }
 
-    /// Waits until the queue has room for a batch, so that [`append`](Self::append) of the next one need not wait,
-    /// unless another one appends too. Returns at once if the journal is closed.
+    /// Waits until the queue has space for a full batch, so that the next [`append`](Self::append) does not block
+    /// unless another thread appends too. Returns immediately if the journal is closed.
     pub async fn room(&self) {
         let shared = &self.shared;
         let bytes_max = shared.options.queue_bytes_max - shared.options.batch_bytes_max;
@@ -165,31 +164,30 @@ impl JournalWriter {
         shared.room.wait(&shared.queue, has_room).await;
     }
 
-    /// The last record that is durable.
+    /// Returns the index of the last durable record.
     pub fn durable_index(&self) -> JournalIndex {
         JournalIndex(self.shared.durable.load(Ordering::Acquire))
     }
 
-    /// Removes the segments that hold only records before `index`; returns how many. Blocks on the
-    /// disk.
+    /// Removes the segments that hold only records before `index`, and returns their number. Blocks on disk I/O.
     ///
     /// # Errors
-    /// If the medium fails: the process should stop, as it does when a write fails.
+    /// Fails if a disk operation fails. The process should then stop, as it does when a write fails.
     pub fn remove_before(&self, index: JournalIndex) -> Result<usize, JournalError> {
         self.list.remove_before(index)
     }
 
-    /// The segments, oldest first.
+    /// Returns the number and first record index of each segment, oldest first.
     pub(crate) fn segments(&self) -> Vec<super::SegmentStart> {
         self.list.all()
     }
 
-    /// How many segments there are.
+    /// Returns the number of segments.
     pub fn segment_count(&self) -> usize {
         self.list.count()
     }
 
-    /// Takes no more records; those handed over are still written. The [`CommitLoop`] then ends.
+    /// Stops accepting records. The [`CommitLoop`] writes those already queued, and then ends.
     pub fn close(&self) {
         self.shared.queue.lock().closed = true;
         self.shared.arrived.notify_one();
@@ -205,9 +203,9 @@ impl Drop for JournalWriter {
 
 struct Shared {
     queue: Mutex<Queue>,
-    /// Something is waiting, or the journal was closed.
+    /// Signaled when records are queued or the journal is closed.
     arrived: Signal,
-    /// Something was taken, or nothing will be any more.
+    /// Signaled when queue space is freed, or the journal is closed or has failed.
     room: Signal,
     durable: AtomicU64,
     options: JournalOptions,
@@ -224,7 +222,7 @@ struct Queue {
 
 struct Waiting {
     record: Record,
-    /// With the last record of those handed over together.
+    /// The completion callback. Only the last record of each append has one.
     done: Option<AppendDone>,
 }
 
@@ -273,7 +271,7 @@ impl Queue {
         }
     }
 
-    /// Moves what waits to `batch`, as much as fits.
+    /// Moves as many queued records into `batch` as fit.
     fn take(&mut self, batch: &mut Batch, bytes_max: usize) {
         let mut bytes = 0;
         while let Some(next) = self.waiting.front() {
@@ -296,14 +294,14 @@ struct Batch {
     done: Vec<AppendDone>,
 }
 
-/// What the thread does next.
+/// The commit loop's next task.
 enum Work {
     Write,
     Mark,
     End,
 }
 
-/// Writes what is appended. [`run`](Self::run) it on a thread of its own.
+/// The loop that writes queued records to disk. Call [`run`](Self::run) on a dedicated thread.
 pub struct CommitLoop {
     shared: Arc<Shared>,
     pub(super) appender: Appender,
@@ -318,21 +316,20 @@ impl std::fmt::Debug for CommitLoop {
 }
 
 impl CommitLoop {
-    /// Works until the journal is closed and everything is written, or fails.
+    /// Writes batches until the journal is closed and the queue is empty.
     ///
     /// # Errors
-    /// If the medium fails: everything waiting and everything after is refused, and the process
-    /// should stop.
+    /// Fails if a disk operation fails. All queued and later records are then rejected, and the process should stop.
     pub fn run(self) -> Result<(), JournalError> {
         inline::block_on(self.work())
     }
 
-    /// The same, as a loop for [`BackgroundTasks::spawn_critical_loop`].
+    /// The async form of the commit loop, for [`BackgroundTasks::spawn_critical_loop`].
     ///
     /// [`BackgroundTasks::spawn_critical_loop`]: doldam_runtime::tasks::BackgroundTasks::spawn_critical_loop
     ///
     /// # Errors
-    /// As [`run`](Self::run).
+    /// Fails in the same cases as [`run`](Self::run).
     pub async fn work(mut self) -> Result<(), JournalError> {
         let mut batch = Batch::default();
         loop {
@@ -382,7 +379,7 @@ impl CommitLoop {
         Ok(())
     }
 
-    /// Refuses the batch that failed, what waits, and what comes.
+    /// Fails the current batch, all queued records and all later appends.
     fn fail(&self, error: JournalError, batch: Vec<AppendDone>) -> JournalError {
         let source = Arc::new(error);
         let waiting = self.shared.refuse(Some(Arc::clone(&source)));
@@ -394,7 +391,7 @@ impl CommitLoop {
 }
 
 impl Shared {
-    /// Takes nothing any more, and returns the callbacks of what waits.
+    /// Closes the queue, discards its records, and returns their callbacks.
     fn refuse(&self, failed: Option<Arc<JournalError>>) -> Vec<AppendDone> {
         let mut queue = self.queue.lock();
         queue.closed = true;
@@ -409,7 +406,7 @@ impl Shared {
 }
 
 impl Drop for CommitLoop {
-    /// Leaves nobody waiting, however the loop ended.
+    /// Fails all queued appends, so that no caller waits forever, however the loop ended.
     fn drop(&mut self) {
         for done in self.shared.refuse(None) {
             done(Err(JournalError::Closed));

@@ -14,13 +14,13 @@ use super::replay::read_record;
 use super::segment::{self, RECORDS_START, Segment};
 use super::window::Window;
 
-/// The number of a segment, and its first record.
+/// A segment's number and the index of its first record.
 pub(crate) type SegmentStart = (u64, JournalIndex);
 
-/// The most positions that are remembered: a few for each sequential reader.
+/// The maximum number of cached read positions, which allows a few for each sequential reader.
 const CURSORS_MAX: usize = 32;
 
-/// The first record of the oldest segment in `dir`, or `None` if there is no segment.
+/// Returns the index of the first record of the oldest segment in `dir`, or `None` if there is no segment.
 pub(crate) fn first_record(
     disk: &dyn Disk,
     dir: &Path,
@@ -30,11 +30,12 @@ pub(crate) fn first_record(
     Ok(oldest.transpose()?.map(|segment| segment.header.first_index))
 }
 
-/// See the module. A read that continues an earlier one is cheap; any other scans its segment from the start.
+/// Reads records by index from a journal that is being written. A read that continues an earlier one is cheap. Any
+/// other read scans its segment from the start.
 pub(crate) struct JournalReader {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// Records at which earlier reads ended, and their offsets.
+    /// The record indexes at which earlier reads ended, with their byte offsets.
     cursors: VecDeque<(JournalIndex, u64)>,
 }
 
@@ -43,8 +44,8 @@ impl JournalReader {
         Self { disk, dir, cursors: VecDeque::new() }
     }
 
-    /// Visits the payloads from record `from` on, until `visit` breaks or the segment ends. It must break at the last
-    /// durable record.
+    /// Visits the payloads from record `from` on, until `visit` breaks or the segment ends. `visit` must break at the
+    /// last durable record.
     pub(crate) fn read(
         &mut self,
         segments: &[SegmentStart],

@@ -1,22 +1,21 @@
-//! One record of the journal: bytes out, bytes in, and whether bytes that are no record were left
-//! by a crash or by damage. Pure. The layout stands byte by byte in `docs/formats.md`.
+//! Encodes and decodes journal records, and decides whether invalid bytes come from a crash or from damage. There is no
+//! I/O here. The byte layout is documented in `docs/formats.md`.
 //!
-//! A record starts on a multiple of [`ALIGN_BYTES`], so that its header never straddles two
-//! sectors; it goes to a place that holds zeros; and the last byte of its header and of its whole
-//! extent are never zero. That is what tells the two apart: a write cut short by a crash leaves
-//! zeros (a sector that was not reached, or the end that was not), while a record without such
-//! zeros was written in full, and if it then fails its checksum, the medium changed it.
+//! A record starts on a multiple of [`ALIGN_BYTES`], so its header never straddles two sectors. It is written over
+//! zeros. The last byte of its header and the last byte of the whole record are never zero. These rules distinguish the
+//! two cases. A write that a crash interrupted leaves zeros, in a sector that was not written or at the end. A record
+//! without such zeros was written in full, so if it fails its checksum, the disk changed it.
 
 use bytes::Bytes;
 use doldam_proto::id::{Epoch, JournalIndex};
 
-/// Bytes of a record's header.
+/// The size of a record's header.
 pub(super) const HEADER_BYTES: usize = 32;
-/// Records start at multiples of this.
+/// Records start at multiples of this many bytes.
 pub(super) const ALIGN_BYTES: usize = 32;
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 pub(super) const SECTOR_BYTES: usize = 512;
-/// Most bytes of one record's payload, whatever the options say.
+/// The maximum size of a record's payload, regardless of the options.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
 const KIND_COMMAND: u8 = 1;
@@ -28,39 +27,40 @@ const _: () = assert!(SECTOR_BYTES.is_multiple_of(ALIGN_BYTES) && HEADER_BYTES <
 /// A record to be appended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// Its place: one more than that of the record before.
+    /// The record's index, which is one more than that of the previous record.
     pub index: JournalIndex,
-    /// The run or leader that wrote it; never less than that of the record before.
+    /// The namenode run or leadership that wrote the record. Epochs never decrease.
     pub epoch: Epoch,
     /// The encoded command.
     pub payload: Bytes,
 }
 
 impl Record {
-    /// Bytes it takes on disk.
+    /// Returns the record's size on disk.
     pub(super) fn extent_bytes(&self) -> usize {
         extent_bytes(self.payload.len())
     }
 }
 
-/// A record that was read; the payload is lent until the next one is.
+/// A record read from the journal. Its payload is borrowed until the next record is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordRef<'a> {
-    /// Its place.
+    /// The record's index in the journal.
     pub index: JournalIndex,
-    /// The run or leader that wrote it.
+    /// The namenode run or leadership that wrote the record.
     pub epoch: Epoch,
     /// The encoded command.
     pub payload: &'a [u8],
 }
 
-/// Bytes on disk of a record with a payload of `payload_bytes`: header, payload, at least one more.
+/// Returns the size on disk of a record with this payload size: the header, the payload, and at least one byte of
+/// padding.
 pub(super) const fn extent_bytes(payload_bytes: usize) -> usize {
     (HEADER_BYTES + payload_bytes + 1).next_multiple_of(ALIGN_BYTES)
 }
 
-/// Appends a record to `out`. `unacknowledged` is its distance from the last record known to be
-/// durable when it is written: at least 1.
+/// Appends an encoded record to `out`. `unacknowledged` is the distance from the last record known to be durable, and
+/// is at least 1.
 pub(super) fn encode(record: &Record, unacknowledged: u16, out: &mut Vec<u8>) {
     let start = out.len();
     let payload_bytes = u32::try_from(record.payload.len()).unwrap_or(u32::MAX);
@@ -79,7 +79,7 @@ pub(super) fn encode(record: &Record, unacknowledged: u16, out: &mut Vec<u8>) {
     out.push(EXTENT_END);
 }
 
-/// What a header says.
+/// A decoded record header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) index: JournalIndex,
@@ -90,20 +90,20 @@ pub(super) struct Header {
     record_crc: u32,
 }
 
-/// What stands where a header might.
+/// The result of parsing bytes as a record header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AtHeader {
-    /// A header.
+    /// A valid header.
     Header(Header),
-    /// Zeros: nothing was written here, or none of it arrived.
+    /// All zeros: nothing was written here, or none of it reached the disk.
     Empty,
-    /// A header of which only a part was written.
+    /// A partly written header.
     Torn,
-    /// A header that was written in full and changed after.
+    /// A header that was written in full and corrupted later.
     Damaged(&'static str),
 }
 
-/// Reads a header.
+/// Parses and validates a record header.
 pub(super) fn parse_header(bytes: &[u8; HEADER_BYTES]) -> AtHeader {
     if bytes == &[0; HEADER_BYTES] {
         return AtHeader::Empty;
@@ -135,24 +135,24 @@ pub(super) fn parse_header(bytes: &[u8; HEADER_BYTES]) -> AtHeader {
 }
 
 impl Header {
-    /// Bytes of the whole record.
+    /// Returns the size of the whole record on disk.
     pub(super) const fn extent_bytes(&self) -> usize {
         extent_bytes(self.payload_bytes)
     }
 }
 
-/// What stands behind a header.
+/// The result of checking the record that follows a valid header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AtBody {
-    /// All that was written.
+    /// The record is intact.
     Whole,
-    /// A part of it.
+    /// The record was only partly written.
     Torn,
-    /// What was written in full and changed after.
+    /// The record was written in full and corrupted later.
     Damaged(&'static str),
 }
 
-/// Checks the whole `extent` of a record, which begins at `offset` of the file.
+/// Checks a record's bytes (`extent`, including header and padding), which begin at `offset` in the file.
 pub(super) fn check_body(header: &Header, extent: &[u8], offset: u64) -> AtBody {
     let payload_end = HEADER_BYTES + header.payload_bytes;
     let (written, padding) = extent.split_at(payload_end);
@@ -168,7 +168,7 @@ pub(super) fn check_body(header: &Header, extent: &[u8], offset: u64) -> AtBody 
     AtBody::Damaged("a record does not match its checksum")
 }
 
-/// Whether a sector, or the part of one that is in `extent`, is zeros.
+/// Returns whether any sector's share of `extent` is all zeros.
 fn has_zero_sector(mut extent: &[u8], offset: u64) -> bool {
     let mut piece_bytes = SECTOR_BYTES - offset as usize % SECTOR_BYTES;
     while !extent.is_empty() {

@@ -1,5 +1,4 @@
-//! Reads a journal from one record on to its end, in bounded memory, and makes the end fit for
-//! writing.
+//! Replays a journal from a given record to its end, in bounded memory, and prepares the end for appending.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -15,34 +14,35 @@ use super::segment::{RECORDS_START, Segment};
 use super::tail::{self, Stop, Tail};
 use super::window::Window;
 
-/// Most [`CoveredDamage`] that is reported.
+/// The maximum number of [`CoveredDamage`] entries that are reported.
 const COVERED_DAMAGE_MAX: usize = 100;
 
-/// Streams the records of a journal. Call [`next_record`](Self::next_record) until it has none,
-/// then [`finish`](Self::finish).
+/// Streams the records of a journal. Call [`next_record`](Self::next_record) until it returns `None`, and then
+/// [`finish`](Self::finish).
 pub struct Replay {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     mode: OpenMode,
-    /// The first record the caller wants.
+    /// The index of the first record that the caller needs.
     from: JournalIndex,
-    /// Number and first record of every segment.
+    /// The number and first record index of each segment.
     segments: Vec<(u64, JournalIndex)>,
-    /// Place in `segments` of the oldest one that can be read, as can all after it.
+    /// The position in `segments` of the oldest readable segment. All later ones are readable too.
     oldest_readable: usize,
-    /// Place in `segments` of the one being read.
+    /// The position in `segments` of the segment being read.
     current: usize,
-    /// `None` if the journal is empty.
+    /// The segment being read; `None` if the journal is empty.
     segment: Option<Segment>,
     window: Window,
     position: u64,
-    /// The record at `position`.
+    /// The index that the record at `position` must have.
     expected: JournalIndex,
     epoch: Epoch,
     acknowledged: JournalIndex,
-    /// Where the last batch of the current segment begins.
+    /// The offset of the last batch read from the current segment.
     batch_start: u64,
-    /// Where the newest segment's records end, and what a crash left behind them; known early.
+    /// The offsets at which the newest segment's records end, and at which any torn bytes after them end. They are
+    /// found when the journal is opened.
     end: Option<End>,
     last_index: JournalIndex,
     last_epoch: Epoch,
@@ -56,18 +56,18 @@ struct End {
     leftover: u64,
 }
 
-/// What a crash left of records that were never acknowledged, and that was cut off.
+/// The torn, unacknowledged bytes that a crash left at the end of the journal, and that were erased.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CutTail {
-    /// Of which segment.
+    /// The segment file.
     pub path: PathBuf,
-    /// From where on.
+    /// The offset of the first erased byte.
     pub offset: u64,
-    /// How much.
+    /// The number of erased bytes.
     pub bytes: u64,
 }
 
-/// The end of a journal that was read, fit for writing: see [`start`](super::start).
+/// The end of a replayed journal, ready for appending with [`start`](super::start).
 pub struct JournalEnd {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
@@ -91,23 +91,23 @@ impl fmt::Debug for JournalEnd {
 }
 
 impl JournalEnd {
-    /// The last record; 0 if there is none.
+    /// Returns the index of the last record, or 0 if there is none.
     pub const fn last_index(&self) -> JournalIndex {
         self.last_index
     }
 
-    /// The newest epoch in which the journal was written; 0 if it never was. A new run takes a
+    /// Returns the newest epoch in which the journal was written, or 0 if it never was. A restarted namenode uses a
     /// greater one.
     pub const fn last_epoch(&self) -> Epoch {
         self.last_epoch
     }
 
-    /// The segments, oldest first.
+    /// Returns the number and first record index of each segment, oldest first.
     pub(crate) fn segments(&self) -> &[super::SegmentStart] {
         &self.segments
     }
 
-    /// What was cut off; worth a line in the log.
+    /// Returns the torn bytes that were erased from the end, if any, for the caller to log.
     pub const fn cut_tail(&self) -> Option<&CutTail> {
         self.cut.as_ref()
     }
@@ -125,17 +125,15 @@ impl fmt::Debug for Replay {
 }
 
 impl Replay {
-    /// Opens the journal in the folder `dir` to read it from the record `from` on: the first one
-    /// that the state does not have. An empty folder is an empty journal.
+    /// Opens the journal in `dir` for replay from record `from`, the first that the checkpoint does not contain. An
+    /// empty directory is an empty journal.
     ///
-    /// Makes its end fit first: what a crash left behind the last record is erased, and records
-    /// that are not known to be durable are written again and synced. What is read after can no
-    /// longer vanish.
+    /// The end is repaired first: torn bytes after the last record are erased, and records that are not known to be
+    /// durable are rewritten and synced. So no replayed record can be lost in a later crash.
     ///
     /// # Errors
-    /// If the medium fails, segments are missing, damaged or of another version, or the journal
-    /// does not have the records that the state needs, or lacks some that the state has. Nothing
-    /// was changed then.
+    /// Fails if a disk operation fails, if segments are missing, damaged or of another format version, or if the
+    /// journal starts after `from` or ends before the checkpoint does. The journal is unchanged then.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, from: JournalIndex) -> Result<Self, JournalError> {
         let mut replay = Self::at_end(disk, dir, from, OpenMode::Write)?;
         replay.mend_end()?;
@@ -144,11 +142,11 @@ impl Replay {
         Ok(replay)
     }
 
-    /// As [`open`](Self::open), but changes nothing and also checks the segments before `from`. The result is for
-    /// reading only.
+    /// Like [`open`](Self::open), but changes nothing and also checks the segments before `from`. The result must be
+    /// used only for reading.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// Fails in the same cases as [`open`](Self::open).
     pub fn inspect(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -198,7 +196,7 @@ impl Replay {
         Ok(replay)
     }
 
-    /// Reads the newest segment to its end.
+    /// Reads the newest segment to find the journal's last index and epoch.
     fn find_end(&mut self) -> Result<(), JournalError> {
         if !self.segments.is_empty() {
             self.enter(self.current)?;
@@ -256,24 +254,25 @@ impl Replay {
         Ok(())
     }
 
-    /// The last record there is.
+    /// Returns the index of the journal's last record.
     pub const fn last_index(&self) -> JournalIndex {
         self.last_index
     }
 
-    /// The damage skipped so far. It affects only records before `from`.
+    /// Returns the damage skipped so far. It affects only records before `from`.
     pub fn covered_damage(&self) -> &[CoveredDamage] {
         &self.covered_damage
     }
 
-    /// The next record, or `None` at the end of the journal.
+    /// Returns the next record, or `None` at the end of the journal.
     ///
     /// # Errors
-    /// If the medium fails or the journal is damaged. It stays so: nothing of it may be used.
+    /// Fails if a read fails or the journal is damaged. The error is permanent, and nothing from this replay may be
+    /// used.
     pub fn next_record(&mut self) -> Result<Option<RecordRef<'_>>, JournalError> {
         while let Some(header) = self.step()? {
             if header.index >= self.from {
-                // The window still holds the record `step` has checked, and moved behind.
+                // The window still holds the record that `step` has just checked and moved past.
                 let start = self.position - header.extent_bytes() as u64;
                 let payload = self.window.held(start + HEADER_BYTES as u64, header.payload_bytes);
                 return Ok(Some(RecordRef { index: header.index, epoch: header.epoch, payload }));
@@ -282,7 +281,8 @@ impl Replay {
         Ok(None)
     }
 
-    /// Reads and checks the record at `position`, whatever segment it is in, and moves behind it.
+    /// Reads and checks the record at `position`, and moves past it. Continues with the next segment when the current
+    /// one ends.
     fn step(&mut self) -> Result<Option<Header>, JournalError> {
         loop {
             let Some(segment) = &self.segment else { return Ok(None) };
@@ -314,7 +314,8 @@ impl Replay {
         }
     }
 
-    /// Moves past the unreadable record at `position`, if provably no record from `from` on is lost by that.
+    /// Skips the unreadable record at `position` if that provably loses no record from `from` on. Returns whether it
+    /// did.
     fn skip_covered(&mut self, stop: Stop) -> Result<bool, JournalError> {
         let Some(segment) = self.segment.as_ref().filter(|_| self.expected < self.from) else {
             return Ok(false);
@@ -324,12 +325,13 @@ impl Replay {
             match covered::resume(segment, &mut self.window, self.position, self.expected)? {
                 Resume::At { position, index } => (position, index),
                 Resume::Nothing { end } => {
-                    // The damage reaches the end of the segment. Something else must say which records it held.
+                    // The damage reaches the end of the segment, so other evidence must show which records it held.
                     let is_last_covered = self.acknowledged.next() == self.from
                         || (matches!(stop, Stop::Damaged(_)) && self.expected.next() == self.from);
                     match (next_first, self.end) {
                         (Some(first), _) => (end, first),
-                        // The first reading decided, and may have erased the torn record that it resumed at.
+                        // Reuse the end that the first pass found. The torn record at which that pass resumed may have
+                        // been erased since.
                         (None, Some(found)) => (found.position, self.last_index.next()),
                         (None, None) if is_last_covered => (end, self.from),
                         (None, None) => return Ok(false),
@@ -339,7 +341,7 @@ impl Replay {
         if index <= self.expected || index > next_first.map_or(self.from, |it| it.min(self.from)) {
             return Ok(false);
         }
-        // The newest segment is read twice. The first time only finds its end.
+        // The newest segment is read twice. The first pass only finds its end, so damage is reported in the second.
         if self.end.is_some() && self.covered_damage.len() < COVERED_DAMAGE_MAX {
             let what = format!("records {} to {} cannot be read", self.expected, index.0 - 1);
             let (path, offset) = (segment.path.clone(), self.position);
@@ -383,11 +385,11 @@ impl Replay {
         Tail { segment, position, expected, acknowledged, stop }.judge()
     }
 
-    /// The end of the journal, to go on writing there. Reads and checks what
-    /// [`next_record`](Self::next_record) was not asked for.
+    /// Returns the end of the journal, for appending. First reads and checks any records that
+    /// [`next_record`](Self::next_record) has not returned.
     ///
     /// # Errors
-    /// If the medium fails or the journal is damaged.
+    /// Fails if a read fails or the journal is damaged.
     pub fn finish(mut self) -> Result<JournalEnd, JournalError> {
         while self.step()?.is_some() {}
         Ok(JournalEnd {
@@ -403,7 +405,7 @@ impl Replay {
     }
 }
 
-/// Reads and checks the record at `position`, or says why there is none.
+/// Reads and checks the record at `position`. Returns its header, or the reason why no valid record is there.
 pub(super) fn read_record(
     segment: &Segment,
     window: &mut Window,

@@ -1,8 +1,8 @@
-//! One file of the journal: its name, its header, and its mark of what was acknowledged.
+//! A journal segment file: its name, its header, and its *mark*, which records the last acknowledged index.
 //!
-//! A segment has its full length, filled with zeros and durable, before it gets its name: from then
-//! on appending changes neither length nor allocation, and a file that is shorter is damaged, never
-//! young. The layout stands byte by byte in `docs/formats.md`.
+//! A segment is filled with zeros to its full length and synced before it gets its final name. So appending changes
+//! neither its length nor its allocation, and a shorter file is always damaged, never just new. The byte layout is
+//! documented in `docs/formats.md`.
 
 use std::path::{Path, PathBuf};
 
@@ -12,13 +12,13 @@ use doldam_runtime::disk::{Disk, DiskFile, OpenMode};
 use super::JournalError;
 use super::record::SECTOR_BYTES;
 
-/// Version of the format.
+/// The version of the segment format.
 pub(super) const FORMAT_VERSION: u32 = 1;
-/// Where the records begin.
+/// The byte offset of a segment's first record.
 pub(super) const RECORDS_START: u64 = 4096;
-/// Lengths of segments are multiples of this.
+/// Segment lengths are multiples of this many bytes.
 pub(super) const SEGMENT_GRAIN_BYTES: u64 = 4096;
-/// Longest segment that is believed.
+/// The maximum segment length. A header that claims more is invalid.
 pub(super) const SEGMENT_BYTES_MAX: u64 = 4 << 30;
 
 const MAGIC: [u8; 4] = *b"DLDJ";
@@ -26,19 +26,19 @@ const MARK_MAGIC: [u8; 4] = *b"DLDM";
 const MARK_OFFSETS: [u64; 2] = [SECTOR_BYTES as u64, 2 * SECTOR_BYTES as u64];
 const MARK_BYTES: usize = 32;
 const SUFFIX: &str = ".journal";
-/// Ends the name of a segment that is being prepared; of no value after a crash.
+/// The file name suffix of a segment that is being preallocated. Such files are deleted after a crash.
 const SPARE_SUFFIX: &str = ".new";
 
-/// What the header of a segment says.
+/// A decoded segment header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
-    /// Counts the segments of a journal from 1.
+    /// The segment's sequence number, starting at 1.
     pub(super) number: u64,
-    /// Place of its first record. Everything before is in earlier segments, in full.
+    /// The index of the segment's first record. All earlier records are complete in earlier segments.
     pub(super) first_index: JournalIndex,
-    /// When it was begun.
+    /// The epoch in which the segment was started.
     pub(super) epoch: Epoch,
-    /// Length of the file.
+    /// The length of the file in bytes.
     pub(super) bytes: u64,
 }
 
@@ -56,7 +56,7 @@ impl SegmentHeader {
         sector
     }
 
-    /// Reads the header of the file at `path`.
+    /// Decodes and validates a segment header. `path` is used only in errors.
     pub(super) fn decode(sector: &[u8; SECTOR_BYTES], path: &Path) -> Result<Self, JournalError> {
         let damaged = |what| JournalError::damaged(path, 0, JournalIndex(0), what);
         let (words, _) = sector.as_chunks::<4>();
@@ -87,14 +87,14 @@ impl SegmentHeader {
     }
 }
 
-/// What is known to be durable, written now and then behind the records: a lower bound.
+/// A lower bound on the durable records, written to the segment's header from time to time after they are synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) struct Mark {
     /// The newest epoch in which the journal was written.
     pub(super) epoch: Epoch,
-    /// The last record known to be durable.
+    /// The index of the last record known to be durable.
     pub(super) acknowledged: JournalIndex,
-    /// Whether there is a next segment.
+    /// Whether the segment is finished and a next segment exists.
     pub(super) sealed: bool,
 }
 
@@ -110,7 +110,8 @@ impl Mark {
         bytes
     }
 
-    /// `None` for a mark that was never written, or not in full: the other one counts then.
+    /// Decodes a mark. Returns `None` if it was never written or is torn, in which case the segment's other mark
+    /// applies.
     pub(super) fn decode(bytes: &[u8; MARK_BYTES]) -> Option<Self> {
         let (words, _) = bytes.as_chunks::<4>();
         let (longs, _) = bytes.as_chunks::<8>();
@@ -123,12 +124,12 @@ impl Mark {
     }
 }
 
-/// Path of a segment.
+/// Returns the path of the segment with this number.
 pub(super) fn path_of(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:016x}{SUFFIX}"))
 }
 
-/// The number in a segment's name; `None` if it is not the name of one.
+/// Parses the number in a segment's file name. Returns `None` for any other name.
 pub(super) fn number_of(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(SUFFIX)?;
     let number = u64::from_str_radix(digits, 16).ok()?;
@@ -140,9 +141,9 @@ pub(super) struct Segment {
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
     pub(super) file: Box<dyn DiskFile>,
-    /// The mark that counts.
+    /// The newer of the segment's two marks.
     pub(super) mark: Mark,
-    /// Which of the two places it stands in; the next one goes to the other.
+    /// The slot (0 or 1) that holds `mark`. The next mark is written to the other slot.
     mark_place: usize,
 }
 
@@ -158,7 +159,7 @@ impl std::fmt::Debug for Segment {
 }
 
 impl Segment {
-    /// Opens the segment `number` and checks its header and length.
+    /// Opens the segment with this number, and checks its header and length.
     pub(super) fn open(
         disk: &dyn Disk,
         dir: &Path,
@@ -191,7 +192,7 @@ impl Segment {
         Ok(Self { path, header, file, mark, mark_place })
     }
 
-    /// Gives a prepared file its header and its name. `prepared` holds zeros only.
+    /// Turns a preallocated, zero-filled file into a segment: writes its header, and durably renames it.
     pub(super) fn publish(
         disk: &dyn Disk,
         dir: &Path,
@@ -215,7 +216,7 @@ impl Segment {
         Ok(Self { path, header, file, mark, mark_place: 0 })
     }
 
-    /// Writes `mark` to the place of the older one; durable with the next sync.
+    /// Overwrites the older of the two marks with `mark`. It becomes durable with the next sync.
     pub(super) fn write_mark(&mut self, mark: Mark) -> Result<(), JournalError> {
         let place = 1 - self.mark_place;
         self.file
@@ -241,7 +242,7 @@ fn read_marks(file: &dyn DiskFile, path: &Path) -> Result<(Mark, usize), Journal
     Ok(best.unwrap_or_default())
 }
 
-/// A file of full length, all zeros and durable, under a name of its own.
+/// A preallocated segment file under a temporary name. It has its full length, contains only zeros, and is synced.
 pub(super) struct Prepared {
     file: Box<dyn DiskFile>,
     path: PathBuf,
@@ -249,7 +250,8 @@ pub(super) struct Prepared {
 }
 
 impl Prepared {
-    /// Prepares a file of `bytes`: slow, for it writes them all. `number` tells it from others.
+    /// Creates a file of `bytes` zeros. This is slow, because it writes them all. `number` makes the temporary name
+    /// unique.
     pub(super) fn create(
         disk: &dyn Disk,
         dir: &Path,
@@ -278,8 +280,8 @@ pub(crate) fn create_after(
     Segment::publish(disk, dir, Prepared::create(disk, dir, 1, bytes)?, header).map(drop)
 }
 
-/// The numbers of the segments in `dir`, in order. In `OpenMode::Write`, removes the unfinished segments that a crash
-/// left.
+/// Returns the numbers of the segments in `dir`, in order. With `OpenMode::Write`, also removes the unfinished segments
+/// that a crash left.
 pub(super) fn list(disk: &dyn Disk, dir: &Path, mode: OpenMode) -> Result<Vec<u64>, JournalError> {
     let mut numbers = Vec::new();
     for entry in disk.list(dir).map_err(JournalError::io("listing", dir))? {

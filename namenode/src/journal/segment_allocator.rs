@@ -10,17 +10,16 @@ use parking_lot::{Condvar, Mutex};
 use super::JournalError;
 use super::segment::{self, Prepared};
 
-/// Prepares the next segment while the present one fills: writing a whole file of zeros takes
-/// longer than anybody should wait. [`run`](Self::run) it on a thread of its own; without, segments
-/// are prepared when they are needed.
+/// Preallocates the next segment in the background, because writing a whole file of zeros would stall appends. Call
+/// [`run`](Self::run) on a dedicated thread. Otherwise segments are preallocated on demand.
 #[derive(Debug)]
 pub struct SegmentKeeper(pub(super) Arc<Spares>);
 
 impl SegmentKeeper {
-    /// Works until the journal is closed or fails.
+    /// Keeps one spare segment ready until the journal is closed or fails.
     ///
     /// # Errors
-    /// If the medium fails; the journal fails with it when it needs the segment.
+    /// Fails if a disk operation fails. The journal then fails too when it needs the next segment.
     pub fn run(self) -> Result<(), JournalError> {
         self.0.keep()
     }
@@ -34,7 +33,7 @@ impl Drop for SegmentKeeper {
     }
 }
 
-/// Where the next segment comes from.
+/// Supplies preallocated segments to the appender.
 pub(super) struct Spares {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -64,7 +63,8 @@ impl Spares {
         Self { disk, dir, segment_bytes, state, changed }
     }
 
-    /// The next segment: at once if it is ready.
+    /// Returns a preallocated segment. If none is ready, waits for the `SegmentKeeper`, or creates one if that is not
+    /// running.
     pub(super) fn take(&self) -> Result<Prepared, JournalError> {
         let mut state = self.state.lock();
         loop {
@@ -85,7 +85,7 @@ impl Spares {
         self.create(number)
     }
 
-    /// Lets the keeper end.
+    /// Stops the `SegmentKeeper`.
     pub(super) fn close(&self) {
         self.state.lock().closed = true;
         self.changed.notify_all();
@@ -131,11 +131,11 @@ impl SpareState {
     }
 }
 
-/// The segments that exist.
+/// The list of the journal's existing segments.
 pub(super) struct SegmentList {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// By number, with the first record of each.
+    /// The number and first record index of each segment, oldest first.
     segments: Mutex<Vec<(u64, JournalIndex)>>,
     removing: Mutex<()>,
 }
@@ -161,8 +161,8 @@ impl SegmentList {
         self.segments.lock().len()
     }
 
-    /// Removes the segments all of whose records are before `index`, oldest first and each durably,
-    /// so that a crash leaves no gap. The newest one stays.
+    /// Removes the segments that hold only records before `index`, except the newest. They are removed oldest first and
+    /// each durably, so that a crash leaves no gap.
     pub(super) fn remove_before(&self, index: JournalIndex) -> Result<usize, JournalError> {
         let _one_at_a_time = self.removing.lock();
         let mut removed = 0;

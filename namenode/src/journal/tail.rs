@@ -1,4 +1,4 @@
-//! What stands behind the last whole record: nothing, what a crash left of a batch, or damage.
+//! Classifies the bytes after the journal's last intact record: empty space, a batch torn by a crash, or damage.
 
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::DiskFile;
@@ -7,41 +7,42 @@ use super::JournalError;
 use super::record::{self, ALIGN_BYTES, AtHeader, HEADER_BYTES};
 use super::segment::Segment;
 
-/// Read and written at a time.
+/// The size of each read or write.
 const CHUNK_BYTES: usize = 1 << 20;
 static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
 
 const _: () = assert!(CHUNK_BYTES.is_multiple_of(ALIGN_BYTES) && HEADER_BYTES == ALIGN_BYTES);
 
-/// Why there is no further record.
+/// The reason why no further record can be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stop {
-    /// Nothing is written there, or there is no room.
+    /// Nothing was written at this position, or the segment is full.
     Empty,
-    /// A part of a record.
+    /// The record was only partly written.
     Torn,
-    /// A record that was written in full and changed after.
+    /// The record was written in full and corrupted later.
     Damaged(&'static str),
 }
 
-/// The end of the newest segment.
+/// The part of the newest segment after its last intact record.
 #[derive(Debug)]
 pub(super) struct Tail<'a> {
     pub(super) segment: &'a Segment,
-    /// Where the next record would be.
+    /// The byte offset at which the next record would start.
     pub(super) position: u64,
-    /// The record that would be there.
+    /// The index that the next record would have.
     pub(super) expected: JournalIndex,
-    /// The last record known to have been durable.
+    /// The index of the last record known to have been durable.
     pub(super) acknowledged: JournalIndex,
     pub(super) stop: Stop,
 }
 
 impl Tail<'_> {
-    /// Decides: the end of what a crash left behind, equal to `position` if it left nothing.
+    /// Checks that the tail is empty or torn, not damaged. Returns the offset at which the torn bytes end, which equals
+    /// `position` if there are none.
     ///
     /// # Errors
-    /// [`JournalError::Damaged`] if the expected record was acknowledged, or was written in full.
+    /// Returns [`JournalError::Damaged`] if the expected record was acknowledged, or was written in full.
     pub(super) fn judge(&self) -> Result<u64, JournalError> {
         if self.acknowledged >= self.expected {
             return Err(self.damaged("an acknowledged record is missing or truncated"));
@@ -57,8 +58,8 @@ impl Tail<'_> {
         JournalError::damaged(&self.segment.path, self.position, self.expected, what)
     }
 
-    /// Looks at all that follows, for the last byte that is not zero and for proof that the
-    /// expected record was durable: a later one that says so.
+    /// Scans the rest of the segment, and returns the offset at which its nonzero bytes end. Fails if a later record's
+    /// header proves that the expected record was durable.
     fn scan_rest(&self) -> Result<u64, JournalError> {
         let end = self.segment.header.bytes;
         let mut chunk = vec![0; CHUNK_BYTES.min((end - self.position) as usize)];
@@ -95,7 +96,7 @@ impl Tail<'_> {
     }
 }
 
-/// Overwrites `from..to` with zeros; durable with the next sync.
+/// Overwrites the bytes `from..to` with zeros. They become durable with the next sync.
 pub(super) fn erase(file: &dyn DiskFile, from: u64, to: u64) -> std::io::Result<()> {
     let mut offset = from;
     while offset < to {
@@ -106,9 +107,8 @@ pub(super) fn erase(file: &dyn DiskFile, from: u64, to: u64) -> std::io::Result<
     Ok(())
 }
 
-/// Writes `from..to` again as it reads. What was written before a failed sync may be in memory
-/// only, and the system may believe it clean; only what is written anew reaches the medium with the
-/// next sync.
+/// Rewrites the bytes `from..to` with their current contents. After a failed sync, data may exist only in the page
+/// cache while the kernel considers it clean. Only rewriting it makes the next sync store it on disk.
 pub(super) fn write_again(file: &dyn DiskFile, from: u64, to: u64) -> std::io::Result<()> {
     let mut chunk = vec![0; CHUNK_BYTES.min((to - from) as usize)];
     let mut offset = from;

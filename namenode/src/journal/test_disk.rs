@@ -1,4 +1,4 @@
-//! A disk in memory that crashes: what was not synced is lost, kept, or torn sector by sector.
+//! An in-memory disk for crash tests. In a crash, unsynced data is lost, kept, or torn sector by sector.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 const SECTOR_BYTES: usize = 512;
 
-/// See the module. Clones of the `Arc` are the same disk; a crash makes another one.
+/// An in-memory disk that simulates crashes. Clones of the `Arc` share one disk, and a crash produces a new disk.
 #[derive(Default)]
 pub(crate) struct CrashDisk {
     state: Mutex<State>,
@@ -32,24 +32,25 @@ enum NameChange {
     Remove(PathBuf),
 }
 
-/// How a disk fails.
+/// The kinds of simulated sync failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// The power goes: what was not synced may still arrive, in part.
+    /// A power failure: unsynced data may still reach the disk, in part.
     Power,
-    /// The medium does not take it: what was not synced never arrives, though it can still be read,
-    /// and later syncs succeed without it.
+    /// A write-back error: unsynced data never reaches the disk, although it can still be read, and later syncs succeed
+    /// without it.
     Medium,
 }
 
 #[derive(Default)]
 struct Faults {
-    /// How many syncs succeed before one fails, and how; all writes and syncs fail after.
+    /// The number of syncs that succeed before one fails, and the kind of failure. All later writes and syncs fail too.
     pending: Option<(u64, Fault)>,
     failed: bool,
-    /// How many syncs there were.
+    /// The number of successful file syncs.
     syncs: u64,
-    /// How many changes succeed before all fail, and with which error.
+    /// The number of writes, syncs and directory changes that succeed before all fail, and the error that they fail
+    /// with.
     changes_left: Option<(u64, ErrorKind)>,
 }
 
@@ -88,7 +89,7 @@ impl Change {
         }
     }
 
-    /// Applies a part: any of the sectors, or any prefix.
+    /// Applies a random part of the change: a subset of its sectors, or a prefix.
     fn apply_torn(&self, bytes: &mut Vec<u8>, chaos: &SeededRandom) {
         let Self::Write(offset, written) = self else {
             if rng(chaos, 2) {
@@ -120,15 +121,15 @@ fn rng(chaos: &SeededRandom, one_in: usize) -> bool {
 }
 
 impl CrashDisk {
-    /// An empty disk with a folder, durable.
+    /// Creates a disk that durably contains only this empty directory.
     pub(crate) fn with_folder(folder: &str) -> Arc<Self> {
         let disk = Self::default();
         disk.state.lock().folders.insert(folder.into());
         Arc::new(disk)
     }
 
-    /// The disk as a machine finds it that lost power now. The old one may go on and changes
-    /// nothing.
+    /// Returns a new disk with the contents that could remain after a power failure at this moment. Further use of the
+    /// old disk does not affect it.
     pub(crate) fn after_crash(&self, chaos: &SeededRandom) -> Arc<Self> {
         let state = self.state.lock();
         let mut names = state.durable_names.clone();
@@ -157,7 +158,7 @@ impl CrashDisk {
         Arc::new(Self { state: Mutex::new(state), faults: Arc::default() })
     }
 
-    /// Another disk with everything that can be read from this one, all of it durable.
+    /// Returns a new disk with this one's current contents, all of them durable.
     pub(crate) fn copy(&self) -> Arc<Self> {
         let state = self.state.lock();
         let copy = |content: &Mutex<Content>| {
@@ -179,8 +180,8 @@ impl CrashDisk {
         Arc::new(Self { state: Mutex::new(state), faults: Arc::default() })
     }
 
-    /// After `count` more writes, syncs or changes of names, all of them fail with `kind`. With `StorageFull`, files
-    /// can still be removed.
+    /// Makes all writes, syncs and directory changes fail with `kind` after `count` more. With `StorageFull`, files can
+    /// still be removed.
     pub(crate) fn fail_after_changes(&self, count: u64, kind: ErrorKind) {
         self.faults.lock().changes_left = Some((count, kind));
     }
@@ -194,23 +195,23 @@ impl CrashDisk {
         }
     }
 
-    /// After `count` more syncs one fails, and all writes and syncs after it.
+    /// Lets `count` more syncs succeed. The next one fails, as do all writes and syncs after it.
     pub(crate) fn fail_after_syncs(&self, count: u64, fault: Fault) {
         self.faults.lock().pending = Some((count, fault));
     }
 
-    /// Writes and syncs succeed again; what was lost stays lost.
+    /// Makes writes and syncs succeed again. Lost data stays lost.
     pub(crate) fn heal(&self) {
         let mut faults = self.faults.lock();
         (faults.pending, faults.failed) = (None, false);
     }
 
-    /// How many syncs of files there were.
+    /// Returns the number of successful file syncs.
     pub(crate) fn syncs(&self) -> u64 {
         self.faults.lock().syncs
     }
 
-    /// Changes a file behind everybody's back, durably.
+    /// Modifies a file's contents directly and durably, to simulate corruption.
     pub(crate) fn damage(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
         let content = Arc::clone(&self.state.lock().names[path]);
         let mut content = content.lock();
@@ -219,12 +220,12 @@ impl CrashDisk {
         content.unsynced.clear();
     }
 
-    /// What a file holds.
+    /// Returns a file's current contents.
     pub(crate) fn bytes_of(&self, path: &Path) -> Vec<u8> {
         self.state.lock().names[path].lock().current.clone()
     }
 
-    /// The names of all files.
+    /// Returns the paths of all files.
     pub(crate) fn paths(&self) -> Vec<PathBuf> {
         self.state.lock().names.keys().cloned().collect()
     }
@@ -417,7 +418,8 @@ impl DiskFile for CrashFile {
         let mut faults = self.faults.lock();
         match &mut faults.pending {
             Some((0, fault)) => {
-                // A system that could not write a page back believes it clean all the same.
+                // After a write-back error the kernel marks the pages clean, so only a power failure keeps them
+                // pending.
                 if *fault == Fault::Power {
                     content.unsynced = unsynced;
                 }

@@ -1,4 +1,4 @@
-//! A small journal on a disk that crashes, written without threads.
+//! Test helpers that write a small journal to a `CrashDisk`, without threads.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use super::{
 
 pub(super) const FOLDER: &str = "/journal";
 
-/// The smallest segments: 4 KiB of records each.
+/// Returns options for the smallest segments, which hold 4 KiB of records each.
 pub(super) fn small() -> JournalOptions {
     JournalOptions { segment_bytes: 8192, ..JournalOptions::default() }
 }
 
-/// A record whose payload tells its index and length.
+/// Returns a record whose payload is determined by its index and length.
 pub(super) fn record_of(index: u64, payload_bytes: usize) -> Record {
     let payload: Vec<u8> =
         (0..payload_bytes as u64).map(|at| (index * 31 + at * 7) as u8 | 1).collect();
     Record { index: JournalIndex(index), epoch: Epoch(1), payload: Bytes::from(payload) }
 }
 
-/// Everything from `from` on, and the end.
+/// Replays the journal from record `from`, and returns the records and the journal's end.
 pub(super) fn read_all(
     disk: &Arc<CrashDisk>,
     from: u64,
@@ -42,14 +42,14 @@ pub(super) fn read_all(
     Ok((records, replay.finish()?))
 }
 
-/// Starts to write behind `end` in the epoch 1.
+/// Opens the journal for appending at `end`, in epoch 1 and with the smallest segments.
 pub(super) fn start_small(
     end: JournalEnd,
 ) -> Result<(JournalWriter, CommitLoop, SegmentKeeper), JournalError> {
     start_with(end, small())
 }
 
-/// The same with other options.
+/// Opens the journal for appending at `end`, in epoch 1 and with these options.
 pub(super) fn start_with(
     end: JournalEnd,
     options: JournalOptions,
@@ -57,8 +57,8 @@ pub(super) fn start_with(
     start(end, Epoch(1), options, Arc::new(ManualClock::default()), Box::new(|_| ()))
 }
 
-/// A journal of the batches given by the payload lengths of their records. All are acknowledged;
-/// `marked` says whether the journal had the time to mark that.
+/// Creates a journal from batches, each given as its records' payload lengths. All records are acknowledged. `marked`
+/// says whether the segment's header records that too.
 pub(super) fn journal_of(batches: &[&[usize]], marked: bool) -> (Arc<CrashDisk>, Vec<Record>) {
     let disk = CrashDisk::with_folder(FOLDER);
     let (_, end) = read_all(&disk, 1).unwrap();
@@ -79,7 +79,7 @@ pub(super) fn journal_of(batches: &[&[usize]], marked: bool) -> (Arc<CrashDisk>,
     (disk, records)
 }
 
-/// Path of a segment.
+/// Returns the path of the test journal's segment with this number.
 pub(super) fn segment_path(number: u64) -> PathBuf {
     super::segment::path_of(Path::new(FOLDER), number)
 }

@@ -1,12 +1,12 @@
-//! A segment in memory, a piece at a time: what bounds the memory of a replay.
+//! A read buffer over part of a segment, which bounds the memory use of a replay.
 
 use super::JournalError;
 use super::segment::Segment;
 
-/// Read at a time; more only for a record that is longer.
+/// The size of each read. Only a longer record makes the buffer larger.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// The part of a segment that is in memory.
+/// The buffered part of a segment.
 #[derive(Debug, Default)]
 pub(super) struct Window {
     buffer: Vec<u8>,
@@ -14,12 +14,12 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Forgets what it holds: it belongs to another segment now.
+    /// Empties the buffer, before it is used for another segment.
     pub(super) fn clear(&mut self) {
         self.buffer.clear();
     }
 
-    /// The `count` bytes at `offset`, which are within the segment.
+    /// Returns the `count` bytes at `offset`, reading them if they are not buffered. They must lie within the segment.
     pub(super) fn read(
         &mut self,
         segment: &Segment,
@@ -39,7 +39,7 @@ impl Window {
         Ok(self.held(offset, count))
     }
 
-    /// The `count` bytes at `offset`, which were just read.
+    /// Returns the `count` bytes at `offset`, which must already be buffered.
     pub(super) fn held(&self, offset: u64, count: usize) -> &[u8] {
         let start = (offset - self.offset) as usize;
         &self.buffer[start..start + count]

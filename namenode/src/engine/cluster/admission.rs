@@ -28,9 +28,9 @@ const FINAL_REFUSAL_KEPT: Duration = Duration::from_mins(10);
 /// A datanode process that asks to register.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Claim {
-    /// Its advertised `HOST:PORT`.
+    /// The process's advertised `HOST:PORT`.
     pub address: String,
-    /// The identity stored in its data directories.
+    /// The datanode UUID stored in the process's data directories.
     pub uuid: NodeUuid,
     /// A random number drawn when the process started; 0 from older datanodes.
     pub incarnation: u64,
@@ -43,7 +43,7 @@ pub enum Conflict {
     DuplicateIdentity(NodeId),
     /// This other datanode already uses the address.
     AddressInUse(NodeId),
-    /// Its data directories belong to this other cluster.
+    /// The process's data directories belong to this other cluster.
     ForeignCluster(ClusterId),
 }
 
@@ -83,7 +83,7 @@ impl Cluster {
         })
     }
 
-    /// Shortens the wait for a datanode that the previous leader had already lost.
+    /// Shortens the time that writes wait for a datanode which the previous leader already considered offline.
     pub fn expect_only_until(&mut self, id: NodeId, until: Uptime) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.expected_until = node.expected_until.min(until);

@@ -126,7 +126,7 @@ pub struct Node {
     pub identity: NodeIdentity,
     /// The node's software version; empty until it registers.
     pub version: String,
-    /// `HOST:PORT` for clients outside its network; empty if it has none, and until it registers.
+    /// The node's `HOST:PORT` for clients outside the cluster's network; empty if it has none or has not registered.
     pub external_address: String,
     /// The usage and statistics from the node's latest heartbeat.
     pub load: Load,

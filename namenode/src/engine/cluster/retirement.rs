@@ -16,7 +16,7 @@ impl Node {
 }
 
 impl Cluster {
-    /// Stops expecting a datanode until its next heartbeat.
+    /// Stops expecting a datanode back, so that its absence does not pause repair. Its next heartbeat undoes this.
     pub fn write_off(&mut self, id: NodeId) {
         self.nodes.entry(id).and_modify(|node| node.written_off = true);
     }

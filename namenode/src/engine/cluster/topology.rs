@@ -48,9 +48,9 @@ pub struct Location<'a> {
 /// The smallest failure domain that contains all datanodes of a set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SharedDomain<'a> {
-    /// They are all on this host.
+    /// All the datanodes are on this host.
     Host(Location<'a>),
-    /// They are on several hosts of this rack.
+    /// The datanodes are on several hosts of this rack.
     Rack(&'a str),
 }
 
@@ -73,7 +73,7 @@ impl NodeIdentity {
 }
 
 impl Cluster {
-    /// The rack and host of a node. An unknown node is on a nameless host in the default rack.
+    /// Returns a node's rack and host. An unknown node gets the default rack and an empty host name.
     pub fn location(&self, id: NodeId) -> Location<'_> {
         let unknown = Location { rack: DEFAULT_RACK, host: "" };
         self.node(id).map_or(unknown, |node| node.identity.location())
@@ -87,7 +87,8 @@ impl Cluster {
         nodes.into_iter().map(|id| self.location(*id)).collect()
     }
 
-    /// The host or rack whose failure takes all of `nodes` offline; `None` if there are none or they span racks.
+    /// Returns the host or rack whose failure takes all of `nodes` offline, or `None` if `nodes` is empty or spans
+    /// racks.
     pub fn shared_domain(&self, nodes: &[NodeId]) -> Option<SharedDomain<'_>> {
         let mut locations = nodes.iter().map(|id| self.location(*id));
         let first = locations.next()?;

@@ -11,7 +11,8 @@ const LIMITS: LivenessLimits =
     LivenessLimits { suspect_after: Duration::from_secs(3), dead_after: Duration::from_secs(30) };
 const WAIT: Duration = Duration::from_secs(4);
 
-/// A restarted namenode that knows datanodes 1, 2, ... at these `RACK/HOST`s. The first `live` ones are back.
+/// Returns the cluster view of a restarted namenode that knows datanodes 1, 2, ... at these `RACK/HOST` locations. The
+/// first `live` of them have registered again.
 fn restarted(locations: &[&str], live: usize) -> Cluster {
     let identity = |(id, location): (u32, &&str)| {
         let (rack, host) = location.rsplit_once('/').unwrap();

@@ -52,7 +52,7 @@ impl Disputes {
 }
 
 impl RepairPlanner {
-    /// Blocks whose replicas all agree with each other and disagree with the metadata.
+    /// Returns the blocks whose replicas all agree with each other and disagree with the metadata.
     pub fn disputed_blocks(&self) -> &BTreeSet<BlockId> {
         &self.disputes.unanimous
     }

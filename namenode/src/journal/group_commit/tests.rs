@@ -1,4 +1,4 @@
-//! The journal with its threads: order, sharing of syncs, limits, failure and closing.
+//! Tests of the journal with its threads: ordering, shared syncs, limits, failures and closing.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
@@ -23,10 +23,10 @@ fn new_journal(disk: &Arc<CrashDisk>, options: JournalOptions) -> (JournalWriter
     (writer, commit_loop)
 }
 
-/// What a callback was told, with its tag.
+/// A callback's tag, and the result that it received.
 type Told = (u64, Result<(), JournalError>);
 
-/// Makes callbacks that send what they are told.
+/// Returns a factory of tagged callbacks, and the channel on which they send their results.
 fn told() -> (impl Fn(u64) -> AppendDone, Receiver<Told>) {
     let (sender, receiver) = channel();
     let done = move |tag| -> AppendDone {
@@ -103,7 +103,7 @@ fn a_failed_sync_is_final() {
     disk.fail_after_syncs(0, Fault::Medium);
     let error = commit_loop.run().unwrap_err();
     assert!(matches!(error, JournalError::Failed { .. }), "{error}");
-    // Both are refused, the one that was being written and the one that waited.
+    // Both appends fail: the one that was being written and the one that was queued.
     for index in [1, 2] {
         let (tag, result) = told.try_recv().unwrap();
         assert_eq!(tag, index);
@@ -153,7 +153,7 @@ fn who_appends_too_much_waits_for_room() {
     let (writer, commit_loop) = new_journal(&disk, options);
     let (done, told) = told();
     thread::scope(|scope| {
-        // More than the queue holds: this ends only because the loop makes room.
+        // This exceeds the queue's capacity, so it finishes only because the commit loop drains the queue.
         let producer = scope.spawn(|| {
             for index in 1..=50 {
                 writer.append(vec![record_of(index, 1000)], done(index)).unwrap();
@@ -178,7 +178,7 @@ fn an_idle_journal_marks_what_it_has_acknowledged() {
         told.recv().unwrap().1.unwrap();
         writer.close();
     });
-    // The whole record is gone, and it is missed.
+    // Erase the whole record. The replay must detect the loss.
     disk.damage(&segment_path(1), |bytes| bytes[4096..].fill(0));
     assert!(matches!(read_all(&disk, 1), Err(JournalError::Damaged { .. })));
 }

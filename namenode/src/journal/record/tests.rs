@@ -1,4 +1,4 @@
-//! Records as bytes: round trip, and every bit and cut.
+//! Tests of the record encoding: round trips, and every flipped bit and truncation.
 
 use bytes::Bytes;
 use doldam_proto::id::{Epoch, JournalIndex};
@@ -28,7 +28,7 @@ enum Read {
     Damaged,
 }
 
-/// Reads a record that stands at `offset` of a file, followed by zeros.
+/// Parses `bytes` as a record at `offset` of a file, followed by zeros.
 fn read(bytes: &[u8], offset: u64) -> Read {
     let mut bytes = bytes.to_vec();
     bytes.resize(bytes.len().max(HEADER_BYTES), 0);
@@ -73,7 +73,7 @@ fn a_record_cut_at_any_byte_is_torn() {
     let bytes = encoded(&sample(700), 1);
     for cut in 0..bytes.len() {
         let found = read(&bytes[..cut], 64);
-        // Its first byte may be zero by chance; no later cut is without any.
+        // A prefix that happens to be all zeros reads as empty. Any other prefix reads as torn.
         let expected =
             if bytes[..cut].iter().all(|byte| *byte == 0) { Read::Empty } else { Read::Torn };
         assert_eq!(found, expected, "cut at {cut}");

@@ -43,7 +43,7 @@ fn kill(cluster: &mut Cluster, now: Uptime, id: NodeId) {
     cluster.stream_closed(now, id, session);
 }
 
-/// Datanode 1 is live at `a:1` from time zero.
+/// Returns a cluster in which datanode 1 is live at address `a:1` from time zero.
 fn cluster(incarnation: u64) -> Cluster {
     let mut cluster = Cluster::new(LIMITS, [], at(0));
     join(&mut cluster, at(0), &claim(1, "a:1", incarnation)).unwrap();

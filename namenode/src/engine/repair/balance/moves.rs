@@ -39,7 +39,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_mins(2);
 /// The reason why a balancer run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BalanceEnd {
-    /// Every node is within the threshold.
+    /// Every node's utilization is within the threshold of the mean.
     Reached,
     /// An administrator stopped the balancer.
     Stopped,

@@ -1,19 +1,18 @@
-//! Replicas that are being added to their blocks' locations, and what their nodes recently reported about them.
+//! Replicas that are being added to their blocks' locations, and their nodes' recent reports about them.
 //!
 //! A node runs a command some time after it was issued, and its reports arrive later still. If a replica were added
 //! while its deletion is in flight, the locations would list a missing replica, and a good one might be removed as
 //! excess. So a replica may be pending addition or pending deletion, but never both:
 //!
-//! 1. No deletion is issued for a replica that is listed, or whose addition is in progress
-//!    (`RepairPlanner::may_drop`).
-//! 2. No addition is proposed while a deletion of that replica may still run
-//!    (`RepairPlanner::propose_add`, [`Deletions::is_under_way`](super::deletions::Deletions::is_under_way)).
+//! 1. No deletion is issued for a replica that is listed, or whose addition is in progress (`RepairPlanner::may_drop`).
+//! 2. No addition is proposed while a deletion of that replica may still run (`RepairPlanner::propose_add`,
+//!    [`Deletions::is_under_way`](super::deletions::Deletions::is_under_way)).
 //! 3. A block report may be older than an incremental report that arrived before it. So it adds no replica that its
 //!    node recently *denied*, by deleting it or finding it corrupt.
 //! 4. A replica that is denied during its addition is removed as soon as the addition is applied, and no decision
 //!    relies on it meanwhile.
 //!
-//! The next comparison with the node finds anything that these rules skipped.
+//! The node's next block report finds anything that these rules skipped.
 //!
 //! None of this needs to be durable. After a namenode restart no command or change is in flight: a datanode discards
 //! the deletions that it has not started when it registers, before its block report is requested. A deletion that has
