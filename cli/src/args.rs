@@ -265,7 +265,7 @@ pub(crate) fn parse_local(text: &str) -> Result<PathBuf, String> {
     local_path(text.into())
 }
 
-/// As [`parse_local`], for an argument that need not be UTF-8.
+/// Like [`parse_local`], but for an argument that need not be UTF-8.
 pub(crate) fn local_path(path: PathBuf) -> Result<PathBuf, String> {
     let text = path.to_string_lossy();
     let is_scheme = |scheme: &str| {

@@ -179,7 +179,8 @@ impl Command {
         self.log_format().is_some()
     }
 
-    /// Whether it acts as a user. The others ignore the credentials file, which may not exist yet.
+    /// Whether the command acts as a user of the cluster. Other commands ignore the credentials file, which may not
+    /// exist yet.
     fn is_client(&self) -> bool {
         use admin::AdminCommand::{Restore, Verify};
         let is_offline = matches!(
@@ -192,12 +193,12 @@ impl Command {
         !is_offline && !self.is_server()
     }
 
-    /// Whether it runs a whole cluster.
+    /// Whether the command runs a whole cluster in this process (`doldam local`).
     pub(crate) fn is_cluster(&self) -> bool {
         matches!(self, Self::Local(_))
     }
 
-    /// How to resume after an interruption, if the command can.
+    /// Returns the hint on how to resume after an interruption, if the command is resumable.
     pub(crate) fn resumption(&self) -> Option<&'static str> {
         match self {
             Self::Put(args) if args.is_resumable() => {
@@ -222,10 +223,10 @@ impl Command {
         }
     }
 
-    /// Resolves the command's paths and runs it. `syntax` describes the whole command line, for the manual pages.
+    /// Resolves the command's paths and runs it. `syntax` builds the full clap definition, which the manual pages need.
     ///
     /// # Errors
-    /// As the subcommand.
+    /// Returns the subcommand's error.
     pub(crate) async fn run(
         mut self,
         session: &mut Session,

@@ -17,10 +17,10 @@ pub(crate) struct ClusterPath<'a> {
 }
 
 impl<'a> ClusterPath<'a> {
-    /// Parses `text`. A leading colon, which `sync` requires, is accepted everywhere.
+    /// Parses `text`. A leading colon, which `sync` requires on cluster paths, is accepted by all commands.
     ///
     /// # Errors
-    /// If `text` is empty, is a URI of another file system, or has an invalid host or name.
+    /// Fails if `text` is empty, is a URI of another file system, or has an invalid host or name.
     pub(crate) fn parse(text: &'a str) -> Result<Self, String> {
         let text = text.strip_prefix(':').unwrap_or(text);
         let first_name = text.split('/').next().unwrap_or_default();
@@ -39,7 +39,7 @@ impl<'a> ClusterPath<'a> {
             }
             None => Self { namenode: None, path: text },
         };
-        // Every home directory has this depth.
+        // Validate the path against a placeholder, which has the same depth as every real home directory.
         parsed.resolve(|| Ok("/user/NAME".to_owned()))?;
         Ok(parsed)
     }
@@ -82,7 +82,7 @@ impl<'a> ClusterPath<'a> {
     /// Returns the absolute path. It ends with a slash if the argument can only mean a directory.
     ///
     /// # Errors
-    /// If the result is invalid, or the path is relative and `home` fails.
+    /// Fails if the result is not a valid path, or if the path is relative and `home` fails.
     pub(crate) fn resolve(
         &self,
         home: impl FnOnce() -> Result<String, String>,
@@ -99,10 +99,10 @@ pub(crate) fn is_marked(text: &str) -> bool {
     text.starts_with(':') || strip_cluster_scheme(text).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// The home directory of `user`, or of the current user.
+/// Returns the home directory of `user`, or of the current user.
 ///
 /// # Errors
-/// If the user name would lead to another directory, or be expanded as a pattern.
+/// Fails if the user name would resolve to another directory (such as `..`), or be expanded as a pattern.
 pub(crate) fn home_directory(user: Option<&str>) -> Result<String, String> {
     let user = user.map_or_else(system_user, ToOwned::to_owned);
     let home = format!("/user/{user}");
@@ -115,7 +115,7 @@ pub(crate) fn home_directory(user: Option<&str>) -> Result<String, String> {
 /// Appends `path` to the absolute or empty `base`, resolving `.` and `..`.
 ///
 /// # Errors
-/// If the result is above the root or is not a valid path.
+/// Fails if the result is above the root or is not a valid path.
 pub(crate) fn join(base: &str, path: &str) -> Result<FsPath, String> {
     let mut names = Vec::new();
     for name in base.split('/').chain(path.split('/')) {

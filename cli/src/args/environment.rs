@@ -19,10 +19,10 @@ const LISTS: [&str; 5] = [
 /// The one variable whose empty value has a meaning: no datanode is local to this client.
 const MAY_BE_EMPTY: &str = "DOLDAM_CLIENT_HOST";
 
-/// Returns if the environment is clean. Otherwise restarts this program with a clean one.
+/// Restarts this program with cleaned `DOLDAM_*` variables, or returns immediately if none needs cleaning.
 ///
 /// # Errors
-/// If the restart fails.
+/// Fails if the program cannot be restarted.
 pub(crate) fn normalize() -> Result<(), String> {
     let changes: Vec<(String, Option<String>)> = std::env::vars_os()
         .filter_map(|(name, value)| {
@@ -47,7 +47,8 @@ pub(crate) fn normalize() -> Result<(), String> {
     Err(failed(command.exec()))
 }
 
-/// The cleaned value, or `None` to unset the variable. Cleaning it again changes nothing, so there is one restart.
+/// Returns the cleaned value, or `None` to unset the variable. Cleaning is idempotent, so the program restarts at most
+/// once.
 fn clean(name: &str, value: &str) -> Option<String> {
     let is_list = LISTS.contains(&name);
     let items = value.split(|char| is_list && char == ',').map(trim);

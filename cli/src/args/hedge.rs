@@ -13,7 +13,7 @@ const RULE: &str = "expected `off`, or the minimum and maximum delay, such as 50
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) enum HedgeChoice {
-    /// Never.
+    /// Never send hedged reads.
     Off,
     /// After an adaptive delay between `min` and `max`.
     After { min: Duration, max: Duration },

@@ -1,4 +1,4 @@
-//! Permissions as `chmod` takes them: `644`, or changes such as `u+rwX,go-w`.
+//! Parses and applies the mode argument of `chmod`: an octal mode such as `644`, or changes such as `u+rwX,go-w`.
 
 use std::str::FromStr;
 
@@ -6,7 +6,7 @@ use doldam_client::Permissions;
 
 /// The sticky bit.
 const STICKY: u32 = 0o1000;
-/// All that `rwx` stand for, of owner, group and others.
+/// The `rwx` bits of the owner, the group and others.
 const EVERYBODY: u32 = 0o777;
 
 /// A new mode, or a change of the current one.
@@ -18,7 +18,7 @@ pub(crate) enum PermissionChange {
     By(Vec<Step>),
 }
 
-/// One step, such as `g+w`.
+/// One symbolic change, such as `g+w`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Step {
     /// The mask of the affected classes: owner, group and others.
@@ -40,7 +40,7 @@ impl PermissionChange {
             Self::By(steps) => steps,
         };
         let bits = steps.iter().fold(before.bits(), |bits, step| step.apply(bits, is_dir));
-        // Steps set no other bits.
+        // This cannot fail: steps set only valid permission bits.
         Permissions::new(bits).unwrap_or(before)
     }
 }

@@ -1,4 +1,4 @@
-//! `admin`: what administrators ask and do.
+//! `admin`: the subcommands for cluster administrators.
 
 pub(crate) mod backup;
 pub(crate) mod balance;
@@ -62,10 +62,10 @@ pub(crate) enum AdminCommand {
     Restore(restore::RestoreArgs),
 }
 
-/// Does it.
+/// Runs the `admin` subcommand.
 ///
 /// # Errors
-/// As the subcommand.
+/// Returns the subcommand's error.
 pub(crate) async fn run(session: &mut Session, command: AdminCommand) -> CommandResult {
     match command {
         AdminCommand::Report(args) => report::run(session, args).await,

@@ -1,4 +1,4 @@
-//! `append`: adds local files and standard input to the end of a file in the cluster.
+//! `append`: appends local files or standard input to a file in the cluster.
 
 use std::fmt;
 use std::fs::File;
@@ -80,10 +80,10 @@ impl fmt::Display for AppendedRecord {
     }
 }
 
-/// Does it.
+/// Runs `append`.
 ///
 /// # Errors
-/// If anything fails: nothing is added then.
+/// Fails if a source cannot be read or the write to the cluster fails. Nothing is appended in that case.
 pub(crate) async fn run(session: &mut Session, args: AppendArgs) -> CommandResult {
     let start = session.now();
     let target = remote_path(&args.target)?;
@@ -114,7 +114,8 @@ pub(crate) async fn run(session: &mut Session, args: AppendArgs) -> CommandResul
     Ok(ExitCode::Done)
 }
 
-/// Looks at every source before anything is opened in the cluster; returns their length, if it is known.
+/// Checks every source before the cluster file is opened. Returns their total length, or `None` if any source is a
+/// stream.
 fn check_sources(sources: &[PathBuf]) -> Result<Option<u64>, CommandError> {
     if sources.iter().filter(|source| is_stdin(source)).count() > 1 {
         return Err(CommandError::request(
@@ -146,7 +147,7 @@ fn is_stdin(source: &Path) -> bool {
     source.as_os_str() == "-"
 }
 
-/// Also returns how much was appended of each regular file.
+/// Appends all sources to `target`. Returns the write report, and how much of each regular file was appended.
 async fn append<'a>(
     client: &Client,
     sources: &'a [PathBuf],
@@ -160,7 +161,7 @@ async fn append<'a>(
         match append_one(&mut writer, source, target, advance).await {
             Ok(prefix) => prefixes.extend(prefix.map(|prefix| (source.as_path(), prefix))),
             Err(error) => {
-                // If this fails too, the lease expires with the same result.
+                // If aborting fails too, the append is discarded when the lease expires.
                 drop(writer.abandon().await);
                 return Err(error);
             }
@@ -192,14 +193,15 @@ async fn append_one(
     }
 }
 
-/// Whether `file` is a regular file with a byte where its size says that it ends. Files in /proc and /sys are not.
+/// Whether `file` is a regular file whose reported size is real, tested by reading its last byte. Files in /proc and
+/// /sys fail this test.
 fn has_true_size(file: &File) -> bool {
     let metadata = file.metadata().ok().filter(std::fs::Metadata::is_file);
     let last = metadata.and_then(|metadata| metadata.len().checked_sub(1));
     last.is_some_and(|last| file.read_exact_at(&mut [0], last).is_ok())
 }
 
-/// Opens a file; if it is a pipe that waits for its other end, so not on this thread.
+/// Opens a file on a separate thread, because opening a named pipe blocks until it has a writer.
 async fn open(path: &Path) -> std::io::Result<File> {
     let path = path.to_owned();
     let opened = tokio::task::spawn_blocking(move || File::open(path)).await;

@@ -1,4 +1,4 @@
-//! `bench`: how fast this cluster is, seen from here, and what failures cost in one of its own.
+//! `bench`: measures the cluster's performance from this machine, and the impact of failures in a temporary cluster.
 
 pub(crate) mod faults;
 pub(crate) mod io;
@@ -16,9 +16,10 @@ use tokio::io::AsyncWriteExt;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 
-/// Random bytes that are written again and again; more than a disk might fold.
+/// The size of the random data that benchmarks write repeatedly. It is large so that a disk cannot compress or
+/// deduplicate the repetitions.
 const PATTERN_BYTES: usize = 16 << 20;
-/// Bytes handed to a writer at a time.
+/// The number of bytes per write call.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Measure throughput, operation rates and the impact of failures.
@@ -32,10 +33,10 @@ pub(crate) enum BenchCommand {
     Faults(faults::FaultsArgs),
 }
 
-/// Does it.
+/// Runs the `bench` subcommand.
 ///
 /// # Errors
-/// As the subcommand.
+/// Returns the subcommand's error.
 pub(crate) async fn run(session: &mut Session, command: BenchCommand) -> CommandResult {
     match command {
         BenchCommand::Io(args) => io::run(session, args).await,
@@ -47,13 +48,13 @@ pub(crate) async fn run(session: &mut Session, command: BenchCommand) -> Command
     }
 }
 
-/// A directory of its own for one benchmark.
+/// A temporary directory in the cluster for one benchmark run.
 struct Workplace {
     path: FsPath,
 }
 
 impl Workplace {
-    /// Makes it below `parent`.
+    /// Creates a directory with a random name under `parent`.
     async fn make(session: &Session, client: &Client, parent: &str) -> Result<Self, CommandError> {
         let name = format!("doldam-bench-{:016x}", session.seams.random.next_u64());
         let path = crate::transfer::destination::remote_path(parent)?;
@@ -63,12 +64,12 @@ impl Workplace {
         Ok(Self { path })
     }
 
-    /// A path in it.
+    /// Returns the path of `name` in this directory.
     fn child(&self, name: &str) -> String {
         format!("{}/{name}", self.path)
     }
 
-    /// Deletes it with all that is in it.
+    /// Deletes the directory recursively.
     async fn remove(&self, client: &Client) -> Result<(), CommandError> {
         let removed = client.delete(&self.path, true).await;
         removed.map_err(CommandError::cluster("delete", &self.path))
@@ -79,14 +80,14 @@ fn bad_parent(parent: &str, error: &PathError) -> CommandError {
     CommandError::request(format!("{parent}: {error}"), "choose another --path")
 }
 
-/// Bytes to write, the same again and again.
+/// Returns the random bytes that a benchmark writes repeatedly.
 fn pattern(session: &Session) -> Vec<u8> {
     let mut pattern = vec![0; PATTERN_BYTES];
     session.seams.random.fill(&mut pattern);
     pattern
 }
 
-/// Stores a file of `bytes` from memory.
+/// Writes a file of `bytes` bytes to the cluster by repeating `pattern`.
 async fn write_file(
     client: &Client,
     path: &str,
@@ -112,7 +113,7 @@ async fn write_file(
     writer.close().await.map(drop).map_err(error())
 }
 
-/// The middle of `values`, or between the two in the middle.
+/// Returns the median of `values`, or 0 if there are none.
 fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

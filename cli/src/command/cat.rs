@@ -1,4 +1,4 @@
-//! `cat`: files, one after another, to standard output.
+//! `cat`: writes files to standard output, one after another.
 
 use doldam_client::Client;
 
@@ -23,18 +23,18 @@ pub(crate) struct CatArgs {
     pub(crate) paths: Vec<String>,
 }
 
-/// Does it.
+/// Runs `cat`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: CatArgs) -> CommandResult {
     pour(session, &args.paths).await
 }
 
-/// Writes the content of everything that `typed` means to standard output.
+/// Writes the content of all files that match the paths or patterns in `typed` to standard output.
 ///
 /// # Errors
-/// As [`run`].
+/// Fails in the same cases as [`run`].
 pub(crate) async fn pour(session: &mut Session, typed: &[String]) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -52,7 +52,7 @@ pub(crate) async fn pour(session: &mut Session, typed: &[String]) -> CommandResu
     Ok(outcomes.exit_code())
 }
 
-/// Returns whether anyone still reads.
+/// Writes one file to `sink`. Returns false if the reader of standard output has closed it.
 async fn pour_one(
     session: &Session,
     client: &Client,

@@ -101,7 +101,7 @@ impl fmt::Display for CheckRecord {
 /// Prints or checks the digests.
 ///
 /// # Errors
-/// If the list cannot be opened, the cluster cannot be reached or standard output fails.
+/// Fails if the list cannot be opened, the cluster is unreachable, or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: ChecksumArgs) -> CommandResult {
     if let Some(list) = &args.check {
         let base = args.base.as_deref().map(remote_path).transpose()?;

@@ -1,4 +1,4 @@
-//! `chgrp`: which group files and directories belong to.
+//! `chgrp`: changes the group of files and directories.
 
 use crate::args::parse_account;
 use crate::command::chown::{NewOwner, give};
@@ -23,10 +23,10 @@ pub(crate) struct ChgrpArgs {
     pub(crate) tree: TreeArgs,
 }
 
-/// Does it.
+/// Runs `chgrp`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: ChgrpArgs) -> CommandResult {
     give(session, &args.tree, NewOwner::group(args.group)).await
 }

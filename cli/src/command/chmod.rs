@@ -1,4 +1,4 @@
-//! `chmod`: who may do what with files and directories.
+//! `chmod`: changes the permissions of files and directories.
 
 use std::fmt;
 
@@ -47,10 +47,10 @@ impl fmt::Display for ChmodRecord {
     }
 }
 
-/// Does it.
+/// Runs `chmod`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: ChmodArgs) -> CommandResult {
     let change = args.change;
     change_each(session, &args.tree, async |client, entry| {

@@ -1,4 +1,4 @@
-//! `chown`: whose files and directories are.
+//! `chown`: changes the owner and group of files and directories.
 
 use std::fmt;
 use std::str::FromStr;
@@ -27,7 +27,7 @@ pub(crate) struct ChownArgs {
     pub(crate) tree: TreeArgs,
 }
 
-/// Whose something is to be.
+/// The new owner and group. `None` leaves the current one unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NewOwner {
     owner: Option<String>,
@@ -35,7 +35,7 @@ pub(crate) struct NewOwner {
 }
 
 impl NewOwner {
-    /// Another group, and the same owner.
+    /// Returns a change that sets the group and keeps the owner.
     pub(crate) fn group(group: String) -> Self {
         Self { owner: None, group: Some(group) }
     }
@@ -76,18 +76,18 @@ impl fmt::Display for ChownRecord {
     }
 }
 
-/// Does it.
+/// Runs `chown`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: ChownArgs) -> CommandResult {
     give(session, &args.tree, args.to).await
 }
 
-/// Gives what `tree` names to somebody.
+/// Sets the owner and group of all paths that `tree` selects.
 ///
 /// # Errors
-/// As [`run`].
+/// Fails in the same cases as [`run`].
 pub(crate) async fn give(session: &mut Session, tree: &TreeArgs, to: NewOwner) -> CommandResult {
     let NewOwner { owner, group } = to;
     change_each(session, tree, async |client, entry| {

@@ -36,10 +36,10 @@ pub(crate) struct CompletionsArgs {
     shell: Shell,
 }
 
-/// Prints the script.
+/// Prints the completion script.
 ///
 /// # Errors
-/// If standard output fails.
+/// Fails if the shell is not supported or standard output cannot be written.
 pub(crate) fn run(session: &mut Session, args: CompletionsArgs) -> CommandResult {
     let name = args.shell.to_string();
     let script = registration(&name).ok_or_else(|| {

@@ -1,4 +1,4 @@
-//! `concat`: joins files in the cluster.
+//! `concat`: concatenates files within the cluster.
 
 use std::fmt;
 use std::slice;
@@ -62,10 +62,10 @@ impl fmt::Display for JoinedRecord {
     }
 }
 
-/// Does it.
+/// Runs `concat`.
 ///
 /// # Errors
-/// If any of the files cannot be joined.
+/// Fails if any of the files cannot be concatenated.
 pub(crate) async fn run(session: &mut Session, args: ConcatArgs) -> CommandResult {
     let target = remote_path(&args.target)?;
     let settings = session.settings.clone().with_parallel(&args.parallel);
@@ -76,7 +76,7 @@ pub(crate) async fn run(session: &mut Session, args: ConcatArgs) -> CommandResul
         while let Some(entry) = found.next().await {
             let entry = entry?;
             must_be_file("join", &entry)?;
-            // A pattern may well match the file that the others are appended to.
+            // Skip the target file itself if a source pattern happens to match it.
             if entry.path != target || typed == &args.target {
                 sources.push(entry.path);
             }
@@ -91,7 +91,7 @@ pub(crate) async fn run(session: &mut Session, args: ConcatArgs) -> CommandResul
         }
     }
     session.progress.start("concat");
-    // Its length is not known: blocks that were not full are made anew, together with what comes behind.
+    // The number of bytes to copy is unknown: a partial block is rewritten, together with the data that follows it.
     session.progress.expect_file(0);
     let progress = session.progress.start_file(target.as_str(), None);
     let defaults = ConcatOptions::default();

@@ -1,4 +1,4 @@
-//! `count`: how many directories, files and bytes there are, and what the quotas leave.
+//! `count`: prints the numbers of directories, files and bytes, and the remaining quotas.
 
 use std::fmt;
 
@@ -81,10 +81,10 @@ struct CountRecord {
     human: bool,
 }
 
-/// Does it.
+/// Runs `count`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: CountArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -111,7 +111,7 @@ impl CountRecord {
         entry: &RemoteEntry,
         args: &CountArgs,
     ) -> Result<Self, CommandError> {
-        // What is in the trash takes its part of a quota all the same.
+        // The trash is left out of the totals, but still counts against quotas.
         let (with_trash, policy) = (usage_of(entry)?, entry.status.policy);
         let usage = without_trash(client, entry, with_trash).await?;
         let names = entry.status.below.map_or(0, |below| below.names());

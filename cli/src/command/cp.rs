@@ -1,4 +1,4 @@
-//! `cp`: copies within the cluster, by its datanodes.
+//! `cp`: copies files within the cluster. The datanodes copy the data.
 
 pub(crate) mod tree;
 
@@ -79,10 +79,10 @@ impl fmt::Display for CopiedRecord {
     }
 }
 
-/// Does it.
+/// Runs `cp`.
 ///
 /// # Errors
-/// If nothing could even be tried; what fails of several sources is counted instead.
+/// Fails if copying cannot start at all. Failures of individual sources are reported and affect only the exit code.
 pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
     let start = session.now();
     let target = remote_path(&args.target)?;
@@ -147,7 +147,7 @@ pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
     Ok(outcomes.exit_code())
 }
 
-/// Hands back a source that can be copied.
+/// Returns `source` if it can be copied. A directory needs `-r` and must not contain the target.
 fn check(
     source: RemoteEntry,
     target: &FsPath,
@@ -169,7 +169,7 @@ fn check(
     Ok(source)
 }
 
-/// Copies one file after another.
+/// The client and options that all file copies of one `cp` command share.
 struct Copy {
     client: Client,
     options: CopyOptions,

@@ -75,7 +75,7 @@ pub(crate) struct DatanodeArgs {
 /// Runs the datanode until a signal stops it.
 ///
 /// # Errors
-/// If it cannot start or had to stop.
+/// Fails if the datanode cannot start, or stops because of an error.
 pub(crate) async fn run(session: &mut Session, args: DatanodeArgs) -> CommandResult {
     if let Some(dir) = &args.prepare_dir {
         return prepare(session, dir);
@@ -120,7 +120,7 @@ fn prepare(session: &Session, dir: &Path) -> CommandResult {
 
 fn configured(session: &Session, args: &DatanodeArgs) -> Result<DatanodeConfig, CommandError> {
     let mut config = session.file.datanode.clone();
-    // What was typed for this command or all of them wins over the section of the file.
+    // `--namenode` and `DOLDAM_NAMENODE` override the `[datanode]` section of the configuration file.
     let typed_or_set = !session.global.namenode.is_empty();
     if typed_or_set || config.namenodes == DatanodeConfig::default().namenodes {
         config.namenodes.clone_from(&session.settings.namenodes);

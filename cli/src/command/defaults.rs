@@ -96,10 +96,10 @@ impl DefaultsRecord {
     }
 }
 
-/// Runs the subcommand.
+/// Runs the `defaults` subcommand.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, command: DefaultsCommand) -> CommandResult {
     let (paths, replication, block_bytes) = match command {
         DefaultsCommand::Ls(args) => return list(session, &args.paths).await,

@@ -1,4 +1,4 @@
-//! `df`: how much room there is.
+//! `df`: shows the capacity and free space of the cluster and its datanodes.
 
 use std::fmt;
 
@@ -72,10 +72,10 @@ impl fmt::Display for RoomRecord {
     }
 }
 
-/// Does it.
+/// Runs `df`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: DfArgs) -> CommandResult {
     let client = session.connect().await?;
     let report = client.cluster_totals().await;

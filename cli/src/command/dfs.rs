@@ -128,7 +128,7 @@ async fn dispatch(shell: &mut Shell<'_>, mut call: Call) -> Outcome {
     }
 }
 
-/// `-help` and `-usage`.
+/// Implements `-help` and `-usage`.
 fn help(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     if call.operands.is_empty() {
         return verbs::overview().iter().try_for_each(|line| shell.print(line));

@@ -1,4 +1,5 @@
-//! `doctor`: tries the way to every server, and says what to do, the most urgent first.
+//! `doctor`: checks the connection to every server and the cluster's health, and lists problems with suggested fixes,
+//! the most urgent first.
 
 mod findings;
 pub(super) mod members;
@@ -22,9 +23,9 @@ use crate::output::size::{human_bytes, human_millis};
 use crate::output::table::table;
 use crate::session::Session;
 
-/// Longest wait for one step of one server, unless --timeout says otherwise.
+/// The timeout for each step of probing a server, unless `--timeout` is given.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
-/// Servers that are tried at once.
+/// The number of servers that are probed concurrently.
 const PARALLEL: usize = 64;
 
 /// Diagnose the cluster from this machine and suggest fixes.
@@ -64,10 +65,10 @@ struct Examination {
     is_restricted: bool,
 }
 
-/// Does it.
+/// Runs `doctor`.
 ///
 /// # Errors
-/// If standard output fails.
+/// Fails if standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResult {
     let within = session.settings.timeout.unwrap_or(STEP_TIMEOUT);
     let namenodes = session.settings.namenodes.clone();
@@ -118,7 +119,8 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
     }
     examined.findings = findings;
     let code = examined.exit_code();
-    // An open cluster is a choice, so this warning does not change the exit code.
+    // Added after the exit code is computed: running without security is a valid choice, so this warning does not
+    // affect it.
     examined.findings.extend(security::exposure(
         &examined.namenodes,
         examined.report.as_ref(),
@@ -130,7 +132,7 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
     Ok(code)
 }
 
-/// What the namenode knows of the cluster.
+/// Connects to the namenode, and fetches the cluster status and the re-replication report.
 async fn ask(
     session: &Session,
     within: Duration,
@@ -247,7 +249,7 @@ fn datanodes(status: &ClusterStatus, probes: &[Probe]) -> String {
     table(header, rows.collect(), &[0, 4, 5, 6, 7, 8])
 }
 
-/// The address behind the name, or the step that failed.
+/// Formats the outcome of a probe: the resolved address, or the step that failed.
 fn reached(probe: &Probe) -> String {
     match &probe.failure {
         Some(failure) => format!("NO: {}", findings::step(failure.step)),
@@ -259,7 +261,8 @@ fn time(micros: Option<u64>) -> String {
     micros.map_or_else(dash, human_millis)
 }
 
-/// How long a block takes in each data folder, a line for each; their paths if there are several.
+/// Formats the time that syncing a block takes in each data directory, one per line. Paths are included if there are
+/// several.
 fn syncs(folders: &[VolumeReport]) -> String {
     let sync = |folder: &VolumeReport| time(Some(folder.sync_us).filter(|micros| *micros > 0));
     match folders {
@@ -272,7 +275,7 @@ fn syncs(folders: &[VolumeReport]) -> String {
     }
 }
 
-/// `+3 ms`.
+/// Formats a clock offset, such as `+3 ms`.
 fn clock(ahead_ms: i64) -> String {
     format!("{ahead_ms:+} ms")
 }

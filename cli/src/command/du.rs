@@ -1,4 +1,4 @@
-//! `du`: how much is in each directory, from the totals that the namenode keeps.
+//! `du`: shows the disk usage of directories, using the content summaries that the namenode maintains.
 
 use std::fmt;
 
@@ -83,10 +83,10 @@ impl fmt::Display for UsageRecord {
     }
 }
 
-/// Does it.
+/// Runs `du`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: DuArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -98,8 +98,8 @@ pub(crate) async fn run(session: &mut Session, args: DuArgs) -> CommandResult {
     Ok(outcomes.exit_code())
 }
 
-/// Prints what is below `entry` as far down as asked for, each directory behind what is in it. A directory that cannot
-/// be listed is said and counted, and the others go on.
+/// Prints the usage of `entry` and its descendants down to the requested depth, each directory after its contents. A
+/// directory that cannot be listed is reported as a failure, and the walk continues.
 async fn show(
     session: &mut Session,
     client: &Client,

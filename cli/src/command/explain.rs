@@ -1,4 +1,5 @@
-//! `explain`: where the blocks of a file are and why, and what repair has to do with them.
+//! `explain`: shows where the replicas of a file's blocks are, why they are there, and the state of their
+//! re-replication.
 
 use std::fmt;
 use std::slice;
@@ -15,7 +16,7 @@ use crate::session::Session;
 use crate::tree::expansion::expand;
 use crate::tree::sources::Outcomes;
 
-/// Blocks asked for at once.
+/// The number of blocks that are fetched per request.
 const PAGE_BLOCKS: u32 = 256;
 
 /// Explain a file's block placement, and why its re-replication is waiting.
@@ -42,13 +43,13 @@ pub(crate) struct ExplainArgs {
     all: bool,
 }
 
-/// Blocks that are shown if nothing else is asked for.
+/// The number of blocks that are shown without `--all` or `--block`.
 const SHOWN_BLOCKS: u32 = 10;
 
 /// A block of a file, with the reasons for its placement.
 #[derive(Debug, Serialize)]
 struct BlockRecord<'a> {
-    /// The file.
+    /// Path of the file.
     path: &'a str,
     /// The file's replication factor.
     wanted: u32,
@@ -56,10 +57,10 @@ struct BlockRecord<'a> {
     block: ExplainedBlock,
 }
 
-/// Does it.
+/// Runs `explain`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: ExplainArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -122,7 +123,7 @@ async fn ask(
     client.explain(path, first, max).await.map_err(CommandError::cluster("explain", path))
 }
 
-/// Another file took the path, or it was cut, while its blocks were listed.
+/// Fails if the file was replaced or truncated while its blocks were being listed.
 fn check_same(path: &str, inode: InodeId, file: &ExplainedFile) -> Result<(), CommandError> {
     if file.status.inode == inode && !file.blocks.is_empty() {
         return Ok(());
@@ -131,7 +132,7 @@ fn check_same(path: &str, inode: InodeId, file: &ExplainedFile) -> Result<(), Co
     Err(CommandError::Unmet { what, next_step: "run the command again".to_owned() })
 }
 
-/// Prints the blocks, and says how many there were.
+/// Prints the blocks in `file`, and returns their number.
 fn print(session: &mut Session, path: &str, file: ExplainedFile) -> Result<u32, CommandError> {
     let (wanted, mut printed) = (file.status.replication, 0);
     for block in file.blocks {

@@ -1,4 +1,4 @@
-//! `find`: everything below a directory that passes all tests.
+//! `find`: recursively lists the files and directories that pass all given tests.
 
 use std::str::FromStr;
 
@@ -88,7 +88,7 @@ enum Kind {
     D,
 }
 
-/// A number with what to compare it by.
+/// A numeric comparison, written as `N` (exactly), `+N` (more) or `-N` (less).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bound<T> {
     Exactly(T),
@@ -119,7 +119,7 @@ impl FromStr for Days {
     }
 }
 
-/// Permissions to compare with.
+/// The `--perm` test: an entry must have exactly, all, or any of these permission bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Perm {
     Exactly(u32),
@@ -181,10 +181,10 @@ impl<T> Bound<T> {
     }
 }
 
-/// Does it.
+/// Runs `find`.
 ///
 /// # Errors
-/// If a pattern is malformed, the cluster cannot be reached or standard output fails.
+/// Fails if a pattern is malformed, the cluster is unreachable, or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: FindArgs) -> CommandResult {
     let tests = Tests {
         name: args.name.as_deref().map(name_matcher).transpose()?,
@@ -215,10 +215,10 @@ pub(crate) async fn run(session: &mut Session, args: FindArgs) -> CommandResult 
     Ok(outcomes.exit_code())
 }
 
-/// What an entry has to pass.
+/// The tests that an entry must pass to be printed.
 struct Tests {
     name: Option<NamePattern>,
-    /// In lower case.
+    /// The `--iname` pattern, converted to lower case.
     iname: Option<NamePattern>,
     whole_path: Option<NamePattern>,
     kind: Option<Kind>,
@@ -334,7 +334,7 @@ mod tests {
 
     #[test]
     fn whose_it_is_and_who_may_use_it() {
-        let file = status(FileKind::File, 0, 0); // ann's, of analysts, 0644
+        let file = status(FileKind::File, 0, 0); // Owner ann, group analysts, mode 0644.
         for (perm, expected) in [
             ("644", true),
             ("640", false),

@@ -1,4 +1,4 @@
-//! `fsck`: the health of files, by the replicas that the namenode knows of.
+//! `fsck`: reports the health of files, based on the replicas that the namenode knows about.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,7 +46,7 @@ pub(crate) struct FsckArgs {
     all: bool,
 }
 
-/// A file as checked; with `--json` with the fields of [`CheckedFile`].
+/// The result of checking one file. `--json` prints the fields of [`CheckedFile`].
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 struct FileRecord(CheckedFile);
@@ -77,7 +77,7 @@ impl fmt::Display for FileRecord {
     }
 }
 
-/// Which of the live replicas are not counted on.
+/// Formats the number of live replicas that are not confirmed yet, or returns an empty string if there are none.
 fn unconfirmed(block: &FsckBlock) -> String {
     match block.unconfirmed {
         0 => String::new(),
@@ -85,14 +85,14 @@ fn unconfirmed(block: &FsckBlock) -> String {
     }
 }
 
-/// How many files are how healthy.
+/// The number of files in each state of health.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Findings {
     healthy: u64,
     under_replicated: u64,
     corrupt: u64,
     missing: u64,
-    /// Files whose only finding is the placement of their replicas.
+    /// Files whose only problem is the placement of their replicas.
     misreplicated: u64,
 }
 
@@ -132,10 +132,10 @@ impl Findings {
     }
 }
 
-/// Does it.
+/// Runs `fsck`.
 ///
 /// # Errors
-/// If nothing is at the path, the cluster does not answer or standard output fails.
+/// Fails if the path does not exist, the cluster does not respond, or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: FsckArgs) -> CommandResult {
     let path = remote_path(&args.path)?;
     let client = session.connect().await?;
@@ -159,7 +159,7 @@ pub(crate) async fn run(session: &mut Session, args: FsckArgs) -> CommandResult 
         outcomes.take(session, checked)?;
     }
     if outcomes.tally().failed() > 0 {
-        // Nobody knows of the rest whether it is healthy.
+        // Print no verdict, because some files could not be checked.
         return Ok(outcomes.exit_code());
     }
     if !session.output.is_json() && !session.global.quiet {
@@ -169,8 +169,8 @@ pub(crate) async fn run(session: &mut Session, args: FsckArgs) -> CommandResult 
     Ok(if findings.any() { ExitCode::AnswerIsNo } else { ExitCode::Done })
 }
 
-/// Checks the files below `path` that come after `last`, and advances `last`. A closed pipe is an error only if there
-/// are findings.
+/// Checks the files under `path` that come after `last`, and advances `last`. If standard output is closed, checking
+/// continues until the first problem is found.
 async fn check(
     session: &mut Session,
     client: &Client,
@@ -191,7 +191,8 @@ async fn check(
         findings.add(health, is_misreplicated);
         if all || health != BlockHealth::Healthy || is_misreplicated {
             match session.output.record(&FileRecord(file)) {
-                // Nobody reads on, but the exit code is an answer, too: it is certain from the first finding on.
+                // Standard output is closed, but the exit code still matters. It is not known until the first problem
+                // is found, so keep checking.
                 Err(error) if error.is_closed_pipe() && !findings.any() => {}
                 told => told?,
             }
@@ -205,7 +206,7 @@ fn comes_after(path: &str, other: &str) -> bool {
     path.split('/').gt(other.split('/'))
 }
 
-/// How a block is, in a word.
+/// Returns the label for a block's health.
 pub(crate) fn word(health: BlockHealth) -> &'static str {
     match health {
         BlockHealth::Healthy => "healthy",
@@ -221,7 +222,7 @@ mod tests {
 
     use super::*;
 
-    /// The text for a file with three wanted replicas and this one block.
+    /// Returns the printed text for a file with a replication factor of 3 and this one block.
     fn printed(block: wire::FsckBlock) -> String {
         let file = wire::FsckFile {
             path: "/a".to_owned(),

@@ -121,7 +121,7 @@ impl fmt::Display for FetchedRecord {
 /// Downloads the sources.
 ///
 /// # Errors
-/// If the download cannot start. Failures of individual files are reported and counted instead.
+/// Fails if the download cannot start. Failures of individual files are reported and affect only the exit code.
 pub(crate) async fn run(session: &mut Session, args: GetArgs) -> CommandResult {
     if !args.is_resumable() {
         return cat::pour(session, &args.operands.sources).await;

@@ -1,4 +1,4 @@
-//! `getfattr`: extended attributes of files and directories.
+//! `getfattr`: shows the extended attributes of files and directories.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -60,10 +60,10 @@ impl fmt::Display for XattrsRecord {
     }
 }
 
-/// Does it.
+/// Runs `getfattr`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: GetfattrArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -110,7 +110,8 @@ async fn look_at(
     Ok(XattrsRecord { path: path.to_string(), attributes, with_values })
 }
 
-/// Text as it is, anything else in hexadecimal; what could be taken for the other is, too.
+/// Formats an attribute value: printable text unchanged, and anything else in hexadecimal. Text that starts with `0x`
+/// is also shown in hexadecimal, because it would be ambiguous.
 fn shown(value: &[u8]) -> String {
     match std::str::from_utf8(value) {
         Ok(text) if !text.starts_with("0x") && !text.contains(char::is_control) => text.to_owned(),

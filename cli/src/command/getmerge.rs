@@ -1,4 +1,4 @@
-//! `getmerge`: several files, one behind the other, as one local file.
+//! `getmerge`: downloads several files and concatenates them into one local file.
 
 use std::fmt;
 use std::fs::Permissions;
@@ -71,14 +71,15 @@ impl fmt::Display for MergedRecord {
     }
 }
 
-/// Does it.
+/// Runs `getmerge`.
 ///
 /// # Errors
-/// If anything fails: there is no local file then.
+/// Fails if a source cannot be read or the target cannot be written. The local file is then neither created nor
+/// replaced.
 pub(crate) async fn run(session: &mut Session, args: GetmergeArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
-    // Nothing is fetched if one of them is missing.
+    // Check all sources first, so that nothing is downloaded if one is missing.
     let mut found = expand_files(&client, "get", &args.sources);
     while outcomes.next(session, &mut found).await.is_some() {}
     if outcomes.tally().failed() > 0 {
@@ -101,10 +102,10 @@ pub(crate) async fn run(session: &mut Session, args: GetmergeArgs) -> CommandRes
     let folder = target.parent().filter(|folder| !folder.as_os_str().is_empty());
     let replaced = target.metadata().ok();
     let part = tempfile::Builder::new()
-        // Should it be left behind, `put` and `sync` pass it over.
+        // `put` and `sync` skip files with such names, in case this one is left behind.
         .prefix(".")
         .suffix(".doldam-part")
-        // Less what the umask takes, as with any new file.
+        // The umask is applied to this mode, as for any new file.
         .permissions(Permissions::from_mode(if replaced.is_some() { 0o600 } else { 0o666 }))
         .tempfile_in(folder.unwrap_or(Path::new(".")))
         .map_err(failed())?;
@@ -131,7 +132,8 @@ pub(crate) async fn run(session: &mut Session, args: GetmergeArgs) -> CommandRes
     Ok(ExitCode::Done)
 }
 
-/// Where the file really goes. As with `get` links are followed, and only a regular file is ever replaced.
+/// Resolves the path of the file to write. As with `get`, symbolic links are followed, and only a regular file can be
+/// replaced.
 fn resolve(target: &Path) -> Result<PathBuf, CommandError> {
     match target.metadata() {
         Ok(found) if found.is_file() => {
@@ -141,12 +143,12 @@ fn resolve(target: &Path) -> Result<PathBuf, CommandError> {
             format!("cannot write to {}: it is not a regular file", target.display()),
             "specify a regular file, or `-` for standard output",
         )),
-        // What is wrong with the path shows when it is written to.
+        // Any problem with the path is reported when the file is written.
         Err(_) => Ok(target.to_owned()),
     }
 }
 
-/// One behind the other.
+/// Writes the source files to a sink in sequence, and counts the files and bytes.
 struct Merge<'a> {
     session: &'a Session,
     client: &'a Client,
@@ -166,7 +168,7 @@ impl<'a> Merge<'a> {
         Self { session, client, args, sink, files: 0, bytes: 0 }
     }
 
-    /// Ends early if nobody takes what is written any more; [`Sink::finish`] tells why not.
+    /// Writes all sources. Stops early if the sink stops accepting data; [`Sink::finish`] then reports any error.
     async fn all(&mut self) -> Result<(), CommandError> {
         let mut sources = expand_files(self.client, "get", &self.args.sources);
         while self.sink.is_open()
@@ -182,7 +184,7 @@ impl<'a> Merge<'a> {
                 && let Some(status) = found.next().await
             {
                 let status = status.map_err(CommandError::cluster("list", &entry.path))?;
-                // What a `put` has left unfinished is no file yet.
+                // Skip subdirectories and the temporary files of unfinished uploads.
                 if !status.is_dir() && !is_partial(&status.path) {
                     let path = joined(&entry.path, &status.path)?;
                     self.one(&RemoteEntry { path, status }).await?;

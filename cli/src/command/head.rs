@@ -1,4 +1,4 @@
-//! `head`: the first lines or bytes of files.
+//! `head`: prints the first lines or bytes of files.
 
 use bytes::Bytes;
 use doldam_client::{Client, FsPath};
@@ -11,7 +11,7 @@ use crate::tree::expansion::expand_files;
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::{Outcomes, must_be_file};
 
-/// Bytes fetched at a time.
+/// The number of bytes per read.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Print the first lines of files.
@@ -36,10 +36,10 @@ pub(crate) struct HeadArgs {
     bytes: Option<u64>,
 }
 
-/// Does it.
+/// Runs `head`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: HeadArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -60,13 +60,13 @@ pub(crate) async fn run(session: &mut Session, args: HeadArgs) -> CommandResult 
     Ok(outcomes.exit_code())
 }
 
-/// What stands above each of several files.
+/// Returns the `==> PATH <==` header that precedes each file when several are printed.
 pub(crate) fn title(path: &FsPath, index: usize) -> Bytes {
     let gap = if index == 0 { "" } else { "\n" };
     Bytes::from(format!("{gap}==> {path} <==\n"))
 }
 
-/// What is still to be printed.
+/// The number of lines or bytes that remain to be printed.
 #[derive(Debug, PartialEq, Eq)]
 enum Wanted {
     Lines(u64),
@@ -78,7 +78,7 @@ impl Wanted {
         matches!(self, Self::Lines(0) | Self::Bytes(0))
     }
 
-    /// The part of `chunk` that is wanted; less is wanted afterwards.
+    /// Returns the prefix of `chunk` to print, and subtracts it from the remaining amount.
     fn take(&mut self, mut chunk: Bytes) -> Bytes {
         match self {
             Self::Bytes(left) => {
@@ -99,7 +99,7 @@ impl Wanted {
     }
 }
 
-/// Returns whether anyone still reads.
+/// Prints the start of one file. Returns false if the reader of standard output has closed it.
 async fn print(
     client: &Client,
     entry: &RemoteEntry,

@@ -25,11 +25,11 @@ use crate::signals::Signals;
 use cluster::{Cluster, Counts};
 use folder::{Addresses, Folder};
 
-/// Datanodes of a new folder if nobody says.
+/// The default number of datanodes for a new cluster.
 const DATANODES_DEFAULT: usize = 3;
-/// How long all datanodes may take to become live.
+/// The timeout for all datanodes to become live.
 const LIVE_WITHIN: Duration = Duration::from_secs(30);
-/// Between two looks whether they are.
+/// How often the datanodes are polled while waiting for them to become live.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Run a whole cluster, with its namenodes and datanodes, in one process on this machine.
@@ -159,7 +159,7 @@ impl fmt::Display for ClusterRecord {
 /// Runs the cluster until a signal arrives.
 ///
 /// # Errors
-/// If any part cannot start or had to stop.
+/// Fails if a server cannot start, or stops because of an error.
 pub(crate) async fn run(session: &mut Session, args: LocalArgs) -> CommandResult {
     let mut signals = Signals::listen()?;
     let tasks = BackgroundTasks::default();
@@ -197,7 +197,7 @@ pub(crate) async fn run(session: &mut Session, args: LocalArgs) -> CommandResult
     server::serve(session, "local", &tasks, &mut signals).await
 }
 
-/// Starts all parts and waits until every datanode takes blocks.
+/// Starts all servers, and waits until every datanode is live.
 async fn start(
     session: &Session,
     args: &LocalArgs,
@@ -246,7 +246,8 @@ async fn start(
     Ok(cluster)
 }
 
-/// The number of namenodes to start. It includes every member that has a directory, because they need a quorum.
+/// Returns the number of namenodes to start. It includes every member that has a directory, because the group needs a
+/// quorum.
 fn namenode_count(
     session: &Session,
     args: &LocalArgs,

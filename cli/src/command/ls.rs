@@ -1,4 +1,4 @@
-//! `ls`: what is in directories, page by page.
+//! `ls`: lists directories, fetching their entries a page at a time.
 
 use std::future::ready;
 
@@ -15,7 +15,7 @@ use crate::tree::remote_tree::{
 };
 use crate::tree::sources::Outcomes;
 
-/// Files whose replicas are asked for at once.
+/// The number of files whose live replica counts are requested concurrently for `--live`.
 const QUESTIONS_MAX: usize = 16;
 
 /// List directory contents.
@@ -94,10 +94,10 @@ impl LsArgs {
     }
 }
 
-/// Does it.
+/// Runs `ls`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: LsArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -131,7 +131,8 @@ pub(crate) async fn run(session: &mut Session, args: LsArgs) -> CommandResult {
     if !has_directories {
         return Ok(outcomes.exit_code());
     }
-    // They come last. There may be too many to remember, so they are looked for again.
+    // Directories are listed after the files. There may be too many to keep in memory, so the arguments are expanded
+    // again.
     let mut found = if first.len() > 1 {
         second_look(expand(&client, "list", &args.paths)).boxed_local()
     } else {
@@ -159,7 +160,7 @@ pub(crate) async fn run(session: &mut Session, args: LsArgs) -> CommandResult {
     Ok(outcomes.exit_code())
 }
 
-/// What is in `directory`.
+/// Streams the entries of `directory`.
 fn all_in(
     client: &Client,
     directory: &RemoteEntry,
@@ -178,7 +179,7 @@ fn all_in(
     })
 }
 
-/// What is below `directory`, with whole paths.
+/// Streams all descendants of `directory`, with full paths.
 fn all_below(
     client: &Client,
     directory: RemoteEntry,
@@ -200,7 +201,8 @@ fn all_below(
     })
 }
 
-/// Prints entries as they come; returns whether there are any. What fails is said and counted, and the others go on.
+/// Prints entries as they arrive, and returns whether there were any. A failed entry is reported, and the listing
+/// continues.
 async fn print(
     session: &mut Session,
     client: &Client,
@@ -226,7 +228,7 @@ async fn print(
     Ok(is_any)
 }
 
-/// Good replicas on live nodes of the block that has the fewest.
+/// Returns the smallest number of live replicas among the file's blocks.
 async fn live_replicas(client: &Client, record: &EntryRecord) -> Result<u32, CommandError> {
     let mut files = client.fsck(&record.path, false);
     let mut live = record.replication;

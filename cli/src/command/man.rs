@@ -20,10 +20,10 @@ pub(crate) struct ManArgs {
     dir: Option<PathBuf>,
 }
 
-/// Prints or writes the pages.
+/// Prints the manual page, or writes all pages to `--dir`.
 ///
 /// # Errors
-/// If the pages cannot be written.
+/// Fails if the pages cannot be written.
 pub(crate) fn run(
     session: &mut Session,
     args: ManArgs,

@@ -1,4 +1,4 @@
-//! `mkdir`: makes directories.
+//! `mkdir`: creates directories.
 
 use std::fmt;
 
@@ -42,10 +42,10 @@ impl fmt::Display for MadeRecord {
     }
 }
 
-/// Does it.
+/// Runs `mkdir`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: MkdirArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();

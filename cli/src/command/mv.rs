@@ -1,4 +1,4 @@
-//! `mv`: renames files and directories, each in one step.
+//! `mv`: renames files and directories, each atomically.
 
 use std::fmt;
 use std::pin::pin;
@@ -56,10 +56,11 @@ impl fmt::Display for MovedRecord {
     }
 }
 
-/// Does it.
+/// Runs `mv`.
 ///
 /// # Errors
-/// If the cluster cannot be reached, the target cannot take the sources, or standard output fails.
+/// Fails if the cluster is unreachable, the target is not valid for these sources, or standard output cannot be
+/// written.
 pub(crate) async fn run(session: &mut Session, args: MvArgs) -> CommandResult {
     let target = remote_path(&args.target)?;
     let client = session.connect().await?;
@@ -72,12 +73,13 @@ pub(crate) async fn run(session: &mut Session, args: MvArgs) -> CommandResult {
     }
     let count = outcomes.count_sources(&args.sources, &first);
     let existing = existing(&client, &target).await?;
-    // A directory may get a new name that ends with a slash.
+    // A directory's new name may end with a slash, so use the target without it.
     let typed = if first[0].status.is_dir() { target.as_str() } else { &args.target };
     let placement = place(typed, existing, count)?;
     let names = Names::new("move", target.as_str(), args.replace);
     outcomes.keep_apart(session, &mut sources, count, &args.sources, names).await;
-    // Of others the first that is named goes first: the next one may want the same place, or be in it.
+    // Move sources sequentially unless they are known to be independent: a later one may have the same destination as
+    // an earlier one, or be inside it.
     let moves_max = if are_apart(&args.sources) { CHANGES_MAX } else { 1 };
     let rename = async |source: &RemoteEntry| {
         rename(&client, &source.path, &target, &placement, args.replace).await

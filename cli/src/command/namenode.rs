@@ -1,4 +1,4 @@
-//! `namenode`: runs the metadata server.
+//! `namenode`: runs a namenode.
 
 mod recover;
 mod recover_admin;
@@ -131,11 +131,11 @@ enum SecureChoice {
     /// Refuse connections without credentials.
     #[value(alias = "true", alias = "1")]
     Required,
-    /// Accept them while the cluster is converted. This protects nothing.
+    /// Accept connections without credentials while the cluster is converted. This protects nothing.
     Permissive,
 }
 
-/// An operation that needs a namenode's directory.
+/// A recovery operation that needs access to a namenode's directory.
 #[derive(Debug, clap::Subcommand)]
 enum NamenodeCommand {
     Recover(recover::RecoverArgs),
@@ -152,7 +152,7 @@ impl NamenodeArgs {
 /// Runs the namenode until a signal arrives.
 ///
 /// # Errors
-/// If it cannot start or had to stop.
+/// Fails if the namenode cannot start, or stops because of an error.
 pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandResult {
     match args.command {
         Some(NamenodeCommand::Recover(args)) => return recover::run(session, args).await,
@@ -205,7 +205,7 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
 /// A namenode directory that was formatted.
 #[derive(Debug, Serialize)]
 struct FormattedRecord {
-    /// The directory.
+    /// Path of the directory.
     dir: String,
     /// The id of the new cluster.
     cluster_id: String,
@@ -217,7 +217,8 @@ impl fmt::Display for FormattedRecord {
     }
 }
 
-/// Starts a namenode that no datanode can find on a directory without a namespace.
+/// Formats an empty directory by starting a namenode on it. The namenode listens on a random local port, so that no
+/// datanode connects.
 async fn format(
     session: &Session,
     config: NamenodeConfig,
@@ -237,7 +238,7 @@ async fn format(
             "start the namenode without --format",
         ));
     }
-    // The administrator's credentials name the address at which the namenode is going to serve.
+    // The administrator's credentials must contain the namenode's real address, not the temporary one used here.
     let advertise = config.advertise.clone().or_else(|| future_address(&config.listen));
     let listen = "127.0.0.1:0".to_owned();
     let config = NamenodeConfig {
@@ -271,7 +272,7 @@ fn configured(
     if let Some(dir) = &args.dir {
         config.dir.clone_from(dir);
     } else if config.dir == NamenodeConfig::default().dir {
-        // The server's default depends on where it is started: not to be taken without a word.
+        // The built-in default is relative to the working directory, so require an explicit choice instead.
         return Err(CommandError::request(
             "no directory was given for the namenode's metadata",
             "pass --dir, or set `dir` in the [namenode] section of the configuration file",

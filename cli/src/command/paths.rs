@@ -1,6 +1,6 @@
-//! Lists the cluster paths of every command, so that they are resolved in one place.
+//! Lists the cluster path arguments of every command, so that they are resolved in one place.
 //!
-//! A command receives only absolute paths. An argument that is missing here refuses relative paths and URIs.
+//! A command receives only absolute paths. An argument that is not listed here rejects relative paths and URIs.
 
 use std::iter::once;
 
@@ -24,7 +24,7 @@ use crate::tree::resolution::{self, PathArgument, Role, warn_if_name_is_pattern}
 /// Resolves the cluster paths of `command`. Returns the home directory if any path is relative to it.
 ///
 /// # Errors
-/// As [`resolution::resolve`].
+/// Returns the errors of [`resolution::resolve`].
 pub(super) async fn resolve(
     session: &mut Session,
     command: &mut Command,
@@ -77,7 +77,7 @@ fn arguments(command: &mut Command) -> Vec<PathArgument<'_>> {
         Command::Chown(args) => all(Change, &mut args.tree.paths),
         Command::Chgrp(args) => all(Change, &mut args.tree.paths),
         Command::Setfattr(args) => all(Change, &mut args.tree.paths),
-        // Its patterns match deleted paths, so it warns about them itself.
+        // The patterns of `trash restore` match deleted paths, so that command prints its own pattern warnings.
         Command::Trash(TrashCommand::Restore(args)) => all(Write, &mut args.paths),
         Command::Quota(QuotaCommand::Set(args)) => all(Change, &mut args.paths),
         Command::Quota(QuotaCommand::Clear(args)) => all(Change, &mut args.paths),
@@ -121,7 +121,8 @@ async fn resolve_sync(
     args: &mut SyncArgs,
 ) -> Result<Option<String>, CommandError> {
     let is_target_marked = is_marked(&args.target);
-    // With a target in the cluster, such a source is read through Hadoop's protocols, and `sync` resolves it.
+    // If the target is in the cluster, an `hdfs://HOST` source is read through Hadoop's protocols, and `sync` resolves
+    // it.
     let is_hdfs = is_target_marked && is_hdfs_source(&args.source);
     let (role, path) = match (is_marked(&args.source) && !is_hdfs, is_target_marked) {
         (true, true) => {
@@ -131,10 +132,11 @@ async fn resolve_sync(
                  hdfs://HOST:PORT/PATH",
             ));
         }
-        // Not `Read`: a URI that lost its path would overwrite the local directory with the wrong files.
+        // `Write` rather than `Read`, so that a URI without a path is rejected: it would overwrite the local directory
+        // with the wrong files.
         (true, false) => (Role::Write, &mut args.source),
         (false, true) => (if args.delete { Role::Mirror } else { Role::Write }, &mut args.target),
-        // `sync` itself reports this.
+        // Neither side is a cluster path. `sync` reports that error itself.
         (false, false) => return Ok(None),
     };
     let home = resolution::resolve(session, one(role, path)).await?;

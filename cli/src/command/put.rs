@@ -1,4 +1,4 @@
-//! `put`: stores local files, directories and standard input.
+//! `put`: uploads local files, directories and standard input.
 
 pub(crate) mod tree;
 
@@ -87,7 +87,7 @@ pub(crate) struct PutArgs {
 }
 
 impl PutArgs {
-    /// Whether there are files that can be read again.
+    /// Whether the upload can be resumed, which is the case unless it reads standard input.
     pub(crate) fn is_resumable(&self) -> bool {
         !self.sources.iter().any(|source| is_stdin(source))
     }
@@ -150,10 +150,10 @@ impl fmt::Display for StoredRecord {
     }
 }
 
-/// Does it.
+/// Uploads the sources.
 ///
 /// # Errors
-/// If nothing could even be tried; what fails of several sources is counted instead.
+/// Fails if the upload cannot start. Failures of individual files are reported and affect only the exit code.
 pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
     let start = session.now();
     let target = remote_path(&args.target)?;
@@ -221,7 +221,7 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
     Ok(outcomes.exit_code())
 }
 
-/// Whether the sources, of which two are enough, go into the target or become it.
+/// Decides whether the sources are copied into the target or become the target. `sources` holds at most the first two.
 async fn find_place(
     client: &Client,
     args: &PutArgs,
@@ -230,7 +230,7 @@ async fn find_place(
     count: usize,
 ) -> Result<Placement, CommandError> {
     let existing = existing(client, target).await?;
-    // A directory may get a new name that ends with a slash.
+    // A directory's new name may end with a slash, so use the target without it.
     let is_dir = sources.first().is_some_and(|source| source.is_dir());
     let typed = if is_dir { target.as_str() } else { &args.target };
     let needs_directory = count > 1 || typed.ends_with('/');
@@ -256,7 +256,7 @@ async fn find_place(
     Ok(placement)
 }
 
-/// The local paths that are meant, or `-` alone.
+/// Expands the source arguments into local paths. `-` (standard input) must be the only source.
 fn expand_sources(args: &PutArgs) -> Result<FoundPaths, CommandError> {
     if args.is_resumable() {
         return Ok(local_tree::expand(args.sources.clone()));
@@ -280,15 +280,15 @@ fn is_stdin(source: &Path) -> bool {
     source.as_os_str() == "-"
 }
 
-/// Whether the whole of the work is the one file at `source`.
+/// Whether `source` is a single file or stream, rather than a directory.
 fn is_one_file(source: &Path) -> bool {
     is_stdin(source) || matches!(local_tree::kind(source), Ok(kind) if kind != LocalKind::Directory)
 }
 
-/// What is at `target` now.
+/// Returns whether `target` is a file, is a directory, or does not exist.
 ///
 /// # Errors
-/// If the cluster does not answer.
+/// Fails if the cluster does not respond.
 pub(crate) async fn existing(client: &Client, target: &FsPath) -> Result<Existing, CommandError> {
     let status = client.try_stat(target).await.map_err(CommandError::cluster("stat", target))?;
     Ok(match status {
@@ -298,7 +298,7 @@ pub(crate) async fn existing(client: &Client, target: &FsPath) -> Result<Existin
     })
 }
 
-/// How new files are written, as `settings` say.
+/// Returns the replication factor, block size and durability for new files from `settings`.
 pub(crate) fn write_options(settings: &Settings) -> WriteOptions {
     WriteOptions {
         replication: settings.replication,
@@ -321,7 +321,7 @@ fn put_options(settings: &Settings, args: &PutArgs) -> PutOptions {
     }
 }
 
-/// Stores one file after another.
+/// The state shared by all file uploads.
 struct Store {
     shortfalls: Shortfalls,
     client: Client,
@@ -342,7 +342,8 @@ impl Store {
         options.progress = Some(progress.advance());
         let is_kept = self.preserve && !is_stdin(&job.source);
         let kept = is_kept.then(|| PreservedAttributes::of_local(&job.source)).transpose()?;
-        // Its owner may write to it until it has its time, and so may a later try that goes on with it.
+        // Keep the file writable by its owner for now: setting its modification time needs that, and so does resuming
+        // the upload.
         options.create.permissions = kept.map(|kept| preserve::writable(kept.permissions));
         let report = if let LocalKind::File(bytes) = job.kind {
             options.resume = resume::choose(self.resumes, bytes);
@@ -363,12 +364,12 @@ impl Store {
         let seconds = self.clock.clock.now().saturating_sub(start).as_secs_f64();
         let replicas = self.shortfalls.note(&self.client, job.target.as_str(), &report).await;
         let stored = record(&job, &report, replicas, seconds);
-        // The directory around it may be finished from here on.
+        // Releasing the guard allows the parent directory's attributes to be set.
         drop(job.inside);
         Ok(stored)
     }
 
-    /// Gives a directory what it keeps, now that all in it is there.
+    /// Sets a directory's preserved attributes, after all its contents are uploaded.
     async fn finish(
         &self,
         (target, kept): (FsPath, PreservedAttributes),
@@ -378,7 +379,7 @@ impl Store {
         kept.set_in_cluster(&self.client, &target, &now).await
     }
 
-    /// Stores what can only be read from its beginning to its end.
+    /// Uploads a source that can only be read sequentially, such as a pipe or standard input.
     async fn stream(
         &self,
         job: &PutJob,
@@ -397,7 +398,7 @@ impl Store {
     }
 }
 
-/// Opens a pipe; that waits for its other end, so not on this thread.
+/// Opens a named pipe on a separate thread, because the call blocks until the pipe has a writer.
 async fn open_pipe(path: &Path) -> std::io::Result<std::fs::File> {
     let path = path.to_owned();
     let opened = tokio::task::spawn_blocking(move || std::fs::File::open(path)).await;
@@ -422,7 +423,7 @@ fn record(job: &PutJob, report: &WriteReport, replicas: Option<u32>, seconds: f6
     }
 }
 
-/// What all files came to.
+/// The totals over all uploaded files.
 #[derive(Default)]
 struct Totals {
     files: u64,

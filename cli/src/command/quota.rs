@@ -1,4 +1,4 @@
-//! `quota`: how much may be below a directory.
+//! `quota`: manages the name and space quotas of directories.
 
 use std::fmt;
 
@@ -140,10 +140,10 @@ impl QuotaRecord {
     }
 }
 
-/// Does it.
+/// Runs the `quota` subcommand.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, command: QuotaCommand) -> CommandResult {
     let (paths, change) = match command {
         QuotaCommand::Ls(args) => return list(session, &args.paths).await,

@@ -71,7 +71,7 @@ impl fmt::Display for DeletedRecord {
 /// Deletes the paths.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: RmArgs) -> CommandResult {
     let client = session.connect().await?;
     let trash = session.settings.trash && !args.skip_trash;
@@ -116,7 +116,7 @@ impl Moved {
         }
     }
 
-    /// A one-line hint on how to restore them.
+    /// Returns a one-line hint on how to restore these entries from the trash.
     fn restore_hint(&self) -> Option<String> {
         match self.count {
             0 => None,

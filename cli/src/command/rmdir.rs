@@ -1,4 +1,4 @@
-//! `rmdir`: deletes empty directories, and nothing else.
+//! `rmdir`: deletes empty directories.
 
 use std::fmt;
 use std::pin::pin;
@@ -48,18 +48,18 @@ impl fmt::Display for RemovedRecord {
     }
 }
 
-/// Does it.
+/// Runs `rmdir`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: RmdirArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
     let leaves_others = args.ignore_fail_on_non_empty;
     let remove = async |entry: &RemoteEntry| remove(&client, entry, leaves_others).await;
-    // One after the other: what is in a directory may be named before the directory is.
+    // Arguments are processed in order, because a subdirectory may be listed before its parent.
     for typed in &args.paths {
-        // Only `**` finds directories in one another.
+        // Only `**` can match nested directories, which must not be deleted concurrently.
         let is_deep = typed.split('/').any(|name| name == "**");
         let found = expand(&client, "delete", slice::from_ref(typed));
         let removals_max = if is_deep { 1 } else { CHANGES_MAX };

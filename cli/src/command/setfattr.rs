@@ -1,4 +1,4 @@
-//! `setfattr`: notes something about files and directories.
+//! `setfattr`: sets or removes an extended attribute of files and directories.
 
 use std::fmt;
 

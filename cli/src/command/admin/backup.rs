@@ -43,7 +43,7 @@ pub(crate) struct BackupArgs {
 struct BackupRecord {
     /// The local file.
     path: String,
-    /// Its size.
+    /// Size of the backup in bytes.
     bytes: u64,
     /// The id of the cluster.
     cluster_id: String,
@@ -64,10 +64,11 @@ impl fmt::Display for BackupRecord {
     }
 }
 
-/// Runs the command.
+/// Runs `admin backup`.
 ///
 /// # Errors
-/// If the namenode refuses or stops, or the file cannot be written. An existing file is then unchanged.
+/// Fails if the namenode refuses the request or stops, or if the file cannot be written. An existing file is then
+/// unchanged.
 pub(crate) async fn run(session: &mut Session, args: BackupArgs) -> CommandResult {
     let BackupArgs { file: path, overwrite } = args;
     check_target(&path, overwrite)?;
@@ -173,13 +174,13 @@ async fn download(
     Ok(bytes)
 }
 
-/// Runs `work`, which blocks on the disk, so that signals are still handled.
+/// Runs blocking disk I/O on a separate thread, so that signals are still handled meanwhile.
 pub(crate) async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let ended = tokio::task::spawn_blocking(work).await;
     ended.unwrap_or_else(|failure| std::panic::resume_unwind(failure.into_panic()))
 }
 
-/// The error of a command that reads a backup, with the next step for its cause.
+/// Converts an error from reading a backup into a command error with a suitable next step.
 pub(super) fn backup_error(error: BackupError) -> CommandError {
     let next_step = match error {
         BackupError::Io { action, path, source } => {

@@ -1,4 +1,4 @@
-//! `admin balance`: moves blocks from full datanodes to empty ones.
+//! `admin balance`: runs the balancer, which moves blocks from over-utilized datanodes to under-utilized ones.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use crate::exit_code::ExitCode;
 use crate::output::size::{counted, human_bytes, human_seconds};
 use crate::session::Session;
 
-/// Between two looks at a balancing that is waited for.
+/// How often `--wait` polls the balancer's status.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Between two lines about how far it is.
+/// How often `--wait` prints a progress line.
 const TELL_EVERY: Duration = Duration::from_secs(5);
-/// A percent in millionths.
+/// One percent, in parts per million.
 const PERCENT_PPM: f64 = 10_000.0;
 
 /// Move blocks until all datanodes have a similar utilization.
@@ -57,7 +57,7 @@ pub(crate) struct BalanceArgs {
     wait_max: Option<Duration>,
 }
 
-/// How far it is; with `--json` with the fields of [`BalanceReport`].
+/// The balancer's progress. `--json` prints the fields of [`BalanceReport`].
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 pub(crate) struct BalanceRecord(pub(crate) BalanceReport);
@@ -87,10 +87,10 @@ impl fmt::Display for BalanceRecord {
     }
 }
 
-/// Does it.
+/// Starts, stops or queries the balancer, and waits for it if `--wait` is given.
 ///
 /// # Errors
-/// If the cluster does not answer, or the balancing does not end as wanted in time.
+/// Fails if the cluster does not respond, or if the balancer is still running after `--wait-max`.
 pub(crate) async fn run(session: &mut Session, args: BalanceArgs) -> CommandResult {
     let client = session.connect().await?;
     let answer = if args.stop {
@@ -119,7 +119,7 @@ async fn wait(
     let mut told_at = started;
     let failed = || CommandError::cluster("balance", session.cluster_name());
     loop {
-        // A restarted namenode or a new leader knows of no balancing, which must not be taken for its end.
+        // A restarted namenode or a new leader reports no balancer run. Do not mistake that for a finished run.
         if report.threshold_ppm == 0 {
             session
                 .messages
@@ -156,7 +156,7 @@ fn percent(ppm: u32) -> String {
     if percent < 1.0 { format!("{percent:.4} %") } else { format!("{percent:.1} %") }
 }
 
-/// A share from 0.0001 to less than 100 percent, in millionths.
+/// Parses a percentage, at least 0.0001 and less than 100, into parts per million.
 #[expect(clippy::cast_sign_loss, reason = "what is cast is at least 1")]
 fn parse_percent(text: &str) -> Result<u32, String> {
     let number = text.strip_suffix('%').unwrap_or(text).trim();

@@ -1,4 +1,4 @@
-//! `admin decommission`: empties datanodes before they are taken away.
+//! `admin decommission`: moves all replicas off datanodes so that they can be removed.
 
 use crate::command::admin::leaving::{NodesArgs, WaitArgs, change_all};
 use crate::error::{CommandError, CommandResult};
@@ -29,10 +29,10 @@ pub(crate) struct DecommissionArgs {
     force: bool,
 }
 
-/// Does it.
+/// Runs `admin decommission`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: DecommissionArgs) -> CommandResult {
     let client = session.connect().await?;
     let (nodes, force) = (args.nodes.nodes, args.force);

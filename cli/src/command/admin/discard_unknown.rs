@@ -1,4 +1,4 @@
-//! `admin discard-unknown`: stays with an old copy of the namenode's folder.
+//! `admin discard-unknown`: deletes the orphaned replicas left after the namenode was restored from a backup.
 
 use std::fmt;
 
@@ -38,10 +38,10 @@ impl fmt::Display for DiscardedRecord {
     }
 }
 
-/// Does it.
+/// Runs `admin discard-unknown`.
 ///
 /// # Errors
-/// If the cluster does not answer, or the user is no superuser.
+/// Fails if the cluster does not respond, or the user is not a superuser.
 pub(crate) async fn run(session: &mut Session, _args: DiscardUnknownArgs) -> CommandResult {
     let client = session.connect().await?;
     let discarded = client.discard_unknown().await;

@@ -29,7 +29,7 @@ pub(crate) struct ForgetArgs {
     force: bool,
 }
 
-/// A forgotten datanode; with `--json` with the fields of [`ForgottenDatanode`].
+/// A datanode that `admin forget` removed. `--json` prints the fields of [`ForgottenDatanode`].
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 struct ForgottenRecord(ForgottenDatanode);
@@ -45,10 +45,10 @@ impl fmt::Display for ForgottenRecord {
     }
 }
 
-/// Runs the command. A failure for one datanode does not stop the others.
+/// Runs `admin forget`. A failure for one datanode does not stop the others.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: ForgetArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -62,7 +62,8 @@ pub(crate) async fn run(session: &mut Session, args: ForgetArgs) -> CommandResul
     Ok(outcomes.exit_code())
 }
 
-/// Gives a refusal the next step that fits it. The namenode words its own as "cause; next step".
+/// Converts the namenode's refusal into an error with a suitable next step. The namenode formats its reason as "cause;
+/// next step".
 fn explain(node: &str, error: ClientError) -> CommandError {
     match error.refusal() {
         Some(FsError::NotAllowed { path, why }) => {

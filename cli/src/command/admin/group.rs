@@ -31,7 +31,7 @@ pub(crate) enum GroupCommand {
     Remove(Members),
 }
 
-/// A group and some users.
+/// The arguments of `group add` and `group remove`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Members {
     /// The group's name.
@@ -57,10 +57,10 @@ impl fmt::Display for GroupRecord {
     }
 }
 
-/// Runs the command. It stops at the first user that cannot be changed.
+/// Runs `admin group`. Stops at the first user that cannot be changed.
 ///
 /// # Errors
-/// If the cluster is not secured, the caller is not a superuser, or a change is refused.
+/// Fails if the cluster is not secured, the caller is not a superuser, or a change is refused.
 pub(crate) async fn run(session: &mut Session, command: GroupCommand) -> CommandResult {
     let (client, mut change) = (session.connect().await?, UserChange::default());
     let (Members { group, users }, groups, state) = match command {

@@ -19,10 +19,10 @@ use crate::session::Session;
 
 const NAMESERVICE_DEFAULT: &str = "doldam";
 const DEFAULT_FS: &str = "fs.defaultFS";
-/// The longest wait for a member at one of its addresses.
+/// The timeout for connecting to a namenode at one of its addresses.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Hadoop's defaults wait up to 15 s between attempts, which is much longer than an election. Shorter waits need more
-/// attempts.
+/// The failover settings for Hadoop clients. Hadoop's defaults wait up to 15 s between attempts, which is much longer
+/// than an election. Shorter waits need more attempts.
 const FAILOVER: [(&str, &str); 3] = [
     ("dfs.client.failover.sleep.base.millis", "100"),
     ("dfs.client.failover.sleep.max.millis", "1000"),
@@ -81,10 +81,10 @@ impl fmt::Display for HadoopConfRecord {
     }
 }
 
-/// Runs the command.
+/// Runs `admin hadoop-conf`.
 ///
 /// # Errors
-/// If the cluster cannot be reached, or a file cannot be written or would be overwritten.
+/// Fails if the cluster is unreachable, or if a file cannot be written or would be overwritten without `--force`.
 pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandResult {
     let client = session.connect().await?;
     let group = client.members().await;
@@ -131,8 +131,8 @@ pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandR
     Ok(ExitCode::Done)
 }
 
-/// Hadoop clients send their own replication factor and block size, and fail a write if no datanode can replace a
-/// failed one.
+/// Returns the properties for writes. They are needed because Hadoop clients send their own replication factor and
+/// block size, and by default fail a write if no datanode can replace a failed one.
 fn storage_properties(client: &Client) -> Properties {
     let best_effort = "dfs.client.block.write.replace-datanode-on-failure.best-effort";
     Properties::from([
@@ -142,7 +142,7 @@ fn storage_properties(client: &Client) -> Properties {
     ])
 }
 
-/// The first address of `member` that leads to this cluster from here, or else the most likely one.
+/// Returns the first address of `member` at which this machine reaches the cluster, or else the most likely address.
 async fn address_of(
     session: &Session,
     client: &Client,
@@ -175,7 +175,7 @@ fn candidates(group: &Group, member: &Member, configured: &[String]) -> Vec<Stri
         addresses.reverse();
     }
     if group.members.len() == 1 {
-        // Such as a forwarded port that the namenode does not know.
+        // A configured address may be one that the namenode does not know, such as a forwarded port.
         addresses.extend_from_slice(configured);
     }
     addresses.retain(|address| !address.is_empty());
@@ -224,7 +224,7 @@ fn replace(directory: &Path, path: &Path, text: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Java parses a nameservice as the host of a URI.
+/// Validates a nameservice name. It must be a valid host name, because Java parses it as the host of a URI.
 pub(super) fn parse_nameservice(text: &str) -> Result<String, String> {
     let is_valid = text.starts_with(|first: char| first.is_ascii_alphabetic())
         && !text.ends_with('-')

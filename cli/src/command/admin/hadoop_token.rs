@@ -38,7 +38,7 @@ pub(crate) struct HadoopTokenArgs {
 /// A token file for Hadoop's client.
 #[derive(Debug, Serialize)]
 struct HadoopTokenRecord {
-    /// The file.
+    /// Path of the token file.
     file: String,
     /// The user whom it authenticates.
     user: String,
@@ -53,10 +53,10 @@ impl fmt::Display for HadoopTokenRecord {
     }
 }
 
-/// Runs the command.
+/// Runs `admin hadoop-token`.
 ///
 /// # Errors
-/// If there are no valid credentials, a host name does not resolve, or the file cannot be created.
+/// Fails if there are no valid credentials, a host name does not resolve, or the file cannot be created.
 pub(crate) async fn run(session: &mut Session, args: HadoopTokenArgs) -> CommandResult {
     let Some(key) = session.credentials.as_ref().map(|credentials| credentials.key.clone()) else {
         return Err(CommandError::request(

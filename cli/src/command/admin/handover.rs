@@ -26,7 +26,7 @@ pub(crate) struct HandoverArgs {
     to: Option<String>,
 }
 
-/// A completed handover; with `--json` with the fields of [`Handover`].
+/// A completed leadership transfer. `--json` prints the fields of [`Handover`].
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 struct HandoverRecord(Handover);
@@ -41,10 +41,10 @@ impl fmt::Display for HandoverRecord {
     }
 }
 
-/// Runs the command.
+/// Runs `admin handover`.
 ///
 /// # Errors
-/// If there is no leader, the member cannot take over, or the user is not a superuser.
+/// Fails if there is no leader, the member cannot take over, or the user is not a superuser.
 pub(crate) async fn run(session: &mut Session, args: HandoverArgs) -> CommandResult {
     let client = session.connect().await?;
     let to = args.to.as_deref();

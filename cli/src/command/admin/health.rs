@@ -1,4 +1,5 @@
-//! `admin health`: asks one server's health page, for images that have nothing but `doldam` to ask with.
+//! `admin health`: queries one server's health endpoint. It is for container images that have no HTTP client such as
+//! `curl`.
 
 use std::fmt;
 use std::io;
@@ -14,9 +15,9 @@ use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::session::Session;
 
-/// Longest wait for the whole answer, unless --timeout says otherwise.
+/// The timeout for the whole response, unless `--timeout` is given.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
-/// Most bytes of an answer that are read.
+/// The maximum number of response bytes that are read.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
 /// Check the health of one server, and exit with 0 if it is healthy or 1 if it is not.
@@ -61,10 +62,10 @@ impl fmt::Display for HealthRecord {
     }
 }
 
-/// Does it.
+/// Runs `admin health`.
 ///
 /// # Errors
-/// If the page cannot be reached, or answers something else.
+/// Fails if the server is unreachable, or its response is not a health check result.
 pub(crate) async fn run(session: &mut Session, args: HealthArgs) -> CommandResult {
     let limit = session.settings.timeout.unwrap_or(TIMEOUT_DEFAULT);
     let path = match (args.live, args.ready) {
@@ -101,7 +102,8 @@ async fn ask(session: &Session, address: &str, path: &str) -> io::Result<Vec<u8>
     Ok(answer)
 }
 
-/// Whether the server is healthy, and the body; `None` if it is no answer of a health page.
+/// Parses an HTTP response into whether the server is healthy and the JSON body. Returns `None` if the response is not
+/// from a health endpoint.
 fn parse(answer: &[u8]) -> Option<(bool, Value)> {
     let answer = std::str::from_utf8(answer).ok()?;
     let (head, body) = answer.split_once("\r\n\r\n")?;

@@ -65,10 +65,10 @@ impl fmt::Display for JoinTokenRecord {
     }
 }
 
-/// Runs the command.
+/// Runs `admin join-token`.
 ///
 /// # Errors
-/// If the cluster is not secured, or the user is not a superuser.
+/// Fails if the cluster is not secured, or the user is not a superuser.
 pub(crate) async fn run(session: &mut Session, args: JoinTokenArgs) -> CommandResult {
     let JoinTokenArgs { role, expires_in, uses } = args;
     let role = match role {

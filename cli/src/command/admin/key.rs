@@ -118,10 +118,10 @@ impl fmt::Display for KeyRecord {
     }
 }
 
-/// Runs the command.
+/// Runs `admin key`.
 ///
 /// # Errors
-/// If the cluster is not secured, the user is not a superuser, or the change is refused.
+/// Fails if the cluster is not secured, the user is not a superuser, or the change is refused.
 pub(crate) async fn run(session: &mut Session, command: KeyCommand) -> CommandResult {
     let client = session.connect().await?;
     match command {
@@ -145,13 +145,13 @@ pub(crate) async fn create(
     options: NewKeyArgs,
 ) -> CommandResult {
     let (disk, NewKeyArgs { expires_in, output }) = (session.seams.disk.clone(), options);
-    // First, so that no key is created that nobody receives.
+    // Create the output file first, so that a key is not created if it cannot be saved.
     let create =
         |path: &PathBuf| disk.create_private(path).map_err(CommandError::local("create", path));
     let file = output.as_ref().map(create).transpose()?;
     let created = client.create_access_key(user, expires_in).await;
     if let (Some(path), Err(_)) = (&output, &created) {
-        _ = disk.remove_file(path); // It is empty, and the refusal matters more.
+        _ = disk.remove_file(path); // The file is empty; report the original error instead.
     }
     let credentials = created.map_err(explain("create a key of", user))?;
     let mut record = CredentialsRecord {

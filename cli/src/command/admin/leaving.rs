@@ -1,4 +1,5 @@
-//! What `decommission`, `recommission` and `maintenance` have in common: the datanode as it is then, and the wait.
+//! Code shared by `decommission`, `recommission` and `maintenance`: changes the admin state of datanodes, prints the
+//! new state, and waits until they can be stopped.
 
 use std::fmt;
 use std::time::Duration;
@@ -14,9 +15,9 @@ use crate::output::time::utc;
 use crate::session::Session;
 use crate::tree::sources::Outcomes;
 
-/// Between two looks at a datanode that is waited for.
+/// How often `--wait` polls a datanode's state.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Between two lines about how far it is.
+/// How often `--wait` prints a progress line.
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
 /// The datanodes to operate on.
@@ -39,7 +40,7 @@ pub(crate) struct WaitArgs {
     pub(crate) wait_max: Option<Duration>,
 }
 
-/// A datanode; with `--json` with the fields of [`DatanodeReport`].
+/// The state of a datanode. `--json` prints the fields of [`DatanodeReport`].
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 pub(crate) struct NodeRecord(pub(crate) DatanodeReport);
@@ -55,14 +56,14 @@ impl fmt::Display for NodeRecord {
     }
 }
 
-/// How far the datanode is with what was decided about it.
+/// Describes the datanode's admin state and its progress, such as "draining, 3 blocks left".
 pub(crate) fn progress(node: &DatanodeReport) -> String {
     let open = match node.open_blocks_left {
         0 => String::new(),
         count => format!(", {} being written", counted(count, "block", "blocks")),
     };
     let left = counted(node.blocks_left, "block", "blocks");
-    // Another datanode may run at the address of an offline one, and must not be stopped in its place.
+    // Do not say "may be stopped" for an offline datanode: another datanode may be running at its address.
     let stop = if node.node.state == NodeState::Live { "may be stopped" } else { "offline" };
     match (node.mode, node.safe_to_stop) {
         (NodeMode::InService, _) => "in service".to_owned(),
@@ -75,7 +76,8 @@ pub(crate) fn progress(node: &DatanodeReport) -> String {
     }
 }
 
-/// Does `change` to each of `nodes`, one failure not stopping the rest, and waits if that is asked for.
+/// Applies `change` to each of `nodes`, then waits for them if `--wait` is given. A failure for one datanode does not
+/// stop the others.
 pub(crate) async fn change_all<F>(
     session: &mut Session,
     client: &Client,
@@ -108,7 +110,7 @@ where
     Ok(outcomes.exit_code())
 }
 
-/// Waits until the datanode may be stopped.
+/// Waits until the datanode can be stopped safely.
 async fn wait_for(
     session: &Session,
     client: &Client,

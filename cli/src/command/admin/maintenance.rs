@@ -1,4 +1,4 @@
-//! `admin maintenance`: lets datanodes be away for a while.
+//! `admin maintenance`: lets datanodes go offline temporarily without triggering re-replication.
 
 use std::time::Duration;
 
@@ -31,10 +31,10 @@ pub(crate) struct MaintenanceArgs {
     wait: WaitArgs,
 }
 
-/// Does it.
+/// Runs `admin maintenance`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: MaintenanceArgs) -> CommandResult {
     let client = session.connect().await?;
     let (nodes, duration) = (args.nodes.nodes, args.duration);

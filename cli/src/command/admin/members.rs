@@ -24,7 +24,7 @@ Examples:
   doldam admin members --json | jq -r 'select(.role == \"leader\").address'")]
 pub(crate) struct MembersArgs {}
 
-/// A member; with `--json` with the fields of [`Member`].
+/// One namenode of the group. `--json` prints the fields of [`Member`].
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 struct MemberRecord<'a>(&'a Member);
@@ -35,10 +35,10 @@ impl fmt::Display for MemberRecord<'_> {
     }
 }
 
-/// Runs the command.
+/// Runs `admin members`.
 ///
 /// # Errors
-/// If no namenode responds, or there is no leader.
+/// Fails if no namenode responds, or there is no leader.
 pub(crate) async fn run(session: &mut Session, _args: MembersArgs) -> CommandResult {
     let namenodes = session.settings.namenodes.iter().cloned();
     let builder = Client::builder().namenodes(namenodes).config(session.client_config());
@@ -100,7 +100,8 @@ fn no_leader(cluster: &str, group: &Group) -> CommandError {
     CommandError::Unmet { what, next_step: next_step.to_owned() }
 }
 
-/// Gives a refused handover or removal the next step that fits it. The namenode words its own as "cause; next step".
+/// Converts a refused handover or removal into an error with a suitable next step. The namenode formats its reason as
+/// "cause; next step".
 pub(super) fn explain(action: &'static str, member: &str, error: ClientError) -> CommandError {
     let listing = "list the members with `doldam admin members`";
     let (cause, next_step) = match error.refusal() {

@@ -1,4 +1,4 @@
-//! `admin recommission`: takes datanodes back into service.
+//! `admin recommission`: returns datanodes to service.
 
 use crate::command::admin::leaving::{NodesArgs, change_all};
 use crate::error::{CommandError, CommandResult};
@@ -17,10 +17,10 @@ pub(crate) struct RecommissionArgs {
     nodes: NodesArgs,
 }
 
-/// Does it.
+/// Runs `admin recommission`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: RecommissionArgs) -> CommandResult {
     let client = session.connect().await?;
     change_all(session, &client, &args.nodes.nodes, None, |client, node| async move {

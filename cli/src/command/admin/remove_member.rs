@@ -30,7 +30,7 @@ pub(crate) struct RemoveMemberArgs {
     member: String,
 }
 
-/// A removed member; with `--json` with the fields of [`RemovedMember`].
+/// A namenode that was removed from the group. `--json` prints the fields of [`RemovedMember`].
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 struct RemovedMemberRecord(RemovedMember);
@@ -42,10 +42,10 @@ impl fmt::Display for RemovedMemberRecord {
     }
 }
 
-/// Runs the command.
+/// Runs `admin remove-member`.
 ///
 /// # Errors
-/// If there is no leader, the removal is refused, or the user is not a superuser.
+/// Fails if there is no leader, the removal is refused, or the user is not a superuser.
 pub(crate) async fn run(session: &mut Session, args: RemoveMemberArgs) -> CommandResult {
     let client = session.connect().await?;
     let removed = client.remove_member(&args.member).await;

@@ -1,4 +1,4 @@
-//! `admin repair`: what is at risk, what is done about it, and why the rest waits.
+//! `admin repair`: shows the blocks at risk, the running re-replication transfers, and why other blocks are waiting.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,9 +15,10 @@ use crate::output::size::{counted, grouped, human_bytes, human_rate, human_secon
 use crate::output::table::table;
 use crate::session::Session;
 
-/// The rate is that of the last minute.
+/// The length of the window over which the re-replication rate is averaged.
 const RATE_SECONDS: f64 = 60.0;
-/// Reasons shown for one block; `--json` and `doldam explain` have all that the namenode tells.
+/// The maximum number of per-datanode reasons printed for one block. `--json` and `doldam explain` print all that the
+/// namenode sends.
 const REASONS_SHOWN_MAX: usize = 10;
 
 /// Show re-replication progress: blocks at risk, active transfers and why blocks are waiting.
@@ -47,15 +48,15 @@ pub(crate) struct RepairArgs {
     every: Duration,
 }
 
-/// The report; with `--json` with the fields of [`RepairReport`].
+/// The re-replication report. `--json` prints the fields of [`RepairReport`].
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 struct RepairRecord(RepairReport);
 
-/// Does it.
+/// Prints the report, repeatedly if `--watch` is given.
 ///
 /// # Errors
-/// If the cluster does not answer or standard output fails.
+/// Fails if the cluster does not respond or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: RepairArgs) -> CommandResult {
     let client = session.connect().await?;
     loop {
@@ -135,7 +136,7 @@ impl fmt::Display for RepairRecord {
     }
 }
 
-/// One line per copy.
+/// Formats a table with one row per running replica transfer.
 fn copies(copies: &[RunningCopy]) -> String {
     let header = ["block", "from", "to", "size", "age", "for"];
     let rows = copies.iter().map(|copy| {
@@ -151,7 +152,7 @@ fn copies(copies: &[RunningCopy]) -> String {
     table(header, rows.collect(), &[0, 3, 4])
 }
 
-/// What a copy is for, in a word or two.
+/// Returns a short label for the reason why a replica is being copied.
 pub(crate) fn purpose(reason: CopyReason) -> &'static str {
     match reason {
         CopyReason::Repair => "repair",
@@ -162,7 +163,7 @@ pub(crate) fn purpose(reason: CopyReason) -> &'static str {
     }
 }
 
-/// A block that waits, with what stands against each datanode.
+/// Writes a block that is waiting for re-replication, with the reason why each datanode cannot be used.
 fn waiting(formatter: &mut fmt::Formatter<'_>, block: &WaitingBlock) -> fmt::Result {
     let path = if block.path.is_empty() { "(no name)" } else { &block.path };
     write!(
@@ -173,7 +174,8 @@ fn waiting(formatter: &mut fmt::Formatter<'_>, block: &WaitingBlock) -> fmt::Res
     reasons(formatter, block, "  ", REASONS_SHOWN_MAX)
 }
 
-/// Why it waits, and on lines of their own behind `indent` what stands against each datanode, `shown_max` at the most.
+/// Writes why `block` is waiting, then one line per datanode with the reason why it cannot be used. At most `shown_max`
+/// datanodes are listed, each prefixed with `indent`.
 pub(crate) fn reasons(
     formatter: &mut fmt::Formatter<'_>,
     block: &WaitingBlock,
@@ -200,7 +202,7 @@ mod tests {
 
     use super::*;
 
-    /// A block that 12 datanodes cannot take, and some more that are not named.
+    /// Displays a waiting block with 12 listed datanodes that are full, and `more_nodes` unlisted ones.
     struct Shown {
         more_nodes: u32,
         shown_max: usize,

@@ -1,4 +1,4 @@
-//! `admin report`: the cluster at one moment.
+//! `admin report`: prints the current state of the cluster.
 
 use std::fmt;
 
@@ -21,7 +21,7 @@ Examples:
   doldam admin report --json | jq '.datanodes[] | select(.state != \"live\").address'")]
 pub(crate) struct ReportArgs {}
 
-/// The report; with `--json` with the fields of [`ClusterStatus`].
+/// The cluster report. `--json` prints the fields of [`ClusterStatus`].
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 struct ReportRecord(ClusterStatus);
@@ -29,7 +29,7 @@ struct ReportRecord(ClusterStatus);
 /// Prints the report.
 ///
 /// # Errors
-/// If the cluster does not respond or standard output fails.
+/// Fails if the cluster does not respond or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, _args: ReportArgs) -> CommandResult {
     let client = session.connect().await?;
     let report = client.cluster_status().await;
@@ -108,7 +108,7 @@ impl fmt::Display for ReportRecord {
     }
 }
 
-/// The leader and the quorum of a group, in one line.
+/// Summarizes the leader and the quorum of a namenode group in one line.
 pub(crate) fn group_summary(group: &Group) -> String {
     let leader = group.leader().map(|leader| format!("leader {}", leader.address));
     format!(
@@ -120,7 +120,7 @@ pub(crate) fn group_summary(group: &Group) -> String {
     )
 }
 
-/// One line per member.
+/// Formats a table with one row per namenode of the group.
 pub(crate) fn members(group: &Group) -> String {
     let rows = group.members.iter().map(|member| {
         let state = if member.reachable { "reachable" } else { "UNREACHABLE" };
@@ -136,7 +136,7 @@ pub(crate) fn members(group: &Group) -> String {
     table(["member", "role", "state", "last contact", "lag", "version"], rows.collect(), &[3, 4])
 }
 
-/// One line per datanode.
+/// Formats a table with one row per datanode.
 fn datanodes(status: &ClusterStatus) -> String {
     let header = [
         "id",
@@ -188,7 +188,8 @@ fn datanodes(status: &ClusterStatus) -> String {
     table(header, rows.collect(), &[0, 4, 5, 6, 7, 8, 9])
 }
 
-/// Within what time all replicas of a datanode were verified by its scrubber.
+/// Formats the period within which the block scanner has verified all of a datanode's replicas, or "not yet" before its
+/// first complete pass.
 fn verified(passes: u64, oldest_secs: u64) -> String {
     if passes == 0 { "not yet".to_owned() } else { format!("in {}", human_age(oldest_secs)) }
 }
@@ -199,7 +200,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A leader, a follower, and an unreachable follower that lags.
+    /// Returns a group with a leader, a follower, and an unreachable follower that lags.
     pub(crate) fn group() -> Group {
         let member = |id: u64, role: wire::MemberRole, lag: u64| wire::Member {
             id,

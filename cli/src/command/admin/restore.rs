@@ -33,7 +33,7 @@ pub(crate) struct RestoreArgs {
 /// A namenode directory that was restored.
 #[derive(Debug, Serialize)]
 struct RestoredDirectoryRecord {
-    /// The directory.
+    /// Path of the directory.
     dir: String,
     /// The id of the cluster.
     cluster_id: String,
@@ -53,10 +53,10 @@ impl fmt::Display for RestoredDirectoryRecord {
     }
 }
 
-/// Runs the command.
+/// Runs `admin restore`.
 ///
 /// # Errors
-/// If the backup is damaged, or the directory is not empty or cannot be written.
+/// Fails if the backup is damaged, or if the directory is not empty or cannot be written.
 pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResult {
     let RestoreArgs { file, dir } = args;
     let bytes = file.metadata().map_err(CommandError::local("read", &file))?.len();

@@ -39,10 +39,10 @@ impl fmt::Display for ResumedRecord {
     }
 }
 
-/// Runs the command.
+/// Runs `admin resume-repair`.
 ///
 /// # Errors
-/// If the cluster does not respond, or the user is not a superuser.
+/// Fails if the cluster does not respond, or the user is not a superuser.
 pub(crate) async fn run(session: &mut Session, _args: ResumeRepairArgs) -> CommandResult {
     let client = session.connect().await?;
     let resumed = client.resume_repair().await;

@@ -15,7 +15,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::session::Session;
 
-/// How long a command waits until the running servers have followed its change.
+/// How long a command waits for the running servers to apply its change.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -97,7 +97,8 @@ pub(super) fn changed(session: &mut Session, name: &str, change: String) -> Comm
     Ok(ExitCode::Done)
 }
 
-/// Gives a refusal the next step that the namenode has worded, as in "cause; next step".
+/// Returns a function that converts the namenode's refusal into an error with a next step. The namenode formats its
+/// reason as "cause; next step".
 pub(crate) fn explain(
     action: &'static str,
     object: &str,
@@ -112,11 +113,11 @@ pub(crate) fn explain(
     }
 }
 
-/// Runs the command.
+/// Runs `admin security`.
 ///
 /// # Errors
-/// If the cluster is not secured, the user is not a superuser, the change is refused, or a running server does not
-/// follow it.
+/// Fails if the cluster is not secured, the user is not a superuser, the change is refused, or a running server does
+/// not apply the change in time.
 pub(crate) async fn run(session: &mut Session, command: SecurityCommand) -> CommandResult {
     let client = session.connect().await?;
     let (action, verb, object) = match command {
@@ -167,7 +168,8 @@ async fn fetch(client: &Client) -> Result<SecurityStatus, CommandError> {
     client.security_status().await.map_err(explain("query", "the cluster's security"))
 }
 
-/// Waits until the reachable namenodes and the live datanodes are current. The others follow when they return.
+/// Waits until all reachable namenodes and live datanodes have applied the latest security change. Offline servers
+/// apply it when they return.
 async fn await_servers(session: &Session, client: &Client) -> Result<SecurityStatus, CommandError> {
     let deadline = session.now() + FOLLOW_TIMEOUT;
     loop {

@@ -93,10 +93,10 @@ impl<'a> Users<'a> {
     }
 }
 
-/// Runs the command.
+/// Runs `admin user`.
 ///
 /// # Errors
-/// If the cluster is not secured, the caller is not a superuser, or the change is refused.
+/// Fails if the cluster is not secured, the caller is not a superuser, or the change is refused.
 pub(crate) async fn run(session: &mut Session, command: UserCommand) -> CommandResult {
     let (client, unchanged) = (session.connect().await?, UserChange::default());
     let (Named { name }, change, state) = match command {

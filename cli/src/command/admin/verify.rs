@@ -21,7 +21,7 @@ use crate::output::size::counted;
 use crate::server::io_kind;
 use crate::session::Session;
 
-/// The most broken invariants that are listed.
+/// The maximum number of broken invariants that are listed.
 const PROBLEMS_MAX: usize = 100;
 
 /// Check a backup or the directory of a stopped namenode.
@@ -52,7 +52,7 @@ pub(crate) struct VerifyArgs {
 /// The result of a verification.
 #[derive(Debug, Default, Serialize)]
 struct VerifiedRecord {
-    /// The file or directory.
+    /// Path of the backup file or namenode directory.
     path: String,
     /// Whether no problem was found.
     intact: bool,
@@ -87,7 +87,7 @@ struct PositionRecord {
 impl fmt::Display for VerifiedRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (label, lines) in [("problem", &self.problems), ("warning", &self.warnings)] {
-            // They may quote file names.
+            // Replace control characters, because the lines may quote file names.
             for line in lines {
                 let line: String =
                     line.chars().map(|c| if c.is_control() { '?' } else { c }).collect();
@@ -117,10 +117,10 @@ impl fmt::Display for VerifiedRecord {
     }
 }
 
-/// Runs the command.
+/// Runs `admin verify`.
 ///
 /// # Errors
-/// If the path cannot be read, is neither a backup nor a namenode directory, or is in use.
+/// Fails if the path cannot be read, is neither a backup nor a namenode directory, or is in use.
 pub(crate) async fn run(session: &mut Session, args: VerifyArgs) -> CommandResult {
     let VerifyArgs { path, checksums_only } = args;
     let is_dir = path.metadata().map_err(CommandError::local("read", &path))?.is_dir();

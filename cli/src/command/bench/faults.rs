@@ -1,4 +1,4 @@
-//! `bench faults`: how long failures are felt, in a cluster of its own that is killed and stopped on purpose.
+//! `bench faults`: measures how long failures delay clients, by killing and pausing the servers of a temporary cluster.
 
 mod cluster;
 mod measure;
@@ -19,7 +19,7 @@ use crate::output::table::table;
 use crate::session::Session;
 use measure::Measurements;
 
-/// Enough for three replicas on others when one is gone.
+/// Four datanodes, so that three replicas can still be placed when one datanode is down.
 const DATANODES: usize = 4;
 
 /// Measure the impact of server failures.
@@ -81,7 +81,7 @@ struct FaultsRecord {
 struct Measured {
     /// Name of the measurement.
     what: String,
-    /// `s`, `MB/s` or `%`.
+    /// Unit of the values: `s`, `MB/s` or `%`.
     unit: &'static str,
     /// Median of `values`.
     median: f64,
@@ -109,10 +109,10 @@ impl fmt::Display for FaultsRecord {
     }
 }
 
-/// Does it.
+/// Runs `bench faults`.
 ///
 /// # Errors
-/// If the cluster does not start, or does not come back from what is done to it.
+/// Fails if the temporary cluster does not start, or does not recover from an injected fault.
 pub(crate) async fn run(session: &mut Session, args: FaultsArgs) -> CommandResult {
     let parent = args.tmp.clone().unwrap_or_else(std::env::temp_dir);
     let folder = tempfile::Builder::new().prefix("doldam-bench-").tempdir_in(&parent);

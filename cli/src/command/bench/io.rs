@@ -1,4 +1,4 @@
-//! `bench io`: put and get of one large file, from and to memory, from and to a local file.
+//! `bench io`: measures the upload and download throughput of one large file, both in memory and on the local disk.
 
 use std::fmt;
 use std::io::Write;
@@ -77,7 +77,7 @@ struct IoRecord {
     results: Vec<Measured>,
 }
 
-/// One kind of transfer.
+/// The results for one kind of transfer.
 #[derive(Debug, Serialize)]
 struct Measured {
     /// `put from memory`, `put from file`, `get to nowhere` or `get to file`.
@@ -107,10 +107,10 @@ impl fmt::Display for IoRecord {
     }
 }
 
-/// Does it.
+/// Runs `bench io`.
 ///
 /// # Errors
-/// If any transfer fails.
+/// Fails if any transfer fails.
 pub(crate) async fn run(session: &mut Session, args: IoArgs) -> CommandResult {
     let settings = session.settings.clone().with_write(&args.write).with_parallel(&args.parallel);
     let folder = local_folder(&args)?;
@@ -136,7 +136,7 @@ pub(crate) async fn run(session: &mut Session, args: IoArgs) -> CommandResult {
     Ok(ExitCode::Done)
 }
 
-/// Has the system keep what a file holds, which it may have given up since the file was written.
+/// Reads the whole file to load it into the page cache, from which it may have been evicted since it was written.
 async fn read_through(path: &Path) -> Result<(), CommandError> {
     let source = path.to_owned();
     let read = move || std::io::copy(&mut std::fs::File::open(source)?, &mut std::io::sink());
@@ -171,7 +171,7 @@ impl Bench<'_> {
         let mut rates: [Vec<f64>; 4] = Default::default();
         for _ in 0..runs {
             for (kind, rates) in kinds.iter().zip(&mut rates) {
-                // Into a new file: ext4 writes one that replaces another back before it has the name.
+                // Always download to a new file: when a rename replaces a file, ext4 first writes the new file to disk.
                 self.remove_copy()?;
                 if let Some(pause) = self.pause
                     && kind.starts_with("put")
@@ -216,7 +216,8 @@ impl Bench<'_> {
         })
     }
 
-    /// Lets the servers drop what is there, and the disks come to rest.
+    /// Deletes the previous upload, waits for `pause` so that the datanodes can delete its replicas, and syncs the
+    /// local disks.
     async fn rest(&self, pause: Duration) -> Result<(), CommandError> {
         let deleted = self.client.delete(&self.remote, false).await;
         if let Err(error) = deleted
@@ -239,7 +240,7 @@ impl Bench<'_> {
                 file.write_all(&pattern[..count as usize])?;
                 left -= count;
             }
-            // Else the first run would pay for writing this back.
+            // Sync now, or the first run would be slowed by the writeback of this file.
             file.sync_all()
         })
         .await;

@@ -1,8 +1,8 @@
-//! `bench load`: a mix of operations at a given rate, whatever the cluster makes of it.
+//! `bench load`: runs a mix of operations at a fixed rate, regardless of how fast the cluster responds.
 //!
-//! Open loop: operations begin when their time has come, not when earlier ones have ended, and how long one took counts
-//! from then. So what a stall delays is counted as delayed, all of it, and not only the one operation that met it
-//! (coordinated omission; Gil Tene, "How NOT to Measure Latency").
+//! The load is an open loop: each operation starts at its scheduled time, even if earlier ones have not finished, and
+//! its latency is measured from that time. A stall therefore shows in the latency of every operation that it delays,
+//! not only in the one that was running. This avoids coordinated omission (Gil Tene, "How NOT to Measure Latency").
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,9 +29,9 @@ use crate::output::size::{grouped, human_bytes};
 use crate::output::table::table;
 use crate::session::Session;
 
-/// A timer is late by up to this; that is this program's doing and not the cluster's.
+/// A timer may fire this late. Such a delay is caused by this program, so it is not counted as cluster latency.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
-/// Digits in which chance is drawn.
+/// The number of distinct values from which a random fraction is drawn.
 const CHANCE: u64 = 1 << 32;
 
 /// Measure the latency of a mixed workload at a fixed rate.
@@ -81,7 +81,7 @@ pub(crate) struct LoadArgs {
     write: WriteArgs,
 }
 
-/// What is done.
+/// A kind of operation in the workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Operation {
     Stat,
@@ -103,7 +103,7 @@ impl Operation {
     }
 }
 
-/// How much there is of each operation.
+/// The relative weight of each operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Mix(BTreeMap<Operation, u32>);
 
@@ -159,7 +159,7 @@ struct LoadRecord {
     operations: Vec<Measured>,
 }
 
-/// One operation.
+/// The results for one kind of operation.
 #[derive(Debug, Serialize)]
 struct Measured {
     /// Name of the operation.
@@ -193,10 +193,11 @@ impl fmt::Display for LoadRecord {
     }
 }
 
-/// Does it.
+/// Runs `bench load`.
 ///
 /// # Errors
-/// If the files cannot be prepared, or an operation failed: the first failure, after all are counted.
+/// Fails if the test files cannot be created. If operations fail, the first failure is returned after the results are
+/// printed.
 pub(crate) async fn run(session: &mut Session, args: LoadArgs) -> CommandResult {
     let settings = session.settings.clone().with_write(&args.write);
     let client = session.connect().await?;
@@ -213,7 +214,7 @@ pub(crate) async fn run(session: &mut Session, args: LoadArgs) -> CommandResult 
     failure.map_or(Ok(ExitCode::Done), Err)
 }
 
-/// What the operations are done to.
+/// The client, directory and file content that the operations use.
 struct Target {
     client: Client,
     base: String,
@@ -240,12 +241,13 @@ async fn prepare(
 }
 
 impl Target {
-    /// A file that is read.
+    /// Returns the path of the prepared file with this number.
     fn read(&self, number: u64) -> String {
         format!("{}/r{number}", self.base)
     }
 
-    /// The call `number` of all, done to `file` if it is no write: each of those makes a file of its own.
+    /// Performs one operation. A stat or a read uses the prepared file number `file`. A write creates a new file, named
+    /// after the call's sequence `number`.
     async fn call(&self, operation: Operation, file: u64, number: u64) -> Result<(), CommandError> {
         let path = self.read(file);
         match operation {
@@ -266,10 +268,10 @@ impl Target {
     }
 }
 
-/// A call that ended.
+/// A finished call: its operation, its latency and its result.
 type Ended = (Operation, Duration, Result<(), CommandError>);
 
-/// Begins all operations at their times and gathers what became of them.
+/// Starts each operation at its scheduled time and collects the results.
 async fn load(
     session: &Session,
     target: &Arc<Target>,
@@ -310,7 +312,7 @@ async fn begin_all(
         spawn_detached("bench", async move {
             let result = target.call(operation, file, number).await;
             drop(permit);
-            // Nobody listens only if gathering panicked, which is told.
+            // The receiver is gone only if `gather` panicked, which is reported separately.
             _ = ended.send((operation, took(&*clock, begun), result));
         });
         number += 1;
@@ -318,7 +320,8 @@ async fn begin_all(
     }
 }
 
-/// From when a call counts that was due at `due` and begins now.
+/// Returns the time from which a call's latency is measured: its scheduled time `due`, or `now` if the call is late by
+/// no more than `TIMER_SLACK`.
 fn counts_from(due: Uptime, now: Uptime) -> Uptime {
     if now.saturating_sub(due) <= TIMER_SLACK { now } else { due }
 }
@@ -327,7 +330,7 @@ fn took(clock: &dyn Clock, begun: Uptime) -> Duration {
     clock.now().saturating_sub(begun)
 }
 
-/// Time to the next operation, as chance has it that has no memory (exponential).
+/// Returns a random, exponentially distributed delay until the next operation.
 fn gap(random: &dyn Random, rate: u32) -> Duration {
     let chance = (random.below(CHANCE) + 1) as f64 / CHANCE as f64;
     Duration::from_secs_f64(-chance.ln() / f64::from(rate))

@@ -1,4 +1,4 @@
-//! `bench meta`: metadata operations per second, and how long each takes.
+//! `bench meta`: measures the rate and latency of metadata operations.
 
 use std::fmt;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ struct MetaRecord {
     operations: Vec<Measured>,
 }
 
-/// One operation.
+/// The results for one kind of operation.
 #[derive(Debug, Serialize)]
 struct Measured {
     /// Name of the operation.
@@ -95,10 +95,10 @@ impl fmt::Display for MetaRecord {
     }
 }
 
-/// Does it.
+/// Runs `bench meta`.
 ///
 /// # Errors
-/// If any call fails.
+/// Fails if any operation fails.
 pub(crate) async fn run(session: &mut Session, args: MetaArgs) -> CommandResult {
     let channels = usize::from(args.connections);
     let client = session.connect_with(|config| config.metadata_channels = channels).await?;
@@ -145,7 +145,7 @@ async fn measure(
     Ok(measured)
 }
 
-/// What is measured; each leaves behind what the next needs.
+/// The measured operations, in order. Later ones use the files that earlier ones create.
 #[derive(Debug, Clone, Copy)]
 enum Operation {
     Mkdir,
@@ -171,7 +171,8 @@ impl Operation {
         }
     }
 
-    /// Does it once, for number `op` of this operation.
+    /// Performs the operation once. `directory` selects the client's directory, and `op` is the number in the file
+    /// name.
     async fn call(self, client: &Client, base: &str, directory: u64, op: u64) -> Called {
         let path = |kind: char| format!("{base}/c{directory}/{kind}{op}");
         match self {
@@ -187,7 +188,7 @@ impl Operation {
 
 type Called = Result<(), ClientError>;
 
-/// Makes a directory with `entries` directories in it.
+/// Creates a directory with `entries` subdirectories.
 async fn prepare(client: &Client, path: &str, entries: u64) -> Result<(), CommandError> {
     let made = client.mkdir(path, true).await;
     made.map_err(CommandError::cluster("create the directory", path))?;

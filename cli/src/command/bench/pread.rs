@@ -1,4 +1,4 @@
-//! `bench pread`: verified reads at random places of a file that is open already.
+//! `bench pread`: measures verified reads at random offsets of an open file.
 
 use std::fmt;
 use std::sync::Arc;
@@ -66,7 +66,7 @@ struct PreadRecord {
     sizes: Vec<Measured>,
 }
 
-/// One read size.
+/// The results for one read size.
 #[derive(Debug, Serialize)]
 struct Measured {
     /// Size of each read in bytes.
@@ -99,10 +99,10 @@ impl fmt::Display for PreadRecord {
     }
 }
 
-/// Does it.
+/// Runs `bench pread`.
 ///
 /// # Errors
-/// If the file cannot be stored, or any read fails.
+/// Fails if the file cannot be uploaded, or any read fails.
 pub(crate) async fn run(session: &mut Session, args: PreadArgs) -> CommandResult {
     let settings = session.settings.clone().with_write(&args.write);
     let client = session.connect().await?;
@@ -149,7 +149,7 @@ async fn measure_size(
     let call = move |worker: u64, number: u64| {
         let readers = Arc::clone(&readers);
         async move {
-            // Of its own, so that readers share nothing but the cluster.
+            // Each call has its own random generator, so that the readers do not contend for one.
             let place = SeededRandom::new(seed ^ number).below(places);
             let reader = &readers[worker as usize];
             let read = reader.read_at(place * read_bytes, read_bytes as usize).await;

@@ -1,4 +1,4 @@
-//! `bench small`: many small files in and out.
+//! `bench small`: measures uploads and downloads of many small files.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::output::size::human_bytes;
 use crate::output::table::table;
 use crate::session::Session;
 
-/// Largest file that is called small here.
+/// The maximum value of `--size`.
 const SIZE_MAX: u64 = 16 << 20;
 
 /// Measure uploads and downloads of many small files.
@@ -68,7 +68,7 @@ struct SmallRecord {
     results: Vec<Measured>,
 }
 
-/// One direction.
+/// The results for either uploads or downloads.
 #[derive(Debug, Serialize)]
 struct Measured {
     /// `put` or `get`.
@@ -100,10 +100,10 @@ impl fmt::Display for SmallRecord {
     }
 }
 
-/// Does it.
+/// Runs `bench small`.
 ///
 /// # Errors
-/// If any file cannot be stored or read.
+/// Fails if any file cannot be written or read.
 pub(crate) async fn run(session: &mut Session, args: SmallArgs) -> CommandResult {
     if args.size > SIZE_MAX {
         let why = format!("--size {} exceeds the limit of {}", args.size, human_bytes(SIZE_MAX));
@@ -164,7 +164,7 @@ async fn measure(
     Ok(measured.into())
 }
 
-/// Stores a file of a few bytes.
+/// Writes a small file to the cluster.
 pub(super) async fn put_small(
     client: &Client,
     path: &str,
@@ -178,7 +178,7 @@ pub(super) async fn put_small(
     writer.close().await.map(drop).map_err(error())
 }
 
-/// Reads a file of a few bytes.
+/// Reads the first `bytes` bytes of a small file and discards them.
 pub(super) async fn read_small(
     client: &Client,
     path: &str,

@@ -1,4 +1,4 @@
-//! Workers that do one thing over and over, and how long each time took.
+//! Runs a benchmark operation repeatedly on concurrent workers, and records the latency of each call.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use serde::Serialize;
 use crate::error::CommandError;
 use crate::output::size::grouped;
 
-/// Longest latency told apart, in microseconds.
+/// The largest latency that the histogram can represent, in microseconds.
 const LATENCY_MAX_MICROS: u64 = 120_000_000;
-/// Digits of a latency that are kept.
+/// The number of significant digits that the histogram keeps.
 const LATENCY_DIGITS: u8 = 3;
 
-/// How long each of many calls took.
+/// A histogram of call latencies.
 #[derive(Debug)]
 pub(super) struct Latencies(Histogram<u64>);
 
 impl Latencies {
     pub(super) fn new() -> Self {
-        // Fails only for bounds or digits out of range; these are constants.
+        // This fails only for invalid bounds or digits, and these are valid constants.
         let made = Histogram::new_with_bounds(1, LATENCY_MAX_MICROS, LATENCY_DIGITS);
         Self(made.unwrap_or_else(|_| unreachable!("the bounds and digits are valid")))
     }
@@ -35,7 +35,7 @@ impl Latencies {
     }
 
     pub(super) fn add(&mut self, other: &Self) {
-        // Fails only for values out of bounds, and both have the same.
+        // This fails only for out-of-range values, and both histograms have the same bounds.
         if let Err(error) = self.0.add(&other.0) {
             tracing::debug!(%error, "the latencies of one worker are omitted");
         }
@@ -68,41 +68,41 @@ pub(super) struct LatencySummary {
 }
 
 impl LatencySummary {
-    /// What stands above [`columns`](Self::columns).
+    /// The table header for [`columns`](Self::columns).
     pub(super) const HEADER: [&'static str; 4] = ["p50", "p99", "p99.9", "max"];
 
-    /// For a table.
+    /// Formats the latencies as table cells.
     pub(super) fn columns(&self) -> [String; 4] {
         [self.p50_ms, self.p99_ms, self.p999_ms, self.max_ms].map(|millis| format!("{millis:.2}"))
     }
 }
 
-/// A rate, which is never negative, without its fraction.
+/// Formats a non-negative rate, rounded to a whole number.
 #[expect(clippy::cast_sign_loss, reason = "rates are positive")]
 pub(super) fn whole_rate(per_second: f64) -> String {
     grouped(per_second.round() as u64)
 }
 
-/// Calls made by several workers at once.
+/// The timing of all calls that a set of concurrent workers made.
 #[derive(Debug)]
 pub(super) struct Worked {
-    /// From the first call's beginning to the last one's end.
+    /// The time from the start of the first call to the end of the last.
     pub(super) seconds: f64,
     pub(super) latencies: Latencies,
 }
 
 impl Worked {
-    /// How many of `calls` there were in a second.
+    /// Returns the rate per second, given that `calls` calls were made.
     pub(super) fn per_second(&self, calls: u64) -> f64 {
         calls as f64 / self.seconds.max(1e-9)
     }
 }
 
-/// Makes `calls` calls with the numbers from 0 on, by `workers` tasks of which each takes the next number when it has
-/// done one: `call` gets the worker and the number.
+/// Makes `calls` calls, numbered from 0, on `workers` concurrent tasks. Each task takes the next number when it has
+/// finished a call. `call` receives the worker's index and the call's number.
 ///
 /// # Errors
-/// The first failure; the other workers stop after the call they are at.
+/// Returns the first failure. The other workers stop after their current call.
 pub(super) async fn work<F>(
     seams: &Seams,
     workers: u64,
@@ -146,7 +146,7 @@ where
     failure.map_or(Ok(Worked { seconds, latencies }), Err)
 }
 
-/// A task of the benchmark panicked, which is logged.
+/// Returns the error for a benchmark task that panicked. The panic itself is logged.
 pub(super) fn stopped(what: &'static str) -> CommandError {
     CommandError::cluster("measure", what)(ClientError::Stopped { operation: what })
 }

@@ -19,7 +19,7 @@ const LINE_UNITS_MAX: usize = 2 * PATH_BYTES_MAX + 100;
 /// How many characters of an invalid line are shown.
 const SHOWN_CHARS_MAX: usize = 200;
 
-/// A line of a list.
+/// A parsed line of a checksum list: a path and its expected digest.
 #[derive(Debug)]
 pub(super) struct Listed {
     pub(super) path: FsPath,
@@ -29,7 +29,7 @@ pub(super) struct Listed {
 /// Streams the lines of the list at `path`. Relative names are resolved under `base`.
 ///
 /// # Errors
-/// If the list cannot be opened.
+/// Fails if the list cannot be opened.
 pub(super) fn read(
     path: &Path,
     base: Option<FsPath>,
@@ -96,7 +96,7 @@ impl Listed {
         let path = join(directory, &name).map_err(|why| {
             invalid(&why, "the cluster cannot store this name; rename the file or remove the line")
         })?;
-        // Checking a file elsewhere could report success for a copy that was never examined.
+        // Checking a file outside `--base` could report success although the copy under `--base` was never examined.
         if base.is_some_and(|base| !path.starts_with(base)) {
             let next_step =
                 "run b3sum inside the local directory, with relative names, or omit --base";
@@ -140,7 +140,7 @@ fn unescape(name: &str) -> Option<String> {
 #[derive(Debug, Clone, Copy)]
 enum Encoding {
     Utf8,
-    /// Holds the conversion for its byte order.
+    /// UTF-16, with the function that decodes a code unit in the list's byte order.
     Utf16(fn([u8; 2]) -> u16),
 }
 

@@ -1,4 +1,4 @@
-//! The files of a `cp`, found while the first of them are on their way.
+//! Walks the sources of `cp` lazily, so that copying starts before all files are listed.
 
 use doldam_client::{Client, ClientError, is_partial};
 use doldam_proto::path::FsPath;
@@ -15,9 +15,9 @@ use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 /// One file to copy.
 #[derive(Debug)]
 pub(crate) struct CopyJob {
-    /// What.
+    /// The file to copy.
     pub(crate) source: RemoteEntry,
-    /// Where to.
+    /// The path of the copy.
     pub(crate) target: FsPath,
 }
 
@@ -27,28 +27,29 @@ impl Job for CopyJob {
     }
 }
 
-/// Sources with all that is below them; makes directories on the way.
+/// A recursive walk over all sources, which creates the target directories as it goes.
 pub(crate) struct Tree {
     client: Client,
     sources: Found,
     target: FsPath,
     placement: Placement,
-    /// Permissions that new directories do not get.
+    /// The permission bits to clear on new directories.
     umask: u32,
     current: Option<Current>,
 }
 
-/// The source being walked.
+/// The source that is currently being walked.
 struct Current {
     source: FsPath,
     target: FsPath,
     walk: RemoteWalk,
-    /// A directory that could not be made: nothing below it is tried.
+    /// The last source directory whose copy could not be created. Everything under it is skipped.
     unmade: Option<FsPath>,
 }
 
 impl Tree {
-    /// Sources that go to `target` as `placement` says; new directories get no permissions that are in `umask`.
+    /// Creates a walk that copies `sources` to or into `target`, depending on `placement`. The bits in `umask` are
+    /// cleared on new directories.
     pub(crate) fn new(
         client: &Client,
         sources: Found,
@@ -59,7 +60,7 @@ impl Tree {
         Self { client: client.clone(), sources, target, placement, umask, current: None }
     }
 
-    /// The files, in order, each announced to `progress`.
+    /// Returns one job per file, in order, and adds each file to the total in `progress`.
     pub(crate) fn into_jobs(
         self,
         progress: Progress,
@@ -104,8 +105,8 @@ impl Tree {
 }
 
 impl Current {
-    /// A file becomes a job; a directory is made and becomes nothing, and neither does what a `put` has left
-    /// unfinished.
+    /// Returns the job for a file. For a directory, creates its copy and returns `None`. Skips the temporary files of
+    /// unfinished uploads.
     async fn visit(
         &mut self,
         client: &Client,
@@ -124,7 +125,7 @@ impl Current {
             let is_unfinished = !relative.is_empty() && source.path.name().is_some_and(is_partial);
             return (!is_unfinished).then_some(Ok(CopyJob { source, target }));
         }
-        // The root of the copy may be missing its parents, and they are not made unasked.
+        // Do not create missing parents for the root of the copy: the user did not ask for them.
         let made = match client.mkdir(&target, !relative.is_empty()).await {
             Err(error) if relative.is_empty() => is_directory(client, &target, error).await,
             Ok(true) => {
@@ -139,7 +140,7 @@ impl Current {
     }
 }
 
-/// No error if a directory is at `target` already.
+/// Succeeds if `target` is an existing directory, and otherwise returns `error`.
 async fn is_directory(
     client: &Client,
     target: &FsPath,

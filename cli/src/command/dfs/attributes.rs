@@ -11,7 +11,7 @@ use super::shell::{Item, Purpose, Shell};
 use super::verbs::Call;
 use crate::tree::tree_change::CHANGES_MAX;
 
-/// `-chmod`, `-chown` and `-chgrp`.
+/// Implements `-chmod`, `-chown` and `-chgrp`.
 pub(super) async fn change_access(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let (change, operands) = call.operands.split_at(1);
     let found = shell.locate(operands).await?.find(Purpose::Names);
@@ -50,7 +50,7 @@ pub(super) async fn setrep(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let mut found = paths.walk(true);
     while let Some(item) = found.next().await {
         let item = match item {
-            // These were reported above.
+            // The first pass has already reported these failures.
             Err(Failure::Missing(_) | Failure::Message(_)) if shell.has_failed() => continue,
             item => item?,
         };

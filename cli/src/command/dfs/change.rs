@@ -20,11 +20,11 @@ const SAFELY_FILES_MAX: u64 = 100;
 /// A path that may not exist yet.
 enum Slot {
     Existing(Box<Item>),
-    /// With its printed form.
+    /// A path that does not exist, and how it is printed.
     Free(FsPath, String),
 }
 
-/// The matches of each argument, or its path if it has no wildcards and does not exist.
+/// Returns the matches of each argument. An argument without wildcards that does not exist yields its path instead.
 fn slots(paths: Paths) -> Found<Slot> {
     let Paths { client, locations } = paths;
     let slots_of = move |location: Location| {
@@ -59,7 +59,7 @@ pub(super) async fn mkdir(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     Ok(())
 }
 
-/// `-touch` and `-touchz`.
+/// Implements `-touch` and `-touchz`.
 pub(super) async fn touch(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let typed_ms = call.value("t").map(parse_timestamp).transpose()?;
     let at_ms = typed_ms.unwrap_or_else(|| shell.session.seams.clock.wall_ms());
@@ -88,13 +88,13 @@ pub(super) async fn touch(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     Ok(())
 }
 
-/// Sets both times, unless exactly one of `-a` and `-m` is given.
+/// Sets the access time (`-a`), the modification time (`-m`), or by default both.
 async fn set_times(client: &Client, call: &Call, path: &FsPath, at_ms: u64) -> Outcome {
     if call.has("m") || !call.has("a") {
         client.set_modified(path, at_ms).await.map_err(Failure::of(path.as_str()))?;
     }
     if call.has("a") || !call.has("m") {
-        // The cluster takes 0 for "not set".
+        // Use at least 1, because the cluster treats an access time of 0 as "not set".
         match client.set_accessed(path, at_ms.max(1)).await {
             // Anyone with write access may touch a file, but only its owner may set the access time.
             Err(error) if error.kind() == ErrorKind::Denied && !call.has("a") => {}
@@ -104,7 +104,7 @@ async fn set_times(client: &Client, call: &Call, path: &FsPath, at_ms: u64) -> O
     Ok(())
 }
 
-/// Milliseconds since the Unix epoch of a local time.
+/// Parses a local time into milliseconds since the Unix epoch.
 fn parse_timestamp(text: &str) -> Outcome<u64> {
     let time = NaiveDateTime::parse_from_str(text, "%Y%m%d:%H%M%S").ok();
     let time = time.and_then(|time| time.and_local_timezone(Local).earliest());
@@ -133,7 +133,7 @@ pub(super) async fn truncate(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     Ok(())
 }
 
-/// Moves to the trash, or deletes permanently.
+/// Implements `-rm`: moves paths to the trash, or deletes them permanently.
 pub(super) async fn rm(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let Paths { client, locations } = shell.locate(&call.operands).await?;
     let uses_trash = shell.session.settings.trash && !call.has("skipTrash");
@@ -165,7 +165,7 @@ pub(super) async fn rm(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     Ok(())
 }
 
-/// Returns the new path if the item was moved to the trash.
+/// Deletes one item. Returns its new path if it was moved to the trash.
 async fn remove(
     client: &Client,
     call: &Call,
@@ -180,7 +180,8 @@ async fn remove(
     if path.is_root() {
         return Err(Failure::at(shown, "Cannot delete the root directory"));
     }
-    // Hadoop refuses this because its trash is there, which protects scripts from `-rm -r ./$UNSET`.
+    // Hadoop refuses this because its trash is in the home directory. Doing the same protects scripts from `-rm -r
+    // ./$UNSET`.
     if uses_trash && FsPath::parse(home).is_ok_and(|home| home.starts_with(path)) {
         return Err(Failure::at(shown, "Cannot move your home directory to the trash"));
     }
@@ -223,7 +224,7 @@ pub(super) async fn expunge(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     Ok(())
 }
 
-/// `-createSnapshot` and `-deleteSnapshot`.
+/// Implements `-createSnapshot` and `-deleteSnapshot`.
 pub(super) async fn snapshot(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let paths = shell.locate(&call.operands[..1]).await?;
     let Item { path, status, shown } = only(paths.find(Purpose::Names), &call.operands[0]).await?;

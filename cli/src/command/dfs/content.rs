@@ -12,10 +12,10 @@ use super::verbs::Call;
 use crate::command::put::write_options;
 use crate::error::CommandError;
 
-/// Maximum number of matches for a native command that needs all of them at once.
+/// Maximum number of matches for a native command that needs all of them in one call.
 const OPERANDS_MAX: usize = 100_000;
 
-/// `-cat` and `-text`.
+/// Implements `-cat` and `-text`.
 pub(super) async fn cat(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let found = shell.locate(&call.operands).await?.files();
     shell.forward(&[shell.verb], &[], found).await
@@ -91,7 +91,7 @@ pub(super) async fn append(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     shell.native(&["append"], operands).await.map(drop)
 }
 
-/// The paths of everything that is `found`; `None` if a failure was reported.
+/// Collects the paths of all items in `found`. Returns `None` if a failure was reported.
 async fn all(shell: &mut Shell<'_>, mut found: Found) -> Outcome<Option<Vec<OsString>>> {
     let mut paths = Vec::new();
     while let Some(item) = shell.next(&mut found).await? {

@@ -1,7 +1,8 @@
-//! `-put`, `-get`, `-cp`, `-mv` and `-moveFromLocal`: Hadoop's rules for targets, around the native transfers.
+//! Implements `-put`, `-get`, `-cp`, `-mv` and `-moveFromLocal` by applying Hadoop's rules for targets and then running
+//! the native commands.
 //!
 //! An existing directory receives the sources under their own names. Any other target needs exactly one source and an
-//! existing parent. A source whose destination is taken fails, and the other sources continue.
+//! existing parent. A source whose destination already exists fails, and the other sources continue.
 
 use std::ffi::OsString;
 use std::fs;
@@ -21,7 +22,7 @@ use crate::error::CommandError;
 use crate::transfer::destination::Existing;
 use crate::tree::local_tree;
 
-/// The most that the native `--parallel` accepts.
+/// The maximum value of the native `--parallel` option.
 const PARALLEL_MAX: u64 = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,17 +46,17 @@ struct Node {
     shown: String,
 }
 
-/// `-put`, `-copyFromLocal` and `-moveFromLocal`.
+/// Implements `-put`, `-copyFromLocal` and `-moveFromLocal`.
 pub(super) async fn put(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     transfer(shell, call, Direction::Upload).await
 }
 
-/// `-get` and `-copyToLocal`.
+/// Implements `-get` and `-copyToLocal`.
 pub(super) async fn get(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     transfer(shell, call, Direction::Download).await
 }
 
-/// `-cp`, for which one side can be `file:` URIs, and `-mv`.
+/// Implements `-cp` and `-mv`. For `-cp`, either the sources or the target can be `file:` URIs.
 pub(super) async fn cp_or_mv(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let (sources, target) = split_operands(call);
     let local_count = sources.iter().filter(|source| is_local(source)).count();
@@ -74,7 +75,7 @@ pub(super) async fn cp_or_mv(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     transfer(shell, call, direction).await
 }
 
-/// The sources, and the target, which defaults to the working directory.
+/// Splits the operands into the sources and the target, which defaults to the working directory.
 fn split_operands(call: &Call) -> (&[String], String) {
     match call.operands.split_last() {
         Some((target, sources)) if !sources.is_empty() => (sources, target.clone()),
@@ -137,7 +138,7 @@ async fn transfer(shell: &mut Shell<'_>, call: &Call, direction: Direction) -> O
     Ok(())
 }
 
-/// The native command and its options.
+/// Returns the name and options of the native command that performs the transfer.
 fn native_options(shell: &Shell<'_>, call: &Call, direction: Direction) -> Outcome<Vec<String>> {
     let mut options = match direction {
         Direction::Upload => vec!["put"],
@@ -149,7 +150,7 @@ fn native_options(shell: &Shell<'_>, call: &Call, direction: Direction) -> Outco
         .extend((call.has("p") && direction != Direction::WithinCluster).then_some("--preserve"));
     options.extend(call.has("l").then_some("--durability=memory"));
     let mut options: Vec<String> = options.into_iter().map(String::from).collect();
-    // The length of Hadoop's queue of transfers does not change the result.
+    // `-q` (the length of Hadoop's transfer queue) does not affect the result, so it is only validated.
     call.number("q")?;
     let threads = call.number("t")?.map(|threads| threads.clamp(1, PARALLEL_MAX));
     options.extend(threads.map(|threads| format!("--parallel={threads}")));
@@ -161,7 +162,7 @@ fn native_options(shell: &Shell<'_>, call: &Call, direction: Direction) -> Outco
     Ok(options)
 }
 
-/// The connection, the sources and the target.
+/// Connects to the cluster, and resolves the sources and the target.
 async fn resolve(
     shell: &mut Shell<'_>,
     call: &Call,
@@ -220,7 +221,7 @@ fn local_sources(operands: &[String], takes_stdin: bool) -> Outcome<Found<Node>>
     Ok(found.boxed_local())
 }
 
-/// Where `source` goes, if it can go there.
+/// Returns the destination of `source`, or fails if it cannot be copied or moved there.
 async fn destination(
     client: &Client,
     source: &Node,
@@ -304,7 +305,7 @@ impl Place {
     fn name(&self) -> Option<OsString> {
         match self {
             Self::Cluster(path) => path.name().map(OsString::from),
-            // A path that ends with `..` has the name of the directory that it leads to.
+            // A path that ends with `..` takes the name of the directory that it resolves to.
             Self::Local(path) => match path.file_name() {
                 Some(name) => Some(name.to_owned()),
                 None => path.canonicalize().ok()?.file_name().map(OsString::from),

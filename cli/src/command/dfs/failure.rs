@@ -1,4 +1,4 @@
-//! Failures, in the words that scripts written for `hdfs dfs` look for.
+//! The errors of `dfs` verbs, worded as in Hadoop so that scripts written for `hdfs dfs` recognize them.
 
 use std::{fmt, io};
 
@@ -32,12 +32,12 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// Invalid arguments.
+    /// Returns the failure for invalid arguments.
     pub(super) fn usage(why: impl fmt::Display) -> Self {
         Self::Usage(why.to_string())
     }
 
-    /// A failure at the path that is printed as `shown`.
+    /// Returns a failure for the path that is printed as `shown`.
     pub(super) fn at(shown: &str, why: impl fmt::Display) -> Self {
         Self::Message(format!("`{shown}': {why}"))
     }

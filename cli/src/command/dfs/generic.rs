@@ -33,7 +33,7 @@ pub(super) struct Storage {
 }
 
 impl Storage {
-    /// The namenodes for the `address` of a URI, which may be a nameservice followed by the default port.
+    /// Returns the namenodes for the `address` of a URI. The address may be a nameservice followed by the default port.
     pub(super) fn namenodes(
         &self,
         address: String,
@@ -80,10 +80,11 @@ pub(super) fn apply<'w>(
         }
         rest = &after[1..];
     }
-    // After all files are read, because one may define the nameservice that another uses.
+    // Apply the properties only after all files are read, because one file may define the nameservice that another
+    // uses.
     for (file, properties) in files {
         for (key, value) in properties {
-            // The file also configures servers, so other keys are expected.
+            // Ignore unknown keys, because the file also configures Hadoop's servers.
             let applied = set(session, &mut storage, &key, &value);
             applied.map_err(|why| Failure::Usage(format!("-conf {file}: {why}")))?;
         }
@@ -101,8 +102,8 @@ pub(super) fn apply<'w>(
     Ok((storage, rest))
 }
 
-/// Applies `HADOOP_USER_NAME`, unless `--user` comes before the last `word_count` arguments. Scripts set the variable
-/// for single commands, so it overrides `DOLDAM_USER`.
+/// Applies `HADOOP_USER_NAME`, unless the global `--user` option was given. The last `word_count` arguments belong to
+/// `dfs` and are not searched for it. Scripts set the variable for single commands, so it overrides `DOLDAM_USER`.
 fn choose_user(session: &mut Session, word_count: usize) -> Outcome {
     let mut before = env::args_os().rev().skip(word_count);
     let has_flag = before.any(|word| word.to_string_lossy().split('=').next() == Some("--user"));
@@ -150,7 +151,7 @@ fn set(
     Ok(true)
 }
 
-/// The names and values in a file such as `core-site.xml`.
+/// Reads the property names and values from a file such as `core-site.xml`.
 fn read_properties(file: &str) -> Result<Vec<(String, String)>, String> {
     let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
     let document = roxmltree::Document::parse(&text).map_err(|error| error.to_string())?;

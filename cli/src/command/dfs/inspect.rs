@@ -1,4 +1,4 @@
-//! `-stat`, `-test`, `-checksum` and `-find`.
+//! Implements `-stat`, `-test`, `-checksum` and `-find`.
 
 use futures::StreamExt;
 
@@ -50,7 +50,7 @@ fn field(Item { path, status, .. }: &Item, letter: char) -> String {
     }
 }
 
-/// Fails silently unless the condition holds for every match.
+/// Implements `-test`: fails without a message unless the condition holds for every match.
 pub(super) async fn test(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let mut flags = ["d", "e", "f", "r", "s", "w", "z"].into_iter().filter(|flag| call.has(flag));
     let flag = flags.next().ok_or_else(|| Failure::usage("No test flag given"))?;

@@ -16,11 +16,11 @@ const ALTERNATIVES_MAX: usize = 1000;
 /// A path argument in the cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Location {
-    /// As typed.
+    /// The argument as the user typed it.
     pub(super) typed: String,
-    /// `HOST:PORT` of its URI.
+    /// The `HOST:PORT` in the argument, if it is a URI with an authority.
     pub(super) namenode: Option<String>,
-    /// Absolute, without `.` and `..`, and with its wildcards and escapes.
+    /// The absolute path, with `.` and `..` resolved. Wildcards and escapes are kept.
     path: String,
     style: Style,
 }
@@ -28,9 +28,9 @@ pub(super) struct Location {
 /// How paths are printed.
 #[derive(Debug, Clone)]
 enum Style {
-    /// After this scheme and authority, which may be empty.
+    /// As absolute paths after this prefix, which is a scheme and authority or is empty.
     Absolute(String),
-    /// Relative to this directory.
+    /// As paths relative to this directory.
     Relative(String),
 }
 
@@ -61,7 +61,7 @@ impl Location {
         Ok(Self { typed: typed.to_owned(), namenode, path: format!("/{}", names.join("/")), style })
     }
 
-    /// The one path that it names; `None` if it has wildcards.
+    /// Returns the argument as a single path, or `None` if it has wildcards.
     pub(super) fn literal(&self) -> Option<Outcome<FsPath>> {
         if is_disabled_in_paths() {
             return Some(FsPath::parse(&self.path).map_err(|why| Failure::at(&self.typed, why)));
@@ -71,7 +71,7 @@ impl Location {
         (!has_wildcard).then(|| parse().map_err(|why| Failure::at(&self.typed, why)))
     }
 
-    /// The native patterns that together match what it matches.
+    /// Translates the argument into one or more native patterns that together match the same paths.
     pub(super) fn patterns(&self) -> Outcome<Vec<String>> {
         let (mut waiting, mut patterns) = (vec![self.path.clone()], Vec::new());
         while let Some(pattern) = waiting.pop() {
@@ -88,7 +88,7 @@ impl Location {
         Ok(patterns)
     }
 
-    /// How `path`, one of its matches, is printed.
+    /// Formats `path`, a match of this argument, for printing in the same style as the argument.
     pub(super) fn show(&self, path: &FsPath) -> String {
         let home = match &self.style {
             Style::Absolute(prefix) => return format!("{prefix}{path}"),
@@ -101,7 +101,7 @@ impl Location {
     }
 }
 
-/// How the path `relative`, below the directory printed as `shown`, is printed.
+/// Formats the path `relative` for printing, under the directory that is printed as `shown`.
 pub(super) fn show_below(shown: &str, relative: &str) -> String {
     match (shown, relative) {
         (_, "") => shown.to_owned(),
@@ -129,7 +129,7 @@ pub(super) fn local_path(typed: &str) -> Outcome<PathBuf> {
     Ok(absolute.components().collect())
 }
 
-/// `HOST:PORT` of a file system given as a URI or an address.
+/// Returns the namenode's `HOST:PORT` for a file system that is given as a URI or an address.
 pub(super) fn namenode_of(text: &str) -> Result<String, String> {
     match split_uri(text)? {
         ("", path) if path == text => address(text),
@@ -137,12 +137,13 @@ pub(super) fn namenode_of(text: &str) -> Result<String, String> {
     }
 }
 
-/// The namenodes to use for `address`: all `configured` ones if it is one of them.
+/// Returns the namenodes to use for `address`: the whole `configured` list if it contains `address`, and otherwise only
+/// `address`.
 pub(super) fn with_standbys(address: String, configured: &[String]) -> Vec<String> {
     if configured.contains(&address) { configured.to_vec() } else { vec![address] }
 }
 
-/// An unset shell variable must not mean the home directory.
+/// Rejects an empty path, so that an unset shell variable cannot resolve to the home directory.
 fn check_not_empty(typed: &str) -> Outcome {
     if typed.is_empty() { Err(Failure::usage("A path cannot be empty")) } else { Ok(()) }
 }
@@ -166,7 +167,7 @@ fn split_authority(rest: &str) -> (&str, &str) {
     }
 }
 
-/// The authority, which may be empty, and the path of a cluster URI or a plain path.
+/// Splits a cluster URI or a plain path into its authority, which may be empty, and its path.
 fn split_uri(typed: &str) -> Result<(&str, &str), String> {
     let Some(scheme) = scheme_of(typed) else {
         return match split_authority(typed) {
@@ -228,7 +229,8 @@ fn expand_braces(pattern: &str) -> Option<Vec<String>> {
     None
 }
 
-/// In Hadoop `**` matches one level, and a backslash also escapes in names without wildcards.
+/// Translates a Hadoop glob into a native pattern. In Hadoop, `**` matches only one level, and a backslash also escapes
+/// in names without wildcards.
 fn native_pattern(pattern: &str) -> String {
     let names = names_of(pattern).into_iter().map(|name| match name {
         "**" => "*".to_owned(),

@@ -14,8 +14,8 @@ use super::verbs::Call;
 use crate::error::CommandError;
 use crate::tree::remote_tree::{Order, SortKey, entries_of, is_trash, joined};
 
-/// Entries of one directory that are held in memory. The count and the column widths are printed first, so a larger
-/// directory is read twice.
+/// The maximum number of entries of one directory that are buffered. The count and the column widths are needed before
+/// the first entry is printed, so a larger directory is read twice.
 const HELD_MAX: usize = 1000;
 
 /// Lists each match, or the contents of each match that is a directory.
@@ -38,7 +38,7 @@ pub(super) async fn ls(shell: &mut Shell<'_>, call: &Call) -> Outcome {
 struct Listing<'a> {
     call: &'a Call,
     client: Client,
-    /// Of the owner, group and size columns. As in Hadoop, they only grow.
+    /// The widths of the owner, group and size columns. As in Hadoop, they only grow.
     widths: [usize; 3],
 }
 
@@ -65,7 +65,7 @@ impl Listing<'_> {
         Ok(())
     }
 
-    /// The number of entries in `directory`, which is 0 with `-C`, and the sorted entries.
+    /// Returns the number of entries in `directory` (0 with `-C`, which does not print it) and the sorted entries.
     async fn open(&mut self, directory: Item) -> Outcome<(usize, Found)> {
         let (mut count, mut held) = (0, Vec::new());
         if !self.call.has("C") {
@@ -143,17 +143,17 @@ fn with_shown_time(status: FileStatus, uses_access_time: bool) -> FileStatus {
     if uses_access_time { FileStatus { modified_ms: access_ms(&status), ..status } } else { status }
 }
 
-/// The access time. As in HDFS, that of a file starts as its creation time.
+/// Returns the access time. As in HDFS, a file's access time starts as its creation time.
 pub(super) fn access_ms(status: &FileStatus) -> u64 {
     if status.accessed_ms == 0 && !status.is_dir() { status.created_ms } else { status.accessed_ms }
 }
 
-/// An owner or a group. An empty one would shift the columns that scripts count.
+/// Returns the owner or group name to print: `-` for an empty name, which would shift the columns that scripts parse.
 pub(super) fn account(name: &str) -> &str {
     if name.is_empty() { "-" } else { name }
 }
 
-/// Converts milliseconds since the Unix epoch. Later times than the year 9999 are printed as its end.
+/// Converts milliseconds since the Unix epoch to a date, clamped to the end of the year 9999.
 pub(super) fn moment(milliseconds: u64) -> DateTime<Utc> {
     const LATEST_MS: u64 = 253_402_300_799_999;
     DateTime::from_timestamp_millis(milliseconds.min(LATEST_MS).cast_signed()).unwrap_or_default()

@@ -16,7 +16,8 @@ use crate::transfer::preserve::writable;
 use crate::tree::local_tree::{self, LocalKind};
 use crate::tree::tree_change::CHANGES_MAX;
 
-/// The letters of `-cp -p`: times, ownership, permissions, ACLs (which are only permissions) and extended attributes.
+/// The attributes that `-cp -p` preserves, as letters: times, ownership, permissions, ACLs (only their permission bits)
+/// and extended attributes.
 pub(super) struct Preserved(String);
 
 impl Preserved {
@@ -28,7 +29,7 @@ impl Preserved {
         Ok(Self(if letters.is_empty() { "top" } else { letters }.to_owned()))
     }
 
-    /// Gives the tree at `to` the attributes of the tree at `from`, which it is a copy of.
+    /// Copies the selected attributes recursively from the source `from` to its copy `to`.
     pub(super) async fn apply(
         &self,
         shell: &mut Shell<'_>,
@@ -37,7 +38,7 @@ impl Preserved {
         to: &FsPath,
     ) -> Outcome {
         let status = client.stat(from).await.map_err(Failure::of(from.as_str()))?;
-        // Printed as the copy, so the printed form of each source below is the path of its copy.
+        // `shown` is set to the copy's path, so the `shown` of each walked source is the path of its copy.
         let root = Item { path: from.clone(), status, shown: to.to_string() };
         let changes = root.walk(client, usize::MAX).map(|source| async move {
             let source = source?;
@@ -114,7 +115,7 @@ pub(super) async fn remove_uploaded(client: &Client, source: &Path, target: &FsP
             return Err(Failure::at(&source.to_string_lossy(), why));
         }
     }
-    // A symbolic link is deleted, and what it points to is kept.
+    // Delete a symbolic link itself, not its target.
     let is_dir = source.symlink_metadata().is_ok_and(|found| found.is_dir());
     let removed = if is_dir { fs::remove_dir_all(source) } else { fs::remove_file(source) };
     Ok(removed.map_err(CommandError::local("delete", source))?)

@@ -1,4 +1,5 @@
-//! What all verbs share: the connection, the matches of path arguments, output, and running native commands.
+//! Code shared by all `dfs` verbs: the connection, the expansion of path arguments, output, and running native
+//! commands.
 
 use std::ffi::OsString;
 use std::future::ready;
@@ -23,10 +24,10 @@ use crate::tree::expansion::{expand, expand_files, for_target};
 use crate::tree::glob::has_bracketed_name;
 use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 
-/// Maximum number of paths that one native command gets, where several commands give the same result.
+/// Maximum number of paths per call of a native command, if the work can be split across several calls.
 pub(super) const BATCH_MAX: usize = 1000;
 
-/// Results that arrive one at a time. More may follow a failure.
+/// A stream of results. It can continue after a failure.
 pub(super) type Found<T = Item> = LocalBoxStream<'static, Outcome<T>>;
 
 /// An existing file or directory in the cluster.
@@ -36,22 +37,22 @@ pub(super) struct Item {
     pub(super) path: FsPath,
     /// Its metadata.
     pub(super) status: FileStatus,
-    /// Its path in the form that the argument had.
+    /// The path as it is printed, in the same style as the argument that matched it.
     pub(super) shown: String,
 }
 
 impl Item {
-    /// For the code that is shared with the native commands.
+    /// Converts the item to the type that the native commands use.
     pub(super) fn entry(&self) -> RemoteEntry {
         RemoteEntry { path: self.path.clone(), status: self.status.clone() }
     }
 
-    /// Itself, unless it is a directory.
+    /// Returns the item if it is a file, and fails if it is a directory.
     pub(super) fn into_file(self) -> Outcome<Self> {
         if self.status.is_dir() { Err(Failure::at(&self.shown, IS_DIRECTORY)) } else { Ok(self) }
     }
 
-    /// Itself and at most `levels` levels below it, parents first.
+    /// Streams the item and its descendants, at most `levels` deep, parents first.
     pub(super) fn walk(self, client: &Client, levels: usize) -> Found {
         let walk = RemoteWalk::new(client, self.entry()).levels_max(levels);
         let items = stream::unfold((walk, self), |(mut walk, root)| async move {
@@ -68,17 +69,17 @@ impl Item {
 /// Why patterns are expanded.
 #[derive(Clone)]
 pub(super) enum Purpose {
-    /// To inspect or change the matches.
+    /// To inspect or change the metadata of the matches.
     Names,
-    /// To read them. Unfinished uploads do not match.
+    /// To read the content of the matches. Unfinished uploads do not match.
     Content,
-    /// To copy or move them to this path. Files that arrive there do not match.
+    /// To copy or move the matches to this path. Files that the transfer creates there do not match.
     Transfer(FsPath),
 }
 
 /// Path arguments, and the connection to their cluster.
 pub(super) struct Paths {
-    /// The connection.
+    /// The client that is connected to the cluster.
     pub(super) client: Client,
     /// The arguments, in order.
     pub(super) locations: Vec<Location>,
@@ -92,7 +93,7 @@ impl Paths {
         locations.flat_map(move |at| matches(&client, at, purpose.clone())).boxed_local()
     }
 
-    /// The matches that are files. A directory is a failure.
+    /// Streams the matches that are files. Each directory yields a failure.
     pub(super) fn files(&self) -> Found {
         self.find(Purpose::Content).map(|item| item?.into_file()).boxed_local()
     }
@@ -105,7 +106,7 @@ impl Paths {
     }
 }
 
-/// The matches of one argument, or a [`Failure::Missing`].
+/// Streams the matches of one argument, or a [`Failure::Missing`] if there are none.
 pub(super) fn matches(client: &Client, location: Location, purpose: Purpose) -> Found {
     let client = client.clone();
     let found = async move {
@@ -143,7 +144,7 @@ async fn entries(
     })
 }
 
-/// The one item that is `found` for the argument `typed`.
+/// Returns the only item in `found`, and fails if the argument `typed` has no match or several.
 pub(super) async fn only(mut found: Found, typed: &str) -> Outcome<Item> {
     let first = found.try_next().await?.ok_or_else(|| Failure::Missing(typed.to_owned()))?;
     match found.try_next().await? {
@@ -152,10 +153,10 @@ pub(super) async fn only(mut found: Found, typed: &str) -> Outcome<Item> {
     }
 }
 
-/// Verbs that warn when they take a bracketed name as a pattern.
+/// The verbs that warn when they interpret a name with brackets as a pattern.
 const DESTRUCTIVE_VERBS: [&str; 6] = ["rm", "rmr", "rmdir", "mv", "truncate", "concat"];
 
-/// One run of one verb.
+/// The state of one `dfs` invocation.
 pub(super) struct Shell<'a> {
     /// The settings and the output streams.
     pub(super) session: &'a mut Session,
@@ -164,7 +165,7 @@ pub(super) struct Shell<'a> {
     /// The storage settings from generic options.
     pub(super) storage: Storage,
     syntax: fn() -> clap::Command,
-    /// The namenodes of paths that name none.
+    /// The namenodes to use for paths that do not specify one.
     default_namenodes: Vec<String>,
     /// The connection, and all lists of namenodes that are known to serve its cluster.
     cluster: Option<(Client, Vec<Vec<String>>)>,
@@ -236,12 +237,12 @@ impl<'a> Shell<'a> {
         Ok(client.clone())
     }
 
-    /// The URI of the cluster that is connected.
+    /// Returns the URI of the connected cluster.
     pub(super) fn uri(&self) -> String {
         format!("hdfs://{}", self.session.settings.namenodes[0])
     }
 
-    /// The next result that is `found`. Failures before it are reported.
+    /// Returns the next successful result in `found`, and reports the failures before it.
     pub(super) async fn next<T>(&mut self, found: &mut Found<T>) -> Outcome<Option<T>> {
         while let Some(result) = found.next().await {
             if let Some(value) = self.check(result)? {
@@ -263,7 +264,8 @@ impl<'a> Shell<'a> {
         }
     }
 
-    /// As [`check`](Self::check), for a change. The verb continues even if its output is no longer read.
+    /// Like [`check`](Self::check), but for the result of a modification. The verb then continues even if standard
+    /// output is closed.
     pub(super) fn changed<T>(&mut self, result: Outcome<T>) -> Outcome<Option<T>> {
         self.session.output.outlive_reader();
         if result.is_ok() {
@@ -324,7 +326,7 @@ impl<'a> Shell<'a> {
         let result = Box::pin(command.run(self.session, self.syntax)).await;
         let code = self.check(result.map_err(Failure::from))?;
         if code == Some(ExitCode::Denied) {
-            // The details are printed already, but scripts look for these words.
+            // The native command has printed the details, but scripts look for Hadoop's wording.
             self.say(&format!("{}: Permission denied", self.verb));
         }
         let is_done = code == Some(ExitCode::Done);

@@ -8,7 +8,7 @@ use super::shell::{Item, Purpose, Shell};
 use super::verbs::Call;
 use crate::tree::usage::{usage_of, without_trash};
 
-/// Rows that are aligned together. Columns can become wider after that many.
+/// The number of rows that are aligned together. Columns can become wider in later batches.
 const ROWS_MAX: usize = 10_000;
 
 /// Prints the size of each entry of a directory, or with `-s` of each match.
@@ -94,7 +94,7 @@ async fn totals(client: &Client, item: &Item) -> Outcome<DirectoryTotals> {
     Ok(without_trash(client, &entry, usage_of(&entry)?).await?)
 }
 
-/// A number, or if `is_human` its short form: `512`, `1 K` for exactly 1024, `3.8 K`.
+/// Formats a number. If `is_human`, uses Hadoop's short form: `512`, `1 K` for exactly 1024, `3.8 K`.
 pub(super) fn size(number: i128, is_human: bool) -> String {
     let (sign, magnitude) = (if number < 0 { "-" } else { "" }, number.unsigned_abs());
     if is_human && magnitude >= 1024 {
@@ -111,7 +111,7 @@ pub(super) fn size(number: i128, is_human: bool) -> String {
     number.to_string()
 }
 
-/// Columns that are separated by two spaces.
+/// A table whose columns are separated by two spaces.
 struct Table {
     is_right_aligned: &'static [bool],
     widths: Vec<usize>,

@@ -9,13 +9,13 @@ use super::failure::Failure;
 /// One verb of the shell.
 #[derive(Debug)]
 pub(super) struct Verb {
-    /// Without its dash.
+    /// The verb's name, without its dash.
     pub(super) name: &'static str,
-    /// Separated by spaces, without their first dash. `t=COUNT` takes a value.
+    /// The verb's flags, separated by spaces and without their first dash. A flag written like `t=COUNT` takes a value.
     flags: &'static str,
-    /// As the usage line shows them. `[X]` is optional, and `X...` can be repeated.
+    /// The operands as the usage line shows them. `[X]` is optional, and `X...` can be repeated.
     operands: &'static str,
-    /// What it does, or why it is not supported.
+    /// A description of the verb, or the reason why it is not supported.
     pub(super) summary: &'static str,
 }
 
@@ -130,7 +130,7 @@ pub(super) fn number(what: &str, text: &str) -> Result<u64, Failure> {
 }
 
 impl Verb {
-    /// The verb that is typed as `word`, with its dash.
+    /// Looks up the verb for `word`, which includes the leading dash.
     pub(super) fn named(word: &str) -> Result<&'static Self, Failure> {
         let find = |name: &str| VERBS.iter().find(|verb| verb.name == name);
         word.strip_prefix('-').and_then(find).ok_or_else(|| {
@@ -175,7 +175,7 @@ impl Verb {
     }
 
     fn is_flag(&self, word: &str) -> bool {
-        // Their operands can start with a dash, as in `-chmod -w` and `-find -name`.
+        // The operands of these verbs can start with a dash, as in `-chmod -w` and `-find -name`.
         let is_lenient = matches!(self.name, "chmod" | "find" | "help" | "usage")
             || self.operands == "[ARGUMENT...]";
         let Some(flag) = word.strip_prefix('-').filter(|flag| !flag.is_empty()) else {
@@ -205,7 +205,7 @@ impl Verb {
         format!("-{}{flags} {}", self.name, self.operands).trim_end().to_owned()
     }
 
-    /// Its usage line.
+    /// Returns the verb's usage line.
     pub(super) fn usage(&self) -> String {
         format!("Usage: doldam dfs [generic options] {}", self.synopsis())
     }

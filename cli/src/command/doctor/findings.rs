@@ -1,4 +1,4 @@
-//! What is wrong by what was found out, and what to do about it. Pure.
+//! Turns the results of `doctor`'s checks into findings, each with a suggested fix. Performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,14 @@ use crate::error::CommandError;
 use crate::outliers::{ANSWER_US_FLOOR, SYNC_US_FLOOR, slow_above};
 use crate::output::size::{counted, human_bytes, human_millis, human_seconds};
 
-/// Clocks that are farther apart are worth a word.
+/// The largest clock difference that is not reported.
 const CLOCK_MS_MAX: u64 = 1_000;
-/// A disk is nearly full when less than one part of so many is left of it.
+/// A disk counts as nearly full when its free space is below its capacity divided by this number.
 const ROOM_PARTS: u64 = 10;
-/// Names in one text.
+/// The maximum number of servers that one finding lists.
 const NAMES_MAX: usize = 5;
 
-/// What was tried, in a word.
+/// Describes a failure of this probe step in a few words.
 pub(super) fn step(step: ProbeStep) -> &'static str {
     match step {
         ProbeStep::Resolve => "its host name cannot be resolved",
@@ -28,7 +28,7 @@ pub(super) fn step(step: ProbeStep) -> &'static str {
     }
 }
 
-/// What is to be said about the tries to reach the namenodes.
+/// Returns the findings from the namenode probes: connection failures, clock skew and version mismatches.
 pub(super) fn of_namenodes(probes: &[Probe], our_version: &str) -> Vec<Alarm> {
     let nobody = !probes.iter().any(Probe::is_reached);
     let severity = if nobody { Severity::Danger } else { Severity::Warning };
@@ -60,7 +60,7 @@ pub(super) fn of_namenodes(probes: &[Probe], our_version: &str) -> Vec<Alarm> {
     found
 }
 
-/// The finding for a namenode whose clock differs from this machine's.
+/// Returns a finding if the namenode's clock differs too much from this machine's.
 pub(super) fn namenode_clock(probe: &Probe) -> Option<Alarm> {
     let ahead = probe.clock_ahead_ms.filter(|ahead| ahead.unsigned_abs() > CLOCK_MS_MAX)?;
     let what = format!("the clock of namenode {} is {} this machine's", probe.address, off(ahead));
@@ -71,7 +71,8 @@ const SET_CLOCKS: &str =
     "synchronize the clocks with NTP; this affects timestamps, but not stored data";
 const FINISH_UPGRADE: &str = "use one release everywhere when the upgrade is done";
 
-/// A namenode responds, but the report failed with `error`. A missing leader explains that better than the error.
+/// Returns the findings when a namenode responds but the cluster report failed with `error`. If the group has no
+/// leader, that is reported instead of the error, because it is the cause.
 pub(super) fn without_report(error: &CommandError, group: Option<&Group>) -> Vec<Alarm> {
     let mut found = group.map(Alarm::for_group).unwrap_or_default();
     if group.is_none_or(|group| group.leader().is_some()) {
@@ -80,7 +81,8 @@ pub(super) fn without_report(error: &CommandError, group: Option<&Group>) -> Vec
     found
 }
 
-/// What is to be said about the cluster; `probes` are in the order of the report's datanodes.
+/// Returns the findings for the cluster and its datanodes. `probes` must be in the same order as the report's
+/// datanodes.
 pub(super) fn of_cluster(
     status: &ClusterStatus,
     repair: &RepairReport,
@@ -89,7 +91,7 @@ pub(super) fn of_cluster(
     let report = &status.report;
     let mut found = Alarm::for_cluster(status, repair);
     let mut nodes: Vec<(&DatanodeReport, &Probe)> = report.datanodes.iter().zip(probes).collect();
-    // The probe of an offline datanode says nothing about it if another process uses its address.
+    // Ignore an offline datanode whose address another process is using: the probe reached that process instead.
     nodes.retain(|(node, _)| {
         let is_replaced = status.replaced_datanodes.iter().any(|former| former.id == node.node.id);
         let is_contested = status.refused_datanodes.iter().any(|it| it.address == address(node));
@@ -120,7 +122,8 @@ pub(super) fn of_cluster(
     found
 }
 
-/// Datanodes that the namenode hears and we do not reach, and the other way round.
+/// Reports datanodes that are live but unreachable from this machine, and those that are reachable but not connected to
+/// the namenode.
 fn ways(nodes: &[(&DatanodeReport, &Probe)], found: &mut Vec<Alarm>) {
     let is_live = |node: &DatanodeReport| node.node.state == NodeState::Live;
     let live = nodes.iter().filter(|(node, _)| is_live(node));
@@ -160,7 +163,8 @@ fn ways(nodes: &[(&DatanodeReport, &Probe)], found: &mut Vec<Alarm>) {
     }
 }
 
-/// Live datanodes whose addresses lead to the same socket. The namenode compares addresses only as text.
+/// Reports live datanodes whose addresses resolve to the same socket. The namenode cannot detect this, because it
+/// compares addresses as text.
 fn shared_addresses(nodes: &[(&DatanodeReport, &Probe)], found: &mut Vec<Alarm>) {
     let mut at_socket = BTreeMap::<&str, Vec<String>>::new();
     for (node, probe) in nodes.iter().filter(|(node, _)| node.node.state == NodeState::Live) {
@@ -204,8 +208,8 @@ fn speed(nodes: &[(&DatanodeReport, &Probe)], found: &mut Vec<Alarm>) {
     }
 }
 
-/// Who is nearly full while others are not: datanodes in the cluster, and data folders in their datanode. That of all
-/// together is told with the state of the cluster.
+/// Reports unevenly used space: datanodes that are nearly full while others are not, and data directories that are
+/// nearly full while their datanode is not. A nearly full cluster is reported by the cluster's own alarms.
 fn room(report: &ClusterReport, found: &mut Vec<Alarm>) {
     let serving = report
         .datanodes
@@ -236,12 +240,12 @@ fn is_short(available: u64, capacity: u64) -> bool {
     available < capacity / ROOM_PARTS
 }
 
-/// `dn1:8030 (1.0 GiB left)`.
+/// Formats a name with its free space, such as `dn1:8030 (1.0 GiB left)`.
 fn left(name: &str, available: u64) -> String {
     format!("{name} ({} left)", human_bytes(available))
 }
 
-/// The address, and if it has a name what that stands for: `localhost:1 at 127.0.0.1:1`.
+/// Formats the probed address, followed by the resolved one if it differs: `localhost:1 at 127.0.0.1:1`.
 fn tried(probe: &Probe) -> String {
     let (address, resolved) = (&probe.address, probe.resolved.join(", "));
     if resolved.is_empty() || resolved == *address {
@@ -255,13 +259,13 @@ fn address(node: &DatanodeReport) -> &str {
     &node.node.address
 }
 
-/// `3.0 s ahead of`.
+/// Formats a clock offset for use in a sentence, such as `3.0 s ahead of`.
 fn off(ahead_ms: i64) -> String {
     let word = if ahead_ms < 0 { "behind" } else { "ahead of" };
     format!("{} {word}", human_seconds(ahead_ms.unsigned_abs() as f64 / 1000.0))
 }
 
-/// Some of the names; `None` if there are none.
+/// Joins the first `NAMES_MAX` names and counts the rest. Returns `None` if there are no names.
 fn listed(names: impl Iterator<Item = String>) -> Option<String> {
     let names: Vec<String> = names.collect();
     let shown = names.get(..NAMES_MAX).unwrap_or(&names).join(", ");

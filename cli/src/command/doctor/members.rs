@@ -1,4 +1,4 @@
-//! The members of a group of namenodes, as this machine reaches them.
+//! Checks whether this machine can reach each namenode of a group.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use futures::future::{join, join_all};
 
 use crate::session::Session;
 
-/// The newest view among the configured namenodes and the members of `known`. Needs no leader.
+/// Queries the configured namenodes and the members of `known`, and returns the newest view of the group. Works without
+/// a leader.
 pub(crate) async fn view(session: &Session, known: &Group, within: Duration) -> Option<Group> {
     let mut config = session.client_config();
     config.connect_timeout = within;
@@ -28,7 +29,8 @@ pub(super) async fn probe_namenode(session: &Session, address: &str, within: Dur
     }
 }
 
-/// Probes the members that `probed` does not cover. Also returns findings for those that only this machine misses.
+/// Probes the members that are not already in `probed`. Also returns findings for members that the group can reach but
+/// this machine cannot.
 pub(super) async fn probe(
     session: &Session,
     group: &Group,
@@ -56,7 +58,7 @@ fn covers(probed: &[Probe], address: &String) -> bool {
     probed.iter().any(|probe| probe.address == *address || probe.resolved.contains(address))
 }
 
-/// Like a client, falls back to the member's external address.
+/// Probes a member at its advertised address, and falls back to its external address as a client would.
 async fn probe_member(session: &Session, member: &Member, within: Duration) -> Probe {
     let advertised = probe_namenode(session, &member.address, within);
     let Some(external) = &member.external_address else { return advertised.await };
@@ -64,7 +66,8 @@ async fn probe_member(session: &Session, member: &Member, within: Duration) -> P
     if advertised.is_reached() { advertised } else { external }
 }
 
-/// A member that the group cannot reach either is among the alarms of the group.
+/// Returns a finding if only this machine cannot reach the member. If the group cannot reach it either, the group's
+/// alarms already report that.
 fn finding(member: &Member, probe: &Probe) -> Option<Alarm> {
     let failure = probe.failure.as_ref().filter(|_| member.reachable)?;
     Some(Alarm {

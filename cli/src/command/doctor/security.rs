@@ -1,4 +1,4 @@
-//! The findings about security. Pure.
+//! The findings of `doctor` about security. Performs no I/O.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use doldam_web::{Alarm, Severity};
 use crate::output::time::utc;
 
 const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
-/// The most servers that one finding names.
+/// The maximum number of servers that one finding lists.
 const NAMES_MAX: usize = 5;
 
 fn warning(what: String, next_step: &str) -> Alarm {
@@ -25,7 +25,7 @@ pub(super) fn not_a_superuser() -> Alarm {
     }
 }
 
-/// The warning about a cluster that accepts anybody on an address that other machines can reach.
+/// Returns a warning if the cluster accepts unauthenticated clients on an address that other machines can reach.
 pub(super) fn exposure(
     namenodes: &[Probe],
     status: Option<&ClusterStatus>,
@@ -65,7 +65,8 @@ pub(super) fn of_status(status: &SecurityStatus) -> Vec<Alarm> {
             "enroll the servers that `doldam admin security status` lists, and run `doldam admin security require`",
         ));
     }
-    // A running server renews after a third of the lifetime, so it never gets here.
+    // A running server renews its certificate after a third of the lifetime, so it should never be this close to
+    // expiry.
     let soon_ms = status.time_ms + status.certificate_lifetime_ms / 3;
     let active = status.servers.iter().filter(|server| !server.revoked);
     let expiring =

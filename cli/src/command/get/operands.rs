@@ -15,7 +15,7 @@ const HELP: &str = "Files, directories or patterns in the cluster. The last of t
                     existing directory, the path of the new file or directory, or `-` for standard output. \
                     LOCAL defaults to the current directory";
 
-/// What to download, and where to.
+/// The sources and the destination of a download.
 #[derive(Debug)]
 pub(crate) struct Operands {
     /// Paths or patterns in the cluster; never empty.

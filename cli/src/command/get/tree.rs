@@ -1,4 +1,4 @@
-//! Finds the files of a `get` while the first ones are already downloading.
+//! Walks the sources of `get` lazily, so that downloading starts before all files are listed.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -24,7 +24,7 @@ pub(crate) struct GetJob {
     pub(crate) entry: RemoteEntry,
     /// The local destination.
     pub(crate) target: PathBuf,
-    /// With `--preserve`, delays setting the parent directory's attributes.
+    /// With `--preserve`, a guard that delays setting the parent directory's attributes until this file is downloaded.
     pub(crate) inside: Option<DirectoryGuard>,
 }
 
@@ -40,17 +40,17 @@ pub(crate) struct Tree {
     sources: Found,
     target: PathBuf,
     placement: Placement,
-    /// With `--preserve`.
+    /// With `--preserve`, the directories whose attributes are set once their contents are downloaded.
     way: Option<DirectoryStack<(PathBuf, PreservedAttributes)>>,
     current: Option<Current>,
 }
 
-/// The source being walked.
+/// The source that is currently being walked.
 struct Current {
     source: FsPath,
     target: PathBuf,
     walk: RemoteWalk,
-    /// Unset if only the contents of the source are copied into the target.
+    /// Whether the source directory itself is copied. False if only its contents are copied into the target.
     is_copied: bool,
     /// A directory that could not be created. Its subtree is skipped.
     unmade: Option<FsPath>,
@@ -69,7 +69,7 @@ impl Tree {
         Self { client: client.clone(), sources, target, placement, way, current: None }
     }
 
-    /// The files, in order, each announced to `progress`.
+    /// Returns one job per file, in order, and adds each file to the total in `progress`.
     pub(crate) fn into_jobs(
         self,
         progress: Progress,
@@ -114,7 +114,8 @@ impl Tree {
 }
 
 impl Current {
-    /// Turns a file into a job. Creates a directory, and skips the partial file of a `put`.
+    /// Returns the job for a file. For a directory, creates its local copy and returns `None`. Skips the temporary
+    /// files of unfinished uploads.
     async fn visit(
         &mut self,
         entry: RemoteEntry,
@@ -134,12 +135,13 @@ impl Current {
         if !entry.status.is_dir() {
             return Some(Ok(GetJob { entry, target, inside }));
         }
-        // A private directory is private from the start, but its owner must be able to fill it.
+        // Apply the source's permissions from the start, so that a private directory is never exposed. Add full access
+        // for the owner, who must write its contents.
         let mode = if way.is_some() { entry.status.permissions.bits() | 0o700 } else { 0o777 };
         let is_kept = way.is_some() && (self.is_copied || !relative.is_empty());
         let mut made = make_directory(&target, mode).await;
         if made.is_ok() && is_kept && mode != entry.status.permissions.bits() {
-            // An existing directory from an earlier copy gets the same restriction.
+            // Apply the same permissions to a directory that exists from an earlier download.
             let opened = fs::set_permissions(&target, Permissions::from_mode(mode)).await;
             made = opened.map_err(CommandError::local("set the permissions of", &target));
         }
@@ -154,7 +156,7 @@ impl Current {
     }
 }
 
-/// The destination of the source `name`. The root has no name, so its contents go into the target.
+/// Returns the destination of the source `name`. The root directory has no name, so its contents go into the target.
 fn root_of(target: &Path, placement: &Placement, name: Option<&str>) -> PathBuf {
     match (placement, name) {
         (Placement::Into, Some(name)) => target.join(name),

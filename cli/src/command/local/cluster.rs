@@ -1,4 +1,4 @@
-//! The parts of a local cluster, started one after another under one set of tasks.
+//! Starts the servers of a local cluster in sequence, as background tasks that stop together.
 
 use std::io;
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use crate::error::CommandError;
 use crate::server::{self, io_kind};
 use crate::session::Session;
 
-/// Any free port of this machine; the choice is kept for next time.
+/// The address that binds any free local port. The chosen port is saved for the next start.
 const ANY_PORT: &str = "127.0.0.1:0";
-/// The page of a namenode at its usual port.
+/// The web UI's address if the namenode listens on its default address.
 const HTTP_DEFAULT: &str = "127.0.0.1:8021";
 
 /// How many servers to start.
@@ -30,26 +30,26 @@ pub(crate) struct Counts {
     pub(crate) datanodes: usize,
 }
 
-/// All parts, serving.
+/// The running servers of a local cluster.
 pub(crate) struct Cluster {
     /// `HOST:PORT` of each namenode; never empty.
     pub(crate) namenodes: Vec<String>,
-    /// `HOST:PORT` of the page.
+    /// `HOST:PORT` of the web UI.
     pub(crate) http: Option<String>,
     /// `HOST:PORT` of each datanode.
     pub(crate) datanodes: Vec<String>,
     _namenodes: Vec<Namenode>,
     _datanodes: Vec<DatanodeHandle>,
     pub(crate) folder: Folder,
-    /// That of the first namenode.
+    /// The security identity of the first namenode.
     pub(crate) identity: Arc<Identity>,
 }
 
 impl Cluster {
-    /// Starts the namenodes with the settings `namenode`, and the datanodes, at their previous addresses.
+    /// Starts the namenodes with the settings in `namenode`, and then the datanodes, at their previous addresses.
     ///
     /// # Errors
-    /// If any part does not start; `tasks` then still runs what did.
+    /// Fails if a server does not start. The servers that did start keep running in `tasks`.
     pub(crate) async fn start(
         session: &Session,
         folder: Folder,
@@ -64,7 +64,7 @@ impl Cluster {
         if namenode.http.is_none() {
             namenode.http = Some(free_http_address(session, &known, &namenode.listen).await);
         }
-        // With fewer datanodes than replicas every file would be in debt for ever.
+        // With fewer datanodes than replicas, every file would stay under-replicated forever.
         namenode.default_replication = namenode.default_replication.min(count as u32);
         let launcher = Launcher { session, folder: &folder, first: namenode, web, tasks };
         let namenodes = launcher.start(counts.namenodes, &mut known).await?;
@@ -73,7 +73,7 @@ impl Cluster {
         web.serve(addresses.clone());
         let tasks = &tasks_that_outlive(&namenodes, tasks);
         let identity = Arc::clone(namenodes[0].handle.identity());
-        // A datanode uses it only if it has no valid identity.
+        // A datanode uses the join token only if it has no valid certificate.
         let join_token =
             invite(session, &identity, &addresses, ServerRole::Datanode, count).await?;
         let mut handles = Vec::with_capacity(count);
@@ -97,7 +97,7 @@ impl Cluster {
             handles.iter().map(|node| node.local_addr().to_owned()).collect();
         let http = namenodes.iter().find_map(|node| node.handle.http_addr()).map(ToOwned::to_owned);
         known.http = http.clone().or(known.http);
-        // Those that are not started this time keep their places.
+        // Keep the saved addresses of datanodes that are not started this time.
         known.datanodes.splice(..count.min(known.datanodes.len()), datanodes.iter().cloned());
         folder.keep(&known)?;
         Ok(Self {
@@ -112,7 +112,8 @@ impl Cluster {
     }
 }
 
-/// Where the page is if nobody says: where it was last time, or beside the namenode's usual port, or anywhere.
+/// Chooses the web UI's default address: the previous one, or else `HTTP_DEFAULT` if the namenode uses its default
+/// address. Falls back to any free port.
 async fn free_http_address(session: &Session, known: &Addresses, listen: &str) -> String {
     let usual = if listen == NAMENODE_DEFAULT { HTTP_DEFAULT } else { ANY_PORT };
     let wanted = known.http.clone().unwrap_or_else(|| usual.to_owned());
@@ -122,7 +123,7 @@ async fn free_http_address(session: &Session, known: &Addresses, listen: &str) -
     }
 }
 
-/// Starts a datanode at its `last` address, or at any if someone else has taken that meanwhile.
+/// Starts a datanode at its previous address `last`, or on any free port if that address is in use.
 async fn start_datanode(
     session: &Session,
     mut config: DatanodeConfig,
@@ -145,7 +146,8 @@ async fn start_datanode(
     doldam_datanode::run(config, session.seams.clone(), tasks).await.map_err(error)
 }
 
-/// All datanodes share the processors of this machine.
+/// Returns the number of data threads per datanode. By default, the datanodes divide this machine's processors among
+/// themselves.
 fn data_threads(configured: usize, datanodes: usize) -> usize {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     if configured > 0 { configured } else { (cores / datanodes).max(1) }

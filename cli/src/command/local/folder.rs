@@ -1,4 +1,4 @@
-//! The folder of a local cluster: who uses it, and the addresses of last time.
+//! The directory of a local cluster: its lock, its layout, and the addresses saved by the previous run.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,25 +11,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::CommandError;
 
-/// The folder, taken for this process alone until it is dropped.
+/// The directory of a local cluster. It is locked against other processes until this value is dropped.
 pub(crate) struct Folder {
     path: PathBuf,
     seams: Seams,
     _lock: DirLock,
 }
 
-/// Where the parts listened last time; a restart keeps it, so that commands typed before still work.
+/// The addresses on which the servers listened in the previous run. A restart reuses them, so that clients need no new
+/// settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Addresses {
-    /// `HOST:PORT`; none in a new folder.
+    /// `HOST:PORT` of the first namenode; `None` for a new cluster.
     pub(crate) namenode: Option<String>,
     /// `HOST:PORT` of the second and later namenodes. Omitted if empty, so that older releases can read the file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) other_namenodes: Vec<String>,
-    /// `HOST:PORT` of the page.
+    /// `HOST:PORT` of the web UI.
     pub(crate) http: Option<String>,
-    /// `HOST:PORT` of each datanode, in their order.
+    /// `HOST:PORT` of each datanode, by index.
     #[serde(default)]
     pub(crate) datanodes: Vec<String>,
 }
@@ -57,10 +58,10 @@ impl Addresses {
 }
 
 impl Folder {
-    /// Takes the folder at `path`, which is made if it is missing.
+    /// Locks the directory at `path`, creating it if necessary.
     ///
     /// # Errors
-    /// If another process has it, or it cannot be made.
+    /// Fails if another process holds the lock, or the directory cannot be created.
     pub(crate) fn open(path: &Path, seams: &Seams) -> Result<Self, CommandError> {
         let error = CommandError::local("use", path);
         if let Err(cause) = seams.disk.create_dir_all(path) {
@@ -80,10 +81,10 @@ impl Folder {
         }
     }
 
-    /// The addresses of last time.
+    /// Reads the addresses saved by the previous run.
     ///
     /// # Errors
-    /// If their file is damaged.
+    /// Fails if `addresses.toml` is unreadable or damaged.
     pub(crate) fn addresses(&self) -> Result<Addresses, CommandError> {
         let path = self.addresses_path();
         if !path.exists() {
@@ -97,10 +98,10 @@ impl Folder {
         })
     }
 
-    /// Keeps `addresses` for next time.
+    /// Saves `addresses` for the next run.
     ///
     /// # Errors
-    /// If they cannot be written.
+    /// Fails if the file cannot be written.
     pub(crate) fn keep(&self, addresses: &Addresses) -> Result<(), CommandError> {
         let path = self.addresses_path();
         let text = toml::to_string(addresses).map_err(io::Error::other);
@@ -109,7 +110,7 @@ impl Folder {
         kept.map_err(CommandError::local("write", &path))
     }
 
-    /// Where namenode `index`, counted from 0, keeps its state.
+    /// Returns the metadata directory of namenode `index`, counted from 0.
     pub(crate) fn namenode(&self, index: usize) -> PathBuf {
         match index {
             0 => self.path.join("namenode"),
@@ -117,7 +118,8 @@ impl Folder {
         }
     }
 
-    /// Whether namenode `index` has run here. A directory that cannot be read counts, so that its start reports why.
+    /// Whether namenode `index` has run here before. An unreadable directory counts as yes, so that starting the
+    /// namenode reports the error.
     pub(crate) fn has_namenode(&self, index: usize) -> bool {
         let version = self.namenode(index).join(identity::FILE_NAME);
         !matches!(self.seams.disk.file_bytes(&version), Ok(None))
@@ -129,7 +131,7 @@ impl Folder {
         found.is_ok_and(|found| found.is_some_and(|found| found.format == identity::MEMBER_FORMAT))
     }
 
-    /// Where datanode `index`, counted from 0, keeps its blocks.
+    /// Returns the data directory of datanode `index`, counted from 0.
     pub(crate) fn datanode(&self, index: usize) -> PathBuf {
         self.path.join(format!("datanode-{}", index + 1))
     }

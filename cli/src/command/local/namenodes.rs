@@ -18,23 +18,23 @@ use crate::server::security::operator_client;
 use crate::server::{self, STOP_GRACE};
 use crate::session::Session;
 
-/// The distance between the ports of consecutive members: 8020, 8120, 8220. A member cannot move, so it should not
-/// have a port that the system may give to an outgoing connection.
+/// The distance between the ports of consecutive members: 8020, 8120, 8220. A member cannot change its address, so it
+/// should avoid ephemeral ports, which the system may assign to an outgoing connection.
 const PORT_STEP: usize = 100;
 /// How long the members may take to elect a leader and to become voters.
 const FORMED_WITHIN: Duration = Duration::from_mins(1);
-/// The interval between checks of whether they have.
+/// How often the members are polled while waiting for the group to form.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running namenode.
 pub(super) struct Namenode {
     pub(super) handle: NamenodeHandle,
     tasks: BackgroundTasks,
-    /// Whether `tasks` are its own, rather than the cluster's.
+    /// Whether this namenode has its own `tasks`, instead of sharing the cluster's.
     is_supervised: bool,
 }
 
-/// What is needed to start the namenodes.
+/// Starts the namenodes of a local cluster.
 pub(super) struct Launcher<'a> {
     pub(super) session: &'a Session,
     pub(super) folder: &'a Folder,
@@ -49,7 +49,7 @@ impl Launcher<'_> {
     /// Starts `count` namenodes, records their addresses in `known`, and waits until they have formed their group.
     ///
     /// # Errors
-    /// If one does not start, or they elect no leader.
+    /// Fails if a namenode does not start, or no leader is elected.
     pub(super) async fn start(
         &self,
         count: usize,
@@ -61,11 +61,12 @@ impl Launcher<'_> {
         if existing.is_empty() {
             existing.push(new.remove(0));
         }
-        // Concurrently, because a damaged member needs the others to rebuild itself.
+        // Start the existing members concurrently, because a damaged member needs the others to rebuild itself.
         let starts = existing.iter().map(|index| {
             let is_other = |other: &&usize| *other != index;
             let others = existing.iter().filter(is_other);
-            // Only an interrupted join needs them. With them, a lone namenode would refuse to start.
+            // The other members' addresses are needed only to resume an interrupted join. A lone namenode would refuse
+            // to start if it were given any.
             let others = others
                 .filter(|_| self.folder.has_member(*index))
                 .filter_map(|other| self.address(known, *other));
@@ -114,13 +115,14 @@ impl Launcher<'_> {
         address.map(ToOwned::to_owned)
     }
 
-    /// An address on the host of the first namenode.
+    /// Returns the address with this port on the first namenode's host.
     fn with_port(&self, port: usize) -> String {
         let host = self.first.listen.rsplit_once(':').map_or("127.0.0.1", |(host, _)| host);
         format!("{host}:{port}")
     }
 
-    /// A free address for the new member `index`: the usual one if possible.
+    /// Chooses a free address for the new member `index`, preferring the first namenode's port plus a multiple of
+    /// `PORT_STEP`.
     async fn choose_address(
         &self,
         known: &Addresses,
@@ -184,7 +186,7 @@ impl Launcher<'_> {
         if index > 0 {
             (config.http, config.metrics_listen) = (None, None);
             (config.advertise, config.advertise_external) = (None, None);
-            // Each member rotates its own file.
+            // Give each member its own audit log, because each rotates its file independently.
             if let Some(path) = &mut config.audit_log {
                 path.as_mut_os_string().push(format!("-{}", index + 1));
             }
@@ -211,7 +213,8 @@ impl Launcher<'_> {
         }
     }
 
-    /// Tasks for member `index` that stop with the cluster's. Their failure stops the cluster, unless it is a removal.
+    /// Creates the task set for member `index`, which stops when the cluster stops. If the member fails, the whole
+    /// cluster stops, unless the member was removed from the group.
     fn supervised(&self, index: usize) -> BackgroundTasks {
         let tasks = BackgroundTasks::default();
         let (member, cluster) = (tasks.clone(), self.tasks.clone());
@@ -241,7 +244,8 @@ impl Launcher<'_> {
         tasks
     }
 
-    /// Waits until one of `namenodes` leads and the others vote. Drops those that turn out to have been removed.
+    /// Waits until one of `namenodes` is the leader and the others are voters. Drops any that were removed from the
+    /// group.
     async fn wait_until_formed(&self, namenodes: &mut Vec<Namenode>) -> Result<(), CommandError> {
         let deadline = self.session.now() + FORMED_WITHIN;
         loop {
@@ -267,7 +271,7 @@ impl Launcher<'_> {
     }
 }
 
-/// A join token for `uses` servers, if the namenode with `identity` is secured.
+/// Creates a join token for `uses` servers, or returns `None` if `identity` shows that the cluster is not secured.
 pub(super) async fn invite(
     session: &Session,
     identity: &Identity,
@@ -285,8 +289,8 @@ pub(super) async fn invite(
     token.await.map(Some).map_err(CommandError::cluster("create", "a join token"))
 }
 
-/// Tasks that stop with `cluster`, but only after `namenodes`. A leader needs a moment to stop, and would otherwise
-/// report the loss of all datanodes meanwhile.
+/// Returns a task set for the datanodes that stops with `cluster`, but only after `namenodes` have stopped. A leader
+/// takes a moment to stop, and would otherwise report the loss of all datanodes meanwhile.
 pub(super) fn tasks_that_outlive(
     namenodes: &[Namenode],
     cluster: &BackgroundTasks,
@@ -306,7 +310,7 @@ pub(super) fn tasks_that_outlive(
     tasks
 }
 
-/// The next step if too few members are left.
+/// The advice that is printed if too few members remain for a quorum.
 const NO_QUORUM: &str = "start the missing members; if a majority is permanently lost, see `doldam namenode recover \
                          --help`";
 

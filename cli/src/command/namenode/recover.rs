@@ -37,7 +37,7 @@ pub(crate) struct RecoverArgs {
 /// A member's directory that now belongs to a lone namenode.
 #[derive(Debug, Serialize)]
 struct RecoveredRecord {
-    /// The directory.
+    /// Path of the directory.
     dir: String,
     /// The id of the cluster, which is unchanged.
     cluster_id: String,
@@ -59,10 +59,10 @@ impl fmt::Display for RecoveredRecord {
     }
 }
 
-/// Runs the command.
+/// Runs `namenode recover`.
 ///
 /// # Errors
-/// If the directory is in use, damaged or not a member's.
+/// Fails if the directory is in use, is damaged, or does not belong to a member of a group.
 pub(crate) async fn run(session: &mut Session, args: RecoverArgs) -> CommandResult {
     let RecoverArgs { dir } = args;
     dir.metadata().map_err(CommandError::local("read", &dir))?;

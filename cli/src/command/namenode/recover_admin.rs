@@ -31,10 +31,10 @@ pub(crate) struct RecoverAdminArgs {
     options: NewKeyArgs,
 }
 
-/// Runs the command.
+/// Runs `namenode recover-admin`.
 ///
 /// # Errors
-/// If the directory has no valid identity, or no leader responds.
+/// Fails if the directory has no valid certificate, or no leader responds.
 pub(crate) async fn run(session: &mut Session, args: RecoverAdminArgs) -> CommandResult {
     let next_step = "run this as the namenode's user, with the directory of a secured namenode";
     let identity = Identity::open(session.seams.disk.clone(), std::slice::from_ref(&args.dir));

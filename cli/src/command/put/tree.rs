@@ -1,4 +1,4 @@
-//! The files of a `put`, found while the first of them are on their way.
+//! Walks the sources of `put` lazily, so that uploading starts before all files are listed.
 
 use std::path::{Path, PathBuf};
 
@@ -17,21 +17,21 @@ use crate::transfer::preserve::{
 };
 use crate::tree::local_tree::{self, FoundPaths, LocalEntry, LocalKind};
 
-/// One file to store.
+/// One file to upload.
 #[derive(Debug)]
 pub(crate) struct PutJob {
-    /// On this machine; `-` for standard input.
+    /// The local path, or `-` for standard input.
     pub(crate) source: PathBuf,
-    /// In the cluster.
+    /// The destination in the cluster.
     pub(crate) target: FsPath,
-    /// File or stream.
+    /// Whether the source is a regular file or a stream.
     pub(crate) kind: LocalKind,
-    /// The directory that waits for it, with `--preserve`.
+    /// With `--preserve`, a guard that delays setting the parent directory's attributes until this file is uploaded.
     pub(crate) inside: Option<DirectoryGuard>,
 }
 
 impl PutJob {
-    /// Its length, if it is known.
+    /// Returns the source's length, or `None` for a stream.
     pub(crate) fn known_bytes(&self) -> Option<u64> {
         match self.kind {
             LocalKind::File(bytes) => Some(bytes),
@@ -46,29 +46,29 @@ impl Job for PutJob {
     }
 }
 
-/// Sources with all that is below them; makes their directories on the way.
+/// Walks the sources recursively, and creates the directories in the cluster.
 pub(crate) struct Tree {
     client: Client,
     sources: FoundPaths,
     target: FsPath,
     placement: Placement,
     parents: bool,
-    /// With `--preserve`.
+    /// With `--preserve`, the directories whose attributes are set once their contents are uploaded.
     way: Option<DirectoryStack<(FsPath, PreservedAttributes)>>,
     current: Option<Current>,
 }
 
-/// The source being walked.
+/// The source that is currently being walked.
 struct Current {
     root: FsPath,
     entries: ReceiverStream<Result<LocalEntry, CommandError>>,
-    /// A directory that could not be made: nothing below it is tried.
+    /// The last directory whose copy could not be created. Its subtree is skipped.
     unmade: Option<String>,
 }
 
 impl Tree {
-    /// Sources that go to `target` as `placement` says. With a `way` the directories on it are to be finished with what
-    /// they keep.
+    /// Prepares to copy the sources to `target` according to `placement`. With `way`, directories are queued to have
+    /// their attributes preserved.
     pub(crate) fn new(
         client: &Client,
         sources: FoundPaths,
@@ -80,7 +80,7 @@ impl Tree {
         Self { client: client.clone(), sources, target, placement, parents, way, current: None }
     }
 
-    /// The files, in order, each announced to `progress`.
+    /// Returns one job per file, in order, and adds each file to the total in `progress`.
     pub(crate) fn into_jobs(
         self,
         progress: Progress,
@@ -126,7 +126,7 @@ impl Tree {
         }
     }
 
-    /// Where `source` itself goes.
+    /// Returns the destination of `source` in the cluster.
     fn root_of(&self, source: &Path) -> Result<FsPath, CommandError> {
         let name = match self.placement {
             Placement::Into => source_name(source)?,
@@ -140,8 +140,8 @@ impl Tree {
         })
     }
 
-    /// A file becomes a job; a directory is made and becomes nothing, and neither does what a `get` has left
-    /// unfinished.
+    /// Returns the job for a file. For a directory, creates its copy in the cluster and returns `None`. Skips the
+    /// temporary files of unfinished downloads.
     async fn visit(&mut self, entry: LocalEntry) -> Option<Result<PutJob, CommandError>> {
         let current = self.current.as_mut()?;
         let name = entry.relative.rsplit('/').next().unwrap_or_default();
@@ -175,14 +175,14 @@ impl Tree {
         target: &FsPath,
     ) -> Result<(), CommandError> {
         let failed = || CommandError::cluster("create the directory", target);
-        // The root may take the place of the target, whose parents are not to be made unasked.
+        // If the source directory becomes the target itself, create its missing parents only with `-p`.
         let is_root = entry.relative.is_empty();
         let checked = is_root && self.placement == Placement::As && !self.parents;
-        // It is there if an earlier try is gone on with.
+        // The directory already exists if an earlier upload is being resumed.
         let is_there = checked && existing(&self.client, target).await? == Existing::Directory;
         let made = self.client.mkdir(target, !checked || is_there).await;
         let is_new = made.map_err(failed())?;
-        // One that only takes the content of the source is no copy of it.
+        // A directory that only receives the source's contents is not a copy of it, and keeps its own attributes.
         let is_copy = self.placement == Placement::As || *target != self.target;
         if let Some(way) = self.way.as_mut().filter(|_| is_copy) {
             let kept = PreservedAttributes::of_local(&entry.path)?;
@@ -219,7 +219,8 @@ impl Source for PathBuf {
     }
 }
 
-/// The name `source` keeps in a directory; none if its content is meant (`.`, `dir/.`, `/`).
+/// Returns the name that `source` gets in a target directory, or `None` if only its contents are copied (`.`, `dir/.`,
+/// `/`).
 pub(super) fn source_name(source: &Path) -> Result<Option<String>, CommandError> {
     let text = source.to_string_lossy();
     if text == "." || text.ends_with("/.") || text == "/" {
@@ -228,7 +229,7 @@ pub(super) fn source_name(source: &Path) -> Result<Option<String>, CommandError>
     let named = if let Some(name) = source.file_name() {
         name.to_owned()
     } else {
-        // `..` has the name of the directory it leads to.
+        // `..` takes the name of the directory that it resolves to.
         let real = source.canonicalize().map_err(CommandError::local("read", source))?;
         let Some(name) = real.file_name() else { return Ok(None) };
         name.to_owned()

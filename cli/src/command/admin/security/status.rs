@@ -1,4 +1,4 @@
-//! The text of `admin security status`.
+//! Formats the text output of `admin security status`.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! A cluster of processes of its own, that a measurement may kill and stop. All of them end when it is dropped.
+//! A temporary cluster of child processes that a measurement can kill and pause. Dropping it kills all of them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,12 +13,12 @@ use tokio::net::TcpSocket;
 use crate::error::CommandError;
 use crate::session::Session;
 
-/// How long anything may take that has to come true before a measurement goes on.
+/// The timeout for the cluster to reach a state that a measurement is waiting for.
 const TRUE_WITHIN: Duration = Duration::from_mins(5);
-/// Between two looks whether it has.
+/// How often the cluster's state is polled during such a wait.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// A server: the command that starts it, and the process while it runs.
+/// A server: the command that starts it, and its process if it is running.
 struct Server {
     command: Command,
     child: Option<Child>,
@@ -42,7 +42,7 @@ impl Server {
 
     fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // Fails only if it is gone already.
+            // This fails only if the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -61,16 +61,16 @@ impl Drop for Server {
     }
 }
 
-/// What a measurement does to a server.
+/// A failure that a measurement injects into a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// `kill -9`.
+    /// The process is killed with `kill -9`.
     Killed,
-    /// `kill -STOP`: it is there, and does nothing.
+    /// The process is paused with `kill -STOP`: its connections stay open, but it does not respond.
     Stopped,
 }
 
-/// A namenode and datanodes.
+/// One namenode and several datanodes, each a child process.
 pub(super) struct Cluster<'a> {
     session: &'a Session,
     /// `HOST:PORT` of the namenode.
@@ -82,7 +82,7 @@ pub(super) struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    /// Starts one below `folder`, and waits until every datanode takes blocks.
+    /// Starts a cluster with its data under `folder`, and waits until all datanodes are live.
     pub(super) async fn start(
         session: &'a Session,
         folder: &Path,
@@ -122,14 +122,14 @@ impl<'a> Cluster<'a> {
         Ok(cluster)
     }
 
-    /// A client of its own.
+    /// Connects a new client to this cluster.
     pub(super) async fn client(&self) -> Result<Client, CommandError> {
         let config = ClientConfig { connect_timeout: TRUE_WITHIN, ..ClientConfig::default() };
         let builder = Client::builder().namenodes([&self.address]).config(config);
         builder.connect().await.map_err(CommandError::cluster("reach", &self.address))
     }
 
-    /// The datanode that is receiving a block right now, else the first.
+    /// Returns the index of a datanode that is currently receiving a block, or 0 if there is none.
     pub(super) fn busy(&self) -> usize {
         let is_busy = |index: &usize| {
             let writing = self.folder.join(format!("datanode-{index}/writing"));
@@ -138,13 +138,13 @@ impl<'a> Cluster<'a> {
         (0..self.datanodes.len()).find(is_busy).unwrap_or(0)
     }
 
-    /// Bytes of the copies that wait or run.
+    /// Returns the number of bytes in queued and running re-replication transfers.
     pub(super) async fn to_be_copied(&self) -> Result<u64, CommandError> {
         let repair = self.client().await?.repair(0, 0).await;
         Ok(repair.map_err(CommandError::cluster("query", &self.address))?.todo_bytes)
     }
 
-    /// Does `fault` to a datanode.
+    /// Injects `fault` into a datanode.
     pub(super) fn hurt(&mut self, datanode: usize, fault: Fault) -> Result<(), CommandError> {
         match fault {
             Fault::Killed => {
@@ -155,7 +155,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Undoes it, and waits until the cluster is whole again.
+    /// Restarts or resumes the datanode after `fault`, and waits until all datanodes are live and all blocks are fully
+    /// replicated.
     pub(super) async fn mend(&mut self, datanode: usize, fault: Fault) -> Result<(), CommandError> {
         match fault {
             Fault::Killed => self.datanodes[datanode].restart()?,
@@ -165,13 +166,13 @@ impl<'a> Cluster<'a> {
         self.wait_until_whole().await
     }
 
-    /// `kill -9` of the namenode, and a new start.
+    /// Kills the namenode with `kill -9` and starts it again.
     pub(super) fn restart_namenode(&mut self) -> Result<(), CommandError> {
         self.namenode.kill();
         self.namenode.restart()
     }
 
-    /// Waits until so many datanodes are live.
+    /// Waits until `count` datanodes are live.
     async fn wait_until_live(&self, count: usize) -> Result<(), CommandError> {
         let live = |report: &ClusterReport| {
             let live = report.datanodes.iter().filter(|node| node.node.state == NodeState::Live);
@@ -180,13 +181,13 @@ impl<'a> Cluster<'a> {
         self.until("all datanodes are live", live).await.map(drop)
     }
 
-    /// Waits until no block lacks a replica.
+    /// Waits until no block is under-replicated or missing.
     pub(super) async fn wait_until_whole(&self) -> Result<(), CommandError> {
         let whole = |report: &ClusterReport| report.under_replicated + report.missing == 0;
         self.until("every block is fully replicated", whole).await.map(drop)
     }
 
-    /// Waits until nothing is copied, and nothing waits to be.
+    /// Waits until all blocks are fully replicated and no re-replication is running or queued.
     pub(super) async fn wait_until_idle(&self) -> Result<(), CommandError> {
         let idle = |report: &ClusterReport| {
             let lacking = report.under_replicated + report.missing;
@@ -195,7 +196,7 @@ impl<'a> Cluster<'a> {
         self.until("no repair is running", idle).await.map(drop)
     }
 
-    /// Waits until a report of the namenode says so; returns when that was.
+    /// Polls the cluster report until `is_true` holds, and returns the time at which it did.
     pub(super) async fn until(
         &self,
         what: &str,
@@ -216,8 +217,9 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// A port of this machine, with its `HOST:PORT`, that no other program is given while its server is dead. The server
-/// may listen there: both say that they share, and this socket does not listen.
+/// Reserves a local port and returns its socket and `HOST:PORT`, so that no other program gets the port while its
+/// server is down. The server can still listen on it, because both sockets set `SO_REUSEADDR` and this one never
+/// listens.
 fn hold_port() -> io::Result<(TcpSocket, String)> {
     let held = TcpSocket::new_v4()?;
     held.set_reuseaddr(true)?;

@@ -1,4 +1,5 @@
-//! What is measured: transfers that are disturbed, small reads and writes, repair, and a restart.
+//! The measurements of `bench faults`: large transfers and small reads and writes during a datanode failure,
+//! re-replication, and a namenode restart.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -19,32 +20,33 @@ use crate::error::CommandError;
 use crate::output::size::megabytes_per_second;
 use crate::session::Session;
 
-/// What was measured, in what unit, and the value of each run.
+/// A measurement's name, its unit, and the value from each run.
 pub(super) type Series = (String, &'static str, Vec<f64>);
 
-/// How long small operations go on after a failure.
+/// How long small reads and writes continue after a fault is injected.
 const WATCHED_FOR: Duration = Duration::from_secs(12);
-/// A small read that takes longer is taken to have met the failure. A write knows whether it did.
+/// A small read that takes longer than this counts as affected by the fault. Writes need no threshold, because their
+/// report shows whether the pipeline failed.
 const SLOW: Duration = Duration::from_millis(250);
-/// Between two small operations: they are to feel the failure, not a load of their own making.
+/// The pause between small operations, so that they measure the fault and not their own load.
 const SMALL_PAUSE: Duration = Duration::from_millis(50);
 const SMALL_BYTES: usize = 64 << 10;
 const SMALL_FILES: usize = 48;
-/// Files made at once.
+/// The number of files that are created concurrently.
 const MAKERS: usize = 32;
-/// Copies of a file of which the fastest counts.
+/// How many times the local baseline copy is repeated. The fastest run is used.
 const BARE_COPIES: usize = 3;
-/// Written to the local disk at a time.
+/// The number of bytes per write to the local disk.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// What repair may slow down.
+/// A kind of transfer whose slowdown during re-replication is measured.
 #[derive(Debug, Clone, Copy)]
 enum Transfer {
     Put,
     Get,
 }
 
-/// The cluster, and what was found so far.
+/// The cluster under test and the results collected so far.
 pub(super) struct Measurements<'a> {
     session: &'a Session,
     cluster: Cluster<'a>,
@@ -55,7 +57,7 @@ pub(super) struct Measurements<'a> {
 }
 
 impl<'a> Measurements<'a> {
-    /// Makes the local file that is transferred.
+    /// Creates the local file that the measurements upload.
     pub(super) async fn prepare(
         session: &'a Session,
         cluster: Cluster<'a>,
@@ -69,7 +71,7 @@ impl<'a> Measurements<'a> {
         Ok(made)
     }
 
-    /// All that was measured.
+    /// Returns all results.
     pub(super) fn into_series(self) -> Vec<Series> {
         self.series
     }
@@ -82,7 +84,8 @@ impl<'a> Measurements<'a> {
         }
     }
 
-    /// A put and a get, each with a datanode killed and one stopped in the middle.
+    /// Measures the longest stall of an upload and of a download when a datanode is killed or paused during the
+    /// transfer.
     pub(super) async fn transfers(&mut self) -> Result<(), CommandError> {
         for (fault, name) in [(Fault::Killed, "killed"), (Fault::Stopped, "stopped")] {
             let (stall, victim) = self.disturbed_put(fault).await?;
@@ -122,7 +125,8 @@ impl<'a> Measurements<'a> {
         let get = client.get_file("/file", &target, options).inspect(|_| watch.ended());
         let hurt = async {
             watch.reached().await;
-            // Three of four hold each block, so most of what is read next may be on it.
+            // Each block is on three of the four datanodes, so datanode 0 has replicas of most blocks that are read
+            // next.
             self.cluster.hurt(0, fault)
         };
         let (got, hurt) = tokio::join!(get, hurt);
@@ -133,7 +137,7 @@ impl<'a> Measurements<'a> {
         Ok((stall, 0))
     }
 
-    /// Small files written, and others read, one after another, while a datanode is killed or stopped.
+    /// Measures how long small sequential writes and reads are affected after a datanode is killed or paused.
     pub(super) async fn small_operations(&mut self) -> Result<(), CommandError> {
         let client = self.cluster.client().await?;
         for index in 0..SMALL_FILES {
@@ -166,8 +170,8 @@ impl<'a> Measurements<'a> {
         Ok(())
     }
 
-    /// A datanode is killed and not started again until what it held is copied: with nobody else at work, during a
-    /// put, and during a get.
+    /// Measures re-replication after a datanode is killed: on an idle cluster, during an upload, and during a download.
+    /// The datanode is restarted only after its blocks are re-replicated.
     pub(super) async fn repair(&mut self) -> Result<(), CommandError> {
         let client = self.cluster.client().await?;
         self.put(&client, "/file").await?;
@@ -189,14 +193,16 @@ impl<'a> Measurements<'a> {
         self.slowed(&client, Transfer::Get, ["/file", "/file"]).await
     }
 
-    /// Does `transfer` with the first path, then with the second while that is copied which a killed datanode held.
+    /// Measures how much re-replication slows `transfer`. Transfers the `quiet` path on an idle cluster, then the
+    /// `busy` path while a killed datanode's blocks are being re-replicated.
     async fn slowed(
         &mut self,
         client: &Client,
         transfer: Transfer,
         [quiet, busy]: [&str; 2],
     ) -> Result<(), CommandError> {
-        // What came back is surplus and may be gone: fresh files are on all nodes again.
+        // The restarted datanode's replicas were excess and may have been deleted. Rewriting the file puts replicas on
+        // all datanodes again.
         self.put(client, "/file").await?;
         self.cluster.wait_until_idle().await?;
         let quiet = self.transfer(client, transfer, quiet).await?;
@@ -228,7 +234,7 @@ impl<'a> Measurements<'a> {
         }
     }
 
-    /// Waits until a copy is under way, or all are done already; returns when that was.
+    /// Waits until re-replication is running or has already finished, and returns the time at which that was seen.
     async fn repair_starts(&self) -> Result<Uptime, CommandError> {
         let lacked = AtomicBool::new(false);
         let begun = |report: &ClusterReport| {
@@ -237,7 +243,7 @@ impl<'a> Measurements<'a> {
         self.cluster.until("repair starts", begun).await
     }
 
-    /// Stores the file; returns its rate in MB/s.
+    /// Uploads the local source file to `path`, and returns the throughput in MB/s.
     async fn put(&self, client: &Client, path: &str) -> Result<f64, CommandError> {
         let start = self.session.now();
         let options = PutOptions { create: self.options(), ..PutOptions::default() };
@@ -246,7 +252,7 @@ impl<'a> Measurements<'a> {
         Ok(megabytes_per_second(self.bytes, self.session.seconds_since(start)))
     }
 
-    /// Fetches a file as large; returns its rate in MB/s.
+    /// Downloads `path`, which has the size of the source file, and returns the throughput in MB/s.
     async fn get(&self, client: &Client, path: &str) -> Result<f64, CommandError> {
         let start = self.session.now();
         let got = client.get_file(path, &self.folder.join("target"), GetOptions::default()).await;
@@ -255,8 +261,9 @@ impl<'a> Measurements<'a> {
         self.remove_target().map(|()| rate)
     }
 
-    /// Each get makes a new file. One that replaces another is written back by ext4 before it has its name, which takes
-    /// longer than the get, and would be taken for a stall of the cluster.
+    /// Deletes the downloaded file, so that each download creates a new one. When a rename replaces a file, ext4 first
+    /// writes the new file to disk. That takes longer than the download, and would be mistaken for a stall of the
+    /// cluster.
     fn remove_target(&self) -> Result<(), CommandError> {
         let target = self.folder.join("target");
         std::fs::remove_file(&target).map_err(CommandError::local("remove", &target))
@@ -270,7 +277,7 @@ impl<'a> Measurements<'a> {
         }
     }
 
-    /// Empty files, for the namenode to know.
+    /// Creates `count` empty files, so that the namenode has a namespace to load when it restarts.
     pub(super) async fn make_files(&self, count: u64) -> Result<(), CommandError> {
         const PER_DIRECTORY: u64 = 1000;
         let client = self.cluster.client().await?;
@@ -288,7 +295,7 @@ impl<'a> Measurements<'a> {
         made.try_collect::<()>().await.map_err(CommandError::cluster("create files in", "/many"))
     }
 
-    /// The namenode is killed and started again.
+    /// Kills and restarts the namenode, and measures the time until reads and writes succeed again.
     pub(super) async fn restart(&mut self) -> Result<(), CommandError> {
         self.cluster.restart_namenode()?;
         let start = self.session.now();
@@ -323,10 +330,12 @@ impl<'a> Measurements<'a> {
         in_thread(write).await.map_err(CommandError::local("write", &path))
     }
 
-    /// Copies the local file and syncs the copy, several times; returns the best rate in MB/s.
+    /// Measures the baseline for re-replication: copies and syncs the local file several times, and returns the best
+    /// throughput in MB/s.
     ///
-    /// A machine that has to fetch memory for the copy may need most of the time for that, and one that has just
-    /// deleted the copy before need not. Whoever is compared with this may have met either: the better of both counts.
+    /// A copy can spend most of its time obtaining memory, unless the previous copy was just deleted and freed some.
+    /// The re-replication that is compared with this baseline may have run in either situation, so the faster result is
+    /// used.
     async fn bare_copy(&self) -> Result<f64, CommandError> {
         let (source, target) = (self.folder.join("source"), self.folder.join("bare"));
         let mut best = 0.0_f64;
@@ -342,8 +351,9 @@ impl<'a> Measurements<'a> {
     }
 }
 
-/// Whether repair has begun, by what one report after another says of blocks that lack replicas, and of copies under
-/// way. A short one may be over before any copy is seen.
+/// Returns whether re-replication has started, given the numbers of under-replicated blocks and running transfers in
+/// successive reports. A short re-replication may finish between two reports, so `lacked` remembers whether blocks were
+/// under-replicated before.
 fn has_begun(lacked: &AtomicBool, lacking: u64, copies: u64) -> bool {
     let did_lack = lacked.fetch_or(lacking > 0, Ordering::Relaxed);
     copies > 0 || (did_lack && lacking == 0)
@@ -354,7 +364,8 @@ async fn in_thread(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io
     done.unwrap_or_else(|stopped| Err(io::Error::other(stopped)))
 }
 
-/// By reading and writing, as a program does that looks at the bytes; not by a call that may leave out either.
+/// Copies a file with plain reads and writes, then syncs it. A copy system call is not used, because it may skip
+/// reading or writing the bytes.
 fn copy_synced(from: &Path, to: &Path) -> io::Result<()> {
     let (mut source, mut target) = (File::open(from)?, File::create(to)?);
     let mut piece = vec![0; PIECE_BYTES];
@@ -367,16 +378,16 @@ fn copy_synced(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// What small operations felt of a failure.
+/// How a fault affected a series of small operations.
 #[derive(Debug, Default)]
 struct Felt {
-    /// When the last one ended that met it.
+    /// When the last affected operation finished.
     last_met: Uptime,
-    /// How long the slowest of the others took.
+    /// The duration of the slowest unaffected operation.
     longest_other: Duration,
 }
 
-/// Does one small operation after another until then; each tells whether it met the failure.
+/// Repeats `operation` sequentially until the time `until`. Each call returns whether the fault affected it.
 async fn one_after_another<F: Future<Output = bool>>(
     session: &Session,
     until: Uptime,
@@ -398,14 +409,14 @@ async fn one_after_another<F: Future<Output = bool>>(
     felt
 }
 
-/// Whether each block was taken by the first pipeline that it was sent to.
+/// Whether every block was written by its first pipeline, without recovery or a retry.
 fn is_unbroken(report: &WriteReport) -> bool {
     report.rewritten_blocks + report.recovered_blocks == 0
 }
 
 async fn write_small(client: &Client, path: &str) -> Result<WriteReport, ClientError> {
     let mut file = client.create(path).parents(true).overwrite(true).open().await?;
-    // A failure is kept, and told by `close`.
+    // The writer remembers a write error, and `close` returns it.
     let _ = file.write_all(&vec![7; SMALL_BYTES]).await;
     file.close().await
 }

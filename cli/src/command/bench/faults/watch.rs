@@ -1,4 +1,4 @@
-//! How long something stood still.
+//! Measures the longest stall of a transfer.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 
 use crate::output::progress::Advance;
 
-/// Watches a transfer, and tells when it has come far enough to be disturbed.
+/// Tracks a transfer's progress, signals when to inject a fault, and records the longest stall after that.
 pub(super) struct Watch {
     clock: Arc<dyn Clock>,
     disturb_at: u64,
@@ -23,7 +23,7 @@ struct Seen {
 }
 
 impl Watch {
-    /// To be disturbed once `disturb_at` bytes are through.
+    /// Starts watching. The fault is due when `disturb_at` bytes have been transferred.
     pub(super) fn start(clock: &Arc<dyn Clock>, disturb_at: u64) -> Arc<Self> {
         let seen = Seen { bytes: 0, last: clock.now(), longest: Duration::ZERO };
         Arc::new(Self {
@@ -34,23 +34,23 @@ impl Watch {
         })
     }
 
-    /// To be called with all bytes that are through.
+    /// Returns the progress callback, which the transfer calls with the number of newly transferred bytes.
     pub(super) fn advance(self: &Arc<Self>) -> Advance {
         let watch = Arc::clone(self);
         Arc::new(move |bytes| watch.moved(bytes))
     }
 
-    /// Waits until it has come far enough; stalls count from here on.
+    /// Waits until `disturb_at` bytes have been transferred. Only stalls after that point are measured.
     pub(super) async fn reached(&self) {
         self.reached.notified().await;
     }
 
-    /// The transfer has ended, if only by an error: nobody is to wait for more of it.
+    /// Wakes the task waiting in `reached`, because the transfer has finished or failed.
     pub(super) fn ended(&self) {
         self.reached.notify_one();
     }
 
-    /// The longest time without any byte, from the disturbance to the end, which is now.
+    /// Returns the longest time without progress between the fault and now.
     pub(super) fn longest_stall(&self) -> Duration {
         self.moved(0);
         self.seen.lock().unwrap_or_else(PoisonError::into_inner).longest

@@ -1,10 +1,10 @@
-//! Tests of what is found wrong.
+//! Tests of the findings that `doctor` reports.
 
 use doldam_proto::wire;
 
 use super::*;
 
-/// A datanode whose data folders take so long to sync, in microseconds.
+/// Returns the report of a datanode whose data directories have the given sync times, in microseconds.
 fn datanode(id: u32, syncs_us: &[u64]) -> DatanodeReport {
     let volume = |(number, sync_us): (u32, &u64)| wire::WorkingVolume {
         path: format!("/disk{number}"),
@@ -110,7 +110,8 @@ fn one_slow_disk_among_many_is_named() {
     assert_eq!(said, [what]);
 }
 
-/// What is said of the room of datanodes that have so much left in each of their folders, of 100 GiB.
+/// Returns the free space findings for a cluster. `available` gives the free GiB of each 100 GiB data directory of each
+/// datanode.
 fn said_of_room(available: &[&[u64]]) -> Vec<(Severity, String)> {
     const GIB: u64 = 1 << 30;
     let node = |(id, left): (u32, &&[u64])| {
