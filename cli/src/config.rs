@@ -33,7 +33,7 @@ pub(crate) const NAMENODE_DEFAULT: &str = "127.0.0.1:8020";
 /// The port on which a datanode listens if its address has none.
 pub(crate) const DATANODE_PORT_DEFAULT: u16 = 8030;
 
-/// The whole file.
+/// The contents of the configuration file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct ConfigFile {
@@ -114,7 +114,7 @@ impl ConfigFile {
     /// Loads `explicit`, or else the first default file that exists. Without a file, returns the defaults.
     ///
     /// # Errors
-    /// If `explicit` does not exist, or the file is invalid.
+    /// Fails if `explicit` does not exist, or the file is invalid.
     pub(crate) fn load(explicit: Option<&Path>) -> Result<Self, CommandError> {
         let found = match explicit {
             Some(path) => Some(path.to_owned()),
@@ -141,7 +141,7 @@ impl Settings {
         Self {
             namenodes: namenodes.cloned().unwrap_or_else(|| vec![NAMENODE_DEFAULT.to_owned()]),
             user: global.user.clone().or_else(|| file.user.clone()),
-            // Validated when the file was loaded.
+            // The file's umask was validated when the file was loaded.
             umask: global.umask.or_else(|| parse_umask(file.umask.as_deref()?).ok()),
             timeout: global.timeout.or(file.timeout.map(|timeout| timeout.0)),
             replication: file.replication,
@@ -156,7 +156,7 @@ impl Settings {
         }
     }
 
-    /// Applies a command's own options.
+    /// Overrides the storage settings with a command's options.
     pub(crate) fn with_write(mut self, typed: &WriteArgs) -> Self {
         self.replication = typed.replication.or(self.replication);
         self.block_bytes = typed.block_size.or(self.block_bytes);
@@ -164,7 +164,7 @@ impl Settings {
         self
     }
 
-    /// Applies a command's own options.
+    /// Overrides the concurrency setting with a command's `--parallel` option.
     pub(crate) fn with_parallel(mut self, typed: &ParallelArgs) -> Self {
         self.parallel = typed.parallel.map(usize::from).or(self.parallel);
         self

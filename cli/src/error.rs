@@ -1,4 +1,4 @@
-//! Why a command did not do as asked: what failed with its path, the cause, the next step.
+//! The errors of commands. Each states the failed action with its path, the cause, and a suggested next step.
 
 mod hints;
 
@@ -14,57 +14,57 @@ use crate::exit_code::ExitCode;
 /// The exit code of a command that ran, or the error that stopped it.
 pub(crate) type CommandResult = Result<ExitCode, CommandError>;
 
-/// A failure as a person or a script gets to see it. The cause is its [`source`](Error::source).
+/// A failure as it is reported to the user. Its cause is its [`source`](Error::source).
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommandError {
-    /// Something in the cluster, or the way to it.
+    /// An operation in the cluster failed, or the cluster is unreachable.
     #[error("cannot {action} {path}")]
     Cluster {
-        /// What was tried, as in "cannot ... PATH".
+        /// The verb for the message "cannot ACTION PATH".
         action: &'static str,
-        /// In the cluster, or its address.
+        /// The path in the cluster, or the cluster's address.
         path: String,
-        /// Why not.
+        /// The cause.
         source: Box<ClientError>,
     },
-    /// Something on this machine.
+    /// A local I/O operation failed.
     #[error("cannot {action} {}", path.display())]
     Local {
-        /// What was tried, as in "cannot ... PATH".
+        /// The verb for the message "cannot ACTION PATH".
         action: &'static str,
-        /// On this machine.
+        /// The local path.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
-    /// Asked for what cannot be; found out before anything was done.
+    /// The request is invalid. This was detected before anything was changed.
     #[error("{what}")]
     Request {
-        /// What is wrong, with the path or the argument.
-        what: String,
-        /// What to do instead.
-        next_step: String,
-    },
-    /// Nothing in the cluster is what a pattern stands for.
-    #[error("{pattern}: nothing in the cluster matches")]
-    NoMatch {
-        /// With its whole path.
-        pattern: String,
-    },
-    /// A server cannot start or had to stop.
-    #[error("{what}")]
-    Server {
-        /// Which server, and what it could not.
+        /// A description of the problem, which names the path or the argument.
         what: String,
         /// The suggested next step.
         next_step: String,
-        /// Why not.
+    },
+    /// A pattern matches nothing in the cluster.
+    #[error("{pattern}: nothing in the cluster matches")]
+    NoMatch {
+        /// The pattern, as an absolute path.
+        pattern: String,
+    },
+    /// A server cannot start, or stopped because of an error.
+    #[error("{what}")]
+    Server {
+        /// A description of the failure, which names the server.
+        what: String,
+        /// The suggested next step.
+        next_step: String,
+        /// The cause, if there is one.
         source: Option<Box<dyn Error + Send + Sync>>,
     },
-    /// The cluster did not come to the state that was waited for.
+    /// The cluster did not reach the expected state.
     #[error("{what}")]
     Unmet {
-        /// What was waited for, and what was seen.
+        /// A description of the expected state and the observed one.
         what: String,
         /// The suggested next step.
         next_step: String,
@@ -76,10 +76,10 @@ pub(crate) enum CommandError {
         what: String,
         /// The suggested next step.
         next_step: &'static str,
-        /// What the failure affects.
+        /// The kind of failure, which determines the exit code and whether the sync continues.
         failure: HdfsFailure,
     },
-    /// Standard output does not take the result.
+    /// Standard output cannot be written.
     #[error("cannot write to standard output")]
     Output(#[source] io::Error),
 }
@@ -89,14 +89,14 @@ pub(crate) enum CommandError {
 pub(crate) enum HdfsFailure {
     /// One file or directory is unreadable, or has changed.
     Entry,
-    /// It denied permission.
+    /// The source cluster denied permission.
     Denied,
     /// No namenode is available.
     Unreachable,
 }
 
 impl CommandError {
-    /// A failure of the cluster at `path`.
+    /// Returns a function that wraps a client error as a failure to `action` the cluster `path`.
     pub(crate) fn cluster(
         action: &'static str,
         path: impl ToString,
@@ -105,7 +105,7 @@ impl CommandError {
         move |source| Self::Cluster { action, path, source: Box::new(source) }
     }
 
-    /// A failure of this machine at `path`.
+    /// Returns a function that wraps an I/O error as a failure to `action` the local `path`.
     pub(crate) fn local(
         action: &'static str,
         path: impl Into<PathBuf>,
@@ -114,12 +114,12 @@ impl CommandError {
         move |source| Self::Local { action, path, source }
     }
 
-    /// A wrong request.
+    /// Returns the error for an invalid request.
     pub(crate) fn request(what: impl Into<String>, next_step: impl Into<String>) -> Self {
         Self::Request { what: what.into(), next_step: next_step.into() }
     }
 
-    /// The exit code if nothing else happened.
+    /// Returns the exit code for a command that fails with only this error.
     pub(crate) fn exit_code(&self) -> ExitCode {
         match self {
             Self::Cluster { source, .. } => match source.kind() {
@@ -138,7 +138,8 @@ impl CommandError {
         }
     }
 
-    /// Whether nothing in the cluster is at the path or matches the pattern. With a file in the way nothing can.
+    /// Whether the cluster path does not exist or the pattern has no match. This includes a path whose ancestor is a
+    /// file.
     pub(crate) fn is_not_found(&self) -> bool {
         match self {
             Self::Cluster { source, .. } => {
@@ -155,8 +156,8 @@ impl CommandError {
         }
     }
 
-    /// Whether the cluster is out of reach or takes nothing at all, so that whatever is tried next would fail as well.
-    /// One file that cannot be read, or changes while it is, says nothing about the others.
+    /// Whether the whole cluster is unreachable or rejects all writes, so that further operations would fail too. This
+    /// is false for a single file that is unreadable or changes during a read.
     pub(crate) fn is_cluster_away(&self) -> bool {
         match self {
             Self::Cluster { source, .. } => is_away(source),
@@ -168,17 +169,17 @@ impl CommandError {
         }
     }
 
-    /// Whether the reader of a pipe went away: nothing to complain about.
+    /// Whether the reader of standard output has closed the pipe. This error is not reported.
     pub(crate) fn is_closed_pipe(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
     }
 
-    /// What the user can do about it, without naming an option of any command.
+    /// Returns the suggested next step, without naming any command's options.
     pub(crate) fn next_step(&self) -> String {
         self.next_step_in("")
     }
 
-    /// What the user of `command` can do about it.
+    /// Returns the suggested next step for a user of `command`.
     pub(crate) fn next_step_in(&self, command: &str) -> String {
         match self {
             Self::Cluster { action, path, source } => {
@@ -198,7 +199,7 @@ impl CommandError {
         }
     }
 
-    /// The causes, outermost first, without repeating what has been said already.
+    /// Returns the messages of the causes, outermost first, omitting any that repeats the previous message.
     pub(crate) fn causes(&self) -> Vec<String> {
         let mut said = self.to_string();
         let mut causes = Vec::new();
@@ -207,7 +208,7 @@ impl CommandError {
             next = cause.source();
             let text = cause.to_string();
             let text = one_line(text.strip_prefix(self.path_prefix().as_str()).unwrap_or(&text));
-            // Some libraries paste their cause into their own text.
+            // Some libraries append the cause to their own message.
             if !text.is_empty() && !said.ends_with(&text) {
                 said.clone_from(&text);
                 causes.push(text);
@@ -216,7 +217,7 @@ impl CommandError {
         causes
     }
 
-    /// How a cause would start that repeats the path: `/a: `.
+    /// Returns the prefix, such as `/a: `, with which a cause starts if it repeats the error's path.
     fn path_prefix(&self) -> String {
         match self {
             Self::Cluster { path, .. } => format!("{path}: "),
@@ -230,7 +231,7 @@ impl CommandError {
         }
     }
 
-    /// What failed and all causes, in one line.
+    /// Formats the error and all its causes on one line.
     pub(crate) fn one_line(&self) -> String {
         // A path is shown exactly, with any line break that it contains.
         let has_exact_path = matches!(self, Self::Cluster { .. } | Self::Local { .. });
@@ -257,7 +258,7 @@ pub(crate) struct ErrorRecord {
 }
 
 impl ErrorRecord {
-    /// The record of `error`, met by `command`.
+    /// Builds the JSON record for an `error` of `command`.
     pub(crate) fn new(command: &'static str, error: &CommandError) -> Self {
         Self {
             command,
@@ -270,7 +271,7 @@ impl ErrorRecord {
 }
 
 impl ErrorRecord {
-    /// The line for a command line that cannot be understood; `text` is what people would read.
+    /// Converts `text`, clap's message for an invalid command line, into a JSON error line.
     pub(crate) fn of_arguments(text: &str) -> String {
         let text = text.trim().strip_prefix("error: ").unwrap_or(text);
         let (error, rest) = text.split_once("\n\n").unwrap_or((text, ""));
@@ -293,7 +294,7 @@ fn is_away(error: &ClientError) -> bool {
     }
 }
 
-/// An error's text on one line: other programs' messages may hold line breaks.
+/// Joins the lines of an error message, because messages from other programs may contain line breaks.
 fn one_line(text: &str) -> String {
     text.lines().map(str::trim_ascii).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ")
 }

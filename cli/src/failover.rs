@@ -7,21 +7,21 @@ use doldam_client::{Client, DatanodeReport, ErrorKind, NodeState};
 use crate::error::CommandError;
 use crate::session::Session;
 
-/// How many interruptions one command survives.
+/// The maximum number of restarts per command.
 const RESTARTS_MAX: u32 = 3;
 /// How long the datanodes may take to register with a new leader.
 const REGISTERED_WITHIN: Duration = Duration::from_secs(3);
-/// The interval between checks of whether they have.
+/// How often the datanodes are polled while waiting for them to register.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How one command handles failovers. With a lone namenode it neither restarts nor waits.
+/// The failover handling of one command. With a lone namenode it neither restarts nor waits.
 pub(crate) struct Failovers {
     is_group: bool,
     restarts: u32,
 }
 
 impl Failovers {
-    /// Finds out whether `client` is connected to a group.
+    /// Checks whether `client` is connected to a group of namenodes, which can fail over.
     pub(crate) async fn detect(client: &Client) -> Self {
         let is_group = client.members().await.is_ok_and(|group| group.group_id.is_some());
         Self { is_group, restarts: 0 }
@@ -29,7 +29,8 @@ impl Failovers {
 
     /// Whether to restart a stream that failed with `error`. Counts the restart.
     pub(crate) fn should_restart(&mut self, error: &CommandError) -> bool {
-        // A leader that stops may also end its stream early, which only a verification notices.
+        // A leader that is stopping may also end its stream early. That surfaces only as a failed verification, which
+        // is a `Server` error.
         let is_interrupted = match error {
             CommandError::Cluster { source, .. } => source.kind() == ErrorKind::Unavailable,
             other => matches!(other, CommandError::Server { .. }),

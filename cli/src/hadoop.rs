@@ -1,4 +1,4 @@
-//! Hadoop's side of the command line: its configuration files, and read access to a cluster through its protocols.
+//! Hadoop support for the CLI: Hadoop's configuration files, and read access to a cluster through Hadoop's protocols.
 
 pub(crate) mod configuration;
 pub(crate) mod rpc;

@@ -1,7 +1,7 @@
 //! The `doldam` command: every client command and the servers in one binary.
 //!
-//! Imports run one way. The [`parser`] knows the list of [`command`]s, the commands use the other modules, and those
-//! know neither. Results go to standard output and all other messages to standard error ([`output`]).
+//! Dependencies run one way. The [`parser`] depends on the [`command`]s, the commands depend on the other modules, and
+//! those depend on neither. Results go to standard output and all other messages to standard error ([`output`]).
 
 mod args;
 mod command;
@@ -77,7 +77,7 @@ pub fn main() -> std::process::ExitCode {
 /// tracing if a collector is configured.
 ///
 /// # Errors
-/// If `DOLDAM_LOG` is invalid.
+/// Fails if `DOLDAM_LOG` is invalid.
 fn init_logging(global: &GlobalArgs, command: &Command) -> Result<Tracing, CommandError> {
     let mut options = match (command.is_server(), command.is_cluster() || global.quiet) {
         (true, false) => LogOptions::server(),
@@ -147,7 +147,8 @@ async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> Comm
         }
     };
     if !matches!(result, Some(Ok(ExitCode::Done))) {
-        // Dropping the command aborted its writes, and a failed command may have aborted them itself.
+        // Wait for aborted writes to be cleaned up. An interrupted command aborts them when it is dropped, and a failed
+        // one may have aborted them itself.
         session.wait_for_cleanup().await;
     }
     let Some(result) = result else { return Ok(ExitCode::Interrupted) };
@@ -163,7 +164,8 @@ async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> Comm
     Ok(code)
 }
 
-/// A server's `error` names settings by their keys in the configuration file. Names the variables that overrode them.
+/// Warns about each setting in a server's `error` that came from an environment variable, because the error names only
+/// the setting's key in the configuration file.
 fn name_variables(session: &Session, error: &CommandError) {
     let text = error.one_line();
     for (setting, variable) in &session.global.from_environment {
@@ -175,7 +177,7 @@ fn name_variables(session: &Session, error: &CommandError) {
     }
 }
 
-/// The executor for `command`.
+/// Builds the Tokio runtime for `command`.
 fn runtime(
     command: &Command,
     global: &GlobalArgs,

@@ -1,13 +1,14 @@
 //! Finds the nodes that are much slower than their peers. No I/O.
 
-/// A data folder where a block is put on stable storage within this time is never slow, in microseconds.
+/// A data directory that syncs a block within this many microseconds is never reported as slow.
 pub(crate) const SYNC_US_FLOOR: u64 = 200_000;
-/// A datanode that answers within this time is never slow, in microseconds.
+/// A datanode that responds within this many microseconds is never reported as slow.
 pub(crate) const ANSWER_US_FLOOR: u64 = 20_000;
-/// How many times slower than the median.
+/// A node is slow if it takes more than this many times the median.
 const FACTOR: u64 = 4;
 
-/// Above this a time is too long among its like; whatever is not above `floor` never is. Times of 0 are not known.
+/// Returns the threshold above which a time is an outlier: `FACTOR` times the median of `times`, but at least `floor`.
+/// Times of 0 mean "unknown" and are ignored.
 pub(crate) fn slow_above(times: impl Iterator<Item = u64>, floor: u64) -> u64 {
     let mut known: Vec<u64> = times.filter(|time| *time > 0).collect();
     known.sort_unstable();

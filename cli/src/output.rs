@@ -1,9 +1,9 @@
-//! Standard output: the result of a command, as text or as JSON.
+//! Prints the results of a command to standard output, as text or as JSON.
 //!
-//! A command prints records. In text mode a record is printed by its [`Display`](fmt::Display), one
-//! or more lines; with `--json` it is one JSON object on one line, whose fields are those of the
-//! struct, never renamed and never removed within a major version. Lists are one object per line,
-//! so that a directory of a million entries is neither held in memory nor waited for.
+//! A command prints records. In text mode, a record is printed by its [`Display`](fmt::Display), as one or more lines.
+//! With `--json`, it is one JSON object on one line, with the fields of the struct. These fields are never renamed or
+//! removed within a major version. Lists are printed as one object per line, so that a directory with a million entries
+//! is streamed instead of being collected in memory first.
 //!
 //! On a terminal, unprintable characters are escaped. Pipes and files get the exact names.
 
@@ -26,37 +26,37 @@ use serde::Serialize;
 
 use crate::error::CommandError;
 
-/// Bytes gathered before a write.
+/// The size of the output buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// The only terminal sequences that a record may contain.
+/// The only terminal escape sequences that a record may contain.
 const DIRECTORY_COLOR: &str = "\u{1b}[1;34m";
 const NO_COLOR: &str = "\u{1b}[0m";
 
 /// How results are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// For people, one record after another.
+    /// Human-readable text.
     Text,
     /// One JSON object per line.
     Json,
 }
 
-/// The result's way out.
+/// The buffered standard output to which a command prints its results.
 pub(crate) struct Output {
     writer: Box<dyn Write + Send>,
     format: Format,
-    /// On a terminal, each record is escaped and flushed immediately.
+    /// Whether the output is a terminal, where each record is escaped and flushed immediately.
     is_terminal: bool,
-    /// That nobody reads on is no failure.
+    /// Whether a closed pipe is ignored instead of stopping the command.
     outlives_reader: bool,
 }
 
 impl Output {
-    /// Prints to the process's standard output.
+    /// Opens the process's standard output.
     ///
     /// # Errors
-    /// If it is closed.
+    /// Fails if standard output is closed.
     pub(crate) fn standard(format: Format) -> io::Result<Self> {
         let is_terminal = io::stdout().is_terminal();
         Ok(Self {
@@ -67,8 +67,8 @@ impl Output {
         })
     }
 
-    /// From now on the command is finished silently if the reader of a pipe goes away. For what is wanted whether or
-    /// not it is told: a change, or the exit code.
+    /// Makes the command continue silently if the reader of the pipe closes it. Use this when the command's effect or
+    /// exit code matters even if its output is not read.
     pub(crate) fn outlive_reader(&mut self) {
         self.outlives_reader = true;
     }
@@ -81,7 +81,7 @@ impl Output {
     /// Prints one record in the chosen format.
     ///
     /// # Errors
-    /// If standard output does not take it.
+    /// Fails if standard output cannot be written.
     pub(crate) fn record<R: Serialize + fmt::Display>(
         &mut self,
         record: &R,
@@ -100,10 +100,11 @@ impl Output {
         }
     }
 
-    /// Like [`record`](Self::record), for one line with a local name in it, which may contain any control character.
+    /// Like [`record`](Self::record), but for a single line that contains a local file name. On a terminal, all control
+    /// characters are escaped, including line breaks.
     ///
     /// # Errors
-    /// If standard output cannot be written.
+    /// Fails if standard output cannot be written.
     pub(crate) fn line<R: Serialize + fmt::Display>(
         &mut self,
         record: &R,
@@ -114,10 +115,10 @@ impl Output {
         self.record(record)
     }
 
-    /// Prints a line whatever the format.
+    /// Prints a line of text, even in JSON mode.
     ///
     /// # Errors
-    /// If standard output does not take it.
+    /// Fails if standard output cannot be written.
     pub(crate) fn text<T: fmt::Display + ?Sized>(&mut self, line: &T) -> Result<(), CommandError> {
         if self.is_terminal {
             return self.write_line(&escape_colored(&line.to_string()));
@@ -131,10 +132,11 @@ impl Output {
         if self.is_terminal { self.flush() } else { Ok(()) }
     }
 
-    /// Prints bytes that may control the terminal, such as a screen of `top`. Only non-ASCII characters are escaped.
+    /// Prints bytes that may contain terminal escape sequences, such as a screen of `top`. Only unprintable non-ASCII
+    /// characters are escaped.
     ///
     /// # Errors
-    /// If standard output does not take them.
+    /// Fails if standard output cannot be written.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
         let text = self.is_terminal.then(|| std::str::from_utf8(bytes).ok()).flatten();
         let escaped = text.map(|text| escape_except(text, |character| character.is_ascii()));
@@ -142,10 +144,10 @@ impl Output {
         self.check(written)
     }
 
-    /// Hands everything printed so far to the system.
+    /// Flushes the buffered output.
     ///
     /// # Errors
-    /// If standard output does not take it.
+    /// Fails if standard output cannot be written.
     pub(crate) fn flush(&mut self) -> Result<(), CommandError> {
         let flushed = self.writer.flush();
         self.check(flushed)
@@ -170,18 +172,18 @@ fn escape_colored(text: &str) -> String {
     text.split(DIRECTORY_COLOR).map(escape_part).collect::<Vec<_>>().join(DIRECTORY_COLOR)
 }
 
-/// Standard output without the line buffer that the standard library puts before it.
+/// Returns standard output without the standard library's line buffering.
 ///
 /// # Errors
-/// If it is closed.
+/// Fails if standard output is closed.
 pub(crate) fn raw_stdout() -> io::Result<File> {
     Ok(File::from(io::stdout().as_fd().try_clone_to_owned()?))
 }
 
-/// Standard input, unbuffered.
+/// Returns standard input without buffering.
 ///
 /// # Errors
-/// If it is closed.
+/// Fails if standard input is closed.
 pub(crate) fn raw_stdin() -> io::Result<File> {
     Ok(File::from(io::stdin().as_fd().try_clone_to_owned()?))
 }
@@ -193,18 +195,18 @@ pub(crate) mod testing {
 
     use super::*;
 
-    /// What was printed.
+    /// Captures printed output for tests.
     #[derive(Clone, Default)]
     pub(crate) struct Printed(Arc<Mutex<Vec<u8>>>);
 
     impl Printed {
-        /// An output that keeps what is printed to it.
+        /// Returns an output that writes into this buffer.
         pub(crate) fn output(&self, format: Format) -> Output {
             let writer = Box::new(self.clone());
             Output { writer, format, is_terminal: true, outlives_reader: false }
         }
 
-        /// All of it.
+        /// Returns everything that was printed so far.
         pub(crate) fn text(&self) -> String {
             String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
         }

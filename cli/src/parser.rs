@@ -41,7 +41,7 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// The text of a usage error without colours, in which the arguments that it quotes are escaped.
+/// Renders a usage error without colours, and escapes unprintable characters in the arguments that it quotes.
 fn render_escaped(mut error: clap::Error) -> String {
     for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand]
     {
@@ -83,7 +83,7 @@ impl Cli {
                 ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
                     help::with_global_options_last(help::command()).try_get_matches_from(&arguments)
                 }
-                // -v overrides DOLDAM_QUIET.
+                // Retry without `DOLDAM_QUIET`, so that `-v` overrides it instead of conflicting with it.
                 ErrorKind::ArgumentConflict => help::command()
                     .mut_arg("quiet", |quiet| quiet.env(None))
                     .try_get_matches_from(&arguments),
@@ -127,7 +127,7 @@ fn accept_common_spellings(command: clap::Command) -> clap::Command {
 pub(crate) fn spell_out(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let Some(at) = subcommand_position(&arguments) else { return arguments };
     let name = arguments[at].clone();
-    // Built lazily, because few command lines have such an option.
+    // Built lazily, because few command lines have a long option with a single dash.
     let commands = LazyCell::new(Cli::command);
     let is_option =
         |word: &str| commands.find_subcommand(&name).is_some_and(|command| has_long(command, word));
@@ -295,7 +295,7 @@ mod tests {
         check(&Cli::command(), "");
     }
 
-    /// The commands in the second column of the tables of docs/switching.md, as typed.
+    /// Returns the `doldam` command lines in the second column of the tables in docs/switching.md.
     fn commands_for_switchers(table: &str) -> Vec<&str> {
         let rows = table.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").nth(1));
         let spans = rows.flat_map(|cell| cell.split('`').skip(1).step_by(2));

@@ -1,7 +1,7 @@
 //! Drops root privileges at startup, for container images that have no shell to do it.
 //!
-//! `DOLDAM_RUN_AS` names the user. A server first gives that user the directory in `DOLDAM_CHOWN_DIR`, which an image
-//! that ran as root may have written. Both variables apply only to a process that starts as root.
+//! `DOLDAM_RUN_AS` names the user. A server first makes that user the owner of the directory in `DOLDAM_CHOWN_DIR`,
+//! which an image that ran as root may have written. Both variables apply only to a process that starts as root.
 
 use std::ffi::OsStr;
 use std::os::unix::fs::{MetadataExt, lchown};
@@ -29,7 +29,7 @@ impl Owner {
             let metadata = fs::metadata(path).map_err(|cause| cause.to_string())?;
             return Ok(Self::of(&metadata));
         }
-        // To the kernel, the largest id means "unchanged".
+        // Reject the largest id, which the kernel interprets as "leave unchanged".
         let id = |text: &str| text.parse::<u32>().ok().filter(|id| *id != u32::MAX);
         let ids = value.to_str().and_then(|text| text.trim().split_once(':'));
         ids.and_then(|(uid, gid)| Some(Self { uid: id(uid)?, gid: id(gid)? }))
@@ -44,7 +44,7 @@ impl Owner {
 /// Restarts this command as the user in `DOLDAM_RUN_AS`. Returns only if there is nothing to do, or on failure.
 ///
 /// # Errors
-/// If a variable is invalid, or the process may not change an owner or its own user.
+/// Fails if a variable is invalid, or the process is not permitted to change file owners or its own user.
 pub(crate) fn drop_root(is_server: bool) -> Result<(), CommandError> {
     let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
     let Some(value) = variable(RUN_AS) else {
@@ -87,7 +87,7 @@ pub(crate) fn drop_root(is_server: bool) -> Result<(), CommandError> {
     })
 }
 
-/// Gives `root` and its contents to `owner`. Symbolic links below `root` are not followed.
+/// Recursively changes the owner of `root` to `owner`. Symbolic links below `root` are not followed.
 ///
 /// It runs at every start, so that it also finishes an interrupted run and handles files that root has written since.
 fn chown_tree(root: PathBuf, owner: Owner) -> Result<(), (PathBuf, io::Error)> {

@@ -1,4 +1,4 @@
-//! What all server commands share: options, readiness, and stopping on a signal.
+//! Code shared by all server commands: options, readiness, and stopping on a signal.
 
 pub(crate) mod data_mover;
 pub(crate) mod gateway;
@@ -22,11 +22,12 @@ use crate::exit_code::ExitCode;
 use crate::session::Session;
 use crate::signals::Signals;
 
-/// How long a server may take to finish what is in flight and to write down what it knows.
+/// How long a stopping server may take to finish its requests and persist its state.
 pub(crate) const STOP_GRACE: Duration = Duration::from_secs(10);
-/// Leaves room for the names that a server adds itself.
+/// The maximum number of configured host names in a certificate. It leaves space for the names that a server adds
+/// itself.
 const CERTIFICATE_NAMES_MAX: usize = 24;
-/// The next step after an unclean stop.
+/// The advice that is printed after an unclean stop.
 const RECOVERS: &str = "start it again; it recovers automatically, as after a crash";
 
 /// Options of every server command.
@@ -77,7 +78,8 @@ impl HttpArgs {
         Web::new(names, session.client_config())
     }
 
-    /// The names that a certificate can have. An open cluster accepts any.
+    /// Returns the `--http-name` values that are valid host names for a certificate. Others are skipped rather than
+    /// rejected, because an open cluster accepts any value.
     pub(crate) fn certificate_names(&self) -> Vec<String> {
         let names = self.http_names.iter().filter(|name| is_host_name(name));
         names.take(CERTIFICATE_NAMES_MAX).cloned().collect()
@@ -99,10 +101,10 @@ pub(crate) fn http_routes(web: &Web, read_only: bool) -> Router {
     Router { paths: paths.merge(doldam_webhdfs::routes(web.clone(), read_only)), registry }
 }
 
-/// Serves until a signal or a failure, then stops `tasks`.
+/// Waits for a signal or a failure, then stops `tasks`.
 ///
 /// # Errors
-/// If a part failed that the server cannot do without, or did not end in time.
+/// Fails if an essential task failed, or the tasks did not stop in time.
 pub(crate) async fn serve(
     session: &Session,
     name: &str,
@@ -123,7 +125,7 @@ pub(crate) async fn serve(
 /// Stops `tasks` because a signal has arrived.
 ///
 /// # Errors
-/// If a part failed, or did not end in time.
+/// Fails if a task failed, or the tasks did not stop in time.
 pub(crate) async fn stop_after_signal(
     session: &Session,
     name: &str,

@@ -67,10 +67,10 @@ fn parse_value(text: &str) -> Result<Value, String> {
     bytes.map(Value).ok_or_else(|| "0x must be followed by pairs of hexadecimal digits".to_owned())
 }
 
-/// Does it.
+/// Runs `setfattr`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: SetfattrArgs) -> CommandResult {
     let value = args.value.map(|value| value.0).unwrap_or_default();
     let (removed, name) = (args.remove.is_some(), args.remove.or(args.name).unwrap_or_default());

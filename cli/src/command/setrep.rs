@@ -1,4 +1,4 @@
-//! `setrep`: how many replicas files are to have, and the wait until they have them.
+//! `setrep`: sets the replication factor of files, and optionally waits until it is reached.
 
 use std::fmt;
 use std::pin::pin;
@@ -19,7 +19,7 @@ use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::{Outcomes, must_be_file};
 use crate::tree::tree_change::{change_all, walk_all};
 
-/// Between two looks at a file that does not have its replicas yet.
+/// How often `-w` polls a file that has not reached its replication factor.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Set the replication factor of files.
@@ -70,10 +70,10 @@ impl fmt::Display for SetrepRecord {
     }
 }
 
-/// Does it.
+/// Runs `setrep`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: SetrepArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -84,7 +84,7 @@ pub(crate) async fn run(session: &mut Session, args: SetrepArgs) -> CommandResul
         match changed {
             Ok(Some(record)) => {
                 session.changed(&record)?;
-                // With -w it is done once it has them.
+                // With `-w`, the file counts as a success only after it has reached the new replication factor.
                 if !args.wait {
                     outcomes.take(session, Ok(()))?;
                 }
@@ -99,7 +99,7 @@ pub(crate) async fn run(session: &mut Session, args: SetrepArgs) -> CommandResul
     Ok(outcomes.exit_code())
 }
 
-/// Sets it for a file; with `-R` a directory only leads to its files.
+/// Sets the replication factor of a file. Returns `None` for a directory if `-R` is given.
 async fn set(
     client: &Client,
     entry: &RemoteEntry,
@@ -115,7 +115,8 @@ async fn set(
     Ok(Some(SetrepRecord { path: path.to_string(), previous, replication }))
 }
 
-/// Waits for all files that were changed. They are looked for again: there may be too many to remember.
+/// Waits for all changed files to reach the replication factor. The files are listed again, because there may be too
+/// many to keep in memory.
 async fn wait_for_all(
     session: &Session,
     client: &Client,
@@ -127,7 +128,8 @@ async fn wait_for_all(
     let found = walk_all(client, expand(client, "wait for", &args.paths), args.recursive);
     let mut found = pin!(second_look(found));
     while let Some(RemoteEntry { path, status }) = outcomes.next(session, &mut found).await {
-        // Others could not be changed, which was said, or are newer.
+        // Skip files with another replication factor: either changing them failed, which was reported, or they were
+        // created since.
         if !status.is_dir() && status.replication == args.replication {
             let waited = loop {
                 match wait(session, client, path.as_str(), args, deadline).await {
@@ -143,7 +145,7 @@ async fn wait_for_all(
     Ok(())
 }
 
-/// Waits until every block of the file at `path` has what is wanted.
+/// Waits until every block of the file at `path` has exactly the requested number of live replicas.
 async fn wait(
     session: &Session,
     client: &Client,

@@ -1,4 +1,4 @@
-//! `snapshot`: directories as they were.
+//! `snapshot`: creates, lists, compares and deletes read-only snapshots of directories.
 
 mod diff;
 mod ls;
@@ -114,10 +114,10 @@ impl fmt::Display for ChangedRecord {
     }
 }
 
-/// Does it.
+/// Runs the `snapshot` subcommand.
 ///
 /// # Errors
-/// If the cluster cannot be reached, refuses, or standard output fails.
+/// Fails if the cluster is unreachable or refuses the request, or if standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, command: SnapshotCommand) -> CommandResult {
     let client = session.connect().await?;
     match command {
@@ -138,14 +138,14 @@ pub(crate) async fn run(session: &mut Session, command: SnapshotCommand) -> Comm
     }
 }
 
-/// What is done to a snapshot.
+/// Whether a snapshot is to be created or deleted.
 #[derive(Debug, Clone, Copy)]
 enum Change {
     Create,
     Delete,
 }
 
-/// Makes, or deletes, the snapshot `name` of each directory that is `typed`.
+/// Creates or deletes the snapshot `name` of each directory that matches the argument `typed`.
 async fn change(
     session: &mut Session,
     client: &Client,
@@ -170,7 +170,7 @@ async fn change(
         }
         let record = ChangedRecord { path: place(&path, Some(name))?.to_string() };
         match change {
-            // Its name may not be known yet.
+            // Always print the new snapshot's path, because its name may have been generated.
             Change::Create => session.output.record(&record)?,
             Change::Delete => session.changed(&record)?,
         }
@@ -178,7 +178,7 @@ async fn change(
     Ok(outcomes.exit_code())
 }
 
-/// Where a directory is read: as it is, or as a snapshot has it.
+/// Returns the path of `directory` in the named snapshot, or its current path if `snapshot` is `None`.
 fn place(directory: &FsPath, snapshot: Option<&str>) -> Result<FsPath, CommandError> {
     match snapshot {
         Some(name) => joined(&joined(directory, SNAPSHOT_DIR)?, name),

@@ -1,4 +1,4 @@
-//! `stat`: everything about files and directories, and with `--blocks` where their bytes are.
+//! `stat`: shows the metadata of files and directories, and with `--blocks` the replica locations.
 
 mod format;
 
@@ -52,10 +52,10 @@ struct StatRecord {
     blocks: Option<Vec<FsckBlock>>,
 }
 
-/// Does it.
+/// Runs `stat`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: StatArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -137,7 +137,7 @@ impl fmt::Display for StatRecord {
     }
 }
 
-/// A block with its replicas, in one line.
+/// Displays a block and its replica locations on one line.
 pub(crate) struct BlockLine<'a>(pub(crate) &'a FsckBlock);
 
 impl fmt::Display for BlockLine<'_> {

@@ -1,4 +1,4 @@
-//! `sync`: makes a directory like another one, of which one is in the cluster.
+//! `sync`: makes a target directory match a source directory. At least one of them is in the cluster.
 
 mod change;
 mod copier;
@@ -114,13 +114,14 @@ pub(crate) struct SyncArgs {
 }
 
 impl SyncArgs {
-    /// Valid once the cluster paths are resolved, which leaves no other URI.
+    /// Whether the source is in HDFS. Valid only after the cluster paths are resolved, because until then a URI may
+    /// also name this cluster.
     fn has_hdfs_source(&self) -> bool {
         is_hdfs_source(&self.source)
     }
 }
 
-/// What was found and done, shared by those who do it.
+/// Counters that the planner updates and the final summary reports.
 #[derive(Debug, Default)]
 struct Counts {
     up_to_date: AtomicU64,
@@ -141,10 +142,10 @@ impl Counts {
     }
 }
 
-/// Runs the command.
+/// Runs `sync`.
 ///
 /// # Errors
-/// If nothing could even be tried; what fails of several files is counted instead.
+/// Fails if the sync cannot start. Failures of individual files are reported and affect only the exit code.
 pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandResult {
     let start = session.now();
     let filter = Filter::parse(&args.exclude, &args.include)?;
@@ -155,7 +156,7 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
     let Connected { route, source, target } =
         Box::pin(route::connect(session, &settings, &args)).await?;
     let (route, existing) = (Rc::new(route), target.side().await?);
-    // The importer creates directories itself, as private ones.
+    // For an HDFS source, the importer creates the target directory itself, with private permissions.
     if existing.is_none() && !args.dry_run && !args.has_hdfs_source() {
         target.make_directory("").await?;
     }
@@ -198,7 +199,7 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
     let mut tally = preserve::finish_beside(transferred, filling, &messages, &finish).await?;
     let up_to_date = counts.up_to_date.load(Ordering::Relaxed);
     if up_to_date > 0 {
-        // As if it had been copied now: what fails beside it is not all there is.
+        // Up-to-date files count as successes, so that failures of other files give the exit code for partial success.
         tally.add_done();
     }
     session.progress.finish();
@@ -213,7 +214,7 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
     Ok(tally.plus(omitted).exit_code())
 }
 
-/// Which of the two is on this machine, which in the cluster, and which is changed.
+/// Returns the local directory, the cluster directory, and which of the two is the target.
 fn find_ends(source: &str, target: &str) -> Result<(PathBuf, FsPath, Towards), CommandError> {
     for typed in [source, target] {
         parse_local(typed).map_err(|why| {
@@ -234,7 +235,7 @@ fn find_ends(source: &str, target: &str) -> Result<(PathBuf, FsPath, Towards), C
     }
 }
 
-/// What all changes came to.
+/// The totals over all changes, for the summary.
 #[derive(Default)]
 struct Totals {
     copied: u64,

@@ -1,4 +1,5 @@
-//! `tail`: the last lines or bytes of files, without reading what is before them, and with `-f` what is added.
+//! `tail`: prints the last lines or bytes of files without reading the data before them. With `-f`, it also prints
+//! appended data.
 
 mod follow;
 
@@ -18,10 +19,10 @@ use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::{Outcomes, must_be_file};
 use follow::{Followed, follow};
 
-/// Bytes looked at in one step backwards, and fetched in one step forwards.
+/// The number of bytes per read, both when searching backwards and when printing.
 const CHUNK_BYTES: u64 = 256 * 1024;
 
-/// Files that are looked at again and again with -f: as many as one question to the namenode takes.
+/// The maximum number of files that `-f` follows. It is the number of paths that fit in one namenode request.
 const FOLLOWED_MAX: usize = STAT_BATCH_MAX;
 
 /// Print the last lines of files.
@@ -56,10 +57,10 @@ pub(crate) struct TailArgs {
     sleep_interval: Duration,
 }
 
-/// Does it.
+/// Runs `tail`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: TailArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -96,7 +97,7 @@ pub(crate) async fn run(session: &mut Session, args: TailArgs) -> CommandResult 
     Ok(outcomes.exit_code())
 }
 
-/// Returns how far the file is printed, if anyone still reads.
+/// Prints the end of one file. Returns the position from which to follow it, or `None` if standard output is closed.
 async fn print(
     client: &Client,
     entry: &RemoteEntry,
@@ -131,7 +132,7 @@ async fn print(
     Ok(Some(Followed::new(&entry.path, reader.status())))
 }
 
-/// Where the last `lines` lines of the file begin.
+/// Returns the offset at which the last `lines` lines of the file start.
 async fn start_of_last_lines(
     reader: &FileReader,
     length: u64,
@@ -145,10 +146,10 @@ async fn start_of_last_lines(
     Ok(search.start())
 }
 
-/// Counts line ends from the back.
+/// A backward search for the start of the last lines, which counts newlines from the end of the file.
 struct Search {
     length: u64,
-    /// Everything from here on has been looked at.
+    /// The offset from which the file has already been searched.
     looked_from: u64,
     lines_left: u64,
     found: Option<u64>,
@@ -160,7 +161,7 @@ impl Search {
         Self { length, looked_from: length, lines_left: lines, found }
     }
 
-    /// The next chunk to look at; `None` when the answer is known.
+    /// Returns the offset and length of the next chunk to search, or `None` if the search is finished.
     fn next_chunk(&self) -> Option<(u64, usize)> {
         if self.found.is_some() || self.looked_from == 0 {
             return None;
@@ -174,7 +175,7 @@ impl Search {
         self.looked_from = base;
         for (index, _) in chunk.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
             let after = base + index as u64 + 1;
-            // The end of the last line ends no line before it.
+            // A newline at the very end of the file does not start another line.
             if after == self.length {
                 continue;
             }

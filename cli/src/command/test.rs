@@ -1,4 +1,4 @@
-//! `test`: one question, answered by the exit code.
+//! `test`: tests one condition on a path, and reports the result as the exit code.
 
 use std::fmt;
 use std::slice;
@@ -82,10 +82,10 @@ impl fmt::Display for AnswerRecord {
     }
 }
 
-/// Does it.
+/// Runs `test`.
 ///
 /// # Errors
-/// If the path is wrong or the cluster does not answer.
+/// Fails if the path is invalid or the cluster does not respond.
 pub(crate) async fn run(session: &mut Session, args: TestArgs) -> CommandResult {
     let path = remote_path(&args.path)?;
     let client = session.connect().await?;
@@ -102,7 +102,7 @@ pub(crate) async fn run(session: &mut Session, args: TestArgs) -> CommandResult 
     Ok(if answer { ExitCode::Done } else { ExitCode::AnswerIsNo })
 }
 
-/// The answer for all that a pattern matches.
+/// Returns whether the condition is true for every match of the pattern.
 async fn ask_all(client: &Client, args: &TestArgs) -> Result<bool, CommandError> {
     let mut found = expand(client, "test", slice::from_ref(&args.path));
     while let Some(entry) = found.next().await {
@@ -110,7 +110,7 @@ async fn ask_all(client: &Client, args: &TestArgs) -> Result<bool, CommandError>
             return Ok(false);
         }
         if args.question.exists {
-            break; // Whatever else is found is there, too.
+            break; // One match is enough for `-e`.
         }
     }
     Ok(true)

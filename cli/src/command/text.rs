@@ -1,4 +1,4 @@
-//! `text`: files as they are meant to be read, unpacked if they are packed.
+//! `text`: prints files, decompressing them if they are compressed.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 
@@ -18,11 +18,11 @@ use crate::tree::expansion::expand_files;
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::{Outcomes, must_be_file};
 
-/// Chunks that may wait to be unpacked.
+/// The maximum number of chunks queued for the decompression thread.
 const CHUNKS_WAITING_MAX: usize = 4;
-/// Bytes unpacked at a time.
+/// The size of the decompression buffer.
 const BUFFER_BYTES: usize = 256 << 10;
-/// Bytes at the start of a file that tell how it is packed.
+/// The number of leading bytes that are used to detect the compression format.
 const MAGIC_BYTES: u64 = 10;
 
 /// Print files, decompressing gzip, zstd and deflate.
@@ -41,10 +41,10 @@ pub(crate) struct TextArgs {
     pub(crate) paths: Vec<String>,
 }
 
-/// Does it.
+/// Runs `text`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: TextArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -70,7 +70,7 @@ async fn print(client: &Client, entry: &RemoteEntry) -> Result<(), CommandError>
     loop {
         match reader.read_chunk().await {
             Ok(Some(chunk)) => {
-                // Why nobody takes it, the other side tells.
+                // The decompression thread has stopped, and returns the reason below.
                 if chunks.send(chunk).await.is_err() {
                     break;
                 }
@@ -99,18 +99,18 @@ async fn print(client: &Client, entry: &RemoteEntry) -> Result<(), CommandError>
     })
 }
 
-/// Why not all of it was printed.
+/// Why a file could not be printed completely.
 enum Failure {
     Output(io::Error),
     Packed(io::Error),
-    /// Another program has to unpack it.
+    /// The compression format is not supported, so another program must decompress the file.
     Foreign {
         packer: &'static str,
         next_step: &'static str,
     },
 }
 
-/// What a file is packed with.
+/// The compression format of a file.
 enum Packing {
     Nothing,
     Gzip,
@@ -118,22 +118,24 @@ enum Packing {
     Deflate,
     Bzip2,
     Lz4,
-    /// In blocks of Hadoop's own, by this codec.
+    /// Hadoop's block compression format, with the name of the codec.
     Hadoop(&'static str),
 }
 
 impl Packing {
-    /// As the `start` of the file at `path` says, or its name where HDFS has nothing else to go by either.
+    /// Detects the format from the file's first bytes, `start`. Formats without a magic number are detected by the
+    /// extension of `path`, as in HDFS.
     fn of(start: &[u8], path: &str) -> Self {
-        // An empty file is not packed, whatever its name is.
+        // An empty file is not compressed, whatever its extension.
         let extension = path.rsplit_once('.').filter(|_| !start.is_empty());
         let extension = extension.map(|(_, extension)| extension);
         match (start, extension) {
             ([0x1f, 0x8b, ..], _) => Self::Gzip,
-            // The second is that of a frame to be skipped.
+            // The second pattern is the magic number of a skippable frame.
             ([0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..], _) => Self::Zstd,
             ([0x04, 0x22, 0x4d, 0x18, ..], _) => Self::Lz4,
-            // Behind the size of its blocks the first one begins, or if there is none the end.
+            // The block size digit is followed by the magic number of the first block, or by the end marker if the
+            // stream is empty.
             ([b'B', b'Z', b'h', _, next @ ..], _)
                 if next == b"1AY&SY" || next == b"\x17rE8P\x90" =>
             {
@@ -147,7 +149,7 @@ impl Packing {
     }
 }
 
-/// Copies `packed`, the content of the file at `path`, to `output`, unpacked if it is packed.
+/// Copies `packed`, the content of the file at `path`, to `output`, decompressing it if it is compressed.
 fn unpack(path: &str, mut packed: impl Read, output: impl Write) -> Result<(), Failure> {
     let mut start = Vec::new();
     packed.by_ref().take(MAGIC_BYTES).read_to_end(&mut start).map_err(Failure::Packed)?;
@@ -174,7 +176,7 @@ fn unpack(path: &str, mut packed: impl Read, output: impl Write) -> Result<(), F
     }
 }
 
-/// Each stream in turn, should several have been joined.
+/// Decompresses one or more concatenated zlib streams.
 fn unpack_deflate(mut packed: impl BufRead, mut output: impl Write) -> Result<(), Failure> {
     while !packed.fill_buf().map_err(Failure::Packed)?.is_empty() {
         copy(ZlibDecoder::new(&mut packed), &mut output)?;
@@ -182,7 +184,8 @@ fn unpack_deflate(mut packed: impl BufRead, mut output: impl Write) -> Result<()
     Ok(())
 }
 
-/// Each frame in turn: `zstd` and `pzstd` write several. Some hold no content, but lengths or an index.
+/// Decompresses all frames, because `zstd` and `pzstd` may write several. Skippable frames, which hold lengths or an
+/// index, are ignored.
 fn unpack_zstd(mut packed: impl BufRead, mut output: impl Write) -> Result<(), Failure> {
     while !packed.fill_buf().map_err(Failure::Packed)?.is_empty() {
         let length: u64 = match StreamingDecoder::new(&mut packed) {
@@ -213,7 +216,7 @@ fn copy(mut from: impl Read, mut to: impl Write) -> Result<(), Failure> {
     }
 }
 
-/// What the cluster sends, for a thread that waits for it.
+/// A blocking reader over the chunks that arrive from the cluster, for the decompression thread.
 struct Chunks {
     receiver: mpsc::Receiver<Bytes>,
     chunk: Bytes,
@@ -262,7 +265,7 @@ mod tests {
         assert!(unpacked(&gzip.repeat(2)).unwrap() == twice, "several members are one file");
         assert!(unpacked(&zstd).unwrap() == content);
         assert!(unpacked(&zstd.repeat(2)).unwrap() == twice);
-        // As `pzstd` writes it.
+        // A skippable frame before the data, as `pzstd` writes it.
         let sized = [&b"P*M\x18\x04\0\0\0size"[..], &zstd].concat();
         assert!(unpacked(&sized.repeat(2)).unwrap() == twice, "not all frames have content");
         assert!(unpacked(&sized[..10]).is_none());

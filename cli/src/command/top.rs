@@ -1,4 +1,4 @@
-//! `top`: datanodes, rates, repair and what is slow, as they change.
+//! `top`: shows a live view of the datanodes, their throughput, re-replication and slow nodes.
 
 mod answers;
 mod rates;
@@ -21,13 +21,15 @@ use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::session::Session;
 
-/// Longest wait for an answer, so that a cluster that is away is seen to be.
+/// The timeout for a request. It is short, so that an unreachable cluster is shown as such.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for each step of asking a datanode, since what is shown waits for that.
+/// The timeout for each step of probing a datanode in the live view. It is shorter, because the refresh waits for the
+/// probes.
 const TIMEOUT_WITH_NODES: Duration = Duration::from_secs(1);
-/// Copies that are looked at, the oldest first.
+/// The number of re-replication transfers that are shown, the oldest first.
 const COPIES_MAX: u32 = 5;
-/// With --once: looks until every live datanode has told of itself twice, at the most.
+/// The maximum number of polls for `--once`, which waits for two heartbeats from every live datanode to compute its
+/// rates.
 const LOOKS_MAX: u32 = 5;
 
 /// Show a live view of namenodes, datanodes, throughput and re-replication.
@@ -53,10 +55,10 @@ pub(crate) struct TopArgs {
     once: bool,
 }
 
-/// Does it.
+/// Runs `top`.
 ///
 /// # Errors
-/// If the cluster does not answer, or the terminal or standard output fails.
+/// Fails if the cluster does not respond, or if the terminal or standard output fails.
 pub(crate) async fn run(session: &mut Session, args: TopArgs) -> CommandResult {
     let hurry = |config: &mut doldam_client::ClientConfig| {
         config.operation_timeout = config.operation_timeout.min(TIMEOUT);
@@ -99,7 +101,7 @@ async fn once(session: &mut Session, client: &Client, every: Duration) -> Comman
     Ok(ExitCode::Done)
 }
 
-/// Until it is dropped, or the terminal is gone.
+/// Refreshes the view until this future is dropped or the terminal is closed.
 async fn watch(session: &mut Session, client: &Client, every: Duration) -> CommandResult {
     let colors = session.colors_output();
     let (mut rates, mut answers) = (Rates::default(), Answers::default());
@@ -112,7 +114,8 @@ async fn watch(session: &mut Session, client: &Client, every: Duration) -> Comma
                 last = Some(TopRecord::new(&report, group, &repair, &rates, &answers));
                 None
             }
-            // The last known state stays in view. The members respond even without a leader.
+            // Keep showing the last known state, but refresh the namenode group: its members respond even without a
+            // leader.
             Err(error) => {
                 if let Some(last) = last.as_mut().filter(|last| last.group.group_id.is_some())
                     && let Some(group) =

@@ -56,10 +56,10 @@ pub(crate) struct TouchArgs {
     write: WriteArgs,
 }
 
-/// Touches the paths.
+/// Creates the paths or updates their times.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: TouchArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();

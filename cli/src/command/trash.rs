@@ -1,4 +1,4 @@
-//! `trash`: what was deleted and can be had back.
+//! `trash`: lists, restores and permanently deletes the entries in the trash.
 
 mod empty;
 mod ls;
@@ -18,10 +18,10 @@ pub(crate) enum TrashCommand {
     Empty(empty::EmptyArgs),
 }
 
-/// Does it.
+/// Runs the `trash` subcommand.
 ///
 /// # Errors
-/// As the subcommand.
+/// Returns the subcommand's error.
 pub(crate) async fn run(session: &mut Session, command: TrashCommand) -> CommandResult {
     match command {
         TrashCommand::Ls(args) => ls::run(session, args).await,

@@ -1,4 +1,4 @@
-//! `truncate`: cuts files in the cluster.
+//! `truncate`: truncates files in the cluster.
 
 use std::fmt;
 use std::pin::pin;
@@ -17,7 +17,8 @@ use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::{Outcomes, must_be_file};
 use crate::tree::tree_change::change_apart;
 
-/// Files cut at once: of each the block that is cut may have to be written again, and is held until then.
+/// The number of files that are truncated concurrently. It is small, because each may hold its last block in memory
+/// while that block is rewritten.
 const CUTS_MAX: usize = 4;
 
 /// Truncate files to LENGTH bytes.
@@ -64,15 +65,15 @@ impl fmt::Display for TruncatedRecord {
     }
 }
 
-/// Does it.
+/// Runs `truncate`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: TruncateArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
     let truncate = async |entry: &RemoteEntry| truncate(&client, entry, args.length).await;
-    // One after the other: a file may be named twice.
+    // Arguments are processed in order, because two of them may name the same file.
     for typed in &args.paths {
         let found = expand_files(&client, "truncate", slice::from_ref(typed));
         let mut cuts = pin!(change_apart(found, CUTS_MAX, &truncate));

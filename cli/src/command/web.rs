@@ -1,4 +1,4 @@
-//! `web`: files and state of a cluster over HTTP, on a machine of its own.
+//! `web`: runs a standalone HTTP gateway that serves the web UI and the cluster's files.
 
 use crate::server::security::JoinTokenArgs;
 use std::io;
@@ -19,7 +19,7 @@ use crate::server::{self, HttpArgs, ServerArgs};
 use crate::session::Session;
 use crate::signals::Signals;
 
-/// How long the cluster may take to hear of uploads that the end of this server cuts off.
+/// How long the server waits at shutdown for its interrupted uploads to be aborted in the cluster.
 const SETTLE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Serve the web UI and HTTP file access in the foreground.
@@ -73,10 +73,10 @@ pub(crate) struct WebArgs {
     pub(crate) server: ServerArgs,
 }
 
-/// Serves until a signal arrives.
+/// Serves HTTP until a signal arrives.
 ///
 /// # Errors
-/// If an address cannot be bound, or the server cannot get its certificate.
+/// Fails if an address cannot be bound, or the server cannot get its certificate.
 pub(crate) async fn run(session: &mut Session, args: WebArgs) -> CommandResult {
     let mut signals = Signals::listen()?;
     let tasks = BackgroundTasks::default();
@@ -115,7 +115,7 @@ pub(crate) async fn run(session: &mut Session, args: WebArgs) -> CommandResult {
     result
 }
 
-/// The certificates of the server at `address`.
+/// Loads or obtains the HTTPS certificates for the server at `address`.
 async fn https(
     session: &Session,
     args: &WebArgs,

@@ -1,4 +1,4 @@
-//! `whoami`: shows as whom the credentials authenticate.
+//! `whoami`: shows the user that the credentials authenticate.
 
 use std::fmt;
 
@@ -34,10 +34,10 @@ impl fmt::Display for WhoamiRecord {
     }
 }
 
-/// Runs the command.
+/// Runs `whoami`.
 ///
 /// # Errors
-/// If the cluster is not secured, or refuses the credentials.
+/// Fails if the cluster is not secured, or rejects the credentials.
 pub(crate) async fn run(session: &mut Session, _args: WhoamiArgs) -> CommandResult {
     let user = session.connect().await?.who_am_i().await;
     let user = user.map_err(CommandError::cluster("authenticate to", session.cluster_name()))?;

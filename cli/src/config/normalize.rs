@@ -18,7 +18,7 @@ const NAMENODE_KEYS: [&str; 2] = ["namenode", "namenodes"];
 /// Normalizes the whole file.
 ///
 /// # Errors
-/// If a value is invalid, or a section names its namenodes twice.
+/// Fails if a value is invalid, or a section names its namenodes twice.
 pub(super) fn document(root: &mut DeTable<'_>) -> Result<(), Spanned<String>> {
     // Before the first section, `namenode = "host"` belongs to [client]. A table of that name is the server's section.
     for key in NAMENODE_KEYS {
@@ -99,7 +99,8 @@ fn namenodes(value: &mut Spanned<DeValue<'_>>) -> Result<(), String> {
     list.iter_mut().try_for_each(|address| rewrite(address, parse_namenode))
 }
 
-/// Replaces a string. A value of another type is left for deserialization to accept or reject.
+/// Replaces a string value with the result of `parse`. A value of another type is left for deserialization to accept or
+/// reject.
 fn rewrite(
     value: &mut Spanned<DeValue<'_>>,
     parse: impl FnOnce(&str) -> Result<String, String>,

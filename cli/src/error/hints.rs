@@ -4,7 +4,7 @@ use std::io;
 
 use doldam_client::{ClientError, ErrorKind, FsError};
 
-/// The next step after `command` failed to do `action` with `path` in the cluster.
+/// Returns the suggested next step after `command` failed to `action` the cluster `path`.
 pub(super) fn for_cluster(command: &str, action: &str, path: &str, error: &ClientError) -> String {
     let specific = match error {
         ClientError::LocalExists { .. } => Some(for_existing_local_file(command)),
@@ -24,7 +24,7 @@ pub(super) fn for_cluster(command: &str, action: &str, path: &str, error: &Clien
         .unwrap_or_else(|| for_kind(error.kind()).to_owned())
 }
 
-/// Steps that name an option of the command.
+/// Returns a next step that names one of the command's options, if one applies.
 fn for_command(command: &str, action: &str, refusal: &FsError) -> Option<&'static str> {
     Some(match (command, action, refusal) {
         ("put", "store", FsError::NotFound { .. })
@@ -57,7 +57,7 @@ fn for_command(command: &str, action: &str, refusal: &FsError) -> Option<&'stati
     })
 }
 
-/// Steps that fit the action in every command.
+/// Returns a next step that depends only on the action, not on the command.
 fn for_action(action: &str, subject: &str, refusal: &FsError) -> Option<&'static str> {
     Some(match (action, refusal) {
         ("store" | "create the directory", FsError::NotFound { .. }) => {
@@ -104,7 +104,7 @@ fn for_kind(kind: ErrorKind) -> &'static str {
     }
 }
 
-/// The next step after `command` failed to do `action` with a local path.
+/// Returns the suggested next step after `command` failed to `action` a local path.
 pub(super) fn for_local(command: &str, action: &str, error: &io::Error) -> &'static str {
     let creates = action.starts_with("create") || action.starts_with("write");
     match error.kind() {

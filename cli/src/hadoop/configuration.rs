@@ -17,7 +17,7 @@ pub(crate) const HDFS_SITE: &str = "hdfs-site.xml";
 /// Values by property name.
 pub(crate) type Properties = BTreeMap<String, String>;
 
-/// The names and values in `document`, in order.
+/// Returns the property names and values in `document`, in order.
 pub(crate) fn properties_in(document: &Document<'_>) -> Vec<(String, String)> {
     let properties = document.descendants().filter(|node| node.has_tag_name("property"));
     let properties = properties.filter_map(|property| {
@@ -31,10 +31,10 @@ pub(crate) fn properties_in(document: &Document<'_>) -> Vec<(String, String)> {
     properties.collect()
 }
 
-/// The site files in `HADOOP_CONF_DIR`, or else in `HADOOP_HOME/etc/hadoop`. Included files are not read.
+/// Reads the site files in `HADOOP_CONF_DIR`, or else in `HADOOP_HOME/etc/hadoop`. Included files are not read.
 ///
 /// # Errors
-/// If a file exists but cannot be read or parsed.
+/// Fails if a file exists but cannot be read or parsed.
 pub(crate) fn from_environment() -> Result<Properties, CommandError> {
     let variable = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let directory =
@@ -57,10 +57,10 @@ pub(crate) fn from_environment() -> Result<Properties, CommandError> {
     Ok(properties)
 }
 
-/// The `HOST:PORT` of each namenode of `nameservice`, or `None` if `properties` do not define it.
+/// Returns the `HOST:PORT` of each namenode of `nameservice`, or `None` if `properties` do not define it.
 ///
 /// # Errors
-/// If an address is missing or invalid.
+/// Fails if an address is missing or invalid.
 pub(crate) fn namenodes_of(
     properties: &Properties,
     nameservice: &str,
@@ -93,7 +93,7 @@ pub(crate) fn define_nameservice(nameservice: &str, namenodes: &[String]) -> Pro
     properties
 }
 
-/// An XML document with `properties`.
+/// Formats `properties` as a Hadoop XML configuration file.
 pub(crate) fn to_xml(properties: &Properties) -> String {
     let escape = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     let mut xml = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<configuration>\n");

@@ -19,7 +19,7 @@ use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
-/// The same limit as in Hadoop's client.
+/// The maximum size of a response, as in Hadoop's client.
 const RESPONSE_BYTES_MAX: u32 = 128 << 20;
 /// The pause after every namenode has failed once.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -42,7 +42,7 @@ pub(crate) enum RpcError {
     Unreachable(String),
 }
 
-/// The namenodes of one cluster.
+/// An RPC client for the namenodes of one cluster, which fails over between them.
 pub(crate) struct Namenodes {
     addresses: Vec<String>,
     user: String,
@@ -58,7 +58,7 @@ pub(crate) struct Namenodes {
 }
 
 impl Namenodes {
-    /// Calls will be made as `user`, and retried for `call_timeout`.
+    /// Creates a client that makes its calls as `user`, and retries each for up to `call_timeout`.
     pub(crate) fn new(
         addresses: Vec<String>,
         user: String,
@@ -133,7 +133,7 @@ impl Namenodes {
             Connection::new(stream, &self.user)
         };
         let response = timeout(limit, connection.call(method, request)).await.map_err(timed_out)?;
-        // Namenodes close idle connections, so the others are probably closed too.
+        // Namenodes close idle connections. If this one was closed, the other idle ones probably are too, so drop them.
         let (header, body) = response.inspect_err(|_| self.idle.borrow_mut().clear())?;
         let class = header.exception_class().to_owned();
         let message = header.exception_message().lines().next().unwrap_or(&class).to_owned();

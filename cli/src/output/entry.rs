@@ -56,21 +56,21 @@ pub(crate) struct EntryRecord {
     pub(crate) style: EntryStyle,
 }
 
-/// How an entry is printed for people.
+/// The options for printing an entry as text.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct EntryStyle {
-    /// The name to print, if not the whole path.
+    /// The name to print instead of the full path.
     pub(crate) name: Option<String>,
-    /// Everything about it, not only its name.
+    /// Whether to use the long format of `ls -l`.
     pub(crate) long: bool,
-    /// Sizes with units.
+    /// Whether to print sizes in human-readable units.
     pub(crate) human: bool,
-    /// Directories in colour.
+    /// Whether to print directory names in colour.
     pub(crate) color: bool,
 }
 
 impl EntryRecord {
-    /// The record of what is at `path`.
+    /// Builds the record for the file or directory at `path`.
     pub(crate) fn new(path: impl ToString, status: &FileStatus) -> Self {
         Self {
             path: path.to_string(),
@@ -93,13 +93,13 @@ impl EntryRecord {
         }
     }
 
-    /// The same, printed in another style.
+    /// Sets the style in which the record is printed.
     pub(crate) fn styled(mut self, style: EntryStyle) -> Self {
         self.style = style;
         self
     }
 
-    /// Wanted replicas, and before them those that are live, if they are known.
+    /// Formats the replication factor, preceded by the number of live replicas if that is known: `3` or `2/3`.
     fn replicas(&self) -> String {
         match self.live_replicas {
             Some(live) => format!("{live}/{}", self.replication),
@@ -111,7 +111,7 @@ impl EntryRecord {
         self.kind == FileKind::Directory
     }
 
-    /// As `ls -l` has them, such as `rwxr-xr-x`.
+    /// Formats the permissions as `ls -l` does, such as `rwxr-xr-x`.
     pub(crate) fn letters(&self) -> String {
         let bits = u32::from_str_radix(&self.permissions, 8).ok().and_then(Permissions::new);
         bits.map(|permissions| permissions.to_string()).unwrap_or_default()
@@ -123,12 +123,12 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// Permissions as `chmod` takes them.
+/// Formats permissions in octal, such as `0644`.
 pub(crate) fn octal(permissions: Permissions) -> String {
     format!("{:04o}", permissions.bits())
 }
 
-/// The name of a user or group, where one is expected.
+/// Returns the user or group name, or `-` if it is empty.
 pub(crate) fn or_dash(name: &str) -> &str {
     if name.is_empty() { "-" } else { name }
 }
@@ -176,7 +176,7 @@ pub(crate) mod testing {
 
     use super::*;
 
-    /// A file of `length` bytes.
+    /// Returns the status of a test file of `length` bytes.
     pub(crate) fn file_status(length: u64) -> FileStatus {
         FileStatus {
             path: String::new(),

@@ -1,4 +1,4 @@
-//! Standard error: errors with their next step, warnings, summaries. Unprintable characters are escaped.
+//! Prints errors with their next step, warnings and summaries to standard error. Unprintable characters are escaped.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
@@ -13,10 +13,11 @@ use crate::error::{CommandError, ErrorRecord};
 use crate::output::progress::Progress;
 use crate::output::{Output, raw_stdout};
 
-/// Failures shown one by one; more are only counted, lest a cluster that is down fills the screen.
+/// The maximum number of failures that are printed. Further ones are only counted, so that an outage does not flood the
+/// screen.
 const FAILURES_SHOWN_MAX: u64 = 50;
 
-/// One command's voice on standard error.
+/// Prints the errors, warnings and notes of one command to standard error.
 #[derive(Clone)]
 pub(crate) struct Messages {
     command: &'static str,
@@ -24,7 +25,7 @@ pub(crate) struct Messages {
     quiet: bool,
     color: bool,
     progress: Progress,
-    /// By any clone.
+    /// Whether this value or any of its clones has reported an error.
     has_told_error: Arc<AtomicBool>,
 }
 
@@ -38,7 +39,7 @@ struct WarningRecord<'a> {
 }
 
 impl Messages {
-    /// For `command`, as the global options say.
+    /// Creates the messages for `command`, configured by the global options.
     pub(crate) fn new(command: &'static str, global: &GlobalArgs, progress: Progress) -> Self {
         let color = match global.color {
             ColorChoice::Always => true,
@@ -55,7 +56,7 @@ impl Messages {
         }
     }
 
-    /// Says what failed, why, and what to do.
+    /// Prints an error with its causes and the suggested next step.
     pub(crate) fn error(&self, error: &CommandError) {
         self.has_told_error.store(true, Ordering::Relaxed);
         if self.json {
@@ -71,12 +72,13 @@ impl Messages {
         ));
     }
 
-    /// Whether anything has failed so far.
+    /// Whether any error has been reported so far.
     pub(crate) fn have_told_error(&self) -> bool {
         self.has_told_error.load(Ordering::Relaxed)
     }
 
-    /// Says that the `count`th of several files failed; the next step only with the first.
+    /// Reports failure number `count` of a command that handles several files. In text mode, only the first includes
+    /// the next step.
     pub(crate) fn one_of_many(&self, error: &CommandError, count: u64) {
         if count == 1 {
             self.error(error);
@@ -90,7 +92,7 @@ impl Messages {
         }
     }
 
-    /// Says what is done but not as it should be.
+    /// Prints a warning.
     pub(crate) fn warn(&self, text: &str) {
         if self.json {
             self.json_line(&WarningRecord { command: self.command, warning: text });
@@ -99,7 +101,7 @@ impl Messages {
         }
     }
 
-    /// Says something nice to know: not with `--quiet`, not with `--json`.
+    /// Prints an informational message, unless `--quiet` or `--json` is given.
     pub(crate) fn note(&self, text: &str) {
         if !self.quiet && !self.json {
             self.line(&escape_except(text, |character| character == '\n'));
@@ -127,11 +129,11 @@ impl Messages {
 }
 
 impl Output {
-    /// Drops and counts lines that cannot be written, as on standard error. A server's standard output often goes to
-    /// its log file, and a full log disk must not prevent a start.
+    /// Makes standard output drop and count lines that cannot be written, as standard error does. A server's standard
+    /// output often goes to its log file, and a full log disk must not prevent a start.
     ///
     /// # Errors
-    /// If standard output is closed.
+    /// Fails if standard output is closed.
     pub(crate) fn treat_as_log(&mut self) -> Result<(), CommandError> {
         let stdout = raw_stdout().map_err(CommandError::Output)?;
         self.writer = Box::new(io::BufWriter::new(LossyWriter::new(stdout)));
@@ -139,7 +141,7 @@ impl Output {
     }
 }
 
-/// Whether the user asked for no colour anywhere (<https://no-color.org>).
+/// Whether the user has disabled colour with `NO_COLOR` (<https://no-color.org>).
 pub(crate) fn no_color() -> bool {
     std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
 }
@@ -148,7 +150,7 @@ pub(crate) fn no_color() -> bool {
 pub(crate) mod testing {
     use super::*;
 
-    /// Says nothing to anyone.
+    /// Returns quiet messages for tests, which print no notes.
     pub(crate) fn silent() -> Messages {
         Messages {
             command: "test",

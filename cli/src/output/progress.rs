@@ -1,7 +1,7 @@
-//! Progress on standard error: drawn only if that is a terminal, counted always.
+//! Progress bars on standard error. They are drawn only on a terminal, but progress is always counted.
 //!
-//! One bar for the whole, with rate and time left, and one for each large file in flight. Messages
-//! go through [`Progress::around`], so that no bar is torn apart by a line of text.
+//! There is one bar for the whole command, with the rate and the remaining time, and one for each large file in flight.
+//! Messages are printed through [`Progress::around`], so that they do not garble the bars.
 
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
@@ -11,14 +11,14 @@ use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::output::size::{counted, human_bytes};
 
-/// Smaller files get no bar of their own: they would only flicker.
+/// Files smaller than this get no bar of their own, because it would only flicker.
 const OWN_BAR_BYTES_MIN: u64 = 8 << 20;
-/// Redraws a second.
+/// How often the bars are redrawn.
 const DRAWS_PER_SECOND: u8 = 10;
 /// Longest name shown beside a bar, in characters.
 const NAME_CHARS_MAX: usize = 30;
 
-/// Gets told how many more bytes went through.
+/// A progress callback, which receives the number of newly transferred bytes.
 pub(crate) type Advance = Arc<dyn Fn(u64) + Send + Sync>;
 
 /// The bars and counters of one command; clones share them.
@@ -30,26 +30,26 @@ pub(crate) struct Progress {
     draws: bool,
 }
 
-/// What is known so far.
+/// The progress counters of a command.
 #[derive(Default)]
 struct Counts {
     files_expected: AtomicU64,
     files_done: AtomicU64,
     bytes_done: AtomicU64,
-    /// Otherwise than by a transfer, such as those that were deleted.
+    /// The number of paths that were changed without a transfer, for example deleted.
     paths_changed: AtomicU64,
 }
 
-/// One file in flight. Its bar goes away when it is dropped.
+/// The progress of one file in flight. Dropping it removes the file's bar.
 pub(crate) struct FileProgress {
     progress: Progress,
     bar: Option<ProgressBar>,
-    /// Nobody knows its length: the bars grow with it.
+    /// Whether the file's length is unknown, so that the bars' totals grow as it is transferred.
     grows: bool,
 }
 
 impl Progress {
-    /// Bars are drawn only if `draw`; what is counted does not depend on it.
+    /// Creates the progress of a command. Bars are drawn only if `draw` is set, but the counters always work.
     pub(crate) fn new(draw: bool) -> Self {
         let target = if draw {
             ProgressDrawTarget::stderr_with_hz(DRAWS_PER_SECOND)
@@ -57,22 +57,22 @@ impl Progress {
             ProgressDrawTarget::hidden()
         };
         let bars = MultiProgress::with_draw_target(target);
-        // Not drawn before it is among the bars.
+        // The total bar stays hidden until `start` adds it to `bars`.
         let total = ProgressBar::with_draw_target(Some(0), ProgressDrawTarget::hidden());
         Self { bars, total: total.with_style(style()), counts: Arc::default(), draws: draw }
     }
 
-    /// Starts to draw, for all clones; `what` stands beside the bar of the whole.
+    /// Starts drawing for all clones. `what` is the label of the total bar.
     pub(crate) fn start(&self, what: &'static str) {
         if self.draws {
-            // In this order: nothing is drawn before there is something to do.
+            // Set the label before adding the bar, so that it is never drawn without one.
             self.total.set_message(what);
             self.bars.add(self.total.clone());
         }
     }
 
-    /// As [`start`](Self::start), while content goes to standard output. If that is a terminal nothing is drawn: a bar
-    /// would tear the content apart, and wipe a last line without a line break.
+    /// Like [`start`](Self::start), but for a command that writes file content to standard output. If that is a
+    /// terminal, no bars are drawn: they would garble the content, and erase a last line that has no line break.
     pub(crate) fn start_beside_content(&self, what: &'static str) {
         if io::stdout().is_terminal() {
             self.bars.set_draw_target(ProgressDrawTarget::hidden());
@@ -80,7 +80,7 @@ impl Progress {
         self.start(what);
     }
 
-    /// There is one file more to do.
+    /// Adds a file of `bytes` bytes to the expected total.
     pub(crate) fn expect_file(&self, bytes: u64) {
         self.counts.files_expected.fetch_add(1, Ordering::Relaxed);
         self.total.inc_length(bytes);
@@ -91,7 +91,7 @@ impl Progress {
         self.total.set_length(bytes);
     }
 
-    /// A file of `bytes`, if known, is in flight now.
+    /// Starts tracking the transfer of one file. `bytes` is its length, if known.
     pub(crate) fn start_file(&self, name: &str, bytes: Option<u64>) -> FileProgress {
         let several = self.counts.files_expected.load(Ordering::Relaxed) > 1;
         let large = bytes.is_none_or(|bytes| bytes >= OWN_BAR_BYTES_MIN);
@@ -105,22 +105,23 @@ impl Progress {
         FileProgress { progress: self.clone(), bar, grows: bytes.is_none() }
     }
 
-    /// Runs `print` while no bar is on the screen.
+    /// Runs `print` with the bars temporarily hidden.
     pub(crate) fn around<T>(&self, print: impl FnOnce() -> T) -> T {
         self.bars.suspend(print)
     }
 
-    /// Takes all bars off the screen.
+    /// Clears the progress display.
     pub(crate) fn finish(&self) {
         self.total.finish_and_clear();
     }
 
-    /// A path is no longer what it was, and not because of a transfer.
+    /// Counts a path that was changed without a transfer, for example deleted.
     pub(crate) fn path_changed(&self) {
         self.counts.paths_changed.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// `3 of 7 files done, 1.2 GiB sent or received; 152 paths changed so far`, or as much of it as there was.
+    /// Summarizes the work done so far, such as `3 of 7 files done, 1.2 GiB sent or received; 152 paths changed so
+    /// far`. Returns `None` if there is nothing to report.
     pub(crate) fn what_is_done(&self) -> Option<String> {
         let expected = self.counts.files_expected.load(Ordering::Relaxed);
         let transferred = (expected > 0).then(|| {
@@ -138,7 +139,7 @@ impl Progress {
 }
 
 impl FileProgress {
-    /// What to call with each number of bytes that went through; cheap, from any thread.
+    /// Returns the callback that records transferred bytes. It is cheap, and can be called from any thread.
     pub(crate) fn advance(&self) -> Advance {
         let bars: Vec<ProgressBar> =
             self.bar.iter().chain([&self.progress.total]).cloned().collect();
@@ -154,7 +155,7 @@ impl FileProgress {
         })
     }
 
-    /// The file is complete.
+    /// Counts the file as complete.
     pub(crate) fn done(self) {
         self.progress.counts.files_done.fetch_add(1, Ordering::Relaxed);
     }
@@ -169,7 +170,7 @@ impl Drop for FileProgress {
     }
 }
 
-/// The end of a name that is too long for its column.
+/// Shortens a name that is too long for its column, keeping its end.
 fn shortened(name: &str) -> String {
     let chars = name.chars().count();
     if chars <= NAME_CHARS_MAX {
@@ -179,7 +180,8 @@ fn shortened(name: &str) -> String {
     format!("…{kept}")
 }
 
-/// The bar itself gets what is left of the line: a dozen columns of the 80 that most terminals have.
+/// Returns the layout of a progress line. The bar takes the remaining width, which is about 12 columns on an 80-column
+/// terminal.
 fn style() -> ProgressStyle {
     ProgressStyle::with_template(
         "{msg:30} {wide_bar} {binary_bytes:>10}/{binary_total_bytes:10} {decimal_bytes_per_sec:>11} {eta:>3}",

@@ -1,7 +1,7 @@
-//! File content on its way to standard output.
+//! Writes file content to standard output or a local file.
 //!
-//! A thread of its own writes, so that a slow or stuck reader of the pipe blocks neither the
-//! transfer's other work nor the answer to Ctrl-C.
+//! A dedicated thread does the writing, so that a slow or stuck reader of the pipe blocks neither the rest of the
+//! transfer nor the handling of Ctrl-C.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -14,20 +14,20 @@ use tokio::task::JoinHandle;
 use crate::error::CommandError;
 use crate::output::raw_stdout;
 
-/// Chunks that may wait for the writing thread.
+/// The maximum number of chunks queued for the writer thread.
 const CHUNKS_WAITING_MAX: usize = 4;
 
-/// Standard output for bytes.
+/// A queue of chunks that a separate thread writes to standard output or a file.
 pub(crate) struct Sink {
     chunks: mpsc::Sender<Bytes>,
     writer: JoinHandle<io::Result<()>>,
 }
 
 impl Sink {
-    /// Starts the thread that writes.
+    /// Starts a thread that writes to standard output.
     ///
     /// # Errors
-    /// If standard output is closed.
+    /// Fails if standard output is closed.
     pub(crate) fn standard() -> Result<Self, CommandError> {
         Ok(Self::to(raw_stdout().map_err(CommandError::Output)?))
     }
@@ -44,21 +44,21 @@ impl Sink {
         Self { chunks, writer }
     }
 
-    /// Hands `chunk` over; returns whether anyone still takes it. Why not, [`finish`](Self::finish)
-    /// tells.
+    /// Queues `chunk` for writing. Returns false if the writer thread has stopped; [`finish`](Self::finish) then
+    /// returns the error.
     pub(crate) async fn write(&mut self, chunk: Bytes) -> bool {
         chunk.is_empty() || self.chunks.send(chunk).await.is_ok()
     }
 
-    /// Whether anyone still takes what is written, as far as that has shown.
+    /// Whether the writer thread is still running. A closed pipe is detected only by a write.
     pub(crate) fn is_open(&self) -> bool {
         !self.chunks.is_closed()
     }
 
-    /// Hands over all that is left of `reader`; returns whether anyone still takes it.
+    /// Writes the rest of `reader` to the sink. Returns false if the writer thread has stopped.
     ///
     /// # Errors
-    /// If the file cannot be read to its end.
+    /// Fails if the file cannot be read to its end.
     pub(crate) async fn pour(
         &mut self,
         reader: &mut FileReader,
@@ -74,10 +74,10 @@ impl Sink {
         Ok(true)
     }
 
-    /// Waits until everything is written.
+    /// Waits until all queued chunks are written.
     ///
     /// # Errors
-    /// If standard output did not take it.
+    /// Fails if a write failed.
     pub(crate) async fn finish(self) -> Result<(), CommandError> {
         drop(self.chunks);
         let written = self.writer.await;

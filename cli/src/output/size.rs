@@ -1,6 +1,6 @@
-//! Sizes, rates and counts for people.
+//! Formats sizes, rates, durations and counts for display.
 
-/// `1.5 GiB`; exact below 1 KiB.
+/// Formats a size in binary units, such as `1.5 GiB`. Sizes below 1 KiB are exact.
 pub(crate) fn human_bytes(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if bytes < 1024 {
@@ -8,7 +8,7 @@ pub(crate) fn human_bytes(bytes: u64) -> String {
     }
     let mut value = bytes as f64 / 1024.0;
     let mut unit = 0;
-    // 1023.95 would be printed as 1024.0.
+    // Switch to the next unit from 1023.95, which would otherwise be rounded to 1024.0.
     while value >= 1023.95 && unit + 1 < UNITS.len() {
         value /= 1024.0;
         unit += 1;
@@ -16,29 +16,29 @@ pub(crate) fn human_bytes(bytes: u64) -> String {
     format!("{value:.1} {}", UNITS[unit])
 }
 
-/// Megabytes (10⁶) a second, as disks and networks are sold.
+/// Returns the throughput in decimal megabytes (10⁶ bytes) per second, the unit in which disks and networks are rated.
 pub(crate) fn megabytes_per_second(bytes: u64, seconds: f64) -> f64 {
     if seconds > 0.0 { bytes as f64 / 1e6 / seconds } else { 0.0 }
 }
 
-/// `812 MB/s`, with one decimal where it matters.
+/// Formats a throughput, such as `812 MB/s`. Rates below 10 MB/s have one decimal.
 pub(crate) fn human_rate(bytes: u64, seconds: f64) -> String {
     let rate = megabytes_per_second(bytes, seconds);
     if rate < 10.0 { format!("{rate:.1} MB/s") } else { format!("{rate:.0} MB/s") }
 }
 
-/// `0.4 s`, `75 s`.
+/// Formats a duration in seconds, such as `0.4 s` or `75 s`.
 pub(crate) fn human_seconds(seconds: f64) -> String {
     if seconds < 10.0 { format!("{seconds:.1} s") } else { format!("{seconds:.0} s") }
 }
 
-/// `0.42 ms`, `120 ms` of microseconds.
+/// Formats microseconds as milliseconds, such as `0.42 ms` or `120 ms`.
 pub(crate) fn human_millis(micros: u64) -> String {
     let millis = micros as f64 / 1000.0;
     if millis < 10.0 { format!("{millis:.2} ms") } else { format!("{millis:.0} ms") }
 }
 
-/// `10,000`.
+/// Formats a number with thousands separators, such as `10,000`.
 pub(crate) fn grouped(count: u64) -> String {
     let digits = count.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -51,12 +51,12 @@ pub(crate) fn grouped(count: u64) -> String {
     text
 }
 
-/// `1 file`, `2 files`.
+/// Formats a count with the singular or plural noun, such as `1 file` or `2 files`.
 pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{} {}", grouped(count), if count == 1 { one } else { many })
 }
 
-/// `37 %`, and `-` of nothing.
+/// Formats `part` as a percentage of `whole`, such as `37 %`, or as `-` if `whole` is 0.
 pub(crate) fn percent(part: u64, whole: u64) -> String {
     if whole == 0 { "-".to_owned() } else { format!("{:.0} %", part as f64 * 100.0 / whole as f64) }
 }

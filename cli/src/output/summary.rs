@@ -1,4 +1,4 @@
-//! The last line of a transfer: how much, how fast, and what is still owed.
+//! The summary line of a transfer, and the verification statistics of a read.
 
 use std::fmt;
 
@@ -7,21 +7,22 @@ use serde::Serialize;
 
 use crate::output::size::{counted, grouped, human_bytes, human_rate, human_seconds};
 
-/// Below this average it is the number of files that takes the time.
+/// If the average file is smaller than this, the rate is shown in files per second, because the number of files
+/// dominates the time.
 const SMALL_FILE_BYTES_MAX: u64 = 256 << 10;
 
-/// What `put`, `get` and `cp` did, for people.
+/// The summary line that `put`, `get` and `cp` print at the end.
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
-    /// `stored`, `fetched`, `copied`.
+    /// The verb that starts the line: `stored`, `fetched` or `copied`.
     pub(crate) verb: &'static str,
-    /// Files that are done.
+    /// The number of files that were transferred.
     pub(crate) files: u64,
-    /// Their bytes.
+    /// The total size of the transferred files.
     pub(crate) bytes: u64,
-    /// How long all of it took.
+    /// The elapsed time.
     pub(crate) seconds: f64,
-    /// Files that failed.
+    /// The number of files that failed.
     pub(crate) failed: u64,
 }
 
@@ -44,7 +45,7 @@ impl fmt::Display for Summary {
 }
 
 impl Summary {
-    /// What was the limit: bytes of large files, or the number of small ones.
+    /// Formats the rate: files per second for small files, and otherwise MB/s.
     fn rate(&self) -> String {
         if self.files > 1 && self.bytes / self.files < SMALL_FILE_BYTES_MAX && self.seconds > 0.0 {
             #[expect(clippy::cast_sign_loss, reason = "a rate is positive")]
@@ -100,7 +101,7 @@ impl From<&Verification> for VerificationRecord {
 }
 
 impl VerificationRecord {
-    /// What was not as it should be and went well all the same, for people; empty if nothing was.
+    /// Describes the failovers and hedged reads as a suffix for the result line. It is empty if there were none.
     pub(crate) fn detours(&self) -> String {
         let mut text = String::new();
         if self.failovers > 0 {
@@ -114,7 +115,7 @@ impl VerificationRecord {
         text
     }
 
-    /// One warning per bad replica of the file at `path`.
+    /// Returns one warning for each bad replica of the file at `path`.
     pub(crate) fn warnings(&self, path: &str) -> Vec<String> {
         let warn = |bad: &BadReplicaRecord| {
             format!(

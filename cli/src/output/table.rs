@@ -1,4 +1,4 @@
-//! Plain tables: columns apart by blanks, no lines.
+//! Formats plain text tables, with columns separated by spaces and no borders.
 
 use comfy_table::{CellAlignment, Table, presets};
 

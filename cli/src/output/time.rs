@@ -1,19 +1,19 @@
-//! Moments and ages as they are printed.
+//! Formats and parses timestamps, and formats ages.
 
 use doldam_proto::moment::Moment;
 
-/// From 0000-03-01 to 1970-01-01.
+/// The number of days from 0000-03-01 to 1970-01-01.
 const DAYS_BEFORE_EPOCH: u64 = 719_468;
-/// Of four hundred years.
+/// The number of days in the Gregorian calendar's 400-year cycle.
 const DAYS_OF_ERA: u64 = 146_097;
 
-/// `2026-03-01 12:34:56Z` of milliseconds since the Unix epoch.
+/// Formats milliseconds since the Unix epoch as UTC, such as `2026-03-01 12:34:56Z`.
 pub(crate) fn utc(milliseconds: u64) -> String {
     let Moment { year, month, day, hour, minute, second } = Moment::of(milliseconds);
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}Z")
 }
 
-/// `40 s`, `12 min`, `23 h`, `6 d`: whole units, as few as tell it.
+/// Formats an age as a whole number of one unit, such as `40 s`, `12 min`, `23 h` or `6 d`.
 pub(crate) fn human_age(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
@@ -23,11 +23,11 @@ pub(crate) fn human_age(seconds: u64) -> String {
     }
 }
 
-/// Milliseconds since the Unix epoch of a moment in UTC, as [`utc`] prints it, with `T` for the blank, as a day alone,
-/// or as HDFS takes it: `20260301:123456`.
+/// Parses a UTC time into milliseconds since the Unix epoch. Accepts the format of [`utc`], the same with `T` instead
+/// of the space, a date alone, and HDFS's format `20260301:123456`.
 ///
 /// # Errors
-/// If it is written otherwise, or there is no such moment since 1970.
+/// Fails if the text has another format, or is not a valid time since 1970.
 pub(crate) fn parse_utc(text: &str) -> Result<u64, String> {
     let no_moment = || {
         format!(
@@ -56,12 +56,12 @@ pub(crate) fn parse_utc(text: &str) -> Result<u64, String> {
     milliseconds(&read).filter(|found| Moment::of(*found) == read).ok_or_else(no_moment)
 }
 
-/// Undoes [`Moment::of`]; for what is no moment it returns anything.
+/// The inverse of [`Moment::of`]. The result is meaningless for an invalid date.
 fn milliseconds(moment: &Moment) -> Option<u64> {
     let &Moment { year, month, day, hour, minute, second } = moment;
     let shifted_year = year.checked_sub(u64::from(month <= 2))?;
     let year_of_era = shifted_year % 400;
-    // Counts from 1, hence one more is taken away below.
+    // This counts from 1, so one more day is subtracted below.
     let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day;
     let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
     let days = shifted_year / 400 * DAYS_OF_ERA + day_of_era;

@@ -22,9 +22,9 @@ use crate::args::{parse_duration, parse_namenode};
 use crate::config::{ClientSection, ConfigFile, NAMENODE_DEFAULT};
 use crate::parser::help;
 
-/// The default wait for the cluster. After that, typing the path is faster.
+/// The default timeout for listing the cluster. After this long, typing the path is faster.
 const TIMEOUT: Duration = Duration::from_millis(1500);
-/// Overrides [`TIMEOUT`], for distant clusters.
+/// The environment variable that overrides [`TIMEOUT`], for distant clusters.
 const TIMEOUT_VARIABLE: &str = "DOLDAM_COMPLETE_TIMEOUT";
 /// The maximum number of candidates.
 const CANDIDATES_MAX: usize = 500;
@@ -65,7 +65,8 @@ fn command() -> Command {
     let Some(prefix) = split_prefix(&words()) else {
         return help::command().mut_subcommands(with_paths);
     };
-    // The pieces of the path would be counted as separate arguments, so the real definition does not fit.
+    // Bash has split the path at its colons. The real definition would count the pieces as separate arguments, so use a
+    // minimal one.
     let complete = move |current: &OsStr| {
         let found = cluster_paths(&format!("{prefix}{}", current.to_string_lossy()));
         let endings = found.iter().filter_map(|path| path.strip_prefix(prefix.as_str()));
@@ -114,7 +115,7 @@ fn with_paths(command: Command) -> Command {
         } else if !argument.is_positional() {
             argument
         } else if name == "LOCAL" || name == "REMOTE" {
-            // It is not known yet which of several paths will be the last.
+            // Complete both local and cluster paths, because it is not known yet which argument will be the last.
             argument.add(ArgValueCompleter::new(Either { local_first: name == "LOCAL" }))
         } else if is_copy || name == "PATH" || name == "DIR" {
             argument.add(ArgValueCompleter::new(remote_paths))

@@ -6,9 +6,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, Error};
 
-/// Improves an `error` from parsing with `root`, whose subcommand was `name`.
+/// Rewrites a clap `error` to name the argument or variable that caused it. `root` is the command definition, and
+/// `name` the subcommand that was typed.
 pub(super) fn clarify(mut error: Error, root: &Command, name: Option<&OsStr>) -> Error {
-    // Only a built argument can be displayed.
+    // clap can display an argument only after its command is built.
     let mut root = root.clone();
     root.build();
     let command = name.and_then(|name| root.find_subcommand(name)).unwrap_or(&root);
@@ -38,7 +39,7 @@ pub(super) fn options_from_environment(
     used.collect()
 }
 
-/// The environment variable that supplied the invalid value. clap names the flag instead.
+/// Returns the environment variable that supplied the invalid value, if any. clap would name the flag instead.
 fn variable(error: &Error, command: &Command) -> Option<ContextValue> {
     let flag = error.get(ContextKind::InvalidArg)?.to_string();
     let invalid = error.get(ContextKind::InvalidValue)?.to_string();
@@ -53,7 +54,8 @@ fn variable(error: &Error, command: &Command) -> Option<ContextValue> {
     }
 }
 
-/// The target of `SOURCE... TARGET` if only one path was given. clap takes that path for the target.
+/// Returns the `TARGET` argument of `SOURCE... TARGET` if only one path was given. clap takes that path for the target,
+/// and would report the source as missing.
 fn missing_target(error: &Error, command: &Command) -> Option<ContextValue> {
     let [sources, target] = command.get_positionals().collect::<Vec<_>>()[..] else { return None };
     let missing = error.get(ContextKind::InvalidArg)?;

@@ -34,7 +34,7 @@ pub(super) const WIDTH_MAX: usize = 100;
 /// The title for ungrouped commands.
 const OTHERS: &str = "Other commands";
 
-/// The command line with its commands in groups.
+/// Returns the clap definition, with a help template that lists the commands in groups.
 pub(crate) fn command() -> Command {
     let command = Cli::command();
     let commands = grouped(&command);

@@ -1,4 +1,4 @@
-//! Every command has examples in its help, and each is a command line that the parser takes.
+//! Tests that every command has examples in its help, and that the parser accepts each of them.
 
 use std::ffi::OsString;
 
@@ -6,7 +6,7 @@ use clap::{Command, CommandFactory, Parser};
 
 use crate::parser::{Cli, spell_out};
 
-/// The words of a line, as a shell takes them. What stands behind two blanks is an explanation.
+/// Splits an example into words, as a shell would. Text after two spaces is an explanation and is ignored.
 fn words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut is_quoted) = (Vec::new(), String::new(), false);
     for letter in line.trim().chars() {
@@ -23,7 +23,7 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// Parses the examples of `command` and of those below it; returns how many there are.
+/// Parses the examples of `command` and its subcommands, and returns their number.
 fn check(command: &Command) -> usize {
     let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
     let mut checked = 0;
@@ -44,7 +44,8 @@ fn check(command: &Command) -> usize {
     checked + command.get_subcommands().map(check).sum::<usize>()
 }
 
-/// Looks for an example of `command`, which is called by `words`, in what `--help` prints; so of those below it.
+/// Checks that `--help` prints an example for `command` and for each of its subcommands. `words` is the command line
+/// that invokes `command`.
 fn check_shown(command: &Command, words: &[&str]) {
     for below in command.get_subcommands() {
         check_shown(below, &[words, &[below.get_name()]].concat());

@@ -55,7 +55,7 @@ fn the_reference_of_commands_is_what_the_parser_says() {
     compare("cli.md", &page);
 }
 
-/// Describes a command and its subcommands.
+/// Appends the reference section of a command and its subcommands to `page`.
 fn describe(page: &mut String, command: &Command) {
     if command.is_hide_set() || command.get_name() == "help" {
         return;
@@ -82,7 +82,7 @@ fn describe(page: &mut String, command: &Command) {
     }
 }
 
-/// An option or argument as an item of a list.
+/// Appends the list item for an option or argument to `page`.
 fn option(page: &mut String, arg: &Arg) {
     if arg.is_hide_set() {
         return;
@@ -136,7 +136,7 @@ fn toml_of(config: &impl Serialize) -> toml::Table {
     toml::Table::try_from(config).unwrap()
 }
 
-/// The fields of a struct with their documentation, as a table.
+/// Appends a table of the settings in the struct `of`, with their defaults and doc comments, to `page`.
 fn section(page: &mut String, name: &str, file: &str, of: &str, defaults: &toml::Table) {
     write!(page, "\n## `[{name}]`\n\n| Setting | Default | Description |\n|---|---|---|\n")
         .unwrap();

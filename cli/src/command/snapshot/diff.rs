@@ -1,5 +1,5 @@
-//! What differs between two states of a directory, read side by side. Directories that say that nothing below them has
-//! changed are passed over, so it costs what has changed, and not what there is.
+//! `snapshot diff`: compares two states of a directory by listing both in parallel. Subtrees that the namenode marks as
+//! unchanged are skipped, so the cost depends on the number of changes and not on the size of the tree.
 
 use std::fmt;
 
@@ -49,7 +49,7 @@ impl fmt::Display for DiffRecord {
     }
 }
 
-/// One side: what comes next in a directory.
+/// The listing of a directory in one of the two states, with its next entry.
 struct Side {
     folder: FsPath,
     entries: ListStream,
@@ -70,7 +70,7 @@ impl Side {
     }
 }
 
-/// A directory on both sides, with what stands before the names in it.
+/// The old and new listings of a directory, and the path prefix that is printed before its entries.
 type Pair = (Side, Side, String);
 
 async fn open_both(
@@ -82,8 +82,8 @@ async fn open_both(
     Ok((Side::open(client, old).await?, Side::open(client, new).await?, prefix))
 }
 
-/// Prints what differs between `from` and `to`. Holds one page of each per level. A directory that cannot be listed is
-/// said and counted, and the others go on.
+/// Prints the differences between `from` and `to`. Holds one page of each listing per directory level. A directory that
+/// cannot be listed is reported as a failure, and the comparison continues.
 pub(super) async fn show(
     session: &mut Session,
     client: &Client,

@@ -1,4 +1,4 @@
-//! Which snapshots there are, of one directory or of all below it.
+//! `snapshot ls`: lists the snapshots of a directory, optionally with those of all its subdirectories.
 
 use std::fmt;
 
@@ -53,8 +53,8 @@ impl fmt::Display for SnapshotRecord {
     }
 }
 
-/// Prints the snapshots that `args` ask for. A directory that cannot be listed is said and counted, and the others go
-/// on.
+/// Prints the snapshots that `args` select. A directory that cannot be listed is reported as a failure, and the listing
+/// continues.
 pub(super) async fn show(session: &mut Session, client: &Client, args: &LsArgs) -> CommandResult {
     let typed = &args.directory.path;
     let mut outcomes = Outcomes::default();
@@ -70,7 +70,7 @@ pub(super) async fn show(session: &mut Session, client: &Client, args: &LsArgs) 
     Ok(outcomes.exit_code())
 }
 
-/// Prints the snapshots of all directories at and below `entry`.
+/// Prints the snapshots of `entry` and of all its subdirectories.
 async fn list_below(
     session: &mut Session,
     client: &Client,
@@ -84,7 +84,7 @@ async fn list_below(
             Ok((entry, _)) => {
                 let listed = list(session, client, &entry.path, true).await;
                 if listed.is_err() {
-                    walk.leave(); // The same would be said of what is in it.
+                    walk.leave(); // Its subdirectories would fail with the same error.
                 }
                 listed
             }

@@ -5,7 +5,7 @@ use doldam_client::FileKind;
 use crate::output::entry::EntryRecord;
 use crate::output::time::utc;
 
-/// `format` with what `entry` is in the place of its placeholders; unknown ones stay as they are.
+/// Replaces the placeholders in `format` with the values of `entry`. Unknown placeholders are left unchanged.
 pub(super) fn fill(format: &str, entry: &EntryRecord) -> String {
     let mut text = String::new();
     let mut rest = format.chars();
@@ -32,7 +32,7 @@ pub(super) fn fill(format: &str, entry: &EntryRecord) -> String {
             Some('r') => entry.replication.to_string(),
             Some('y') => utc(entry.modified_ms),
             Some('Y') => entry.modified_ms.to_string(),
-            // Reads are not noted unless the cluster is told to.
+            // The cluster records access times only if it is configured to.
             Some('x') if entry.accessed_ms == 0 => "-".to_owned(),
             Some('x') => utc(entry.accessed_ms),
             Some('X') => entry.accessed_ms.to_string(),

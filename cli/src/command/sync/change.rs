@@ -1,4 +1,4 @@
-//! What a sync finds on either side, and what it does about it.
+//! The entries that a sync finds in the source and the target, and the changes that it applies.
 
 use std::fmt;
 
@@ -10,36 +10,37 @@ use crate::output::size::human_bytes;
 use crate::transfer::Job;
 use crate::transfer::preserve::DirectoryGuard;
 
-/// The slots that a large file from HDFS takes. It is a single stream, but its writer retains up to a block.
+/// The number of transfer slots that a large file from HDFS occupies. It is a single stream, but its writer buffers up
+/// to a whole block.
 const LARGE_IMPORT_SLOTS: usize = 4;
 
-/// What is at a path.
+/// The type of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Directory,
     File,
-    /// A link, pipe or device in the target.
+    /// A symbolic link, pipe or device in the target.
     Other,
 }
 
-/// Something below the root of one side.
+/// A file or directory in the source or the target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Entry {
-    /// Below the root, `/` between the names.
+    /// The path relative to the source or target directory, separated by `/`.
     pub(super) relative: String,
     pub(super) kind: Kind,
     pub(super) bytes: u64,
-    /// Last change, milliseconds since the Unix epoch.
+    /// The modification time in milliseconds since the Unix epoch.
     pub(super) modified_ms: u64,
     pub(super) permissions: Permissions,
     pub(super) ownership: Ownership,
-    /// In the cluster the digest is known.
+    /// The file's digest, which is known only for files in the cluster.
     pub(super) digest: Option<FileDigest>,
-    /// Present if the entry is in HDFS.
+    /// HDFS-specific details, present only if the entry is in HDFS.
     pub(super) origin: Option<Box<Origin>>,
 }
 
-/// The owner and group of an entry. In HDFS, `None` means that it is not to be preserved.
+/// The owner and group of an entry. For an entry in HDFS, `None` means that the value is not preserved.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Ownership {
     pub(super) owner: Option<String>,
@@ -47,7 +48,7 @@ pub(super) struct Ownership {
 }
 
 impl Ownership {
-    /// Whether a copy with the ownership `target` has all that is to be preserved.
+    /// Whether `target` already has the owner and group that are to be preserved.
     pub(super) fn is_met_by(&self, target: &Self) -> bool {
         (self.owner.is_none() || self.owner == target.owner)
             && (self.group.is_none() || self.group == target.group)
@@ -67,16 +68,17 @@ impl Entry {
     }
 }
 
-/// Something to do, or done on the way.
+/// A change that the planner emits: a copy to perform, or a deletion that it has already performed.
 #[derive(Debug)]
 pub(super) enum Change {
     /// An entry of the source that is missing in the target, or may differ there.
     Copy { source: Entry, target: Option<Entry> },
-    /// It is done; only to be told.
+    /// An entry that the planner has already deleted from the target. It only needs to be reported.
     Deleted(Entry),
 }
 
-/// A change, and with `--preserve` the directory that waits for it.
+/// A change. With `--preserve`, it holds a guard that delays setting its directory's attributes until the change is
+/// done.
 pub(super) struct Step {
     pub(super) change: Change,
     pub(super) inside: Option<DirectoryGuard>,

@@ -43,7 +43,7 @@ impl Roots {
     }
 
     /// Fails if the local directory `relative` is reached through a symbolic link, which could lead out of the target.
-    /// The walks do not report a link that is excluded itself.
+    /// The walks do not catch this case if the link itself is excluded.
     pub(super) fn refuse_links(&self, relative: &Path) -> Result<(), CommandError> {
         let ancestors = relative.ancestors().take_while(|path| !path.as_os_str().is_empty());
         match ancestors.map(|path| self.local.join(path)).find(|path| path.is_symlink()) {
@@ -78,7 +78,7 @@ impl Copier {
         args: &SyncArgs,
     ) -> Self {
         let SyncArgs { checksum, dry_run, preserve, .. } = *args;
-        // A directory that is excluded itself is created with the first file that is included in it.
+        // Create missing parents: an excluded directory is created only when the first included file in it is copied.
         let create = WriteOptions { overwrite: true, parents: true, ..write_options(settings) };
         let mut put = PutOptions { create, ..PutOptions::default() };
         let mut get = GetOptions { overwrite: true, preserve, ..GetOptions::default() };
@@ -103,7 +103,7 @@ impl Copier {
         &self.roots
     }
 
-    /// Makes `target` like `source`, unless this is a dry run.
+    /// Updates `target` to match `source`, unless this is a dry run.
     pub(super) async fn apply(
         &self,
         source: Entry,
@@ -116,7 +116,7 @@ impl Copier {
             saved_bytes,
         };
         if source.is_dir() {
-            // It gets its permissions once everything in it is done.
+            // A directory's permissions are set later, when all its contents are done.
             return Ok(record(Action::Mode, (0, 0)));
         }
         let progress = self.progress.start_file(&source.relative, Some(source.bytes));
@@ -189,7 +189,7 @@ impl Copier {
         target: Option<&Entry>,
         advance: Advance,
     ) -> Result<(u64, u64), CommandError> {
-        // Resuming takes extra requests, which small files are not worth.
+        // Resuming takes extra requests, which are not worthwhile for small files.
         let resume = match choose(false, source.bytes) {
             Resume::Never => Resume::Never,
             Resume::Later | Resume::Now => Resume::Now,

@@ -1,7 +1,7 @@
-//! `sync --preserve` for directories.
+//! Implements `sync --preserve` for directories.
 //!
-//! When the walk enters a directory, the target gets the source's permissions plus full access for its owner. It gets
-//! the exact permissions and the modification time once everything in it is done.
+//! When the walk enters a directory, the target directory gets the source's permissions plus full access for its owner.
+//! It gets the exact permissions and the modification time once all its contents are done.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -16,7 +16,7 @@ use super::route::{Pending, Route};
 use crate::error::CommandError;
 use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, PreservedAttributes};
 
-/// The directories that the walk is in.
+/// The stack of directories that the walk has entered and not yet left.
 pub(super) struct Directories {
     route: Rc<Route>,
     stack: DirectoryStack<Pending>,
@@ -44,13 +44,14 @@ impl Directories {
         Ok(())
     }
 
-    /// Delays the completion of the directory that was entered last, for as long as the guard exists.
+    /// Returns a guard that delays setting the innermost directory's attributes until it is dropped.
     pub(super) fn guard(&self) -> Option<DirectoryGuard> {
         self.stack.guard()
     }
 }
 
-/// Creates the target directory if necessary and lets its owner fill it. Returns the attributes of its source.
+/// Creates the target directory if necessary, and gives its owner full access so that it can be filled. Returns the
+/// attributes of the source directory.
 pub(super) async fn open(
     roots: &Roots,
     relative: &str,

@@ -29,10 +29,10 @@ pub(super) enum Root {
 }
 
 impl Root {
-    /// A walk of the directory, or `None` if it does not exist.
+    /// Starts a walk of the directory, or returns `None` if it does not exist.
     ///
     /// # Errors
-    /// If it is not a directory.
+    /// Fails if the path is not a directory or cannot be read.
     pub(super) async fn side(
         &self,
         client: &Client,
@@ -65,7 +65,7 @@ impl Root {
         }
     }
 
-    /// A walk of the directory as the source, which must exist.
+    /// Starts a walk of the directory as the source, which must exist.
     pub(super) async fn source_side(&self, client: &Client) -> Result<Side, CommandError> {
         self.side(client, Links::Follow).await?.ok_or_else(|| {
             let missing = match self {
@@ -80,7 +80,7 @@ impl Root {
     }
 }
 
-/// The path of the entry at `relative` below `root`.
+/// Returns the cluster path of the entry at `relative` under `root`.
 pub(super) fn cluster_path(root: &FsPath, relative: &str) -> Result<FsPath, CommandError> {
     if relative.is_empty() {
         return Ok(root.clone());
@@ -106,7 +106,7 @@ impl Target {
         Self { client, root, trash: settings.trash }
     }
 
-    /// A walk of the directory, or `None` if it does not exist.
+    /// Starts a walk of the directory, or returns `None` if it does not exist.
     pub(super) async fn side(&self) -> Result<Option<Side>, CommandError> {
         self.root.side(&self.client, Links::Show).await
     }

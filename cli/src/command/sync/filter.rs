@@ -1,28 +1,28 @@
-//! What a sync leaves out.
+//! Decides which entries a sync skips, according to `--exclude` and `--include`.
 
 use std::path::{Path, PathBuf};
 
 use crate::error::CommandError;
 use crate::tree::glob::{self, Step};
 
-/// `--exclude` and `--include`.
+/// The patterns of `--exclude` and `--include`.
 #[derive(Debug, Default)]
 pub(super) struct Filter {
     exclude: Vec<Pattern>,
     include: Vec<Pattern>,
 }
 
-/// What becomes of an entry.
+/// The filter's decision about an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Take,
-    /// With all that is below it.
+    /// Skip the entry and its whole subtree.
     Leave,
-    /// It does not count itself, but something below it may.
+    /// Skip the directory itself but descend into it, because `--include` may match its contents.
     Search,
 }
 
-/// Matches a name anywhere, or with a slash in it a path from the root on.
+/// A filter pattern. It matches a name at any depth or, if it contains a slash, a path relative to the root.
 #[derive(Debug)]
 struct Pattern {
     steps: Vec<Step>,
@@ -30,10 +30,10 @@ struct Pattern {
 }
 
 impl Filter {
-    /// Reads both lists of patterns.
+    /// Parses the patterns of `--exclude` and `--include`.
     ///
     /// # Errors
-    /// If a pattern is malformed.
+    /// Fails if a pattern is malformed.
     pub(super) fn parse(exclude: &[String], include: &[String]) -> Result<Self, CommandError> {
         let all = |texts: &[String]| {
             texts.iter().map(|text| Pattern::parse(text)).collect::<Result<Vec<_>, _>>()
@@ -41,12 +41,12 @@ impl Filter {
         Ok(Self { exclude: all(exclude)?, include: all(include)? })
     }
 
-    /// Whether everything is taken.
+    /// Whether the filter excludes nothing.
     pub(super) fn is_empty(&self) -> bool {
         self.exclude.is_empty()
     }
 
-    /// For what is at `relative`.
+    /// Decides whether to sync, skip or only search the entry at `relative`.
     pub(super) fn judge(&self, relative: &str, is_dir: bool) -> Verdict {
         let any = |patterns: &[Pattern]| patterns.iter().any(|pattern| pattern.covers(relative));
         if !any(&self.exclude) || any(&self.include) {
@@ -59,8 +59,8 @@ impl Filter {
     }
 }
 
-/// Refuses a pattern that starts with one of the synchronised directories, such as `/home/ann/src/private` for
-/// `/home/ann/src`. Patterns are relative to that directory, so it would protect nothing.
+/// Rejects a pattern that starts with the source or target directory, such as `/home/ann/src/private` for
+/// `/home/ann/src`. Patterns are relative to that directory, so it would not match the intended path.
 pub(super) fn refuse_rooted<'a>(
     patterns: impl Iterator<Item = &'a String>,
     roots: &[PathBuf],
@@ -109,7 +109,7 @@ impl Pattern {
         Ok(Self { steps, is_path: text.trim_end_matches('/').contains('/') })
     }
 
-    /// Whether it matches the entry or a directory above it.
+    /// Whether the pattern matches the entry at `relative` or any of its ancestors.
     fn covers(&self, relative: &str) -> bool {
         let mut ways = vec![0];
         relative.split('/').any(|name| {

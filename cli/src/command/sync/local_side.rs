@@ -1,7 +1,7 @@
-//! The directory of a sync that is on this machine, in the order in which the cluster lists: by the bytes of the names,
-//! directories before what is in them.
+//! Walks the local directory of a sync in the cluster's listing order: names in byte order, and each directory before
+//! its contents.
 //!
-//! Holds entries of the directories on the way down to where it is, of each a limited number, and no others.
+//! Only the directories on the current path are held in memory, each with a limited number of entries.
 
 use std::collections::BinaryHeap;
 use std::ffi::{OsStr, OsString};
@@ -15,25 +15,26 @@ use super::change::{Entry, Kind, Ownership};
 use crate::error::CommandError;
 use crate::transfer::preserve::portable;
 
-/// Entries of one directory that are held at once. One that has more is read again for the next of them.
+/// The maximum number of entries of one directory that are held in memory. A larger directory is read again for each
+/// further batch.
 const ENTRIES_MAX: usize = 100_000;
 
-/// What symbolic links mean.
+/// How the walk treats symbolic links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Links {
-    /// What they lead to: the cluster has none.
+    /// Follow links, because the cluster cannot store them. Used for a source.
     Follow,
-    /// Themselves: nothing outside of the directory is to be changed through them.
+    /// Report links as entries, so that nothing outside the directory is changed through them. Used for a target.
     Show,
 }
 
-/// What comes next, or why it cannot be told.
+/// The next entry of a walk, or the failure to read it.
 pub(super) type Found = Result<Entry, Missed>;
 
-/// Something that cannot be looked at or copied.
+/// An entry or a listing that cannot be read or copied.
 #[derive(Debug)]
 pub(super) struct Missed {
-    /// Where it is below the root; absent if it is the rest of a directory.
+    /// The entry's path relative to the root, or `None` if the failure affects the rest of a directory.
     pub(super) relative: Option<String>,
     pub(super) why: CommandError,
 }
@@ -44,26 +45,26 @@ impl From<CommandError> for Missed {
     }
 }
 
-/// A walk through it.
+/// A depth-first walk of a local directory.
 pub(super) struct LocalSide {
     root: PathBuf,
     links: Links,
     entries_max: usize,
     open: Vec<Open>,
-    /// The directory that came last, or at first the root.
+    /// The directory to enter next: the one that was just returned, or initially the root.
     next_folder: Option<String>,
 }
 
-/// A directory on the way down.
+/// A directory on the walk's current path, with its current batch of entries.
 struct Open {
     relative: String,
     identity: Identity,
     entries: std::vec::IntoIter<Found>,
-    /// The last name of these, if there may be others behind it.
+    /// The last name in this batch, if the directory may have more entries after it.
     last: Option<OsString>,
 }
 
-/// Device and inode, to notice a loop of links.
+/// A directory's device and inode numbers, used to detect a loop of symbolic links.
 type Identity = (u64, u64);
 
 impl LocalSide {
@@ -72,7 +73,7 @@ impl LocalSide {
         Self { root, links, entries_max: ENTRIES_MAX, open, next_folder }
     }
 
-    /// Does not go into the directory that came last.
+    /// Skips the contents of the directory that was just returned.
     pub(super) fn skip(&mut self) {
         self.next_folder = None;
     }
@@ -116,7 +117,7 @@ impl LocalSide {
         Ok(())
     }
 
-    /// Opens the directory at `relative` at its first entry, or `behind` the one of that name.
+    /// Reads a batch of entries of the directory at `relative`, from its start or after the name `behind`.
     async fn read(&self, relative: String, behind: Option<OsString>) -> Result<Open, CommandError> {
         let (folder, links, max) = (below(&self.root, &relative), self.links, self.entries_max);
         let path = folder.clone();
@@ -127,7 +128,7 @@ impl LocalSide {
     }
 }
 
-/// What is at `relative` below `root`.
+/// Returns the path of `relative` under `root`.
 pub(super) fn below(root: &Path, relative: &str) -> PathBuf {
     if relative.is_empty() { root.to_owned() } else { root.join(relative) }
 }
@@ -147,7 +148,7 @@ fn read_folder(
             names.push(name);
         }
         if names.len() > max {
-            names.pop(); // The last of them: it comes later.
+            names.pop(); // Drop the greatest name; a later batch returns it.
         }
     }
     let names = names.into_sorted_vec();
@@ -185,7 +186,7 @@ fn read_folder(
     Ok(Open { relative, identity, entries: entries.into_iter(), last })
 }
 
-/// The path of the entry `name` of `folder`, both below the root.
+/// Joins the relative path `folder`, which is empty for the root, and the entry `name`.
 pub(super) fn joined(folder: &str, name: &str) -> String {
     if folder.is_empty() { name.to_owned() } else { format!("{folder}/{name}") }
 }

@@ -1,5 +1,5 @@
-//! Two sorted walks side by side: what is on both sides, and what on one alone. However large the trees are, no more is
-//! held than where both walks are.
+//! Merges the sorted walks of the source and the target, to find which entries exist on both sides and which on only
+//! one. Only the current position of each walk is held in memory, however large the trees are.
 
 use std::cmp::Ordering;
 
@@ -13,7 +13,7 @@ use crate::error::CommandError;
 use crate::transfer::preserve::portable;
 use crate::tree::remote_tree::RemoteWalk;
 
-/// One of the two directories.
+/// A walk of either the source or the target directory.
 pub(super) enum Side {
     ThisMachine(LocalSide),
     Cluster {
@@ -21,11 +21,11 @@ pub(super) enum Side {
         walk: Box<RemoteWalk>,
     },
     Hdfs(HdfsSide),
-    /// A target that is not there yet.
+    /// A target directory that does not exist yet.
     Nothing,
 }
 
-/// Where something is.
+/// An entry that exists only in the source, only in the target, or in both.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Place {
     Source(Entry),
@@ -34,7 +34,7 @@ pub(super) enum Place {
 }
 
 impl Place {
-    /// Below the roots.
+    /// Returns the entry's path relative to the source and target directories.
     pub(super) fn relative(&self) -> &str {
         match self {
             Self::Source(entry) | Self::Target(entry) | Self::Both { source: entry, .. } => {
@@ -44,23 +44,23 @@ impl Place {
     }
 }
 
-/// Something that cannot be looked at.
+/// A failure to read a part of the source or the target.
 #[derive(Debug)]
 pub(super) enum Trouble {
-    /// From here on it is not known what the source has.
+    /// A part of the source is unreadable, so a later entry that seems to be missing from it may in fact exist.
     Source(CommandError),
     Target(CommandError),
 }
 
-/// The two walks.
+/// The merged walks of the source and the target.
 pub(super) struct Merge {
     source: Side,
     target: Side,
     filter: Filter,
-    /// What came on each side and is still to be told of.
+    /// The entry that was read ahead on each side and has not been returned yet.
     next_source: Option<Entry>,
     next_target: Option<Entry>,
-    /// The first that was passed over in the target on the way to its next.
+    /// The first target entry that was skipped while advancing to `next_target`.
     left_out: Option<String>,
 }
 
@@ -95,7 +95,7 @@ impl Side {
         }
     }
 
-    /// Does not go into the directory that came last.
+    /// Skips the contents of the directory that was just returned.
     fn skip(&mut self) {
         match self {
             Self::ThisMachine(side) => side.skip(),
@@ -105,7 +105,7 @@ impl Side {
         }
     }
 
-    /// The next entry that counts, and the first that was passed over before.
+    /// Returns the next entry that the filter includes, and the path of the first entry that was skipped before it.
     async fn next_taken(
         &mut self,
         filter: &Filter,
@@ -114,7 +114,7 @@ impl Side {
         while let Some(found) = self.next().await {
             let entry = match found {
                 Ok(entry) => entry,
-                // Nobody has to be able to read what does not count.
+                // An excluded entry does not need to be readable.
                 Err(Missed { relative: Some(relative), .. })
                     if filter.judge(&relative, false) == Verdict::Leave =>
                 {
@@ -124,7 +124,7 @@ impl Side {
                 Err(missed) => return Err(missed.why),
             };
             let name = entry.relative.rsplit('/').next().unwrap_or_default();
-            // One of a file that is under way, or to be gone on with, never counts.
+            // Always skip the temporary file of a running or resumable transfer.
             let is_unfinished = !entry.is_dir() && is_partial(name);
             match filter.judge(&entry.relative, entry.is_dir()) {
                 Verdict::Take if !is_unfinished => return Ok((Some(entry), left_out)),
@@ -142,12 +142,12 @@ impl Merge {
         Self { source, target, filter, next_source: None, next_target: None, left_out: None }
     }
 
-    /// Whether everything counts.
+    /// Whether the filter excludes nothing.
     pub(super) fn takes_all(&self) -> bool {
         self.filter.is_empty()
     }
 
-    /// What comes next, wherever it is; each path once.
+    /// Returns the next path from either side. A path that exists on both sides is returned once.
     pub(super) async fn next(&mut self) -> Option<Result<Place, Trouble>> {
         if self.next_source.is_none() {
             match self.source.next_taken(&self.filter).await {
@@ -180,24 +180,24 @@ impl Merge {
         Some(Ok(place))
     }
 
-    /// Where the first entry is that was passed over in the target since this was asked last. A directory that has come
-    /// before, and has a later one in it, has this one too.
+    /// Returns the path of the first target entry that was skipped since the last call. The first is enough: if a
+    /// directory that was already returned contains a later skipped entry, it also contains this one.
     pub(super) fn take_left_out(&mut self) -> Option<String> {
         self.left_out.take()
     }
 
-    /// Does not go into the directory of the source that came last.
+    /// Skips the contents of the source directory that was just returned.
     pub(super) fn skip_source(&mut self) {
         self.source.skip();
     }
 
-    /// Does not go into the directory of the target that came last.
+    /// Skips the contents of the target directory that was just returned.
     pub(super) fn skip_target(&mut self) {
         self.target.skip();
     }
 }
 
-/// The order in which a walk finds paths.
+/// Compares two paths in the order in which a depth-first walk visits them.
 fn order(one: &str, other: &str) -> Ordering {
     one.split('/').cmp(other.split('/'))
 }
@@ -245,7 +245,7 @@ mod tests {
     async fn each_path_comes_once_whichever_side_has_it() {
         let target = ["a/w", "a/x", "b/1", "b/2", "d"];
         let places = merged(&["a/x", "a.b", "c", "d/1"], &target, "none").await;
-        // `d` is a directory here and a file there.
+        // `d` is a directory in the source and a file in the target.
         assert_eq!(places, ["=a", "-a/w", "=a/x", "+a.b", "-b", "+c", "=d", "+d/1"]);
         assert_eq!(merged(&[], &["z"], "none").await, ["-z"]);
         assert_eq!(merged(&["z"], &[], "none").await, ["+z"]);

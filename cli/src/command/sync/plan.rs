@@ -1,5 +1,5 @@
-//! What a sync does about each difference. Directories are made, and what is to be deleted is deleted, on the way;
-//! files become jobs.
+//! Decides how a sync handles each difference between the source and the target. The planner creates directories and
+//! deletes entries itself during the walk, and emits a job for each file to copy.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::{Counts, SyncArgs};
 use crate::error::CommandError;
 use crate::output::progress::Progress;
 
-/// A sync under way.
+/// The planner's state during a sync.
 #[expect(clippy::struct_excessive_bools, reason = "each is independent of the others")]
 pub(super) struct Plan {
     route: Rc<Route>,
@@ -24,26 +24,26 @@ pub(super) struct Plan {
     merge: Merge,
     checksum: bool,
     delete: bool,
-    /// Whether `delete` was turned off by an unreadable source.
+    /// Whether `delete` was turned off because a part of the source was unreadable.
     delete_stopped: bool,
     dry_run: bool,
     preserve: bool,
-    /// With `--preserve`, unless this is a dry run.
+    /// The directories whose attributes are preserved. `None` without `--preserve`, and in a dry run.
     directories: Option<Directories>,
     counts: Arc<Counts>,
-    /// On the way down to where the walks are.
+    /// The directories on the current path that are to be deleted once they are empty, outermost first.
     doomed: Vec<Doomed>,
-    /// Comes before what the walks find next, the last first.
+    /// A stack of entries to process before the walks continue.
     waiting: Vec<Place>,
 }
 
-/// A directory that the target is not to have, and in which something may be left out. It goes when all below it has
-/// been looked at, if it is empty then.
+/// A target directory that should be deleted, but may contain excluded entries. It is deleted after its whole subtree
+/// has been visited, if it is empty by then.
 struct Doomed {
     directory: Entry,
-    /// The file that the source has in its place.
+    /// The source file that replaces the directory, if any.
     successor: Option<Entry>,
-    /// Something in it stays.
+    /// Whether the directory must be kept, because it contains an excluded or unreadable entry.
     stays: bool,
 }
 
@@ -74,7 +74,7 @@ impl Plan {
         }
     }
 
-    /// The changes, in order, each announced to `progress`.
+    /// Returns the changes in order, and records each in `progress`.
     pub(super) fn into_jobs(
         self,
         progress: Progress,
@@ -113,14 +113,14 @@ impl Plan {
                     Some(place)
                 }
                 Some(Err(Trouble::Target(error))) => {
-                    // In one of them is what cannot be looked at.
+                    // The unreadable entry may be in any of the directories pending deletion, so keep them all.
                     for doomed in &mut self.doomed {
                         doomed.stays = true;
                     }
                     return Some(Err(error));
                 }
                 Some(Err(Trouble::Source(error))) => {
-                    // What seems to be missing there may be what could not be read.
+                    // Stop deleting: an entry that seems to be missing from the source may only be unreadable.
                     self.delete_stopped |= std::mem::take(&mut self.delete);
                     return Some(Err(error));
                 }
@@ -138,7 +138,7 @@ impl Plan {
         }
     }
 
-    /// Skips `place` on both sides if its source cannot be copied. The target keeps what it has there.
+    /// Skips `place` on both sides if its source cannot be copied. The existing target entry is left unchanged.
     fn admit(&mut self, place: &Place) -> Result<(), CommandError> {
         let (source, target) = match place {
             Place::Source(source) => (source, None),
@@ -155,14 +155,15 @@ impl Plan {
         })
     }
 
-    /// A doomed directory of which all has been looked at when `place` comes, or the end.
+    /// Removes and returns the innermost directory pending deletion if the walk has left it: `place` is outside it, or
+    /// the walk has ended.
     fn left_behind(&mut self, place: Option<&Place>) -> Option<Doomed> {
         self.doomed.pop_if(|doomed| {
             place.is_none_or(|place| !is_below(place.relative(), &doomed.directory))
         })
     }
 
-    /// A change, or nothing if all is done here.
+    /// Handles one entry. Returns the resulting change, or `None` if there is nothing to copy or report.
     async fn decide(&mut self, place: Place) -> Next {
         match place {
             Place::Source(source) => self.add(source).await,
@@ -195,7 +196,8 @@ impl Plan {
         }
     }
 
-    /// With `--preserve`, prepares the target's directory that `source` is, or is in.
+    /// With `--preserve`, prepares the target directory for `source`: its own if it is a directory, and otherwise its
+    /// parent.
     async fn enter(&mut self, source: &Entry) -> Result<(), CommandError> {
         let Some(directories) = &mut self.directories else { return Ok(()) };
         let parent = source.relative.rsplit_once('/').map_or("", |(parent, _)| parent);
@@ -242,7 +244,8 @@ impl Plan {
         Some(deleted.map(|()| Change::Deleted(target)))
     }
 
-    /// Deletes a directory below which everything has been looked at. What takes its place comes next.
+    /// Deletes a directory whose subtree has been visited, if it is empty. Queues the source file that replaces it, if
+    /// any.
     async fn delete_emptied(&mut self, doomed: Doomed) -> Next {
         let Doomed { directory, successor, stays } = doomed;
         let deleted = if stays || !self.delete {
@@ -266,8 +269,8 @@ impl Plan {
         }
     }
 
-    /// A directory here and a file there, or something that is neither. What gives way is told like all that is
-    /// deleted, and before what takes its place.
+    /// Handles an entry whose type differs between the source and the target. With `--delete`, the target entry is
+    /// deleted and reported like any other deletion, before its replacement is copied.
     async fn replace(&mut self, source: Entry, target: Entry) -> Next {
         if target.is_dir() {
             if self.delete && !self.merge.takes_all() {
@@ -291,12 +294,12 @@ impl Plan {
     }
 }
 
-/// Whether something at `relative` is in `directory`, at any depth.
+/// Whether `relative` is a descendant of `directory`.
 fn is_below(relative: &str, directory: &Entry) -> bool {
     relative.strip_prefix(&directory.relative).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// Why `source` does not take the place of `target`.
+/// Returns the error for a `source` that cannot replace `target` because their types differ.
 fn other_kind(source: &Entry, target: &Entry, next_step: &str) -> CommandError {
     let name = |kind| match kind {
         Kind::Directory => "a directory",

@@ -21,7 +21,7 @@ pub(super) enum Route {
 
 /// A target directory that gets the attributes of its source once everything in it is done.
 pub(super) enum Pending {
-    /// With its path relative to the roots.
+    /// A directory of a local sync: its relative path, and the attributes to set.
     Local(String, PreservedAttributes),
     Hdfs(Box<Entry>),
 }
@@ -70,7 +70,7 @@ pub(super) async fn connect(
 }
 
 impl Route {
-    /// Checks an entry of the source before anything is decided about it.
+    /// Checks that a source entry can be copied, before the planner handles it.
     pub(super) fn admit(&self, source: &Entry) -> Result<(), CommandError> {
         match self {
             Self::Local(_) => Ok(()),
@@ -93,7 +93,8 @@ impl Route {
         }
     }
 
-    /// Creates the target directory at `relative` if necessary, and lets its owner fill it.
+    /// Creates the target directory at `relative` if necessary, and gives its owner full access so that it can be
+    /// filled.
     pub(super) async fn open_directory(&self, relative: &str) -> Result<Pending, CommandError> {
         Ok(match self {
             Self::Local(copier) => {
@@ -106,7 +107,7 @@ impl Route {
         })
     }
 
-    /// Completes a directory that [`open_directory`](Self::open_directory) returned.
+    /// Sets the final attributes of a directory that [`open_directory`](Self::open_directory) returned.
     pub(super) async fn finish_directory(&self, pending: Pending) -> Result<(), CommandError> {
         match (self, pending) {
             (Self::Local(copier), Pending::Local(relative, kept)) => {

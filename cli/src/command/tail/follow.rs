@@ -1,7 +1,7 @@
-//! `tail -f`: what is added to files, for as long as somebody reads it.
+//! `tail -f`: prints data as it is appended to files, until standard output is closed.
 //!
-//! Files are followed by name, as `tail -F` does: one that is replaced, or deleted and made again, is printed from its
-//! start. What a writer has not flushed is not there yet.
+//! Files are followed by name, as with `tail -F`: a file that is replaced, or deleted and recreated, is printed from
+//! its start. Data is visible only after its writer has flushed it.
 
 use std::time::Duration;
 
@@ -15,29 +15,29 @@ use crate::output::sink::Sink;
 use crate::session::Session;
 use crate::tree::remote_tree::look_at_all;
 
-/// A file, and how much of it is printed.
+/// A followed file, and how many of its bytes have been printed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Followed {
     path: FsPath,
-    /// None while nothing is at the path.
+    /// The file's inode, or `None` while no file exists at the path.
     inode: Option<InodeId>,
     printed: u64,
-    /// It was said that it cannot be read, and it has not been read since.
+    /// Whether a read error was reported, and no read has succeeded since.
     has_failed: bool,
 }
 
-/// What a look at a file shows.
+/// How a file has changed since the previous poll.
 #[derive(Debug, PartialEq, Eq)]
 enum Seen {
     Nothing,
     More,
-    /// From its start: it was cut, or is another one now.
+    /// The file was truncated or replaced, so it is printed from its start.
     Anew,
     Gone,
 }
 
 impl Followed {
-    /// All of the file as `status` has it is printed.
+    /// Starts following a file that has been printed up to the length in `status`.
     pub(super) fn new(path: &FsPath, status: &FileStatus) -> Self {
         let (path, inode, printed) = (path.clone(), Some(status.inode), status.length);
         Self { path, inode, printed, has_failed: false }
@@ -54,7 +54,8 @@ impl Followed {
         if status.length > self.printed { Seen::More } else { Seen::Nothing }
     }
 
-    /// Looks at it, and says what has become of it; returns whether there is anything to print.
+    /// Updates the state from `status`, and reports if the file was replaced, truncated or deleted. Returns whether
+    /// there is data to print.
     fn has_news(&mut self, session: &Session, status: Option<&FileStatus>) -> bool {
         match self.look(status) {
             Seen::Nothing => false,
@@ -73,7 +74,7 @@ impl Followed {
         }
     }
 
-    /// Says why it cannot be read, once until it can. Each look tries again.
+    /// Reports a read error, only once until a read succeeds. Every poll retries the read.
     fn fail(&mut self, session: &Session, error: ClientError) {
         if !std::mem::replace(&mut self.has_failed, true) {
             let error = CommandError::cluster("read", &self.path)(error);
@@ -82,11 +83,11 @@ impl Followed {
     }
 }
 
-/// Looks at `files` again and again, and prints what is new. Ends when nobody reads any more: a cluster that does not
-/// answer is waited for, and so is a file that cannot be read, while the others go on.
+/// Polls `files` and prints their new data until standard output is closed. If the cluster is unavailable or a file is
+/// unreadable, it keeps retrying, and the other files are still followed.
 ///
 /// # Errors
-/// If the cluster refuses to say what is there.
+/// Fails if the cluster refuses the request for the files' status.
 pub(super) async fn follow(
     session: &Session,
     client: &Client,
@@ -127,7 +128,7 @@ pub(super) async fn follow(
             match print_new(client, file, title, sink).await {
                 Ok(true) => file.has_failed = false,
                 Ok(false) => return Ok(()),
-                // The next look shows what has become of it.
+                // The file was deleted or replaced. The next poll reports that.
                 Err(error) if error.is_not_found() || error.kind() == ErrorKind::Stale => {}
                 Err(error) => file.fail(session, error),
             }
@@ -139,7 +140,7 @@ pub(super) async fn follow(
     Ok(())
 }
 
-/// Prints what is new of `file`, the title before it; returns whether anyone still reads.
+/// Prints the new data of `file`, preceded by `title`. Returns false if standard output is closed.
 async fn print_new(
     client: &Client,
     file: &mut Followed,
@@ -148,7 +149,7 @@ async fn print_new(
 ) -> Result<bool, ClientError> {
     let reader = client.open(&file.path).await?;
     if Some(reader.status().inode) != file.inode {
-        return Ok(true); // The next look shows it.
+        return Ok(true); // The file was replaced. The next poll reports that.
     }
     while file.printed < reader.status().length {
         let chunk = reader.read_at(file.printed, CHUNK_BYTES as usize).await?;

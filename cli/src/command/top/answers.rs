@@ -1,4 +1,4 @@
-//! How long the datanodes take to answer this machine: a slow way to one is as bad as a slow disk.
+//! Measures each datanode's response time from this machine. A slow network path hurts clients as much as a slow disk.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -10,22 +10,22 @@ use doldam_runtime::clock::Uptime;
 use doldam_runtime::recent::RecentTime;
 use futures::stream::{self, StreamExt};
 
-/// Time between two rounds.
+/// The interval between two rounds of probes.
 const ASK_EVERY: Duration = Duration::from_secs(5);
-/// Datanodes that are asked at once.
+/// The number of datanodes that are probed concurrently.
 const PARALLEL: usize = 64;
 
-/// What came of asking the live datanodes.
+/// The results of probing the live datanodes.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
-    /// How long each takes of late; `None` if it did not answer when it was asked last.
+    /// The moving average of each datanode's response time, or `None` if it did not respond to the last probe.
     nodes: BTreeMap<NodeId, Option<RecentTime>>,
     asked_at: Option<Uptime>,
 }
 
 impl Answers {
-    /// Asks every live datanode, as `doctor` does, unless that was done a moment ago. No step of it takes
-    /// longer than `within`.
+    /// Probes every live datanode as `doctor` does, unless the last round was less than `ASK_EVERY` ago. `within` is
+    /// the timeout for each step of a probe.
     pub(super) async fn ask(
         &mut self,
         report: &ClusterReport,
@@ -44,7 +44,7 @@ impl Answers {
         self.note(live.zip(&probes).map(|(node, probe)| (node.node.id, probe.answer_us)));
     }
 
-    /// Takes note of how long each datanode took, in microseconds, if it answered.
+    /// Records each datanode's response time in microseconds, or `None` if it did not respond.
     pub(super) fn note(&mut self, found: impl Iterator<Item = (NodeId, Option<u64>)>) {
         let mut before = take(&mut self.nodes);
         let noted = found.map(|(node, answer_us)| {
@@ -58,12 +58,12 @@ impl Answers {
         self.nodes = noted.collect();
     }
 
-    /// How long it takes of late, in microseconds, if it answers.
+    /// Returns the datanode's average recent response time in microseconds, if it responds.
     pub(super) fn micros(&self, node: NodeId) -> Option<u64> {
         self.nodes.get(&node)?.as_ref().map(RecentTime::micros)
     }
 
-    /// Whether it was asked and did not answer.
+    /// Whether the datanode failed to respond to the last probe.
     pub(super) fn is_cut_off(&self, node: NodeId) -> bool {
         matches!(self.nodes.get(&node), Some(None))
     }

@@ -1,20 +1,20 @@
-//! Rates from the differences of counters. Pure.
+//! Computes rates from the counters in successive cluster reports. Performs no I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use doldam_client::{ClusterReport, DatanodeReport, NodeId, NodeState};
 
-/// Bytes a second.
+/// A datanode's throughput in bytes per second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct NodeRate {
-    /// Of blocks that came in.
+    /// Block bytes received per second.
     pub(super) received: u64,
-    /// Of blocks that went out.
+    /// Block bytes sent per second.
     pub(super) sent: u64,
 }
 
-/// What was seen last, and how fast it grew.
+/// The counters from the latest report, and the rates computed from them.
 #[derive(Debug, Default)]
 pub(super) struct Rates {
     nodes: BTreeMap<NodeId, Seen>,
@@ -49,7 +49,7 @@ impl Rates {
     }
 
     fn seen(&self, now: Duration, node: &DatanodeReport) -> Seen {
-        // The counters are as old as the heartbeat that brought them.
+        // The counters date from the datanode's last heartbeat, not from this report.
         let at = now.saturating_sub(Duration::from_millis(node.silent_ms));
         let (received, sent) = (node.received_bytes, node.sent_bytes);
         let Some(last) = self.nodes.get(&node.node.id) else {
@@ -57,7 +57,7 @@ impl Rates {
         };
         let took = at.saturating_sub(last.at);
         if took < HEARTBEAT_MIN && received >= last.received && sent >= last.sent {
-            return *last; // Nothing new was told.
+            return *last; // No new heartbeat has arrived.
         }
         // A new leader reports zeros for a datanode until its first heartbeat.
         let was_unknown =
@@ -65,7 +65,7 @@ impl Rates {
         if was_unknown && (received, sent) != (0, 0) {
             return Seen { at, received, sent, rate: None };
         }
-        // Counters that went back are those of a new process.
+        // If a counter has decreased, the datanode has restarted, and there is no rate.
         let rate = || {
             let received = per_second(received.checked_sub(last.received)?, took)?;
             Some(NodeRate { received, sent: per_second(sent.checked_sub(last.sent)?, took)? })
@@ -73,19 +73,19 @@ impl Rates {
         Seen { at, received, sent, rate: rate() }
     }
 
-    /// Of a datanode that is live and was heard of twice.
+    /// Returns a datanode's throughput, if it is live and two of its heartbeats have been seen.
     pub(super) fn of_node(&self, id: NodeId) -> Option<NodeRate> {
         self.nodes.get(&id)?.rate
     }
 
-    /// Calls of clients that the namenode answers.
+    /// Returns the rate of client calls to the namenode.
     pub(super) fn calls_per_sec(&self) -> Option<u64> {
         self.calls_per_sec
     }
 }
 
-/// Less than this apart, two reports tell of the same heartbeat: its age is rounded, and answers
-/// travel.
+/// Heartbeat times that differ by less than this are treated as the same heartbeat. The times are inexact, because the
+/// reported age is rounded and responses take time to arrive.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(100);
 
 fn per_second(count: u64, took: Duration) -> Option<u64> {

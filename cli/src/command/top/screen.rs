@@ -1,4 +1,4 @@
-//! The terminal while `top` has it: a screen of its own, and keys that come at once.
+//! Sets up the terminal for `top`: the alternate screen, and unbuffered key input.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -7,30 +7,30 @@ use tokio::io::AsyncReadExt;
 
 use crate::output::raw_stdout;
 
-/// To a screen of its own, without a cursor.
+/// Switches to the alternate screen, hides the cursor and clears the screen.
 const ENTER: &[u8] = b"\x1b[?1049h\x1b[?25l\x1b[2J";
-/// Back to what was there before.
+/// Shows the cursor and returns to the normal screen.
 const LEAVE: &[u8] = b"\x1b[?25h\x1b[?1049l";
-/// Lines and columns of a terminal that does not say.
+/// The number of lines and columns to assume if the terminal does not report its size.
 const SIZE_DEFAULT: (usize, usize) = (24, 80);
 
-/// Gives the terminal back when it is dropped.
+/// A guard that restores the terminal when it is dropped.
 pub(super) struct Screen {
-    /// How the keyboard was; `None` if keys do not come from a terminal.
+    /// The original terminal settings, or `None` if standard input is not a terminal.
     keyboard: Option<Termios>,
 }
 
 impl Screen {
-    /// Takes the terminal.
+    /// Switches to the alternate screen, and turns off line buffering and echo.
     ///
     /// # Errors
-    /// If it does not take what is written, or no settings.
+    /// Fails if the terminal cannot be written to or configured.
     pub(super) fn enter() -> io::Result<Self> {
         let mut screen = Self { keyboard: None };
         if io::stdin().is_terminal() {
             let before = tcgetattr(io::stdin())?;
             let mut keys = before.clone();
-            // Ctrl-C stays a signal.
+            // Leave `ISIG` set, so that Ctrl-C still sends a signal.
             keys.local_modes &= !(LocalModes::ICANON | LocalModes::ECHO);
             tcsetattr(io::stdin(), OptionalActions::Now, &keys)?;
             screen.keyboard = Some(before);
@@ -39,7 +39,7 @@ impl Screen {
         Ok(screen)
     }
 
-    /// Lines and columns at this moment.
+    /// Returns the terminal's current number of lines and columns.
     pub(super) fn size() -> (usize, usize) {
         match tcgetwinsize(io::stdout()) {
             Ok(size) if size.ws_row > 0 && size.ws_col > 0 => {
@@ -52,7 +52,7 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        // If the terminal is gone, there is nothing to give back.
+        // Ignore errors: if the terminal is closed, there is nothing to restore.
         drop(raw_stdout().and_then(|mut stdout| stdout.write_all(LEAVE)));
         if let Some(before) = &self.keyboard {
             let _ = tcsetattr(io::stdin(), OptionalActions::Now, before);
@@ -60,7 +60,7 @@ impl Drop for Screen {
     }
 }
 
-/// Waits for `q`; for ever, if no keys come.
+/// Waits until `q` is pressed. Never returns if standard input ends first.
 pub(super) async fn quit_key() {
     let (mut keys, mut pressed) = (tokio::io::stdin(), [0; 16]);
     while let Ok(count @ 1..) = keys.read(&mut pressed).await {

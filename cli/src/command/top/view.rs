@@ -1,4 +1,4 @@
-//! One look at the cluster: what is in it, and how it fits a screen. Pure.
+//! Builds one sample of the cluster's state for `top`, and lays it out on the screen. Performs no I/O.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ use crate::output::size::{
 };
 use crate::output::table::table;
 
-/// The namenode counts copies by the minute.
+/// The window, in seconds, over which the namenode counts re-replicated bytes.
 const MINUTE: f64 = 60.0;
 
 /// The state of the cluster at one moment.
@@ -66,7 +66,7 @@ pub(super) struct TopRecord {
 struct NodeRecord {
     /// Its short id.
     id: u32,
-    /// `HOST:PORT` of its block stream server.
+    /// `HOST:PORT` of its data transfer server.
     address: String,
     /// Its liveness state.
     state: NodeState,
@@ -76,7 +76,7 @@ struct NodeRecord {
     received_per_sec: Option<u64>,
     /// Block bytes sent per second; `None` in the same cases.
     sent_per_sec: Option<u64>,
-    /// Block streams that are open.
+    /// Number of open block streams.
     active_streams: u32,
     /// Recent latency of block syncs, in microseconds.
     sync_us: u64,
@@ -86,7 +86,7 @@ struct NodeRecord {
     slow: bool,
     /// Whether it is live but does not respond to this machine.
     cut_off: bool,
-    /// Its failed data directories.
+    /// Number of its failed data directories.
     failed_folders: u64,
     /// Bytes of its replicas.
     used: u64,
@@ -157,7 +157,7 @@ impl TopRecord {
         }
     }
 
-    /// What is told of the cluster as a whole.
+    /// Returns the summary lines for the whole cluster.
     fn summary(&self) -> Vec<String> {
         let (received, sent) = self.datanodes.iter().fold((0, 0_u64), |(received, sent), node| {
             (
@@ -248,7 +248,7 @@ impl TopRecord {
 }
 
 impl NodeRecord {
-    /// Whether it is slow is seen when all are known.
+    /// Builds the record of one datanode. The caller sets `slow` later, because it depends on the other datanodes.
     fn new(node: &DatanodeReport, rates: &Rates, answers: &Answers) -> Self {
         let rate = rates.of_node(node.node.id);
         let is_live = node.node.state == NodeState::Live;
@@ -274,7 +274,7 @@ impl NodeRecord {
         self.state != NodeState::Live || self.slow || self.cut_off || self.failed_folders > 0
     }
 
-    /// Those that need attention first, then the busiest.
+    /// Returns the sort key: datanodes that need attention come first, then the busiest.
     fn place(&self) -> (bool, std::cmp::Reverse<u64>, u32) {
         let bytes = |rate: Option<u64>| rate.unwrap_or(0);
         let busy = bytes(self.received_per_sec).saturating_add(bytes(self.sent_per_sec));
@@ -309,7 +309,7 @@ impl fmt::Display for TopRecord {
     }
 }
 
-/// How a line looks.
+/// The display style of a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Style {
     Plain,
@@ -317,7 +317,8 @@ enum Style {
     Alarm,
 }
 
-/// What to write to a terminal of `size` lines and columns so that it shows this look, and nothing else.
+/// Renders the text and escape sequences that replace the whole screen with the sample `look`, for a terminal of the
+/// given height and width.
 pub(super) fn frame(
     look: Option<&TopRecord>,
     trouble: Option<&str>,
@@ -336,7 +337,7 @@ pub(super) fn frame(
         let nodes = look.nodes();
         let mut nodes = nodes.lines().map(str::to_owned);
         lines.extend(nodes.next().map(|header| (Style::Header, header)));
-        // The copies keep their place below the datanodes, of which as many are shown as fit.
+        // Reserve space for the transfers at the bottom, and show as many datanodes as fit above them.
         let room = height.saturating_sub(lines.len() + copies.len() + 1).max(1);
         let styled = nodes.zip(&look.datanodes).map(|(line, node)| {
             let style = if node.needs_attention() { Style::Alarm } else { Style::Plain };

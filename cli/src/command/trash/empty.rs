@@ -1,4 +1,4 @@
-//! `trash empty`: deletes for good what was deleted before.
+//! `trash empty`: permanently deletes the contents of the user's trash.
 
 use std::fmt;
 use std::time::Duration;
@@ -45,10 +45,10 @@ impl fmt::Display for EmptiedRecord {
     }
 }
 
-/// Does it.
+/// Runs `trash empty`.
 ///
 /// # Errors
-/// If the cluster cannot be reached, or refuses.
+/// Fails if the cluster is unreachable or refuses the deletion.
 pub(crate) async fn run(session: &mut Session, args: EmptyArgs) -> CommandResult {
     let client = session.connect().await?;
     let user = session.settings.user.clone().unwrap_or_else(system_user);
@@ -60,7 +60,7 @@ pub(crate) async fn run(session: &mut Session, args: EmptyArgs) -> CommandResult
     while let Some(entry) = entries.next().await {
         let folder = match entry {
             Ok(folder) => folder,
-            Err(error) if error.is_not_found() => break, // Nothing was ever deleted.
+            Err(error) if error.is_not_found() => break, // The user has no trash directory yet.
             Err(error) => return Err(CommandError::cluster("list", &home)(error)),
         };
         if oldest_ms.is_some_and(|oldest_ms| folder.created_ms >= oldest_ms) {
@@ -68,7 +68,7 @@ pub(crate) async fn run(session: &mut Session, args: EmptyArgs) -> CommandResult
         }
         let path: FsPath = crate::tree::remote_tree::joined(&home, &folder.path)?;
         match client.delete(&path, true).await {
-            Err(error) if error.is_not_found() => {} // It expired just now.
+            Err(error) if error.is_not_found() => {} // It expired after it was listed.
             deleted => deleted.map_err(CommandError::cluster("delete", &path))?,
         }
         folders += 1;

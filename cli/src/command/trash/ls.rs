@@ -1,4 +1,4 @@
-//! `trash ls`: what is in the trash, and how much space it takes.
+//! `trash ls`: lists the entries in the user's trash, with their sizes.
 
 use std::fmt;
 
@@ -45,10 +45,10 @@ impl fmt::Display for TrashRecord {
     }
 }
 
-/// Does it.
+/// Runs `trash ls`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, _args: LsArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut entries = client.list_trash();
@@ -70,13 +70,14 @@ pub(crate) async fn run(session: &mut Session, _args: LsArgs) -> CommandResult {
     Ok(ExitCode::Done)
 }
 
-/// The listing of the trash has no sums of directories; one more question brings that which the namenode keeps.
+/// Returns the size of a trash entry. A directory needs an extra request, because the trash listing does not include
+/// its content summary.
 async fn bytes_below(client: &Client, entry: &DeletedFile) -> Result<u64, CommandError> {
     if !entry.status.is_dir() {
         return Ok(entry.status.length);
     }
     let path = entry.path.clone();
     let found = client.try_stat(&path).await.map_err(CommandError::cluster("inspect", &path))?;
-    // Without a status it has just expired.
+    // An entry that no longer exists has expired since it was listed.
     found.map_or(Ok(0), |status| Ok(usage_of(&RemoteEntry { path, status })?.bytes))
 }

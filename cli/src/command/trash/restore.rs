@@ -1,4 +1,4 @@
-//! `trash restore`: brings back what was deleted.
+//! `trash restore`: moves entries from the trash back to their original paths.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,8 +20,8 @@ use crate::tree::resolution::warn_if_name_is_pattern;
 use crate::tree::sources::Outcomes;
 use crate::tree::tree_change::CHANGES_MAX;
 
-/// Paths that one pattern may bring back. Only at the end of the trash it is known which deletion of each was the last:
-/// all are held until then.
+/// The maximum number of paths that one pattern can restore. All matches are held in memory, because the latest
+/// deletion of each is known only after the whole trash has been listed.
 const MATCHES_MAX: usize = 1_000_000;
 
 /// Restore files and directories from your trash.
@@ -60,10 +60,10 @@ impl fmt::Display for RestoredRecord {
     }
 }
 
-/// Does it.
+/// Runs `trash restore`.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -81,7 +81,7 @@ pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResu
         let restores_max = if are_apart(&found) { CHANGES_MAX } else { 1 };
         let back = RefCell::new(BTreeSet::<FsPath>::new());
         let restores = stream::iter(found).map(async |(from, to): (FsPath, FsPath)| {
-            // What has just come back with a directory is not replaced by another deletion.
+            // Do not overwrite an entry that was just restored as part of its directory with another deleted version.
             let is_back = above(&to).any(|above| back.borrow().contains(&above));
             let restored = restore(&client, &from, &to, args.overwrite && !is_back).await;
             if restored.is_ok() {
@@ -99,18 +99,19 @@ pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResu
     Ok(outcomes.exit_code())
 }
 
-/// The directories above `path`.
+/// Returns the ancestors of `path`.
 fn above(path: &FsPath) -> impl Iterator<Item = FsPath> {
     iter::successors(path.parent(), FsPath::parent)
 }
 
-/// Whether nothing of it goes into something else of it, which then has to be back before.
+/// Whether the entries can be restored concurrently: none is restored into another, which would have to be restored
+/// first.
 fn are_apart(found: &[(FsPath, FsPath)]) -> bool {
     let targets: BTreeSet<&FsPath> = found.iter().map(|(_, to)| to).collect();
     !found.iter().any(|(_, to)| above(to).any(|above| targets.contains(&above)))
 }
 
-/// What `typed` means in the trash: where each thing is, and where it was.
+/// Resolves the argument `typed` to trash entries. Returns the path in the trash and the original path of each.
 async fn find(client: &Client, typed: &str) -> Result<Vec<(FsPath, FsPath)>, CommandError> {
     let path = remote_path(typed)?;
     if is_in_trash(&path) {
@@ -147,7 +148,8 @@ fn not_there(path: &FsPath) -> CommandError {
     )
 }
 
-/// The last things that were deleted at paths which match `pattern`: where they are, and where they were.
+/// Finds the latest deletion of each path that matches `pattern`. Returns the path in the trash and the original path
+/// of each.
 async fn newest_matches(
     client: &Client,
     pattern: &FsPath,
@@ -172,12 +174,13 @@ async fn newest_matches(
     Ok(newest.into_iter().map(|(original, (_, place))| (place, original)).collect())
 }
 
-/// Whether the whole of `path` matches.
+/// Whether `pattern` matches the whole of `path`.
 fn matches(pattern: &[Step], path: &FsPath) -> bool {
     glob::descend_all(pattern, path.components()).iter().any(|steps| steps.is_empty())
 }
 
-/// Where the last thing is in the trash that was deleted at `path`, or with a directory above it.
+/// Returns the location in the trash of the most recently deleted version of `path`, which may have been deleted as
+/// part of an ancestor directory.
 async fn newest(client: &Client, path: &FsPath) -> Result<Option<FsPath>, CommandError> {
     let mut entries = client.list_trash();
     let mut newest = None;

@@ -172,14 +172,14 @@ fn link(title: &str) -> String {
     format!("[{}](#{anchor})", heading(title))
 }
 
-/// The section that has the fields or values of `name`.
+/// Returns the title of the section that lists the fields or values of the type `name`.
 fn section_of(name: &str) -> Option<&'static str> {
     RECORDS.iter().rev().find(|(.., of)| *of == name).map(|(title, ..)| *title)
 }
 
 /// The source of a struct or enum.
 struct Definition<'a> {
-    /// The whole file: the types of its fields are looked for there first.
+    /// The text of the file that contains the definition. Field types are looked up there first.
     file: &'a str,
     is_enum: bool,
     words: String,
@@ -187,7 +187,7 @@ struct Definition<'a> {
     body: &'a str,
 }
 
-/// A field of a struct or a value of an enum.
+/// A field of a struct or a variant of an enum.
 struct Member<'a> {
     name: &'a str,
     kind: &'a str,
@@ -348,7 +348,7 @@ fn scalar(kind: &str) -> Option<&'static str> {
     }
 }
 
-/// The name of a value as serde writes it.
+/// Converts a variant's name to snake case, as serde does.
 fn in_snake_case(name: &str) -> String {
     let mut snake = String::new();
     for letter in name.chars() {

@@ -7,7 +7,8 @@ use crate::command::sync::change::Entry;
 use crate::error::CommandError;
 use crate::transfer::preserve::{PreservedAttributes, portable};
 
-/// Sets the owner and group of `path`, as far as the user may, and updates `now`. Returns the refusal, if any.
+/// Sets the owner and group of `path` as far as the user is permitted to, and updates the status `now`. Returns the
+/// permission error, if any.
 pub(super) async fn set_ownership(
     client: &Client,
     path: &FsPath,
@@ -16,7 +17,7 @@ pub(super) async fn set_ownership(
 ) -> Result<Option<ClientError>, CommandError> {
     let owner = source.ownership.owner.as_ref().filter(|owner| **owner != now.owner);
     let group = source.ownership.group.as_ref().filter(|group| **group != now.group);
-    // A user who may not give a file away may still be a member of its group.
+    // A user who may not change the owner may still change the group, if they are a member of it.
     let group_only = owner.and(group).map(|group| (None, Some(group)));
     let mut refusal = None;
     for (owner, group) in owner.or(group).map(|_| (owner, group)).into_iter().chain(group_only) {
@@ -37,7 +38,7 @@ pub(super) async fn set_ownership(
     Ok(refusal)
 }
 
-/// The permissions and modification time for a copy of `source` whose status is `now`.
+/// Returns the permissions and modification time to set on a copy of `source`. `now` is the copy's current status.
 pub(super) fn preserved(source: &Entry, now: &FileStatus) -> PreservedAttributes {
     let mut permissions = source.permissions;
     if source.ownership.group.as_ref().is_some_and(|group| *group != now.group) {

@@ -1,8 +1,8 @@
-//! Streams the content of a source file into the target.
+//! Streams the content of an HDFS file into the target.
 //!
-//! A file gets its name only after the source is confirmed to be unchanged. A large file is written to a partial file
-//! first, which is flushed periodically and carries the source's version in an extended attribute. A later run appends
-//! to it if that version is still current, and otherwise replaces it.
+//! The copy gets its final name only after the source is confirmed to be unchanged. A large file is written to a
+//! partial file first, which is flushed periodically and carries the source's version in an extended attribute. A later
+//! run appends to the partial file if that version is still current, and otherwise replaces it.
 
 use std::time::Duration;
 
@@ -23,10 +23,11 @@ use crate::transfer::resume::LeaseWait;
 
 /// The extended attribute of a partial file that holds [`Inode::version`].
 const VERSION_XATTR: &str = "user.doldam.source-version";
-/// A partial file is flushed after each block, within these limits. Smaller files have no partial file.
+/// A partial file is flushed once per block size, clamped to these limits. Files below the minimum have no partial
+/// file.
 const CHECKPOINT_BYTES_MIN: u64 = 1 << 20;
 const CHECKPOINT_BYTES_MAX: u64 = 128 << 20;
-/// `hdfs-native` allocates a queue for every block of a range, so ranges are limited. Each queue holds 100 packets.
+/// The maximum length of one range read. `hdfs-native` allocates a queue of 100 packets for every block in a range.
 const RANGE_BYTES_MAX: u64 = 1 << 30;
 /// The number of unresponsive datanodes that one read may wait for. `hdfs-native` has no timeout for connecting.
 const TIMEOUTS_PER_READ: u32 = 4;
@@ -37,7 +38,7 @@ pub(super) struct Reader<'a> {
     relative: &'a str,
     inode: &'a Inode,
     offset: u64,
-    /// The current range, and its start.
+    /// The stream of the range that is being read, and its start offset.
     range: Option<(BoxStream<'static, hdfs_native::Result<Bytes>>, u64)>,
 }
 
@@ -46,7 +47,7 @@ impl<'a> Reader<'a> {
         Self { source, relative, inode, offset: 0, range: None }
     }
 
-    /// The digest of the content.
+    /// Reads the whole file and returns its digest.
     pub(super) async fn digest(mut self) -> Result<FileDigest, CommandError> {
         let mut hasher = blake3::Hasher::new();
         while let Some(bytes) = self.next().await? {
@@ -55,7 +56,8 @@ impl<'a> Reader<'a> {
         Ok(FileDigest(*hasher.finalize().as_bytes()))
     }
 
-    /// The next bytes. Returns `None` at the end, and only if the file has not changed since it was listed.
+    /// Reads the next bytes. At the end, returns `None` if the file has not changed since it was listed, and fails
+    /// otherwise.
     async fn next(&mut self) -> Result<Option<Bytes>, CommandError> {
         while self.offset < self.inode.length {
             let (mut range, start) = match self.range.take() {
@@ -72,7 +74,8 @@ impl<'a> Reader<'a> {
                 Ok(None) => HdfsError::BlocksNotFound(format!("offset {}", self.offset)),
                 Err(elapsed) => HdfsError::IOError(elapsed.into()),
             };
-            // After any progress, continue with fresh locations and tokens. This also starts the next range.
+            // If this range made any progress, reopen the file with fresh block locations and tokens. This is also how
+            // the next range starts.
             if self.offset == start {
                 return Err(self.explain(error).await);
             }
@@ -88,7 +91,8 @@ impl<'a> Reader<'a> {
             Err(error) => return Err(self.explain(error).await),
         };
         if self.inode.length > CHECKPOINT_BYTES_MIN {
-            // These blocks may go into a partial file, which must hold nothing but its version.
+            // These blocks may be written to a partial file, which must contain data from only one version of the
+            // source.
             self.source.check_unchanged(self.relative, self.inode).await?;
         }
         if file.file_length() as u64 != self.inode.length {
@@ -102,7 +106,8 @@ impl<'a> Reader<'a> {
         self.source.read_timeout.saturating_mul(TIMEOUTS_PER_READ)
     }
 
-    /// Prefers the more useful causes: that the file changed, or that the whole source is unreachable.
+    /// Converts a read error. If the file has changed or the source cluster is unreachable, reports that instead,
+    /// because it is more useful.
     async fn explain(&self, error: HdfsError) -> CommandError {
         if let Err(cause) = self.source.check_unchanged(self.relative, self.inode).await {
             return cause;
@@ -111,7 +116,7 @@ impl<'a> Reader<'a> {
             HdfsError::RPCError(class, message) => {
                 (class, message.lines().next().unwrap_or_default().to_owned())
             }
-            // The rest of this message is a dump of the locations.
+            // Replace this message, because the rest of it is a dump of the block locations.
             HdfsError::DataTransferError(why) if why.starts_with("All DataNodes failed") => {
                 let why = "no datanode is reachable and has an intact replica";
                 (String::new(), format!("{why} at offset {}", self.offset))
@@ -138,7 +143,8 @@ impl Uploader {
         advance: Advance,
     ) -> Result<(WriteReport, u64), CommandError> {
         let failed = || CommandError::cluster("store", target);
-        // Also reserves the target while its partial file is written, which excludes other syncs.
+        // Creating the file also takes the lease on the target, which keeps other syncs out while the partial file is
+        // written.
         let mut writer = self.create(target).await.map_err(failed())?;
         let block_bytes = self.options.block_bytes.unwrap_or(self.client.default_block_bytes());
         let checkpoint = block_bytes.clamp(CHECKPOINT_BYTES_MIN, CHECKPOINT_BYTES_MAX);
@@ -166,7 +172,7 @@ impl Uploader {
             advance(bytes.len() as u64);
         }
         let published = self.publish(writer, target, reader.inode).await.map_err(failed())?;
-        // If this fails, the reservation expires with the lease.
+        // If this fails, the target is released when the lease expires.
         drop(reservation.abandon().await);
         Ok((published, saved))
     }
@@ -176,7 +182,7 @@ impl Uploader {
         self.lease_wait.outlast(create).await
     }
 
-    /// Opens `partial` after the bytes of `source` that it already has.
+    /// Opens `partial` for writing, positioned after the bytes of `source` that it already contains.
     async fn open_partial(
         &self,
         partial: &FsPath,
@@ -210,7 +216,7 @@ impl Uploader {
     ) -> Result<WriteReport, ClientError> {
         let partial = writer.path().clone();
         let mut report = writer.close().await?;
-        // Before the rename, so that an interruption does not make the next run compare the content.
+        // Set the time before the rename, so that the next run need not compare the content if this one is interrupted.
         self.client.set_modified(&partial, source.modified_ms).await?;
         report.status.modified_ms = source.modified_ms;
         self.client.remove_xattr(&partial, VERSION_XATTR).await?;
@@ -219,8 +225,8 @@ impl Uploader {
     }
 }
 
-/// The partial file for `target`; `None` if the path would be too long. Its name differs from that of `put --resume`,
-/// which would change the bytes without changing the version.
+/// Returns the path of the partial file for `target`, or `None` if it would be too long. The name differs from the one
+/// that `put --resume` uses, because that command would change the content without updating the version attribute.
 fn partial_path(target: &FsPath) -> Option<FsPath> {
     let hash = blake3::hash(target.name()?.as_bytes()).to_hex();
     target.parent()?.join(&format!(".{}.hdfs.doldam-part", &hash[..32])).ok()

@@ -56,16 +56,17 @@ impl Importer {
         }
     }
 
-    /// Starts a walk of the source, and reports the omissions of its root.
+    /// Starts a walk of the source, and reports any metadata of its root that will not be copied.
     pub(in crate::command::sync) async fn side(&self) -> Result<HdfsSide, CommandError> {
         self.admit(&self.inspector.directory("").await?)?;
         Ok(HdfsSide::new(Rc::clone(&self.inspector)))
     }
 
-    /// Reports the omissions of an entry that the filter includes, even if its copy is up to date.
+    /// Checks that an included entry can be copied, and reports the metadata that its copy will lack, even if the copy
+    /// is up to date.
     ///
     /// # Errors
-    /// If the entry has an obstacle.
+    /// Fails if the entry cannot be copied, for example because it is a symbolic link or is open for writing.
     pub(in crate::command::sync) fn admit(&self, entry: &Entry) -> Result<(), CommandError> {
         let Some(origin) = &entry.origin else { return Ok(()) };
         let uri = || self.inspector.source.uri(&entry.relative);
@@ -78,7 +79,7 @@ impl Importer {
         Ok(())
     }
 
-    /// Makes `target` like `source`, unless this is a dry run.
+    /// Updates `target` to match `source`, unless this is a dry run.
     pub(in crate::command::sync) async fn apply(
         &self,
         source: &Entry,
@@ -170,7 +171,7 @@ impl Importer {
         let before = self.stat(path).await?;
         let mut now = before.clone();
         if source.is_dir() {
-            // `finish_directory` sets the rest, and reports a refusal.
+            // `finish_directory` sets the other attributes later, and reports a permission error then.
             set_ownership(&self.client, path, source, &mut now).await?;
         } else {
             if source.modified_ms != target.modified_ms {
@@ -182,7 +183,8 @@ impl Importer {
         Ok(action(owner_changed, preserved(source, &now).permissions, source.modified_ms))
     }
 
-    /// Creates the target directory if necessary and lets its owner fill it. Returns its source.
+    /// Creates the target directory if necessary, and gives its owner full access so that it can be filled. Returns the
+    /// source directory's entry.
     pub(in crate::command::sync) async fn open_directory(
         &self,
         relative: &str,
@@ -212,7 +214,8 @@ impl Importer {
         self.set_attributes(source, &path, self.stat(&path).await?).await.map(drop)
     }
 
-    /// Returns `now` with the new owner and group.
+    /// Copies the owner, group, permissions and modification time of `source` to `path`. Returns the status `now` with
+    /// the new owner and group.
     async fn set_attributes(
         &self,
         source: &Entry,
@@ -227,7 +230,7 @@ impl Importer {
         Ok(now)
     }
 
-    /// The access time is never compared, because the copy itself changes it in the source.
+    /// Copies the access time of `source`. Access times are never compared, because reading the source changes them.
     async fn set_accessed(&self, source: &Entry, path: &FsPath) -> Result<(), CommandError> {
         let accessed_ms = source.origin.as_ref().map_or(0, |origin| origin.inode.accessed_ms);
         if accessed_ms == 0 {

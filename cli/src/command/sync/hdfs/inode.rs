@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{CommandError, HdfsFailure};
 
-/// Hadoop 2 has these flags in the permissions, and Hadoop 3 also in a field of their own.
+/// Hadoop 2 stores the ACL and encryption flags in the permission bits. Hadoop 3 also has a separate field for them.
 const ACL_BIT: u32 = 1 << 12;
 const ENCRYPTED_BIT: u32 = 1 << 13;
 const ACL_FLAG: u32 = 1;
@@ -16,14 +16,14 @@ const ENCRYPTED_FLAG: u32 = 2;
 pub(in crate::command::sync) enum Obstacle {
     Symlink,
     Encrypted,
-    /// HDFS understates the length of an open file.
+    /// The file is open for writing, so HDFS may report a length that is too small.
     Open,
-    /// The target refuses the name, for this reason.
+    /// The name is not valid in the target, for the given reason.
     Name(String),
 }
 
 impl Obstacle {
-    /// The error for the entry at `uri`.
+    /// Returns the error that reports this obstacle for the entry at `uri`.
     pub(super) fn error(&self, uri: &str) -> CommandError {
         let what = |why: &str| format!("cannot copy {uri}: {why}");
         match self {
@@ -50,7 +50,7 @@ impl Obstacle {
 /// A file or directory in the source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::command::sync) struct Inode {
-    /// Empty outside a directory listing. It contains no NUL.
+    /// The entry's name, which contains no NUL. It is empty unless the entry came from a directory listing.
     pub(super) name: String,
     pub(super) id: Option<u64>,
     pub(super) is_dir: bool,

@@ -1,4 +1,4 @@
-//! Reports the metadata that copies lack, and counts it for the exit code.
+//! Reports the HDFS metadata that could not be copied, and counts it for the exit code.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -61,7 +61,7 @@ impl Omissions {
         self.messages.one_of_many(&CommandError::request(what, metadata.next_step()), *count);
     }
 
-    /// Prints the totals, and returns a partial success if there was any omission.
+    /// Prints the totals. Returns a tally of partial success if any metadata was not copied.
     pub(in crate::command::sync) fn finish(&self) -> Tally {
         let mut tally = Tally::default();
         for (metadata, count) in self.counts.take() {

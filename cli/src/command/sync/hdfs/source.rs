@@ -19,9 +19,9 @@ use crate::hadoop::configuration::{define_nameservice, from_environment, namenod
 use crate::hadoop::rpc::{Namenodes, RpcError};
 use crate::session::Session;
 
-/// The name under which `hdfs-native` gets the resolved namenodes.
+/// The nameservice name under which the resolved namenodes are passed to `hdfs-native`.
 const NAMESERVICE: &str = "doldam-sync-source";
-/// The longest wait for a datanode without `--timeout`, as in Hadoop.
+/// The default timeout for reading from a datanode, as in Hadoop. `--timeout` overrides it.
 const READ_TIMEOUT_DEFAULT: Duration = Duration::from_mins(1);
 const DENIED_NEXT_STEP: &str =
     "set HADOOP_USER_NAME to a user who may read it, such as a superuser, or use --exclude";
@@ -31,7 +31,7 @@ pub(crate) fn is_source(typed: &str) -> bool {
     split_uri(typed).is_some()
 }
 
-/// The authority and the path.
+/// Splits an `hdfs://` URI into its authority and its path.
 fn split_uri(typed: &str) -> Option<(&str, &str)> {
     let (scheme, rest) = typed.split_once("://")?;
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -40,7 +40,7 @@ fn split_uri(typed: &str) -> Option<(&str, &str)> {
 
 /// A directory in a cluster that speaks Hadoop's protocols.
 pub(in crate::command::sync) struct Source {
-    /// As typed: a nameservice, or a namenode's address.
+    /// The authority of the URI as typed: a nameservice, or a namenode's address.
     authority: String,
     pub(in crate::command::sync) root: FsPath,
     namenodes: Namenodes,
@@ -102,7 +102,8 @@ impl Source {
         Ok(Self { authority: authority.to_owned(), root, namenodes, client, read_timeout })
     }
 
-    /// Refuses a `target` that is the source, or inside or above it. That is possible if the source is Doldam.
+    /// Rejects a `target` that equals the source, or is inside or above it. That is possible if the source URI names
+    /// this Doldam cluster.
     pub(in crate::command::sync) async fn refuse_overlap(
         &self,
         client: &Client,
@@ -111,7 +112,8 @@ impl Source {
         if !self.root.starts_with(target) && !target.starts_with(&self.root) {
             return Ok(());
         }
-        // The root of HDFS has another inode id, so HDFS never gets a request in Doldam's protocol.
+        // Compare the root inode ids first. HDFS uses a different one, so it is never sent a request in Doldam's
+        // protocol.
         let ours = client.stat("/").await.map_err(CommandError::cluster("stat", "/"))?;
         let theirs = file_info(&self.namenodes, "/").await;
         let theirs = theirs.map_err(|error| failure("read", &self.uri(""), error))?;
@@ -139,12 +141,12 @@ impl Source {
         }
     }
 
-    /// Names the entry at `relative` in messages.
+    /// Returns the URI of the entry at `relative`, for messages.
     pub(super) fn uri(&self, relative: &str) -> String {
         format!("hdfs://{}{}", self.authority, self.path(relative))
     }
 
-    /// The error for an entry that is no longer as it was listed.
+    /// Returns the error for an entry that has changed since it was listed.
     pub(super) fn changed(&self, relative: &str) -> CommandError {
         CommandError::Hdfs {
             what: format!("cannot copy {}: it changed during the copy", self.uri(relative)),
@@ -160,8 +162,8 @@ impl Source {
         found.filter(|inode| inode.is_dir).ok_or_else(|| self.changed(relative))
     }
 
-    /// The entries of the directory at `relative` that follow the name `after`, with their blocks. A file lists itself
-    /// with an empty name. An error says that `action` failed.
+    /// Lists the entries of the directory at `relative` that follow the name `after`, with their blocks. Listing a file
+    /// returns the file itself, with an empty name. `action` is the verb for error messages.
     pub(super) async fn list(
         &self,
         action: &str,
@@ -225,8 +227,8 @@ async fn file_info(namenodes: &Namenodes, path: &str) -> Result<Option<Inode>, R
     Ok(response.status.map(Inode::from))
 }
 
-/// A client for the same namenodes and user. Other settings, such as `dfs.client.use.datanode.hostname`, come from the
-/// user's configuration.
+/// Builds the `hdfs-native` client that reads file content, for the same namenodes and user. Other settings, such as
+/// `dfs.client.use.datanode.hostname`, come from the user's configuration.
 fn content_client(
     namenodes: &Namenodes,
     user: String,
@@ -244,7 +246,7 @@ fn content_client(
     builder.with_config(properties).with_user(user).build()
 }
 
-/// The error for a call that was to `action` the entry at `uri`.
+/// Converts an RPC error into a command error for the entry at `uri`. `action` is the verb for the message.
 pub(super) fn failure(action: &str, uri: &str, error: RpcError) -> CommandError {
     let (failure, next_step) = match &error {
         RpcError::Unreachable(_) => (
@@ -270,7 +272,7 @@ pub(super) fn failure(action: &str, uri: &str, error: RpcError) -> CommandError 
 const ACL_GROUP: u32 = 1;
 const ACL_ACCESS: u32 = 0;
 
-/// The response to `getAclStatus` with its entries, which Doldam's own servers never send.
+/// The response to `getAclStatus`, including the ACL entries, which Doldam's own servers never send.
 #[derive(Message)]
 struct AclResponse {
     #[prost(message, optional, tag = "1")]

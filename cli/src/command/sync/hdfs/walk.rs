@@ -1,4 +1,4 @@
-//! Walks the source in the order in which Doldam lists.
+//! Walks the HDFS source in Doldam's listing order.
 //!
 //! HDFS compares the bytes of names as signed numbers, so it lists `é` before `a`. The planner would mistake such
 //! entries for missing ones. Therefore each directory is listed completely and sorted, through a temporary file if it
@@ -27,10 +27,10 @@ use crate::tree::remote_tree::external_sort::{Merge, Sorter};
 const SORTED_BYTES_MAX: usize = 4 << 20;
 /// The number of entries whose ACLs and extended attributes are requested in advance.
 const BATCH_ENTRIES: usize = 256;
-/// The number of such requests in flight.
+/// The maximum number of concurrent requests for ACLs and extended attributes.
 const REQUESTS_MAX: usize = 8;
 
-/// What an [`Entry`] from HDFS has in addition to other entries.
+/// The additional details of an [`Entry`] that comes from HDFS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::command::sync) struct Origin {
     pub(super) inode: Inode,
@@ -38,7 +38,7 @@ pub(in crate::command::sync) struct Origin {
     pub(super) omissions: Vec<(Metadata, String)>,
 }
 
-/// Describes the source's entries as they are to be in the target.
+/// Converts HDFS inodes into entries with the attributes that their copies should have.
 pub(super) struct Inspector {
     pub(super) source: Source,
     pub(super) target: FsPath,
@@ -46,12 +46,13 @@ pub(super) struct Inspector {
 }
 
 impl Inspector {
-    /// The directory at `relative`.
+    /// Returns the entry for the source directory at `relative`.
     pub(super) async fn directory(&self, relative: &str) -> Result<Entry, CommandError> {
         self.inspect(relative.to_owned(), self.source.directory(relative).await?).await
     }
 
-    /// Fails only if the source is unreachable.
+    /// Builds the entry for `inode`, fetching its ACL and extended attributes. Fails only if the source cluster is
+    /// unreachable.
     async fn inspect(&self, relative: String, mut inode: Inode) -> Result<Entry, CommandError> {
         inode.obstacle = inode.obstacle.take().or_else(|| self.refused_name(&relative));
         let (mut mode, mut omissions) = (inode.mode, Vec::new());
@@ -113,16 +114,18 @@ impl Inspector {
     }
 }
 
-/// `mode` for a copy that could not get its source's group: the group that it has instead gets no more than all users.
+/// Restricts `mode` for a copy that could not be given its source's group: the copy's group gets no more permissions
+/// than other users have.
 pub(super) fn for_another_group(mode: u32) -> u32 {
     mode & (!0o070 | ((mode & 0o007) << 3))
 }
 
-/// A depth-first walk. It holds one sorted run and one batch for each level.
+/// A depth-first walk of the HDFS source. For each directory level, it holds the sorted listing and one batch of
+/// entries.
 pub(in crate::command::sync) struct HdfsSide {
     inspector: Rc<Inspector>,
     open: Vec<Directory>,
-    /// The directory that was returned last, or at first the root.
+    /// The directory to enter next: the one that was just returned, or initially the root.
     next_directory: Option<String>,
 }
 
@@ -138,12 +141,12 @@ impl HdfsSide {
         Self { inspector, open: Vec::new(), next_directory: Some(String::new()) }
     }
 
-    /// Does not enter the directory that was returned last.
+    /// Skips the contents of the directory that was just returned.
     pub(in crate::command::sync) fn skip(&mut self) {
         self.next_directory = None;
     }
 
-    /// The next entry. After an error, the walk continues without the rest of that directory.
+    /// Returns the next entry. After an error, the walk continues without the rest of that directory.
     pub(in crate::command::sync) async fn next(&mut self) -> Option<Found> {
         if let Some(relative) = self.next_directory.take() {
             match list_sorted(&self.inspector.source, &relative).await {

@@ -1,4 +1,4 @@
-//! Tests of what `top` shows.
+//! Tests of the output of `top`.
 
 use std::time::Duration;
 
@@ -84,7 +84,7 @@ fn repair() -> RepairReport {
     }
 }
 
-/// After two reports a second apart, between which each datanode received its id in MB.
+/// Returns the view after two reports one second apart, between which each datanode received as many MB as its id.
 fn look(nodes: &[DatanodeReport]) -> TopRecord {
     look_with(nodes, &Answers::default())
 }
