@@ -247,7 +247,7 @@ impl CommandError {
 pub(crate) struct ErrorRecord {
     /// The command that failed, such as `put` or `admin`; `doldam` if the command line is wrong.
     pub(crate) command: &'static str,
-    /// What failed, with its path.
+    /// The action that failed, with its path.
     pub(crate) error: String,
     /// The causes, outermost first.
     pub(crate) causes: Vec<String>,

@@ -137,10 +137,10 @@ pub(crate) async fn stop_after_signal(
     outcome(name, true, tasks.first_failure(), stopped)
 }
 
-/// Waits for `tasks`, which are stopping without a signal.
+/// Waits for `tasks`, which are stopping although no signal has arrived.
 ///
 /// # Errors
-/// Always, with the cause of the stop.
+/// Always fails, with the cause of the stop.
 pub(crate) async fn stop_after_failure(
     name: &str,
     tasks: &BackgroundTasks,
@@ -150,7 +150,8 @@ pub(crate) async fn stop_after_failure(
     outcome(name, false, tasks.first_failure(), stopped)
 }
 
-/// A server succeeds only if a signal stopped it and nothing failed, before or during the stop.
+/// Returns the result of a server command. It succeeds only if a signal stopped the server and nothing failed, before
+/// or during the stop.
 fn outcome(
     name: &str,
     is_signalled: bool,
@@ -163,7 +164,8 @@ fn outcome(
         return Err(CommandError::Server { what: cause.to_owned(), next_step, source: None });
     }
     let what = match failure {
-        // It comes first because it is often why the stop did not finish.
+        // Report a task's failure in preference to a slow stop, because it is often the reason why the stop did not
+        // finish.
         Some(failure) => format!("the {} failed: {}", failure.name, failure.cause),
         None if is_signalled => return stopped.map(|()| ExitCode::Done),
         None => format!("{name} stopped although it received no signal"),
@@ -173,10 +175,10 @@ fn outcome(
     Err(CommandError::Server { what, next_step, source: None })
 }
 
-/// Stops everything; a second signal does not wait for it.
+/// Stops all tasks and waits for them. A second signal ends the wait.
 ///
 /// # Errors
-/// If something did not end in time.
+/// Fails if a task does not stop within `STOP_GRACE`, or a second signal arrives.
 pub(crate) async fn stop(
     tasks: &BackgroundTasks,
     signals: &mut Signals,
@@ -196,7 +198,7 @@ pub(crate) async fn stop(
     })
 }
 
-/// Why the server `name` did not start.
+/// Returns the error for a server that failed to start, with a next step that depends on the I/O error.
 pub(crate) fn not_started<E: Error + Send + Sync + 'static>(name: &str, error: E) -> CommandError {
     let next_step = match io_kind(&error) {
         Some(io::ErrorKind::AddrInUse) => {
@@ -217,7 +219,7 @@ pub(crate) fn not_started<E: Error + Send + Sync + 'static>(name: &str, error: E
     }
 }
 
-/// As [`not_started`], for a namenode.
+/// Like [`not_started`], but uses the next step in the namenode's own error message if it has one.
 pub(crate) fn namenode_not_started(name: &str, error: NamenodeError) -> CommandError {
     let text = with_causes(&error);
     let parts = match error {
@@ -246,7 +248,7 @@ fn split_next_step(text: &str) -> Option<(&str, String)> {
 
 /// Whether a namenode stopped because it is no longer a member of its group.
 pub(crate) fn is_removal(failure: &TaskFailure) -> bool {
-    // A failure keeps only the text of its error.
+    // Compare messages, because a `TaskFailure` keeps only the text of its error.
     let dir = PathBuf::new;
     [GroupError::Removed { dir: dir() }, GroupError::Retired { dir: dir() }].iter().any(|error| {
         split_next_step(&error.to_string())
@@ -254,7 +256,7 @@ pub(crate) fn is_removal(failure: &TaskFailure) -> bool {
     })
 }
 
-/// The kind of the system's error somewhere among the causes.
+/// Returns the kind of the first I/O error in the chain of causes.
 pub(crate) fn io_kind(error: &(dyn Error + 'static)) -> Option<io::ErrorKind> {
     let mut next = Some(error);
     while let Some(error) = next {

@@ -23,7 +23,7 @@ use crate::tree::glob;
 /// How long an interrupted command may take to abort its writes.
 const SETTLE_WITHIN: Duration = Duration::from_secs(2);
 
-/// One run of one command.
+/// The settings, output streams and cluster connection of a running command.
 pub(crate) struct Session {
     /// The global options.
     pub(crate) global: GlobalArgs,
@@ -41,7 +41,7 @@ pub(crate) struct Session {
     pub(crate) shortfalls: Shortfalls,
     /// The clock, randomness, disk and network.
     pub(crate) seams: Seams,
-    /// Set by [`authenticate`](Self::authenticate).
+    /// The user's credentials, if any. Set by [`authenticate`](Self::authenticate).
     pub(crate) credentials: Option<Credentials>,
     client: OnceLock<Client>,
     /// The cluster that earlier paths in this session referred to.
@@ -61,7 +61,7 @@ impl Session {
     /// Opens the session of `command`.
     ///
     /// # Errors
-    /// If the configuration file cannot be used, or standard output is closed.
+    /// Fails if the configuration file cannot be used, or standard output is closed.
     pub(crate) fn open(
         command: &'static str,
         global: &GlobalArgs,
@@ -87,11 +87,11 @@ impl Session {
         })
     }
 
-    /// Reads the credentials file, if one is configured. It decides the user, and adds namenodes unless they were given
-    /// by a flag or a variable.
+    /// Reads the credentials file, if one is configured. The file determines the user, and adds its namenodes unless
+    /// they were given by a flag or a variable.
     ///
     /// # Errors
-    /// If the file is unreadable or invalid, or another user is configured.
+    /// Fails if the file is unreadable or invalid, or if a different user is configured.
     pub(crate) fn authenticate(&mut self) -> Result<(), CommandError> {
         let Some(path) = self.global.credentials.as_ref().or(self.file.client.credentials.as_ref())
         else {
@@ -121,12 +121,13 @@ impl Session {
         Ok(())
     }
 
-    /// Selects the cluster of the path `typed`, whose URI names `namenode`. Other paths are in the configured one.
+    /// Selects the cluster for the path argument `typed`. `namenode` is the address in its URI; a path without one is
+    /// in the configured cluster.
     ///
     /// A URI overrides the environment and the configuration file, as it overrides `fs.defaultFS` in Hadoop.
     ///
     /// # Errors
-    /// If `namenode` contradicts `--namenode`, or the session already uses a different cluster.
+    /// Fails if `namenode` contradicts `--namenode`, or the session already uses a different cluster.
     pub(crate) fn select_cluster(
         &mut self,
         typed: &str,
@@ -175,7 +176,7 @@ impl Session {
     /// Connects to the cluster, or returns the existing connection.
     ///
     /// # Errors
-    /// If no namenode responds in time.
+    /// Fails if no namenode responds in time.
     pub(crate) async fn connect(&self) -> Result<Client, CommandError> {
         match self.client.get() {
             Some(client) => Ok(client.clone()),
@@ -186,7 +187,7 @@ impl Session {
     /// Connects to the cluster with an adjusted client configuration.
     ///
     /// # Errors
-    /// If no namenode responds in time.
+    /// Fails if no namenode responds in time.
     pub(crate) async fn connect_with(
         &self,
         adjust: impl FnOnce(&mut ClientConfig),
@@ -197,7 +198,7 @@ impl Session {
         let builder = Client::builder().namenodes(namenodes).config(config);
         let connected = builder.connect().await;
         let client = connected.map_err(CommandError::cluster("reach", self.cluster_name()))?;
-        // A command connects once.
+        // A command has only one client, so keep the first if there already is one.
         Ok(self.client.get_or_init(|| client).clone())
     }
 
@@ -231,10 +232,11 @@ impl Session {
         format!("the cluster at {}", self.settings.namenodes.join(","))
     }
 
-    /// Counts a change for the summary after an interruption, and prints it with `--json` or `-v`.
+    /// Counts a changed path for the summary that is printed after an interruption, and prints `record` if `--json` or
+    /// `-v` is given.
     ///
     /// # Errors
-    /// If standard output cannot be written.
+    /// Fails if standard output cannot be written.
     pub(crate) fn changed<R: Serialize + fmt::Display>(
         &mut self,
         record: &R,
@@ -256,12 +258,12 @@ impl Session {
         }
     }
 
-    /// Monotonic time.
+    /// Returns the current time of the monotonic clock.
     pub(crate) fn now(&self) -> Uptime {
         self.seams.clock.now()
     }
 
-    /// Seconds since `start`.
+    /// Returns the seconds elapsed since `start`.
     pub(crate) fn seconds_since(&self, start: Uptime) -> f64 {
         self.now().saturating_sub(start).as_secs_f64()
     }

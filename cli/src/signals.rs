@@ -1,4 +1,4 @@
-//! Ctrl-C, SIGTERM and a terminal that goes away.
+//! Handles the signals that stop the process: SIGINT (Ctrl-C), SIGTERM and SIGHUP.
 
 use std::io;
 use std::time::Duration;
@@ -9,22 +9,22 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::error::CommandError;
 use crate::exit_code::ExitCode;
 
-/// How long a client command may take to end in good order after a signal.
+/// How long a client command may take to exit cleanly after a signal.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Signals that ask the process to end. Each listener gets every one of them.
+/// A listener for the signals that ask the process to exit. Each listener receives every signal.
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
-    /// The terminal is closed, or the connection to it lost. Counts only as the first signal.
+    /// SIGHUP, which means that the terminal was closed or disconnected. It is ignored after any first signal.
     hang_up: Option<Signal>,
 }
 
 impl Signals {
-    /// Listens from now on; the process no longer ends by itself.
+    /// Starts listening. From then on, these signals no longer terminate the process by default.
     ///
     /// # Errors
-    /// If the system takes no handler.
+    /// Fails if a signal handler cannot be installed.
     pub(crate) fn listen() -> Result<Self, CommandError> {
         let listen = |kind| signal(kind).map_err(cannot_listen);
         Ok(Self {
@@ -34,7 +34,7 @@ impl Signals {
         })
     }
 
-    /// Waits for the next one, and names it. Cancel-safe.
+    /// Waits for the next signal, and returns a word that describes it. Cancel-safe.
     pub(crate) async fn next(&mut self) -> &'static str {
         let Self { interrupt, terminate, hang_up } = self;
         let hang_up = async {
@@ -48,31 +48,32 @@ impl Signals {
             _ = terminate.recv() => "terminated",
             _ = hang_up => "hung up",
         };
-        // Shell and system both tell of a terminal that goes away: the second time is no impatience.
+        // Both the shell and the kernel send SIGHUP when a terminal closes. The duplicate must not count as a second
+        // signal, which forces an exit.
         self.hang_up = None;
         name
     }
 }
 
-/// Whether the process is to end with its terminal. Not if whoever started it has that signal ignored, as `nohup` does:
-/// listening would undo that. Where the system does not tell, nobody listens, and the signal does what it did before.
+/// Whether to listen for SIGHUP. False if the parent process set it to be ignored, as `nohup` does, because a handler
+/// would undo that. Also false if `/proc` does not show the setting; the signal then keeps its inherited behaviour.
 fn ends_with_terminal() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|signals| u64::from_str_radix(signals.trim(), 16).ok());
-    // One bit for each signal; the first is SIGHUP.
+    // The mask has one bit per signal, and the lowest is SIGHUP.
     ignored.is_some_and(|signals| signals & 1 == 0)
 }
 
-/// Ends the process on a second signal, or some time after the first, even if the command is stuck
-/// in a write that nobody takes.
+/// Starts a watchdog that exits the process on a second signal, or `TIMEOUT` after the first. It works even if the
+/// command is blocked writing to a pipe that is not being read.
 ///
 /// # Errors
-/// If the system takes no handler.
+/// Fails if a signal handler cannot be installed.
 pub(crate) fn leave_when_stuck() -> Result<(), CommandError> {
-    // In a thread and a runtime of its own: the one that is stuck may be all that the command has.
+    // Use a separate thread and runtime, because the blocked thread may be the only one in the command's runtime.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    // It lasts as long as the process, and may not be dropped within the other.
+    // Leak the runtime: it lives as long as the process, and must not be dropped inside the command's runtime.
     let runtime = &*Box::leak(Box::new(runtime.map_err(cannot_listen)?));
     let mut signals = {
         let _inside = runtime.enter();

@@ -1,4 +1,4 @@
-//! Traces of requests on their way to a collector, if one is named and this build can.
+//! Exports request traces to an OTLP collector, if one is configured and the `otlp` feature is enabled.
 
 #[cfg(feature = "otlp")]
 use std::time::Duration;
@@ -11,14 +11,15 @@ use crate::args::OTLP_ENDPOINT_VARIABLE;
 use crate::error::CommandError;
 use crate::output::messages::Messages;
 
-/// Longest wait of a client command for the collector to take its last spans: somebody waits for the prompt.
+/// How long a client command waits at exit for the collector to accept its last spans. It is short, because the user is
+/// waiting for the shell prompt.
 #[cfg(feature = "otlp")]
 const CLIENT_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
-/// That of a server.
+/// How long a server waits at exit for the collector to accept its last spans.
 #[cfg(feature = "otlp")]
 const SERVER_FLUSH_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What is to be sent, if anything is.
+/// The trace exporter, if a collector is configured.
 #[cfg(feature = "otlp")]
 pub(crate) struct Tracing(Option<Sending>);
 
@@ -32,10 +33,10 @@ struct Sending {
 
 #[cfg(feature = "otlp")]
 impl Tracing {
-    /// Starts the log, and with a collector the traces.
+    /// Initializes logging, and also tracing if a collector is configured.
     ///
     /// # Errors
-    /// If the filter cannot be read.
+    /// Fails if the log filter is invalid.
     pub(crate) fn init(
         global: &GlobalArgs,
         command: &str,
@@ -54,13 +55,13 @@ impl Tracing {
         Ok(Self(Some(Sending { traces, endpoint, service, flush_timeout })))
     }
 
-    /// Does `work` while traces are sent, and then sends the last ones.
+    /// Runs `work` while exporting traces, and then flushes the remaining spans.
     ///
-    /// An address in the environment may be meant for others, who can more: if it is of no use here, `messages` say so
-    /// and the work is done without traces.
+    /// An endpoint from the environment may be meant for other programs that support more protocols. If it cannot be
+    /// used here, a warning is printed and `work` runs without traces.
     ///
     /// # Errors
-    /// If the collector's address was typed and is none, or as `work`.
+    /// Fails if the endpoint was given with `--otlp` and is invalid, or if `work` fails.
     pub(crate) async fn during<T>(
         self,
         messages: &Messages,
@@ -92,16 +93,16 @@ impl Tracing {
     }
 }
 
-/// Nothing: this build sends no traces.
+/// A stub for builds without the `otlp` feature, which export no traces.
 #[cfg(not(feature = "otlp"))]
 pub(crate) struct Tracing;
 
 #[cfg(not(feature = "otlp"))]
 impl Tracing {
-    /// Starts the log.
+    /// Initializes logging.
     ///
     /// # Errors
-    /// If the filter cannot be read.
+    /// Fails if the log filter is invalid.
     pub(crate) fn init(
         _global: &GlobalArgs,
         _command: &str,
@@ -112,10 +113,10 @@ impl Tracing {
         doldam_runtime::telemetry::init_logging(options, overriding).map(|()| Self)
     }
 
-    /// Does `work`.
+    /// Runs `work` without tracing.
     ///
     /// # Errors
-    /// As `work`.
+    /// Returns the error of `work`.
     pub(crate) async fn during<T>(
         self,
         _messages: &Messages,

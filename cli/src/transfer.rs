@@ -1,7 +1,7 @@
-//! Many files, some at a time: `put`, `get` and `cp` of trees.
+//! Transfers many files concurrently, for `put`, `get`, `cp` and `sync`.
 //!
-//! A source of jobs is read as fast as they are done, never ahead; small files share the slots, a
-//! large one takes half of them, since it has several blocks in flight by itself.
+//! Concurrency is limited to a number of *slots*. A small file takes one slot. A large file takes half of all slots,
+//! because it has several blocks in flight itself. Jobs are read from their stream only as fast as they are completed.
 
 pub(crate) mod destination;
 pub(crate) mod growth;
@@ -18,32 +18,33 @@ use crate::error::CommandError;
 use crate::exit_code::Tally;
 use crate::output::messages::Messages;
 
-/// Small files in flight if nobody says.
+/// The default number of slots, which is the number of small files that are transferred concurrently.
 pub(crate) const SLOTS_DEFAULT: usize = 16;
-/// From this size on a file counts as large.
+/// Files of at least this size count as large.
 const LARGE_BYTES_MIN: u64 = 8 << 20;
-/// After so many files in a row for which the cluster was away the rest is not even tried.
+/// After this many consecutive files have failed because the cluster is unavailable, the remaining files are not
+/// attempted.
 const FAILURES_IN_A_ROW_MAX: u64 = 32;
 
 /// One file to transfer.
 pub(crate) trait Job {
-    /// How large it is, if known.
+    /// Returns the file's size, if it is known.
     fn bytes(&self) -> Option<u64>;
 
-    /// How many of `slots` it takes if it is large.
+    /// Returns the number of slots that the job occupies if its file is large, out of `slots` in total.
     fn large_weight(&self, slots: usize) -> usize {
         slots / 2
     }
 }
 
-/// Runs `start` on every job of `jobs`, several at a time, and hands each result to `report`.
+/// Runs `start` on every job in `jobs`, several concurrently, and passes each result to `report`.
 ///
-/// A job or the source of jobs may fail without stopping the rest; only a failure of `report`
-/// (nobody takes the output any more) does, and a cluster that is away. Jobs must be a
-/// stream whose `next` may be dropped and asked again, as all streams here are.
+/// A failed job, or an error from the `jobs` stream, does not stop the others. The run stops only if `report` fails
+/// (because the output is closed) or the cluster stays unavailable. The stream's `next` must be cancel-safe, as it is
+/// for all streams used here.
 ///
 /// # Errors
-/// As `report`.
+/// Returns the error of `report`.
 pub(crate) async fn run_all<J, T, F>(
     messages: &Messages,
     slots: usize,
@@ -93,7 +94,7 @@ where
     Ok(failures.tally)
 }
 
-/// What went wrong so far.
+/// Counts and reports the failures of a transfer, and detects when the cluster is unavailable.
 struct Failures<'a> {
     messages: &'a Messages,
     tally: Tally,
@@ -127,7 +128,7 @@ impl<'a> Failures<'a> {
     }
 }
 
-/// How many of `slots` `job` takes.
+/// Returns the number of slots that `job` occupies, out of `slots` in total.
 fn weight(job: &impl Job, slots: usize) -> usize {
     let large = job.bytes().is_none_or(|bytes| bytes >= LARGE_BYTES_MIN);
     if large { job.large_weight(slots).clamp(1, slots.max(1)) } else { 1 }
@@ -193,7 +194,7 @@ mod tests {
         assert_eq!(tally.exit_code(), ExitCode::Partial);
     }
 
-    /// How many of 1000 files are tried if each fails.
+    /// Returns how many of 1000 files are attempted if each fails with `failure`.
     async fn tried(failure: impl Fn() -> CommandError) -> usize {
         let asked = AtomicUsize::new(0);
         let jobs = stream::iter((0..1000).map(|_| Ok(Bytes(1))));

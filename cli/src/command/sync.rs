@@ -121,7 +121,7 @@ impl SyncArgs {
     }
 }
 
-/// Counters that the planner updates and the final summary reports.
+/// Counters that are shared between the planner and the final summary.
 #[derive(Debug, Default)]
 struct Counts {
     up_to_date: AtomicU64,

@@ -65,7 +65,7 @@ impl Progress {
     /// Starts drawing for all clones. `what` is the label of the total bar.
     pub(crate) fn start(&self, what: &'static str) {
         if self.draws {
-            // Set the label before adding the bar, so that it is never drawn without one.
+            // Set the label before adding the bar, so that nothing is drawn until there is work to show.
             self.total.set_message(what);
             self.bars.add(self.total.clone());
         }
@@ -120,8 +120,8 @@ impl Progress {
         self.counts.paths_changed.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Summarizes the work done so far, such as `3 of 7 files done, 1.2 GiB sent or received; 152 paths changed so
-    /// far`. Returns `None` if there is nothing to report.
+    /// Summarizes the work done so far, or returns `None` if there is none. For example:
+    /// `3 of 7 files done, 1.2 GiB sent or received; 152 paths changed so far`.
     pub(crate) fn what_is_done(&self) -> Option<String> {
         let expected = self.counts.files_expected.load(Ordering::Relaxed);
         let transferred = (expected > 0).then(|| {

@@ -115,7 +115,8 @@ fn with_paths(command: Command) -> Command {
         } else if !argument.is_positional() {
             argument
         } else if name == "LOCAL" || name == "REMOTE" {
-            // Complete both local and cluster paths, because it is not known yet which argument will be the last.
+            // After the first path, complete both local and cluster paths, because it is not known yet which argument
+            // will be the last.
             argument.add(ArgValueCompleter::new(Either { local_first: name == "LOCAL" }))
         } else if is_copy || name == "PATH" || name == "DIR" {
             argument.add(ArgValueCompleter::new(remote_paths))

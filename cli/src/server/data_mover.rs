@@ -17,11 +17,11 @@ use tokio::time::timeout;
 
 use super::security::seams_of;
 
-/// The operations that run concurrently.
+/// The maximum number of operations that run concurrently.
 const OPERATIONS_MAX: usize = 8;
-/// How long an operation waits for others to end.
+/// How long an operation waits in the queue for a free slot.
 const QUEUE_TIMEOUT: Duration = Duration::from_mins(5);
-/// The most bytes that an operation keeps in the namenode's memory.
+/// The maximum number of bytes that one operation buffers in the namenode's memory.
 const RETAINED_BYTES_MAX: u64 = 16 << 20;
 
 /// A client of the namenode's own cluster, which connects when it is first needed.
@@ -30,7 +30,7 @@ struct ClientMover {
     config: ClientConfig,
     identity: Arc<Identity>,
     plain: OnceCell<Client>,
-    /// Presents the namenode's certificate, once the cluster requires TLS.
+    /// The client that is used once the cluster requires TLS. It presents the namenode's certificate.
     secure: OnceCell<Client>,
     permits: Semaphore,
 }
@@ -68,7 +68,7 @@ impl ClientMover {
         };
         let client = client.get_or_try_init(connect).await;
         let client = client.map_err(|error| FsError::Unavailable { why: with_causes(&error) })?;
-        // With a shared lease, two operations on one file would abort each other.
+        // Give each operation its own lease. With a shared one, two operations on the same file would abort each other.
         let client = client.with_own_lease().acting_as(user).map_err(|error| refusal(&error))?;
         Box::pin(operation(client)).await.map(drop).map_err(|error| refusal(&error))
     }
@@ -96,7 +96,8 @@ impl DataMover for ClientMover {
     }
 }
 
-/// The error for the Hadoop client. `Unavailable` invites a retry, so it is used only if nothing has changed.
+/// Converts a client error into the error for the Hadoop client. `Unavailable` makes that client retry, so it is used
+/// only if nothing has changed.
 fn refusal(error: &ClientError) -> FsError {
     match error {
         ClientError::Refused(refusal) => refusal.clone(),

@@ -1,4 +1,5 @@
-//! The certificate of `doldam web` on a secured cluster. It lets the server speak HTTPS, and grants no access to files.
+//! Obtains and renews the certificate of `doldam web` on a secured cluster. The certificate lets the server use HTTPS,
+//! but grants no access to files.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,10 +19,10 @@ const NAME: &str = "the web server";
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads the identity in `dir`, enrolls with `token` if necessary, and keeps the certificate current until `tasks`
-/// stop. Without a certificate, it waits for a leader. A revoked server stops.
+/// stop. Without a certificate, it waits for a leader to issue one. The server stops if it is revoked.
 ///
 /// # Errors
-/// If `dir` cannot be used, or the cluster refuses this server.
+/// Fails if `dir` cannot be used, or the cluster refuses this server.
 pub(crate) async fn enroll(
     session: &Session,
     dir: &Path,
@@ -73,7 +74,7 @@ struct Renewal {
 }
 
 impl Renewal {
-    /// Fails only if a retry would fail too.
+    /// Obtains or renews the certificate if necessary. Fails only if the cluster refuses; transient errors are logged.
     async fn refresh(&mut self) -> Result<(), EnrollError> {
         let result = self.enrollment.refresh(self.token.as_ref()).await;
         match (std::mem::replace(&mut self.is_failing, result.is_err()), result) {

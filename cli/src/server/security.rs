@@ -1,4 +1,4 @@
-//! What the server commands share on a secured cluster: join tokens, and clients that use a namenode's certificate.
+//! Security code shared by the server commands: join tokens, and clients that use a namenode's certificate.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,8 @@ use doldam_runtime::security::{Identity, secret_file};
 
 use crate::error::CommandError;
 
-/// Not an option, because other users can read a process's arguments.
+/// The environment variable that holds the join token. There is no flag for it, because other users can read a
+/// process's arguments.
 const TOKEN_VARIABLE: &str = "DOLDAM_JOIN_TOKEN";
 const TOKEN_FILE_BYTES_MAX: u64 = 4096;
 
@@ -27,10 +28,12 @@ pub(crate) struct JoinTokenArgs {
 }
 
 impl JoinTokenArgs {
-    /// The token from the option's file, the variable or the `configured` file, for the server in `dirs`.
+    /// Reads the join token from `--join-token-file`, `DOLDAM_JOIN_TOKEN` or the `configured` file, in that order of
+    /// precedence. `dirs` are the server's directories.
     ///
     /// # Errors
-    /// If the token is invalid, or its file is unreadable. An enrolled server does without a file that was deleted.
+    /// Fails if the token is invalid or its file is unreadable. A missing file is ignored if the server has already
+    /// enrolled.
     pub(crate) fn read(
         &self,
         configured: Option<&Path>,
@@ -79,15 +82,16 @@ pub(crate) fn has_identity(dir: &Path) -> bool {
     dir.join(secret_file::DIRECTORY).exists()
 }
 
-/// A network on which connections present the certificate of `identity`.
+/// Returns `seams` with a network whose connections use TLS and present the certificate of `identity`.
 pub(crate) fn seams_of(identity: &Identity, seams: &Seams) -> Seams {
     Seams { net: identity.tls().secure(Arc::clone(&seams.net)), ..seams.clone() }
 }
 
-/// A superuser's client for the operator of the namenode with `identity`. On an open cluster it is a plain client.
+/// Connects as a superuser, authenticated by the certificate of the namenode with `identity`. On an open cluster,
+/// returns a plain client.
 ///
 /// # Errors
-/// If none of `namenodes` responds or accepts the certificate.
+/// Fails if none of `namenodes` responds or accepts the certificate.
 pub(crate) async fn operator_client(
     identity: &Identity,
     seams: &Seams,

@@ -1,5 +1,5 @@
-//! Where a copy goes, decided as `cp` does: into an existing directory under its own name, else to
-//! exactly the target. One rule for `put`, `get`, `cp` and `mv`; nothing here looks at a disk.
+//! Decides the destination of a copy as `cp` does: if the target is an existing directory, the source goes into it
+//! under its own name; otherwise it becomes the target. `put`, `get`, `cp` and `mv` share this rule. Performs no I/O.
 
 mod names;
 
@@ -8,30 +8,30 @@ use doldam_proto::path::{FsPath, PathError};
 use crate::error::CommandError;
 pub(crate) use names::{Claim, Names, Source, are_apart, end_alike};
 
-/// What is at the target now.
+/// The type of the existing entry at the target path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Existing {
-    /// Nothing.
+    /// The target does not exist.
     Nothing,
-    /// A file.
+    /// The target is a file.
     File,
-    /// A directory.
+    /// The target is a directory.
     Directory,
 }
 
-/// What a copy's target turned out to be.
+/// Whether the sources are copied into the target, or to the target path itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Placement {
-    /// Sources keep their names below the target.
+    /// The sources are copied into the target directory under their own names.
     Into,
-    /// The one source becomes the target.
+    /// The single source is copied to the target path itself.
     As,
 }
 
-/// Decides for `sources` sources and a target as typed.
+/// Decides the placement, given the target argument `typed`, the entry that exists there, and the number of `sources`.
 ///
 /// # Errors
-/// If several sources, or a name that ends with a slash, need a directory that is not there.
+/// Fails if the target is not an existing directory, although there are several sources or it ends with a slash.
 pub(crate) fn place(
     typed: &str,
     existing: Existing,
@@ -53,10 +53,10 @@ pub(crate) fn place(
     }
 }
 
-/// Where a source named `name` goes; without a name (`/`, `.`) its content goes into the target.
+/// Returns the destination of the source `name`. For a source without a name (`/`, `.`), that is the target itself.
 ///
 /// # Errors
-/// If the name is no valid name in the cluster.
+/// Fails if `name` is not a valid name in the cluster.
 pub(crate) fn below(
     target: &FsPath,
     placement: &Placement,
@@ -68,10 +68,10 @@ pub(crate) fn below(
     }
 }
 
-/// A path in the cluster as typed, or what is wrong with it.
+/// Parses a path argument into a cluster path.
 ///
 /// # Errors
-/// If it breaks a rule of [`doldam_proto::path`].
+/// Fails if the path breaks a rule of [`doldam_proto::path`].
 pub(crate) fn remote_path(typed: &str) -> Result<FsPath, CommandError> {
     FsPath::parse(typed).map_err(|error| {
         CommandError::request(

@@ -1,7 +1,7 @@
-//! `--preserve`: files and directories keep their permissions and the time of their last change.
+//! Implements `--preserve`: copies keep the permissions and modification times of their sources.
 //!
-//! Owners and groups are not kept: those of one machine are rarely those of another, and only a superuser may give a
-//! file away.
+//! Owners and groups are not preserved, because accounts rarely match between machines, and only a superuser may change
+//! a file's owner.
 
 mod filling;
 
@@ -16,20 +16,20 @@ use doldam_proto::permissions::Who;
 use crate::error::CommandError;
 pub(crate) use filling::{DirectoryGuard, DirectoryStack, finish_beside, way};
 
-/// What is kept of a file or directory.
+/// The attributes of a file or directory that `--preserve` copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PreservedAttributes {
-    /// Who may do what with it.
+    /// The permission bits.
     pub(crate) permissions: Permissions,
-    /// Last change, in milliseconds since the Unix epoch.
+    /// The modification time in milliseconds since the Unix epoch.
     pub(crate) modified_ms: u64,
 }
 
 impl PreservedAttributes {
-    /// Of what is at a local path, through symbolic links.
+    /// Reads the attributes of a local path, following symbolic links.
     ///
     /// # Errors
-    /// If nothing is, or it may not be looked at.
+    /// Fails if the path does not exist or is not accessible.
     pub(crate) fn of_local(path: &Path) -> Result<Self, CommandError> {
         let metadata = fs::metadata(path).map_err(CommandError::local("read", path))?;
         let modified = metadata.modified().ok();
@@ -40,10 +40,10 @@ impl PreservedAttributes {
         })
     }
 
-    /// Gives it to what is at `path` in the cluster, where `now` is so far.
+    /// Applies these attributes to the cluster `path`, whose current status is `now`.
     ///
     /// # Errors
-    /// If the cluster refuses or cannot.
+    /// Fails if the cluster refuses the change or is unreachable.
     pub(crate) async fn set_in_cluster(
         self,
         client: &Client,
@@ -57,7 +57,7 @@ impl PreservedAttributes {
         let mut permissions = now.permissions;
         if now.modified_ms != self.modified_ms {
             if !permissions.allow(Who::Owner, 2) {
-                // Not even the owner may set the time of what is read-only.
+                // Setting the time requires write permission, even for the owner.
                 permissions = writable(permissions);
                 set_permissions(permissions).await?;
             }
@@ -70,10 +70,10 @@ impl PreservedAttributes {
         Ok(())
     }
 
-    /// Gives it to the local directory at `path`.
+    /// Applies these attributes to the local directory at `path`.
     ///
     /// # Errors
-    /// If the system refuses.
+    /// Fails if the directory cannot be opened or changed.
     pub(crate) fn set_on_this_machine(self, path: &Path) -> Result<(), CommandError> {
         let set = File::open(path).and_then(|directory| {
             directory.set_modified(UNIX_EPOCH + Duration::from_millis(self.modified_ms))?;
@@ -89,22 +89,23 @@ impl From<&FileStatus> for PreservedAttributes {
     }
 }
 
-/// The bits of `mode` that are preserved. The cluster has no others, and the sticky bit means nothing on a file.
+/// Returns the bits of `mode` that are preserved: the `rwx` bits, and the sticky bit of a directory. The cluster
+/// supports no others, and the sticky bit means nothing on a file.
 pub(crate) fn portable(mode: u32, is_dir: bool) -> Permissions {
     let known = if is_dir { 0o1777 } else { 0o777 };
     Permissions::new(mode & known).unwrap_or(Permissions::PRIVATE)
 }
 
-/// `permissions`, with which the owner may also write.
+/// Returns `permissions` with the owner's write bit added.
 pub(crate) fn writable(permissions: Permissions) -> Permissions {
     Permissions::new(permissions.bits() | 0o200).unwrap_or(permissions)
 }
 
-/// Takes from the new directory at `target` what others may not do where `permissions` hold: what is private stays so.
-/// Its owner may do everything, or it could not be filled. It was made without the bits of `umask`.
+/// Restricts the new directory `target` to its source's `permissions`, so that a private directory stays private. The
+/// owner keeps full access, which is needed to fill it. `umask` is the mask with which the directory was created.
 ///
 /// # Errors
-/// If the cluster cannot.
+/// Fails if the permissions cannot be set.
 pub(crate) async fn keep_private(
     client: &Client,
     permissions: Permissions,
@@ -119,11 +120,11 @@ pub(crate) async fn keep_private(
     }
 }
 
-/// Lets its owner fill the directory at `target`, which was there already: an earlier copy of one with `permissions` is
-/// as closed. It gets them again when all in it is there.
+/// Gives the owner full access to the existing directory `target`, so that it can be filled. An earlier copy may have
+/// left it with the source's restrictive `permissions`, which are set again once its contents are copied.
 ///
 /// # Errors
-/// If the cluster refuses or cannot.
+/// Fails if the permissions cannot be set.
 pub(crate) async fn reopen(
     client: &Client,
     permissions: Permissions,

@@ -1,6 +1,7 @@
-//! `--resume`: which transfers can be gone on with, and how long an earlier writer is waited for.
+//! `--resume`: decides which transfers are resumable, and waits for the lease of an earlier writer to expire.
 //!
-//! What is there already is found by digest, in the library. Here is only what a person at a terminal sees of it.
+//! The client library finds the data that was already transferred, by comparing hashes. This module has only the CLI's
+//! policy and messages.
 
 pub(crate) mod earlier_copy;
 
@@ -14,13 +15,14 @@ use doldam_runtime::Seams;
 use crate::output::messages::Messages;
 use crate::output::size::human_bytes;
 
-/// Files above this size leave what is done of them when they are interrupted, whether or not anybody asked for it:
-/// what that costs (three small requests) is nothing beside the transfer.
+/// Files larger than this keep their partial data after an interruption, even without `--resume`. The cost, three small
+/// requests, is negligible compared with the transfer.
 const KEPT_BYTES_MIN: u64 = 128 << 20;
-/// How much longer than it was said at first a writer is waited for: a file may have to be closed behind it.
+/// The extra time to wait beyond the lease expiry that was first reported, because lease recovery may still have to
+/// close the file.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// How to transfer a file of `bytes` bytes, given whether `--resume` was.
+/// Chooses the resume mode for a file of `bytes` bytes. `asked` is whether `--resume` was given.
 pub(crate) fn choose(asked: bool, bytes: u64) -> Resume {
     match asked {
         true => Resume::Now,
@@ -29,12 +31,12 @@ pub(crate) fn choose(asked: bool, bytes: u64) -> Resume {
     }
 }
 
-/// The line that says how much `--resume` has saved.
+/// Returns the line that reports how many bytes `--resume` did not have to transfer.
 pub(crate) fn saved_line(bytes: u64, done: &str) -> String {
     format!("{} were there already and were not {done} again", human_bytes(bytes))
 }
 
-/// Waits for writers that may be gone: a process that was killed keeps its files until its lease ends.
+/// Waits for the lease of an earlier writer to expire. A killed process keeps its files open until then.
 pub(crate) struct LeaseWait {
     messages: Messages,
     seams: Seams,
@@ -42,16 +44,16 @@ pub(crate) struct LeaseWait {
 }
 
 impl LeaseWait {
-    /// Says through `messages` what it waits for, once.
+    /// Creates a waiter that prints one warning through `messages` when it first has to wait.
     pub(crate) fn new(messages: &Messages, seams: &Seams) -> Self {
         let has_said = AtomicBool::new(false);
         Self { messages: messages.clone(), seams: seams.clone(), has_said }
     }
 
-    /// Makes `attempt`s until none is refused because of a writer that turns out to be gone.
+    /// Retries `attempt` while another writer holds the lease, until that lease should have expired.
     ///
     /// # Errors
-    /// As the last of them; that of a writer who is still there among them.
+    /// Returns the error of the last attempt, which is the lease conflict if the other writer is still alive.
     pub(crate) async fn outlast<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, ClientError>>,

@@ -1,4 +1,4 @@
-//! Files that a command stored with fewer replicas than wanted, and the warning about them.
+//! Tracks the files that a command stored with fewer replicas than requested, and warns about them.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -22,8 +22,8 @@ struct Worst {
 }
 
 impl Shortfalls {
-    /// Returns the fewest replicas that any written block reached, and counts the file if that is too few. `None`
-    /// means too few, and that the namenode did not say how many.
+    /// Returns the lowest number of replicas among the written blocks, and counts the file if it is under-replicated.
+    /// `None` means that it is under-replicated, but the namenode did not report the number.
     pub(crate) async fn note(
         &self,
         client: &Client,

@@ -1,4 +1,4 @@
-//! Content that passes through this process from standard input.
+//! Uploads data from standard input, pipes and other streams.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -12,19 +12,19 @@ use crate::output::progress::Advance;
 
 /// Bytes read from a pipe or device at a time.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Chunks that may wait for the cluster.
+/// The maximum number of chunks that are read ahead of the upload.
 const CHUNKS_WAITING_MAX: usize = 4;
 
-/// Why a stream did not arrive.
+/// Why the upload of a stream failed.
 #[derive(Debug)]
 pub(crate) enum StreamFailure {
-    /// The local end cannot be read.
+    /// The local stream cannot be read.
     Local(io::Error),
-    /// The cluster could not give or take it.
+    /// The write to the cluster failed.
     Cluster(ClientError),
 }
 
-/// Writes all of `source` to `writer` and closes it. A failure leaves nothing visible.
+/// Writes all of `source` to `writer` and closes it. On failure the write is aborted, so no data becomes visible.
 pub(crate) async fn store(
     source: File,
     mut writer: FileWriter,
@@ -63,12 +63,13 @@ async fn write(
 }
 
 async fn give_up(writer: FileWriter, failure: StreamFailure) -> StreamFailure {
-    // If the namenode cannot be told, the lease runs out with the same end; the cause matters more.
+    // If aborting fails too, the write is discarded when the lease expires. Report the original failure.
     drop(writer.abandon().await);
     failure
 }
 
-/// Reads on a blocking thread, a few chunks ahead; ends with the end of the file or an error.
+/// Reads `source` on a blocking thread, a few chunks ahead. The channel closes at the end of the file or after an
+/// error.
 fn read_ahead(mut source: File) -> mpsc::Receiver<io::Result<Bytes>> {
     let (chunks, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
     tokio::task::spawn_blocking(move || {

@@ -20,23 +20,23 @@ const SOURCES_MAX: usize = 1_000_000;
 /// A stream of entries and lookup failures. It may continue after a failure.
 pub(crate) type Found = LocalBoxStream<'static, Result<RemoteEntry, CommandError>>;
 
-/// The entry at each path in `typed`, or its matches as a pattern if it does not exist. A directory comes before its
-/// contents, and names are in byte order.
+/// Streams the entry at each path in `typed`. A path that does not exist is expanded as a pattern. A directory comes
+/// before its contents, and names are in byte order.
 pub(crate) fn expand(client: &Client, action: &'static str, typed: &[String]) -> Found {
     look_up_all(client, action, typed, true)
 }
 
-/// As [`expand`], for commands that read file contents. The partial file of a `put` matches only a pattern with its
-/// suffix, such as `/in/.*.doldam-part`.
+/// Like [`expand`], but for commands that read file contents. The temporary file of an unfinished upload matches only a
+/// pattern with its suffix, such as `/in/.*.doldam-part`.
 pub(crate) fn expand_files(client: &Client, action: &'static str, typed: &[String]) -> Found {
     look_up_all(client, action, typed, false)
 }
 
 /// Buffers all of `found` if a pattern in `typed` also covers `target`. Otherwise an entry that has just been copied
-/// would be taken for another source.
+/// would be mistaken for another source.
 ///
 /// # Errors
-/// If there are too many matches.
+/// Fails if there are too many matches.
 pub(crate) async fn for_target(
     found: Found,
     typed: &[String],
@@ -49,7 +49,8 @@ pub(crate) async fn for_target(
     Ok(found)
 }
 
-/// Filters a second expansion of the same paths: missing and forbidden paths were reported by the first.
+/// Filters a second expansion of the same paths. Drops the errors for missing and forbidden paths, which the first
+/// expansion has already reported.
 pub(crate) fn second_look(
     found: impl Stream<Item = Result<RemoteEntry, CommandError>>,
 ) -> impl Stream<Item = Result<RemoteEntry, CommandError>> {
@@ -59,11 +60,12 @@ pub(crate) fn second_look(
     })
 }
 
-/// Whether `typed` is a pattern that could match something new in the directory `target`, or below.
+/// Whether `typed` is a pattern that could match entries that the command creates under `target`.
 fn looks_into(typed: &str, target: &FsPath, is_alone: bool) -> bool {
     let Ok(steps) = glob::parse(typed) else { return false };
     let names = steps.iter().take_while(|step| matches!(step, Step::Name(_))).count();
-    // A single source below the target cannot replace its own directory. Other sources can.
+    // A single pattern whose literal prefix is below the target is safe: its matches cannot replace their own
+    // directory. With several arguments, another source can.
     glob::is_pattern(typed)
         && (!is_alone || names <= target.components().count())
         && glob::descend_all(&steps, target.components()).iter().any(|steps| !steps.is_empty())
@@ -97,7 +99,7 @@ fn look_up_all(
     found.boxed_local()
 }
 
-/// The entry at `typed`, or a search for its matches.
+/// Returns the entry at `typed`, or else the matches of `typed` as a pattern.
 async fn look_up(
     client: Client,
     action: &'static str,
@@ -126,9 +128,10 @@ struct Search {
     pattern: FsPath,
     steps: Vec<Step>,
     open: Vec<(Directory, Entries)>,
-    /// Opened only when the next entry is requested, because the caller may first move it or make it readable.
+    /// The directory to enter next. It is opened only when the next entry is requested, because the caller may first
+    /// move it or make it readable.
     next: Option<Directory>,
-    /// Whether the partial files of `put` match.
+    /// Whether the temporary files of unfinished uploads match.
     takes_partial: bool,
     /// Whether a match or an error has been returned.
     has_answered: bool,
@@ -179,7 +182,7 @@ impl Search {
                 Some(Err(error)) => {
                     self.open.pop();
                     if error.exit_code() == ExitCode::ClusterFailed {
-                        self.open.clear(); // Each further step would wait for the same failure.
+                        self.open.clear(); // Stop: every further request would fail the same way.
                     }
                     // An entry that was deleted in the meantime is not an error.
                     (!error.is_not_found()).then_some(Err(error))
@@ -196,8 +199,8 @@ impl Search {
         }
     }
 
-    /// The candidates in `directory`. A literal name is looked up directly, because the directory may be large or not
-    /// listable.
+    /// Returns the entries of `directory` that may match. A literal name is looked up directly, because the directory
+    /// may be large or not listable.
     fn entries(&self, directory: &Directory) -> Entries {
         let folder = directory.path.clone();
         if let [step] = directory.steps[..]

@@ -20,9 +20,9 @@ static IS_DISABLED_IN_PATHS: AtomicBool = AtomicBool::new(false);
 /// One component of a pattern.
 #[derive(Debug, Clone)]
 pub(crate) enum Step {
-    /// Exactly this name.
+    /// Matches exactly this name.
     Name(String),
-    /// Any name that matches.
+    /// Matches any name that fits this pattern.
     Pattern(NamePattern),
     /// Any number of directory levels.
     AnyDepth,
@@ -54,7 +54,7 @@ pub(crate) fn has_bracketed_name(path: &str) -> bool {
     is_pattern(path) && path.split('/').any(is_bracketed)
 }
 
-/// The only path that `path` can match, if all its special characters are escaped.
+/// Removes the escapes from `path`. Returns `None` if it has an unescaped special character.
 pub(crate) fn unescape(path: &str) -> Option<String> {
     let unescape_name = |name: &str| -> Option<String> {
         if !is_pattern(name) {
@@ -76,10 +76,10 @@ fn characters(name: &str) -> impl Iterator<Item = (char, bool)> {
     })
 }
 
-/// Splits `pattern` into steps.
+/// Splits `pattern` into one step per path component.
 ///
 /// # Errors
-/// If a step is malformed, such as an unclosed bracket.
+/// Fails if a component is malformed, for example with an unclosed bracket.
 pub(crate) fn parse(pattern: &str) -> Result<Vec<Step>, CommandError> {
     let mut steps: Vec<Step> = Vec::new();
     for name in pattern.split('/').filter(|name| !name.is_empty()) {
@@ -100,7 +100,7 @@ pub(crate) fn parse(pattern: &str) -> Result<Vec<Step>, CommandError> {
 /// Parses a pattern for single names, as used by `find -name`.
 ///
 /// # Errors
-/// If the pattern is malformed.
+/// Fails if the pattern is malformed.
 pub(crate) fn name_matcher(pattern: &str) -> Result<NamePattern, CommandError> {
     matcher(pattern, pattern)
 }

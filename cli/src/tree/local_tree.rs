@@ -27,27 +27,27 @@ const NAMES_MAX: usize = 100_000;
 pub(crate) enum LocalKind {
     /// A directory.
     Directory,
-    /// A regular file of so many bytes.
+    /// A regular file, with its length in bytes.
     File(u64),
-    /// A pipe or device: read to its end.
+    /// A pipe or device, which is read until it ends.
     Stream,
 }
 
 /// An entry of a local tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LocalEntry {
-    /// Where it is.
+    /// The entry's local path.
     pub(crate) path: PathBuf,
-    /// Below the root of the walk, `/` between the names; empty for the root itself.
+    /// The `/`-separated path relative to the root of the walk; empty for the root itself.
     pub(crate) relative: String,
-    /// What it is.
+    /// The entry's type.
     pub(crate) kind: LocalKind,
 }
 
-/// The type of `path`, following symbolic links.
+/// Returns the type of `path`, following symbolic links.
 ///
 /// # Errors
-/// If it does not exist or is not accessible.
+/// Fails if the path does not exist or is not accessible.
 pub(crate) fn kind(path: &Path) -> Result<LocalKind, CommandError> {
     let metadata = fs::metadata(path).map_err(CommandError::local("read", path))?;
     Ok(kind_of(&metadata))
@@ -76,7 +76,7 @@ fn names(folder: &Path, sorted_max: usize) -> Result<Names, CommandError> {
             first.push(entry?.file_name());
         }
         first.sort();
-        // Close an exhausted directory, because a walk holds one for each level.
+        // Close the directory if it is fully read, because a walk would otherwise keep one open for each level.
         let rest = (first.len() == sorted_max).then_some(entries);
         Ok((first, rest))
     };
@@ -88,7 +88,7 @@ fn names(folder: &Path, sorted_max: usize) -> Result<Names, CommandError> {
     Ok(Box::new(first.into_iter().map(Ok).chain(rest)))
 }
 
-/// Spells the empty path as `.`.
+/// Returns `.` for the empty path, and any other path unchanged.
 fn shown(folder: &Path) -> &Path {
     if folder.as_os_str().is_empty() { Path::new(".") } else { folder }
 }
@@ -108,12 +108,12 @@ pub(crate) fn walk(root: PathBuf) -> ReceiverStream<Result<LocalEntry, CommandEr
 
 struct Walk {
     found: mpsc::Sender<Result<LocalEntry, CommandError>>,
-    /// Device and inode of every directory on the way down, to notice a loop of links.
+    /// The device and inode numbers of the directories on the current path, used to detect a loop of symbolic links.
     above: Vec<(u64, u64)>,
 }
 
 impl Walk {
-    /// Returns whether to continue.
+    /// Sends the entry at `path` and its descendants. Returns false if the receiver was dropped.
     fn visit(&mut self, path: PathBuf, relative: String) -> bool {
         let metadata = match fs::metadata(&path) {
             Ok(metadata) => metadata,

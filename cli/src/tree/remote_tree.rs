@@ -26,10 +26,10 @@ pub(crate) fn is_trash(folder: &FsPath, entry: &FileStatus) -> bool {
     folder.is_root() && entry.path == TRASH_NAME
 }
 
-/// The path of the entry `name` of `folder`.
+/// Returns the path of the entry `name` in the directory `folder`.
 ///
 /// # Errors
-/// If the namenode sent an invalid name.
+/// Fails if the namenode sent an invalid name.
 pub(crate) fn joined(folder: &FsPath, name: &str) -> Result<FsPath, CommandError> {
     folder.join(name).map_err(|error| CommandError::Unmet {
         what: format!("invalid name {name:?} in {folder}: {error}"),
@@ -37,10 +37,10 @@ pub(crate) fn joined(folder: &FsPath, name: &str) -> Result<FsPath, CommandError
     })
 }
 
-/// The status of each of `paths`, in order. A permission error affects only its own path.
+/// Returns the status of each of `paths`, in order. A permission error affects only its own path.
 ///
 /// # Errors
-/// If the cluster does not answer.
+/// Fails if the cluster does not respond.
 pub(crate) async fn look_at_all<P: AsRef<str>>(
     client: &Client,
     paths: &[P],
@@ -62,7 +62,7 @@ pub(crate) async fn look_at_all<P: AsRef<str>>(
     Ok(found)
 }
 
-/// The entries of a directory; their paths are their names.
+/// A stream of a directory's entries. The `path` of each is only its name.
 type Entries = BoxStream<'static, Result<FileStatus, CommandError>>;
 
 /// The entries of `folder` in the given order.
@@ -87,7 +87,7 @@ pub(crate) struct RemoteWalk {
 }
 
 impl RemoteWalk {
-    /// Starts with `entry` itself, at level 0.
+    /// Starts a walk that returns `entry` itself first, at level 0.
     pub(crate) fn new(client: &Client, entry: RemoteEntry) -> Self {
         Self {
             client: client.clone(),
@@ -160,7 +160,7 @@ impl RemoteWalk {
 }
 
 impl RemoteEntry {
-    /// The part of the path below `root`, `/` between the names; empty for `root` itself.
+    /// Returns the `/`-separated path relative to `root`, which is empty for `root` itself.
     pub(crate) fn relative_to(&self, root: &FsPath) -> &str {
         let rest = self.path.as_str().strip_prefix(root.as_str()).unwrap_or_default();
         rest.trim_start_matches('/')

@@ -12,22 +12,23 @@ use crate::transfer::destination::remote_path;
 use crate::tree::expansion::expand;
 use crate::tree::glob::has_bracketed_name;
 
-/// What a command does with a path. It decides which mistakes are refused or warned about.
+/// How a command uses a path. The role determines which likely mistakes cause an error or a warning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Only reads it.
+    /// The command only reads the path.
     Read,
-    /// Creates or adds to it, without destroying anything that a pattern matches.
+    /// The command creates or adds to the path, without destroying anything that a pattern matches.
     Write,
-    /// Copies or moves other entries into it, or to its name.
+    /// The path is the destination of a copy or move.
     Destination,
-    /// Copies the entries that it matches, which may overwrite others.
+    /// The command copies the entries that the path matches. `overwrites` is whether the copies may replace existing
+    /// files.
     Source { overwrites: bool },
-    /// Changes the entries that it matches.
+    /// The command modifies the entries that the path matches.
     Change,
-    /// Deletes or moves the entries that it matches.
+    /// The command deletes or moves the entries that the path matches.
     Remove,
-    /// Deletes entries in it that another directory lacks.
+    /// The path is the target of `sync --delete`, which deletes the entries in it that the source lacks.
     Mirror,
 }
 
@@ -39,7 +40,7 @@ pub(crate) type PathArgument<'a> = (Role, &'a mut String);
 /// Returns the home directory if any argument is relative to it.
 ///
 /// # Errors
-/// If a path is invalid or unsafe for its role, or the paths are in different clusters.
+/// Fails if a path is invalid or unsafe for its role, or if the paths are in different clusters.
 pub(crate) async fn resolve(
     session: &mut Session,
     mut arguments: Vec<PathArgument<'_>>,
@@ -83,7 +84,8 @@ pub(crate) async fn resolve(
     Ok(home)
 }
 
-/// Refuses ambiguous paths, and those that `./$NAME` and `hdfs://host$NAME` become if the variable is unset.
+/// Rejects ambiguous paths, and the paths that result from `./$NAME` or `hdfs://host$NAME` if the shell variable is
+/// unset.
 fn refuse_unsafe(
     role: Role,
     path: &ClusterPath<'_>,

@@ -17,10 +17,10 @@ pub(crate) struct Outcomes {
 }
 
 impl Outcomes {
-    /// Counts `result`, and returns its value. Reports a failure on standard error.
+    /// Counts `result` as a success or a failure, and returns its value. A failure is reported on standard error.
     ///
     /// # Errors
-    /// If standard output failed, which ends the command.
+    /// Fails if the error is a failure to write standard output, which ends the command.
     pub(crate) fn take<T>(
         &mut self,
         session: &Session,
@@ -75,7 +75,7 @@ impl Outcomes {
         self.look_at_first(2, session, found).await
     }
 
-    /// As [`look_ahead`](Self::look_ahead), for the first `count`.
+    /// Like [`look_ahead`](Self::look_ahead), but peeks at up to `count` entries.
     async fn look_at_first<T: Clone + 'static>(
         &mut self,
         count: usize,
@@ -120,7 +120,7 @@ impl Outcomes {
         }
     }
 
-    /// Adds what a transfer counted.
+    /// Adds the successes and failures of a transfer.
     pub(crate) fn add(&mut self, tally: Tally) {
         self.tally = self.tally.plus(tally);
     }
@@ -139,7 +139,7 @@ impl Outcomes {
 /// Checks that `entry` is a file.
 ///
 /// # Errors
-/// If it is a directory.
+/// Fails if it is a directory.
 pub(crate) fn must_be_file(action: &str, entry: &RemoteEntry) -> Result<(), CommandError> {
     if entry.status.is_dir() {
         return Err(CommandError::request(

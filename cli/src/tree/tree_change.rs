@@ -32,7 +32,7 @@ pub(crate) struct TreeArgs {
 /// and counted.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn change_each<R: Serialize + fmt::Display>(
     session: &mut Session,
     args: &TreeArgs,

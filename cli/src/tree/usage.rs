@@ -1,4 +1,5 @@
-//! Reads the usage totals and sets the policies of directories, for `du`, `count`, `quota` and `defaults`.
+//! Reads the usage totals of directories and sets their policies (quotas and storage defaults), for `du`, `count`,
+//! `quota` and `defaults`.
 
 use std::fmt::Display;
 use std::pin::pin;
@@ -15,10 +16,10 @@ use crate::tree::remote_tree::{RemoteEntry, joined};
 use crate::tree::sources::Outcomes;
 use crate::tree::tree_change::{CHANGES_MAX, change_apart};
 
-/// The usage of the entry and its subtree.
+/// Returns the usage of the entry and its subtree.
 ///
 /// # Errors
-/// If the namenode is too old to report it.
+/// Fails if the namenode is too old to report it.
 pub(crate) fn usage_of(entry: &RemoteEntry) -> Result<DirectoryTotals, CommandError> {
     let status = &entry.status;
     if !status.is_dir() {
@@ -34,10 +35,10 @@ pub(crate) fn usage_of(entry: &RemoteEntry) -> Result<DirectoryTotals, CommandEr
     Ok(DirectoryTotals { directories: below.directories.saturating_add(1), ..below })
 }
 
-/// The usage of a directory's subtree, excluding the directory itself.
+/// Returns the usage of a directory's subtree, excluding the directory itself.
 ///
 /// # Errors
-/// If it is a file, and as [`usage_of`].
+/// Fails if the entry is a file, and in the same cases as [`usage_of`].
 pub(crate) fn below(entry: &RemoteEntry) -> Result<DirectoryTotals, CommandError> {
     if !entry.status.is_dir() {
         return Err(CommandError::request(
@@ -54,7 +55,7 @@ pub(crate) fn below(entry: &RemoteEntry) -> Result<DirectoryTotals, CommandError
 /// Subtracts the trash from the `usage` of the root. Returns the usage of other entries unchanged.
 ///
 /// # Errors
-/// If the cluster does not answer.
+/// Fails if the cluster does not respond.
 pub(crate) async fn without_trash(
     client: &Client,
     entry: &RemoteEntry,
@@ -68,7 +69,7 @@ pub(crate) async fn without_trash(
     let found = found.map_err(CommandError::cluster("look at", &path))?;
     let Some(status) = found else { return Ok(usage) };
     let trash = usage_of(&RemoteEntry { path, status })?;
-    // The totals come from two separate requests.
+    // Subtract with saturation, because the two totals come from separate requests and may be inconsistent.
     Ok(DirectoryTotals {
         files: usage.files.saturating_sub(trash.files),
         directories: usage.directories.saturating_sub(trash.directories),
@@ -78,10 +79,10 @@ pub(crate) async fn without_trash(
     })
 }
 
-/// The ancestors of an entry, starting with the root.
+/// Returns the ancestors of an entry, starting with the root.
 ///
 /// # Errors
-/// If the cluster does not answer.
+/// Fails if the cluster does not respond.
 pub(crate) async fn above(
     client: &Client,
     entry: &RemoteEntry,
@@ -99,10 +100,10 @@ pub(crate) async fn above(
     Ok(entries.filter_map(|(path, status)| Some(RemoteEntry { path, status: status? })).collect())
 }
 
-/// Changes the policy of directories, and prints the resulting `record` of each.
+/// Changes the quotas or storage defaults of directories, and prints the resulting `record` of each.
 ///
 /// # Errors
-/// If the cluster cannot be reached or standard output fails.
+/// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn set_policy<R: Serialize + Display>(
     session: &mut Session,
     paths: &[String],

@@ -41,7 +41,7 @@ pub(crate) struct BackupArgs {
 /// A backup that was saved.
 #[derive(Debug, Serialize)]
 struct BackupRecord {
-    /// The local file.
+    /// Path of the local backup file.
     path: String,
     /// Size of the backup in bytes.
     bytes: u64,

@@ -1,4 +1,4 @@
-//! `stat --format`: the placeholders of `hdfs dfs -stat`.
+//! Expands the placeholders of `stat --format`, which are those of `hdfs dfs -stat`.
 
 use doldam_client::FileKind;
 

@@ -37,9 +37,9 @@ pub(super) struct TopRecord {
     calls_per_sec: Option<u64>,
     /// Recent latency of journal syncs, in microseconds.
     journal_sync_us: u64,
-    /// Blocks with fewer live replicas than wanted.
+    /// Number of under-replicated blocks.
     under_replicated: u64,
-    /// Blocks without any live good replica.
+    /// Number of blocks without a good live replica.
     missing: u64,
     /// Whether re-replication is paused because too many datanodes went offline together.
     repair_paused: bool,
@@ -47,9 +47,9 @@ pub(super) struct TopRecord {
     repairs_running: u64,
     /// Number of waiting transfers.
     repairs_waiting: u64,
-    /// Bytes to be copied.
+    /// Bytes that remain to be re-replicated.
     repair_todo_bytes: u64,
-    /// Bytes that were copied within the last minute.
+    /// Bytes that were re-replicated within the last minute.
     repair_minute_bytes: u64,
     /// Estimated time remaining, at the rate of the last minute; `None` if it is unknown or nothing is waiting.
     repair_estimate_ms: Option<u64>,
@@ -64,7 +64,7 @@ pub(super) struct TopRecord {
 /// A datanode in the view.
 #[derive(Debug, Serialize)]
 struct NodeRecord {
-    /// Its short id.
+    /// The datanode's short id.
     id: u32,
     /// `HOST:PORT` of its data transfer server.
     address: String,
@@ -88,7 +88,7 @@ struct NodeRecord {
     cut_off: bool,
     /// Number of its failed data directories.
     failed_folders: u64,
-    /// Bytes of its replicas.
+    /// Total size of its replicas in bytes.
     used: u64,
     /// Free space for new replicas.
     available: u64,

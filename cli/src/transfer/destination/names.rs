@@ -1,5 +1,5 @@
-//! The names that several sources get in one directory: none replaces what another of them brings there. What -f gives
-//! up is what was there before.
+//! Detects sources that would get the same name in the target directory, so that one source never overwrites another.
+//! `-f` permits overwriting only the files that existed before the command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -11,25 +11,25 @@ use crate::error::CommandError;
 use crate::tree::glob::is_pattern;
 use crate::tree::remote_tree::RemoteEntry;
 
-/// Names that are held at once; with their sources some 200 bytes each.
+/// The maximum number of names that are tracked. Each takes about 200 bytes, including its source path.
 const NAMES_MAX: usize = 1_000_000;
 
-/// What goes into a directory.
+/// A local or cluster entry that is copied or moved into a target directory.
 pub(crate) trait Source {
-    /// What it is there, and where it comes from.
+    /// Returns the name that this source gets in the target, and its own path.
     ///
     /// # Errors
-    /// If it cannot keep its name.
+    /// Fails if the source's name cannot be used in the target.
     fn claim(&self) -> Result<Claim, CommandError>;
 }
 
-/// A name that a source is to have in the target.
+/// The name that a source will have in the target directory.
 pub(crate) struct Claim {
-    /// Empty if the target takes the content of the source.
+    /// The name in the target. It is empty if only the source's contents are copied.
     pub(crate) name: String,
-    /// Where the source is.
+    /// The path of the source.
     pub(crate) path: PathBuf,
-    /// Whether it is a directory.
+    /// Whether the source is a directory.
     pub(crate) is_dir: bool,
 }
 
@@ -41,24 +41,26 @@ impl Source for RemoteEntry {
     }
 }
 
-/// The names in one target that sources of this command have.
+/// The names in the target directory that this command's sources have already claimed.
 pub(crate) struct Names {
     action: &'static str,
     target: PathBuf,
     replaces: bool,
     max: usize,
-    /// Whose they are, and whether that is a directory.
+    /// For each claimed name, the path of its source and whether that is a directory.
     taken: BTreeMap<String, (PathBuf, bool)>,
 }
 
 impl Names {
-    /// None so far. `action` is as in "cannot ... PATH"; `replaces` tells whether files in `target` may be replaced.
+    /// Creates an empty set. `action` is the verb for the message "cannot ACTION PATH". `replaces` is whether existing
+    /// files in `target` may be overwritten.
     pub(crate) fn new(action: &'static str, target: impl Into<PathBuf>, replaces: bool) -> Self {
         let target = target.into();
         Self { action, target, replaces, max: NAMES_MAX, taken: BTreeMap::new() }
     }
 
-    /// All that is `found` and has a name of its own. In the place of what has not there is an error.
+    /// Filters the sources in `found`: duplicates are dropped, and a source whose name collides with an earlier one
+    /// becomes an error.
     pub(crate) fn admit_all<S: Source + 'static>(
         mut self,
         found: LocalBoxStream<'static, Result<S, CommandError>>,
@@ -70,12 +72,13 @@ impl Names {
         admitted.boxed_local()
     }
 
-    /// Whether `source` is to go there: what is named twice does so once.
+    /// Claims the name of `source`. Returns false if the same source was already admitted, and fails if another source
+    /// has that name.
     fn admit(&mut self, source: &impl Source) -> Result<bool, CommandError> {
         let Claim { name, path, is_dir } = source.claim()?;
         let (action, shown) = (self.action, path.display());
         let first = match self.taken.get(&name) {
-            // What a source without a name brings may have any.
+            // The contents of a source without a name may collide with any other source.
             None if self.replaces && name.is_empty() => self.taken.values().next(),
             None if self.replaces => self.taken.get(""),
             first => first,
@@ -95,7 +98,8 @@ impl Names {
         if *first == path {
             return Ok(false);
         }
-        // Two directories become one. A file that is in both is refused where it is met, unless it may be replaced.
+        // Without `-f`, two directories can be merged: a file that is in both fails when it is copied, instead of being
+        // overwritten.
         if is_dir && *is_first_dir && !self.replaces {
             return Ok(true);
         }
@@ -110,7 +114,7 @@ impl Names {
     }
 }
 
-/// Whether all that is `typed` is in one directory, and so has different names.
+/// Whether `typed` is a single argument that matches entries of only one directory, so that their names cannot collide.
 pub(crate) fn are_apart(typed: &[impl AsRef<Path>]) -> bool {
     let [typed] = typed else { return false };
     let Some(typed) = typed.as_ref().to_str() else { return false };
@@ -119,7 +123,7 @@ pub(crate) fn are_apart(typed: &[impl AsRef<Path>]) -> bool {
     !is_pattern(folder) && name != "**"
 }
 
-/// Whether two of `typed` end alike, so that they may want the same name.
+/// Whether two arguments in `typed` have the same last component, so that their names may collide in the target.
 pub(crate) fn end_alike(typed: &[impl AsRef<Path>]) -> bool {
     let mut seen = BTreeSet::new();
     let mut names = typed.iter().filter_map(|typed| typed.as_ref().file_name());
@@ -154,7 +158,7 @@ mod tests {
         for replaces in [false, true] {
             let mut names = Names { max: 1, ..Names::new("copy", "/t", replaces) };
             assert!(names.admit(&file("/a/x")).unwrap());
-            // Where nothing may be replaced the target itself refuses a name that is taken.
+            // Without `-f`, an untracked name is safe, because creating a file fails if it already exists.
             assert_eq!(names.admit(&file("/a/y")).is_err(), replaces);
             assert!(names.admit(&file("/b/x")).is_err());
         }

@@ -1,5 +1,5 @@
-//! Directories get what they keep when all that goes into them is there. Before, they might refuse the rest, and each
-//! new name would change their time.
+//! Delays setting a directory's preserved attributes until all its contents are copied. If they were set earlier, the
+//! permissions could block the remaining copies, and each new entry would change the modification time.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -14,37 +14,39 @@ use crate::error::CommandError;
 use crate::exit_code::Tally;
 use crate::output::messages::Messages;
 
-/// Held by whatever goes into a directory, until it is there. Nothing is ever sent.
+/// A guard that each entry holds until it is copied, to delay setting its directory's attributes. No message is ever
+/// sent: the channel closes when the last guard is dropped.
 pub(crate) type DirectoryGuard = mpsc::Sender<Infallible>;
 
-/// Directories that are being filled.
+/// The stream of directories that a walk has entered, and whose attributes are still to be set.
 pub(crate) type Filling<T> = UnboundedReceiverStream<Directory<T>>;
 
-/// A directory that is being filled.
+/// A directory whose contents are still being copied.
 pub(crate) struct Directory<T> {
-    /// What it is finished with.
+    /// The attributes to set when its contents are copied.
     kept: T,
-    /// Ends when nobody is inside any more.
+    /// The channel that closes when all guards of this directory are dropped.
     inside: mpsc::Receiver<Infallible>,
-    /// It is itself in another.
+    /// The guard of its parent directory, which must be finished after this one.
     above: Option<DirectoryGuard>,
 }
 
-/// The directories that a walk is in, by their paths below its root.
+/// The directories that a walk has entered and not yet left, with their paths relative to the walk's root.
 pub(crate) struct DirectoryStack<T> {
     open: Vec<(String, DirectoryGuard)>,
     entered: mpsc::UnboundedSender<Directory<T>>,
 }
 
-/// A way for walks, one after the other, and the directories that they enter on it: for [`finish_beside`].
+/// Creates a directory stack, which successive walks can share, and the stream of directories entered on it. Pass the
+/// stream to [`finish_beside`].
 pub(crate) fn way<T>() -> (DirectoryStack<T>, Filling<T>) {
     let (entered, filling) = mpsc::unbounded_channel();
     (DirectoryStack { open: Vec::new(), entered }, UnboundedReceiverStream::new(filling))
 }
 
 impl<T> DirectoryStack<T> {
-    /// Goes on to the entry at `relative`, `/` between the names, and so out of the directories that this is not in.
-    /// Returns what the entry is to hold until it is there.
+    /// Moves to the entry at the `/`-separated path `relative`, leaving all directories that do not contain it. Returns
+    /// the guard that the entry must hold until it is copied.
     pub(crate) fn go_to(&mut self, relative: &str) -> Option<DirectoryGuard> {
         while self.open.pop_if(|(directory, _)| !is_in(relative, directory)).is_some() {}
         self.guard()
@@ -60,17 +62,18 @@ impl<T> DirectoryStack<T> {
         self.open.last().map(|(directory, _)| directory.as_str())
     }
 
-    /// Enters the directory at `relative`, to which it has gone; `kept` is what it is finished with.
+    /// Enters the directory at `relative`, after `go_to` has moved to it. `kept` holds the attributes to set when its
+    /// contents are copied.
     pub(crate) fn enter(&mut self, relative: &str, kept: T) {
         let above = self.guard();
         let (inside, everybody) = mpsc::channel(1);
         self.open.push((relative.to_owned(), inside));
-        // Where nobody finishes it any more the command is about to end.
+        // If the receiver is gone, the command is about to exit anyway.
         drop(self.entered.send(Directory { kept, inside: everybody, above }));
     }
 }
 
-/// Whether the entry at `relative` is in `directory`, or further down.
+/// Whether the entry at `relative` is a descendant of `directory`.
 fn is_in(relative: &str, directory: &str) -> bool {
     if directory.is_empty() {
         return !relative.is_empty();
@@ -78,11 +81,12 @@ fn is_in(relative: &str, directory: &str) -> bool {
     relative.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// Runs `transfer`, and beside it `finish` for each directory as soon as all in it is there, and finished as well. Says
-/// and counts what fails of it. Once only directories are left a cluster that is away is not asked for each of them.
+/// Runs `transfer`, and concurrently calls `finish` for each directory as soon as its files are copied and its
+/// subdirectories are finished. Failures of `finish` are reported and counted. If the cluster is unavailable after the
+/// transfer has ended, the remaining directories are skipped.
 ///
 /// # Errors
-/// As `transfer`.
+/// Returns the error of `transfer`.
 pub(crate) async fn finish_beside<T>(
     transfer: impl Future<Output = Result<Tally, CommandError>>,
     filling: Filling<T>,
@@ -93,7 +97,7 @@ pub(crate) async fn finish_beside<T>(
         let Directory { kept, mut inside, above } = directory;
         inside.recv().await;
         let finished = finish(kept).await;
-        // Not before: the one above may close the way to this one.
+        // Release the parent only now, because its final permissions may block access to this directory.
         drop(above);
         finished
     });
@@ -104,8 +108,8 @@ pub(crate) async fn finish_beside<T>(
         transferred
     };
     let count = async {
-        // No limit: one directory may have to wait for any number of others. There are as many as a walk is in, and
-        // those that the files on their way go into.
+        // Concurrency must be unlimited, because one directory may wait for any number of others. The number is still
+        // bounded: the directories that the walk is in, plus those with files in flight.
         let mut finished = pin!(finished.buffer_unordered(usize::MAX));
         let mut tally = Tally::default();
         while let Some(finished) = finished.next().await {
@@ -149,7 +153,7 @@ mod tests {
             way.go_to("a");
             way.enter("a", "/a");
             let within = way.go_to("a/b").unwrap();
-            // Past it, and past all that it is in.
+            // Leave `a` and its contents: `ab` is not inside it.
             way.go_to("ab");
             drop(way);
             for _ in 0..3 {

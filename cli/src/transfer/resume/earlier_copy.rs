@@ -1,8 +1,8 @@
-//! Whether a directory that is at the target now is what an earlier try has made of the source.
+//! Detects whether an existing target directory is a partial copy of the source from an earlier attempt.
 //!
-//! As with `cp`, a tree becomes the target if nothing is there, and goes into the target if a directory is. So the same
-//! command, given again, would begin a second copy inside of the first. With `--resume` a directory counts as the
-//! earlier copy if all that is in it is in the source, too, and the source's own name is not.
+//! As with `cp`, a tree becomes the target if that does not exist, and goes into the target if that is a directory.
+//! Repeating a command would therefore start a second copy inside the first. With `--resume`, a directory counts as the
+//! earlier copy if all its entries also exist in the source, and none has the source's own name.
 
 use std::path::Path;
 
@@ -12,13 +12,13 @@ use futures::StreamExt;
 use crate::error::CommandError;
 use crate::tree::remote_tree::RemoteEntry;
 
-/// Entries that are looked at: others are hardly of another kind.
+/// The maximum number of entries that are compared. Further entries are unlikely to change the result.
 const ENTRIES_MAX: usize = 1000;
 
-/// For a `put` of the local directory `source`, which is called `name`, to `target`.
+/// Whether the cluster directory `target` is an earlier upload of the local directory `source`, whose name is `name`.
 ///
 /// # Errors
-/// If the cluster does not answer.
+/// Fails if the cluster does not respond.
 pub(crate) async fn in_cluster(
     client: &Client,
     source: &Path,
@@ -40,10 +40,10 @@ pub(crate) async fn in_cluster(
     Ok(any)
 }
 
-/// For a `get` of the directory `source` to the local `target`.
+/// Whether the local directory `target` is an earlier download of the cluster directory `source`.
 ///
 /// # Errors
-/// If the cluster does not answer, or the target cannot be read.
+/// Fails if the cluster does not respond, or the target cannot be read.
 pub(crate) async fn on_this_machine(
     client: &Client,
     source: &RemoteEntry,

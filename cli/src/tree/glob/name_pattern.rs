@@ -7,7 +7,7 @@ const PATTERN_CHARS_MAX: usize = 1024;
 /// The maximum nesting of braces, which bounds the recursion.
 const NESTING_MAX: usize = 32;
 
-/// A pattern, ready to match names.
+/// A parsed glob pattern for a single name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NamePattern {
     alternatives: Vec<Vec<Token>>,
@@ -15,47 +15,47 @@ pub(crate) struct NamePattern {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Token {
-    /// This character.
+    /// Matches exactly this character.
     Literal(char),
-    /// One character.
+    /// `?`: matches any one character.
     AnyChar,
-    /// Any number of characters.
+    /// `*`: matches any number of characters.
     AnyRun,
-    /// One character in, or not in, these ranges.
+    /// `[...]`: matches one character in these ranges, or outside them if `negated`.
     Class { negated: bool, ranges: Vec<(char, char)> },
 }
 
 /// A syntax error in a pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadPattern {
-    /// `[` without its end.
+    /// A `[` without a closing `]`.
     #[error("`[` without `]`")]
     OpenClass,
-    /// `{` without its end.
+    /// A `{` without a closing `}`.
     #[error("`{{` without `}}`")]
     OpenBrace,
     /// A trailing backslash.
     #[error("nothing after `\\`")]
     OpenEscape,
-    /// A range from a later to an earlier character.
+    /// A range whose start is greater than its end, such as `[z-a]`.
     #[error("the range `{0}-{1}` is reversed")]
     BackwardRange(char, char),
-    /// More than [`ALTERNATIVES_MAX`].
+    /// The braces expand to more than [`ALTERNATIVES_MAX`] alternatives.
     #[error("braces expand to more than {ALTERNATIVES_MAX} alternatives")]
     TooManyAlternatives,
-    /// More than [`PATTERN_CHARS_MAX`].
+    /// The pattern is longer than [`PATTERN_CHARS_MAX`] characters.
     #[error("it has {0} characters; the limit is {PATTERN_CHARS_MAX}")]
     TooLong(usize),
-    /// More than [`NESTING_MAX`].
+    /// The braces are nested more than [`NESTING_MAX`] levels deep.
     #[error("braces are nested more than {NESTING_MAX} levels deep")]
     TooDeep,
 }
 
 impl NamePattern {
-    /// Reads `text`.
+    /// Parses a pattern.
     ///
     /// # Errors
-    /// If it is malformed.
+    /// Fails if the pattern is malformed or exceeds a limit.
     pub(crate) fn parse(text: &str) -> Result<Self, BadPattern> {
         let chars: Vec<char> = text.chars().collect();
         if chars.len() > PATTERN_CHARS_MAX {
@@ -78,7 +78,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Parses to the end of the pattern, or to the closing brace if `deep` is not 0.
+    /// Parses alternatives up to the end of the pattern or, inside braces, up to the closing brace. `deep` is the
+    /// nesting depth.
     fn alternatives(&mut self, deep: usize) -> Result<Vec<Vec<Token>>, BadPattern> {
         if deep > NESTING_MAX {
             return Err(BadPattern::TooDeep);
@@ -154,7 +155,7 @@ fn append(alternatives: &mut [Vec<Token>], token: &Token) {
     }
 }
 
-/// Every one of `heads` followed by every one of `tails`.
+/// Returns the Cartesian product: each of `heads` followed by each of `tails`.
 fn product(heads: &[Vec<Token>], tails: &[Vec<Token>]) -> Result<Vec<Vec<Token>>, BadPattern> {
     if heads.len().saturating_mul(tails.len()) > ALTERNATIVES_MAX {
         return Err(BadPattern::TooManyAlternatives);
@@ -163,7 +164,8 @@ fn product(heads: &[Vec<Token>], tails: &[Vec<Token>]) -> Result<Vec<Vec<Token>>
     Ok(pairs.map(|(head, tail)| [&head[..], &tail[..]].concat()).collect())
 }
 
-/// Runs in time proportional to the product of both lengths: a mismatch backtracks only to the last `*`.
+/// Whether `name` matches `tokens`. Takes time proportional to the product of their lengths, because a mismatch
+/// backtracks only to the last `*`.
 fn tokens_match(tokens: &[Token], name: &[char]) -> bool {
     let (mut token, mut char) = (0, 0);
     let mut retry: Option<(usize, usize)> = None;

@@ -21,8 +21,8 @@ use crate::tree::glob::{self, Step};
 /// A stream of paths and lookup failures. It may continue after a failure.
 pub(crate) type FoundPaths = LocalBoxStream<'static, Result<PathBuf, CommandError>>;
 
-/// Each path in `typed`, or its matches as a pattern if it does not exist. A directory comes before its contents, and
-/// names are sorted.
+/// Streams each path in `typed`. A path that does not exist is expanded as a pattern. A directory comes before its
+/// contents, and names are sorted.
 pub(crate) fn expand(typed: Vec<PathBuf>) -> FoundPaths {
     let (found, receiver) = mpsc::channel(FOUND_AHEAD_MAX);
     tokio::task::spawn_blocking(move || {
@@ -56,7 +56,7 @@ fn look_up(typed: PathBuf, found: &Sender) -> bool {
 struct Search<'a> {
     pattern: &'a Path,
     steps: Vec<Step>,
-    /// Whether the partial files of `get` match.
+    /// Whether the temporary files of unfinished downloads match.
     takes_partial: bool,
     open: Vec<Directory>,
     found: &'a Sender,
@@ -67,7 +67,7 @@ struct Search<'a> {
 /// A directory whose subtree may contain matches.
 struct Directory {
     path: PathBuf,
-    /// Device and inode.
+    /// The directory's device and inode numbers, used to detect a loop of symbolic links.
     identity: (u64, u64),
     /// The positions in the pattern at which matching continues. `**` makes several possible.
     ways: Vec<usize>,
@@ -127,7 +127,7 @@ impl<'a> Search<'a> {
         let metadata = match fs::metadata(shown(&path)) {
             Ok(metadata) if metadata.is_dir() => metadata,
             Ok(_) => return true,
-            // A dangling link, or deleted in the meantime.
+            // Skip a dangling link, or an entry that was deleted in the meantime.
             Err(error) if error.kind() == ErrorKind::NotFound => return true,
             Err(error) => return self.tell(Err(CommandError::local("read", path)(error))),
         };
@@ -155,7 +155,8 @@ impl<'a> Search<'a> {
     }
 }
 
-/// `name`, if it exists in `folder`. The directory is not listed, because it may be large or unreadable.
+/// Returns an iterator over just `name`, if it exists in `folder`. The directory is not listed, because it may be large
+/// or unreadable.
 fn only(folder: &Path, name: &str) -> Result<Names, CommandError> {
     let path = folder.join(name);
     match fs::symlink_metadata(&path) {
@@ -182,7 +183,7 @@ mod tests {
         folder
     }
 
-    /// What `pattern` finds in `folder`, by the names below it.
+    /// Returns the matches of `pattern` in `folder`, as relative paths.
     async fn found(folder: &Path, pattern: &str) -> Vec<String> {
         let found = expand(vec![folder.join(pattern)]).map(|found| match found {
             Ok(path) => path.strip_prefix(folder).unwrap().display().to_string(),
@@ -215,7 +216,7 @@ mod tests {
         symlink("b", folder.join("same")).unwrap();
         symlink("nowhere", folder.join("dangling")).unwrap();
         assert_eq!(found(folder, "**/*.gz").await, ["a.gz", "b/x.gz", "same/x.gz"]);
-        // The pattern says how often.
+        // Without `**`, a looping link is followed as many times as the pattern specifies.
         assert_eq!(found(folder, "*/a.gz").await, ["here/a.gz"]);
         assert_eq!(found(folder, "here/here/*.gz").await, ["here/here/a.gz"]);
     }
@@ -229,7 +230,7 @@ mod tests {
         let seen = found(folder, "**/*.gz").await;
         assert_eq!([&seen[0], &seen[2], &seen[3]], ["a.gz", "t\u{fffd}.gz", "z.gz"]);
         assert!(seen[1].starts_with("error: cannot read ") && seen[1].contains("loop"), "{seen:?}");
-        // What a broken transfer has left is no file, unless it is asked for.
+        // The temporary file of an interrupted download matches only a pattern that names such files explicitly.
         let nothing = found(folder, "*.doldam-part").await;
         assert!(nothing[0].ends_with("no local file matches"), "{nothing:?}");
         assert_eq!(found(folder, ".*.doldam-part").await, [".x.gz.doldam-part"]);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 type Record = (u128, Vec<u8>);
 type Run = Box<dyn Iterator<Item = io::Result<Record>> + Send>;
 
-/// Takes records in any order.
+/// Collects records in any order, and spills sorted runs to a temporary file.
 pub(crate) struct Sorter {
     run_bytes_max: usize,
     held: Vec<Record>,
@@ -24,7 +24,7 @@ pub(crate) struct Sorter {
 }
 
 impl Sorter {
-    /// Uses about `run_bytes_max` of memory, plus an 8 KiB buffer for each run.
+    /// Creates a sorter that uses about `run_bytes_max` of memory, plus an 8 KiB buffer for each run.
     pub(crate) fn new(run_bytes_max: usize) -> Self {
         Self { run_bytes_max, held: Vec::new(), held_bytes: 0, file: None, runs: Vec::new() }
     }
@@ -32,14 +32,14 @@ impl Sorter {
     /// Adds a record.
     ///
     /// # Errors
-    /// If the temporary file cannot be created or written. Records are then lost.
+    /// Fails if the temporary file cannot be created or written. Records are then lost.
     pub(crate) fn push(&mut self, key: u128, bytes: Vec<u8>) -> io::Result<()> {
         self.held_bytes += size_of::<Record>() + bytes.len();
         self.held.push((key, bytes));
         if self.held_bytes > self.run_bytes_max { self.write_run() } else { Ok(()) }
     }
 
-    /// The bytes of all records, the smallest key first.
+    /// Returns an iterator over the payloads of all records, in ascending key order.
     pub(crate) fn finish(mut self) -> Merge {
         self.held.sort_unstable();
         self.runs.push(Box::new(self.held.into_iter().map(Ok)));
@@ -97,7 +97,7 @@ impl Read for At {
 /// The merge of all runs. After an error, the rest of one run is missing.
 pub(crate) struct Merge {
     runs: Vec<Run>,
-    /// The next record of each run, and the number of that run.
+    /// The next record of each run, with the index of that run.
     heads: BinaryHeap<Reverse<(Record, usize)>>,
     /// Runs whose next record has not been read yet.
     to_read: Range<usize>,

@@ -18,12 +18,12 @@ const SORTED_BYTES_MAX: usize = 8 << 20;
 /// The sort key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum SortKey {
-    /// By name, as the cluster has them.
+    /// By name in byte order, as the cluster lists entries.
     #[default]
     Name,
-    /// The latest change first.
+    /// By modification time, newest first.
     Time,
-    /// The largest first.
+    /// By size, largest first.
     Size,
 }
 
@@ -56,7 +56,8 @@ impl Order {
                         let rank = self.rank(&entry, place);
                         if let Err(error) = encode(entry).and_then(|bytes| sorter.push(rank, bytes))
                         {
-                            // A partial result would be mistaken for the first entries overall.
+                            // Return no entries: a partial result would be mistaken for the start of the full sorted
+                            // listing.
                             failures.push(cannot_sort(error));
                             break None;
                         }
