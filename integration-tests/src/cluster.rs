@@ -1,21 +1,21 @@
-//! A cluster of real processes on this machine, in a folder of its own, that a test may hurt as it likes.
+//! A test cluster of real processes on this machine, in its own temporary directory, into which tests inject faults.
 //!
-//! Nothing here waits a fixed time: whatever must come true is asked for again and again until a deadline, and what
-//! the servers wrote is printed when it does not. All processes end when the [`Cluster`] is dropped.
+//! Nothing here sleeps for a fixed time. Each expected condition is polled until a timeout, and the server logs are
+//! printed if the timeout expires. All processes are killed when the [`Cluster`] is dropped.
 //!
-//! * [`layout`]: what a cluster is like before it starts.
-//! * [`group`]: several namenodes.
-//! * [`security`]: credentials and join tokens.
-//! * [`fixture`]: data directories written by released versions.
-//! * [`process`]: one server: start, stop, `kill -9`, its log.
-//! * [`port`]: ports that no other test takes.
-//! * [`disk_fault`]: what is stored where, and flipping bits of it.
-//! * [`content`]: bytes that can be told from each other.
-//! * [`midway`]: to disturb a transfer when it has come far enough.
-//! * [`sandbox`]: a test in a world of its own, whose mounts and networks end with it.
-//! * [`mount`]: small disks, disks that fill up, disks that lose power.
-//! * [`network`]: hosts of their own, and the wires between them, to be cut one by one.
-//! * [`relay`]: a wire that is slow or silent, without any privilege.
+//! - [`layout`]: the configuration of a cluster before it starts.
+//! - [`group`]: clusters with several namenodes.
+//! - [`security`]: credentials and join tokens.
+//! - [`fixture`]: data directories written by released versions.
+//! - [`process`]: starts, stops and kills one server, and reads its log.
+//! - [`port`]: reserves ports so that no other test uses them.
+//! - [`disk_fault`]: finds replica files on disk and flips bits in them.
+//! - [`content`]: generates distinguishable test data from a seed.
+//! - [`midway`]: lets a test inject a fault once a transfer has reached a given byte count.
+//! - [`sandbox`]: runs a test in its own Linux namespaces, so its mounts and networks disappear when it ends.
+//! - [`mount`]: disks that are small, fill up or lose power.
+//! - [`network`]: gives each server its own host, with links that can be cut individually.
+//! - [`relay`]: a TCP proxy that delays or stalls traffic, and needs no privileges.
 
 pub mod content;
 pub mod disk_fault;
@@ -47,21 +47,22 @@ use network::{Host, Network};
 use port::ReservedPort;
 use process::Server;
 
-/// Longest wait for anything that takes the cluster a few seconds at most; generous, since machines are busy.
+/// The timeout for operations that normally take the cluster a few seconds at most. It is generous because test
+/// machines are busy.
 pub const DEADLINE: Duration = Duration::from_secs(90);
-/// Between two looks whether something has come true.
+/// The pause between two checks of an awaited condition.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A datanode: its server, its folders and its address, whether it runs or not.
+/// A datanode's process, data directories and address. The datanode may be running or stopped.
 #[derive(Debug)]
 pub struct Datanode {
-    /// The process.
+    /// The datanode's process.
     pub server: Server,
-    /// Its first data folder, and the only one unless the [`Layout`] says otherwise.
+    /// The first data directory. It is the only one unless the [`Layout`] specifies more.
     pub dir: PathBuf,
-    /// All its data folders.
+    /// All of the datanode's data directories.
     pub dirs: Vec<PathBuf>,
-    /// `HOST:PORT` of its block stream server.
+    /// `HOST:PORT` on which the datanode serves block reads and writes.
     pub address: String,
     _port: Option<ReservedPort>,
 }
@@ -75,7 +76,7 @@ pub struct Cluster {
     pub namenodes: Vec<Namenode>,
     /// All datanodes ever added, in order.
     pub datanodes: Vec<Datanode>,
-    /// The network they are in, if they are not all on loopback.
+    /// The virtual network that connects the servers, or `None` if they all listen on loopback.
     pub network: Option<Network>,
     /// The credentials file with which clients and commands authenticate, once the cluster is secured.
     pub credentials: Option<PathBuf>,
@@ -93,12 +94,12 @@ impl Cluster {
         Self::start_as(Layout::new(datanodes)).await
     }
 
-    /// As [`start`](Self::start), a datanode in each of `racks`.
+    /// Like [`start`](Self::start), but starts one datanode for each entry of `racks`.
     pub async fn start_in_racks(racks: &[&str]) -> Self {
         Self::start_as(Layout::in_racks(racks)).await
     }
 
-    /// As [`start`](Self::start), in all detail.
+    /// Like [`start`](Self::start), but with the configuration in `layout`.
     pub async fn start_as(layout: Layout) -> Self {
         let dir = tempfile::Builder::new().prefix("doldam-test-").tempdir().unwrap();
         let settings = dir.path().join("config.toml");
@@ -139,7 +140,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts one more datanode, without waiting for it; returns its index.
+    /// Starts another datanode and returns its index. Does not wait for it to register.
     pub fn add_datanode(&mut self, rack: &str) -> usize {
         let index = self.datanodes.len();
         let namenode = self.address.clone();
@@ -147,8 +148,8 @@ impl Cluster {
         index
     }
 
-    /// As [`add_datanode`](Self::add_datanode), one that finds the namenode at `namenode`; others are told to find it
-    /// where `advertise` says, given its own address.
+    /// Like [`add_datanode`](Self::add_datanode), but the datanode connects to the address `namenode`. If `advertise`
+    /// is given, it maps the datanode's listen address to the address that the datanode advertises.
     pub fn add_datanode_with(
         &mut self,
         rack: &str,
@@ -175,22 +176,22 @@ impl Cluster {
         self.datanodes.push(Datanode { server, dir, dirs, address, _port: port });
     }
 
-    /// `HOST:PORT` of the namenode, or of all namenodes separated by commas.
+    /// Returns `HOST:PORT` of the namenode, or of all namenodes separated by commas.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// A folder for the files of the test.
+    /// Returns a temporary directory for the test's own files.
     pub fn folder(&self) -> &Path {
         self.dir.path()
     }
 
-    /// A client of its own; panics if the namenode does not answer.
+    /// Connects a new client. Panics if the namenode does not respond in time.
     pub async fn client(&self) -> Client {
         self.until("the namenode answers", || async { self.connect().await.ok() }).await
     }
 
-    /// Runs `doldam` with `arguments` against this cluster, to its end.
+    /// Runs `doldam` with `arguments` against this cluster and waits for it to exit.
     pub fn doldam<S: AsRef<std::ffi::OsStr>>(&self, arguments: &[S]) -> Output {
         let mut command = Command::new(process::binary());
         command.args(["--namenode", &self.address]).args(arguments);
@@ -199,7 +200,7 @@ impl Cluster {
         command.output().unwrap()
     }
 
-    /// As [`doldam`](Self::doldam); panics unless it exits with 0, and returns what it printed.
+    /// Like [`doldam`](Self::doldam), but returns the standard output, and panics unless the exit code is 0.
     pub fn doldam_ok<S: AsRef<std::ffi::OsStr> + std::fmt::Debug>(
         &self,
         arguments: &[S],
@@ -211,7 +212,7 @@ impl Cluster {
         printed
     }
 
-    /// What the namenode reports, or `None` while it does not answer.
+    /// Returns the namenode's cluster report, or `None` if the namenode does not respond.
     pub async fn report(&self) -> Option<ClusterReport> {
         let client = self.connect().await.ok()?;
         client.report().await.ok()
@@ -226,13 +227,14 @@ impl Cluster {
         .await;
     }
 
-    /// What `fsck` finds under `path`, each file with all its blocks.
+    /// Runs `fsck` on `path` and returns every file with all of its blocks, or `None` if the request fails.
     pub async fn fsck(&self, path: &str) -> Option<Vec<FsckFile>> {
         let client = self.connect().await.ok()?;
         client.fsck(path, false).try_collect().await.ok()
     }
 
-    /// Waits until every block under `path` has all its replicas, good and on live nodes, and none too many.
+    /// Waits until every block under `path` has exactly its configured number of replicas, all healthy and on live
+    /// datanodes.
     pub async fn wait_until_healed(&self, path: &str) -> Vec<FsckFile> {
         let what = format!("everything under {path} has its replicas");
         self.until(&what, || async {
@@ -241,8 +243,9 @@ impl Cluster {
         .await
     }
 
-    /// Waits until `doldam fsck` exits with `code` for what is under `path`: 0 if it finds nothing, 1 if it does. Any
-    /// datanode may be silent for a moment on a busy machine, and its replicas are missed then.
+    /// Waits until `doldam fsck` on `path` exits with `code`: 0 if it finds no problem, 1 otherwise. A single run is
+    /// not enough, because on a busy machine a datanode can be briefly unresponsive, and its replicas then count as
+    /// missing.
     pub async fn wait_until_fsck(&self, path: &str, code: i32) {
         self.until(&format!("`fsck {path}` exits with {code}"), || async {
             self.doldam(&["fsck", path]).status.code().filter(|found| *found == code)
@@ -250,7 +253,7 @@ impl Cluster {
         .await;
     }
 
-    /// Asks `question` again and again until it has an answer; panics with all logs if it has none in time.
+    /// Polls `question` until it returns `Some`. On timeout, panics and prints the cluster state and all server logs.
     pub async fn until<T, F: Future<Output = Option<T>>>(
         &self,
         what: &str,
@@ -270,12 +273,13 @@ impl Cluster {
         answer
     }
 
-    /// Index of the datanode at `address`.
+    /// Returns the index of the datanode at `address`.
     pub fn index_of(&self, address: &str) -> usize {
         self.datanodes.iter().position(|node| node.address == address).unwrap()
     }
 
-    /// For a failed test: what the namenode reports and what each server wrote last.
+    /// Describes the cluster for a failure message: the cluster report, up to three unhealthy files, and each
+    /// namenode's view of the group.
     async fn state(&self) -> String {
         let report = timeout(Duration::from_secs(5), self.report()).await.ok().flatten();
         let findings = timeout(Duration::from_secs(5), self.fsck("/")).await.ok().flatten();
@@ -301,12 +305,13 @@ impl Drop for Cluster {
     }
 }
 
-/// How many datanodes of a report are live.
+/// Counts the live datanodes in `report`.
 pub fn live(report: &ClusterReport) -> usize {
     report.datanodes.iter().filter(|node| node.node.state == NodeState::Live).count()
 }
 
-/// Whether each block has exactly the replicas it should have, all good and on live nodes.
+/// Returns whether each block of `file` has exactly its configured number of replicas, all healthy and on live
+/// datanodes.
 pub fn is_whole(file: &FsckFile) -> bool {
     let blocks_are_whole = file.blocks.iter().all(|block| {
         block.health == BlockHealth::Healthy
@@ -317,7 +322,7 @@ pub fn is_whole(file: &FsckFile) -> bool {
     file.health == BlockHealth::Healthy && blocks_are_whole
 }
 
-/// Where a server listens.
+/// Chooses a server's listen address: its host's address in `network`, or else a reserved loopback port.
 fn place(network: Option<&Network>, host: Host) -> (String, Option<ReservedPort>) {
     if let Some(network) = network {
         return (network.address(host), None);

@@ -1,12 +1,12 @@
 //! A small HDFS client that behaves like Hadoop's Java client on the wire, over any [`Net`].
 //!
-//! It starts no task, so a simulation can replay it. Unlike Java, it reports every response that violates the protocol
-//! as an [`Event::Violation`], even if a failover hides the damage.
+//! It spawns no tasks, so a simulation can replay it deterministically. Unlike the Java client, it reports every
+//! response that violates the protocol as an [`Event::Violation`], even if a failover hides the damage.
 //!
-//! * [`Client`]: calls to the namenodes, with retries and failover.
-//! * [`Reader`]: verifies CRCs and fails over between replicas.
-//! * [`Writer`]: cuts a file into packets; its `streamer` sends them and recovers the pipeline.
-//! * [`connection`] and [`encode`]: single messages, for tests that send what no client would.
+//! - [`Client`]: sends RPCs to the namenodes, with retries and failover.
+//! - [`Reader`]: verifies CRCs and fails over between replicas.
+//! - [`Writer`]: splits a file into packets. Its `streamer` sends them and recovers the pipeline.
+//! - [`connection`] and [`encode`]: send individual messages, for tests that send input that no real client would.
 
 pub mod connection;
 pub mod encode;
@@ -50,13 +50,13 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether a namenode threw an exception of this class.
+    /// Returns whether this is a namenode exception of the Java class `class`.
     pub fn is(&self, class: &str) -> bool {
         matches!(self, Self::Remote(exception) if exception.class == class)
     }
 }
 
-/// A path through the client that fault-free operation does not take, or takes rarely.
+/// A notable client event, such as a retry or a recovery, that occurs rarely or never without faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Event {
     /// A call was repeated and then succeeded.
@@ -67,7 +67,7 @@ pub enum Event {
     AbandonedBlock,
     /// A pipeline was set up to append to a block.
     Append,
-    /// The same, after a failed attempt.
+    /// A pipeline for an append was set up after an earlier attempt had failed.
     AppendRecovery,
     /// A pipeline was recovered in the middle of a block.
     StreamingRecovery,
@@ -85,7 +85,7 @@ pub enum Event {
     Violation,
 }
 
-/// Receives each event, with details for a log.
+/// A callback that receives each client event, with details for logging.
 pub type Observer = Rc<dyn Fn(Event, &str)>;
 
 /// The settings of a client.
@@ -95,9 +95,9 @@ pub struct Config {
     pub namenodes: Vec<String>,
     /// The effective user.
     pub user: String,
-    /// The longest silence of a server. Heartbeats and lease renewals come twice as often.
+    /// How long to wait for an unresponsive server. Heartbeats and lease renewals are sent at half this interval.
     pub timeout: Duration,
-    /// Closes the connection during one in so many calls, which forces a retry.
+    /// With `Some(n)`, the client closes the connection during a random one in `n` RPCs, which forces a retry.
     pub interrupts_one_call_in: Option<u64>,
     /// Whether a write continues if a failed datanode cannot be replaced. Java's default is to fail.
     pub is_best_effort: bool,
@@ -106,7 +106,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Java's defaults.
+    /// Returns a configuration with the Java client's defaults.
     pub fn new(namenodes: Vec<String>, user: &str) -> Self {
         Self {
             namenodes,
@@ -119,7 +119,7 @@ impl Config {
     }
 }
 
-/// One client id and one lease holder.
+/// An HDFS client, with its own RPC client id and lease holder name.
 pub struct Client {
     net: Arc<dyn Net>,
     random: Arc<dyn Random>,
@@ -128,14 +128,14 @@ pub struct Client {
     id: Bytes,
     name: String,
     next_call: Cell<i32>,
-    /// The position of the namenode that is called first.
+    /// The index in `config.namenodes` of the namenode that is tried first.
     active: Cell<usize>,
-    /// Connections for reuse, by address.
+    /// Idle connections that can be reused, each with its address.
     idle: RefCell<Vec<(String, Connection)>>,
 }
 
 impl Client {
-    /// A client that connects on demand.
+    /// Creates a client that connects on demand.
     pub fn new(
         net: Arc<dyn Net>,
         random: Arc<dyn Random>,
@@ -155,15 +155,15 @@ impl Client {
         }
     }
 
-    /// The name under which it holds leases.
+    /// Returns the client's lease holder name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The status of `path`, or `None` if it does not exist.
+    /// Returns the status of `path`, or `None` if it does not exist.
     ///
     /// # Errors
-    /// As [`call`](Self::call).
+    /// Fails in the same cases as [`call`](Self::call).
     pub async fn status(&self, path: &str) -> Result<Option<wire::FileStatus>, Error> {
         let request = wire::PathRequest { path: path.to_owned() };
         Ok(self.call::<wire::StatusResponse>("getFileInfo", &request).await?.status)
@@ -174,15 +174,15 @@ impl Client {
         let request = wire::RenewLeaseRequest { client: self.name.clone() };
         loop {
             sleep(self.config.timeout / 2).await;
-            // As in Java, a failure shows only when the lease is used.
+            // As in the Java client, a failed renewal is noticed only when the lease is next used.
             let _ = self.call::<wire::Empty>("renewLease", &request).await;
         }
     }
 
-    /// Takes the lease on `path` from its writer, and waits until the file is closed.
+    /// Recovers the lease on `path` from its writer, and waits until the file is closed.
     ///
     /// # Errors
-    /// If a call fails, or the file stays open for several timeouts.
+    /// Fails if an RPC fails, or if the file is still open after four times the configured timeout.
     pub async fn recover_lease(&self, path: &str) -> Result<(), Error> {
         const POLL_INTERVAL: Duration = Duration::from_millis(250);
         let request = wire::PathRequest { path: path.to_owned() };
@@ -204,7 +204,7 @@ impl Client {
         (self.observer)(event, details);
     }
 
-    /// Passes `error` on, after reporting it if a server is to blame.
+    /// Returns `error`, after reporting it to the observer if it is a protocol violation.
     fn note(&self, error: Error) -> Error {
         if let Error::Protocol(what) = &error {
             self.report(Event::Violation, what);
@@ -226,14 +226,14 @@ impl Client {
         self.idle.borrow_mut().push((address.to_owned(), connection));
     }
 
-    /// The start of an operation on `block`.
+    /// Builds the header of a data transfer operation on `block`.
     pub fn header(&self, block: &wire::Block, token: &wire::Token) -> wire::ClientHeader {
         let base = wire::BlockHeader { block: block.clone(), token: Some(token.clone()) };
         wire::ClientHeader { base, client: self.name.clone() }
     }
 }
 
-/// `HOST:PORT` of a datanode's data transfer port.
+/// Returns `HOST:PORT` of a datanode's data transfer port.
 pub fn address_of(node: &wire::Datanode) -> String {
     format!("{}:{}", node.id.ip, node.id.transfer_port)
 }

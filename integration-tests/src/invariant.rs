@@ -1,13 +1,13 @@
-//! What must hold after every step of a simulation, seen from outside and above.
+//! The invariants of a simulation. They are checked with direct access to all simulated servers and disks.
 //!
-//! | property | file |
+//! | Invariant | Module |
 //! |---|---|
-//! | of every block of an acknowledged file there is a good copy on some disk | [`acknowledged_bytes_exist`] |
-//! | each namenode's tables agree with each other | [`namenode_state_is_sound`] |
-//! | members agree on votes, leaders, committed entries and tables; checked at each event | [`members_agree`] |
-//! | a deposed leader registers no datanode; checked by a probe | [`deposed_leaders_are_fenced`] |
-//! | no server piles up work | [`work_is_bounded`] |
-//! | after all healed, disks hold what the namenode lists and nothing else | [`replicas_converge`] |
+//! | Every block of an acknowledged file has an intact copy on some disk | [`acknowledged_bytes_exist`] |
+//! | Each namenode's tables agree with each other | [`namenode_state_is_sound`] |
+//! | Members agree on votes, leaders, committed entries and tables; checked at each event | [`members_agree`] |
+//! | A deposed leader registers no datanode; checked by a probe | [`deposed_leaders_are_fenced`] |
+//! | No server accumulates tasks without bound | [`work_is_bounded`] |
+//! | After recovery, the disks hold exactly the replicas that the namenode lists | [`replicas_converge`] |
 
 pub mod acknowledged_bytes_exist;
 pub mod deposed_leaders_are_fenced;
@@ -23,34 +23,34 @@ use crate::simulation::Violation;
 use crate::simulation::disk::Seen;
 use crate::simulation::world::World;
 
-/// Checks what must hold at any time.
+/// Checks the invariants that must hold after every step.
 ///
 /// # Errors
-/// Names the first that does not.
+/// Returns the first violated invariant.
 pub fn check(world: &World) -> Result<(), Violation> {
     namenode_state_is_sound::check(world)?;
     work_is_bounded::check(world)?;
     acknowledged_bytes_exist::check(world)
 }
 
-/// The bytes of a replica on a disk.
+/// One replica's data file on a simulated disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Copy {
-    /// Whose disk, by its position among the servers.
+    /// The index in `World::servers` of the datanode that stores the file.
     pub server: usize,
-    /// The file, and what two names of one file have in common.
+    /// The path of the data file.
     pub path: PathBuf,
-    /// See `path`.
+    /// The file's inode id, which all hard links to the file share.
     pub file: u64,
-    /// Of its bytes.
+    /// The hash of the replica's bytes.
     pub hash: blake3::Hash,
-    /// Whether these are bytes of a block that a client wrote.
+    /// Whether the bytes match a block that a client wrote.
     pub is_good: bool,
-    /// Whether a power loss would change nothing.
+    /// Whether the bytes would survive a power failure.
     pub is_durable: bool,
 }
 
-/// The hashes of all blocks in the logs of all datanodes.
+/// Returns the hashes of all blocks in the small-block logs of all datanodes.
 pub fn logged_copies(world: &World) -> BTreeSet<[u8; 32]> {
     let mut logged = BTreeSet::new();
     let mut known = world.logged.borrow_mut();
@@ -72,14 +72,14 @@ pub fn logged_copies(world: &World) -> BTreeSet<[u8; 32]> {
     logged
 }
 
-/// The hashes of all replicas on all disks, good or in quarantine.
+/// Returns the hashes of all replica files on all disks, including quarantined ones.
 pub fn replica_hashes(world: &World) -> BTreeSet<[u8; 32]> {
     let mut hashes = BTreeSet::new();
     each_replica(world, |_, _, _, hash| _ = hashes.insert(*hash.as_bytes()));
     hashes
 }
 
-/// All replicas on all disks, good or in quarantine, by their names.
+/// Returns all replica files on all disks, including quarantined ones, grouped by file name without extension.
 pub fn replica_copies(world: &World) -> BTreeMap<String, Vec<Copy>> {
     let mut copies: BTreeMap<String, Vec<Copy>> = BTreeMap::new();
     let contents = world.contents.borrow();
@@ -96,7 +96,7 @@ pub fn replica_copies(world: &World) -> BTreeMap<String, Vec<Copy>> {
     copies
 }
 
-/// Shows of each replica its server, its file, its length and the hash of its bytes.
+/// Calls `see` for each replica with its server index, its file, its length and the hash of its bytes.
 fn each_replica(world: &World, mut see: impl FnMut(usize, &Seen<'_>, u64, blake3::Hash)) {
     let has_replicas = |folder: &Path| {
         folder.iter().nth(2).is_some_and(|place| place == "blocks" || place == "quarantine")
@@ -107,7 +107,8 @@ fn each_replica(world: &World, mut see: impl FnMut(usize, &Seen<'_>, u64, blake3
     {
         server.machine.each_file(has_replicas, |seen| {
             let Some(stem) = seen.name.strip_suffix(".data") else { return };
-            // What was appended to it may be in the same file behind its end.
+            // Take the length from the file name, because an append may have added bytes to the same file after the
+            // replica's end.
             let length = stem.rsplit('_').next().and_then(|length| length.parse().ok());
             let length: u64 = length.unwrap_or(u64::MAX);
             let (file, version) = seen.version();

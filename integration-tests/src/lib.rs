@@ -1,12 +1,12 @@
-//! Whole-cluster tests of Doldam: what they share. See `docs/testing.md` for what runs where.
+//! Shared code for Doldam's whole-cluster tests. `docs/testing.md` describes the test suites.
 //!
-//! * [`cluster`]: real processes to start, kill and damage.
-//! * [`hadoop_client`]: an HDFS client that behaves like Hadoop's.
-//! * [`oracle`]: what clients were promised, and whether it held.
-//! * [`workload`]: clients that write, read, rename and delete, and tell the oracle.
-//! * `simulation`: a whole cluster in one process under one seed; `invariant`: what must hold in it (feature
-//!   `simulation`).
-//! * [`parser`]: every parser of bytes that come from outside, for the fuzz targets and for `tests/parsers.rs`.
+//! - [`cluster`]: starts, kills and damages real server processes.
+//! - [`hadoop_client`]: an HDFS client that behaves like Hadoop's.
+//! - [`oracle`]: tracks the guarantees given to clients and checks that they hold.
+//! - [`workload`]: clients that write, read, rename and delete files, and report each operation to the oracle.
+//! - `simulation`: runs a whole cluster in one process, determined by one seed. `invariant` has the checks for it. Both
+//!   need the feature `simulation`.
+//! - [`parser`]: entry points to every parser of external input, for the fuzz targets and `tests/parsers.rs`.
 
 #![expect(clippy::missing_panics_doc, reason = "in tests a panic is a finding")]
 #![expect(clippy::unwrap_used, reason = "in tests a panic is a finding")]

@@ -1,17 +1,18 @@
-//! The oracle: what clients were promised, and whether it held.
+//! The test oracle, which tracks the guarantees given to clients and checks that they hold.
 //!
-//! It knows nothing of servers, processes or time: it is told what a client is about to do, what it was answered,
-//! and what it saw. A change whose answer never came counts as "may have happened", never as "did not".
+//! The oracle knows nothing about servers, processes or time. Each client reports the operation that it is about to
+//! start, the response that it got, and the data that it read. A change without a response counts as "may have
+//! happened", never as "did not happen".
 //!
-//! Each path has one actor at a time that changes it, and that waits for one answer before it does the next; any
-//! number of others may read. That is what makes every verdict certain: of all that a path could hold, only what
-//! that actor was doing is ever open.
+//! Only one client at a time changes a path, and it waits for each response before it starts the next change. Any
+//! number of other clients may read the path. This makes every verdict definite: the only uncertainty about a path is
+//! the outcome of that one client's current change.
 //!
-//! * [`history`]: changes and their answers; what each path may hold, and from when to when.
-//! * [`visibility`]: what a reader may see while changes are under way.
-//! * [`durability`]: what must be there at the end, whole; nothing else.
-//! * [`stream`]: what may be seen of files that are flushed, written on and cut, whoever does it; the simulator has the
-//!   same rules.
+//! - [`history`]: records changes and their outcomes, and derives which contents each path may have during which
+//!   period.
+//! - [`visibility`]: checks reads that run concurrently with changes.
+//! - [`durability`]: checks that at the end all acknowledged files are intact, and that no other files exist.
+//! - [`stream`]: checks reads of files that any client flushes, appends to and truncates. The simulator uses it too.
 
 pub mod durability;
 pub mod history;
@@ -23,12 +24,12 @@ mod tests;
 
 pub use history::{Change, Content, History, Ticket};
 
-/// A promise that did not hold.
+/// A violated guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Where.
+    /// The affected path.
     pub path: String,
-    /// What was promised and what was seen instead.
+    /// A description of the expected and the observed state.
     pub what: String,
 }
 

@@ -1,8 +1,8 @@
-//! Every parser of bytes that come from a peer, a disk or a user, as a function of bytes alone.
+//! Fuzzing entry points for every parser of input from a peer, a disk or a user. Each is a function of a byte slice.
 //!
-//! A parser is fed here as `fuzz/fuzz_targets/<name>.rs` feeds it, so the committed corpus and random changes of it
-//! run as plain tests too (`tests/parsers.rs`). A function may panic only for a bug: when the parser panics, breaks
-//! one of its limits, or does not get back what it wrote.
+//! The fuzz targets in `fuzz/fuzz_targets/<name>.rs` call the same functions, so the committed corpus and random
+//! mutations of it also run as ordinary tests (`tests/parsers.rs`). A function may panic only if it finds a bug: the
+//! parser panics, exceeds one of its limits, or fails to read back its own output.
 
 mod folder;
 mod hadoop;
@@ -36,15 +36,15 @@ pub use text::{name_pattern, quantity};
 /// One parser under test.
 #[derive(Debug, Clone, Copy)]
 pub struct Parser {
-    /// Name of its fuzz target and of its folder in the corpus.
+    /// The name of the parser's fuzz target and of its corpus directory.
     pub name: &'static str,
-    /// Parses and checks what must hold of the result.
+    /// Parses one input and asserts the properties that the result must have.
     pub feed: fn(&[u8]),
-    /// Good input of every kind, from which the corpus starts.
+    /// Generates the initial corpus, with valid inputs of every kind.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
-/// All of them.
+/// All parsers under test.
 pub const PARSERS: &[Parser] = &[
     Parser { name: "frame_header", feed: frame_header, seeds: stream::frame_header_seeds },
     Parser { name: "handshake", feed: handshake, seeds: stream::handshake_seeds },

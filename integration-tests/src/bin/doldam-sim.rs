@@ -1,4 +1,5 @@
-//! Runs simulations by hand: `doldam-sim --seed N [--trace]` replays one, `--seeds A..B` runs many.
+//! Runs simulations from the command line: `doldam-sim --seed N [--trace]` replays one seed, and `--seeds A..B` runs a
+//! range of seeds.
 
 use std::ops::Range;
 use std::process::ExitCode;
@@ -22,14 +23,15 @@ doldam-sim: a whole cluster under one seed
   --bug NAME     plant a bug
 ";
 
-/// What the command line asks for.
+/// The parsed command line.
 struct Asked {
     seeds: Range<u64>,
     trace: bool,
     options: Options,
 }
 
-/// `None` for anything that is not understood: a run of no seeds, or without the bug that was meant, would pass.
+/// Parses the command line. Returns `None` for any invalid argument, because a run with no seeds, or without the
+/// intended bug, would pass unnoticed.
 fn parse(mut words: impl Iterator<Item = String>) -> Option<Asked> {
     let mut asked = Asked { seeds: 0..0, trace: false, options: Options::new(0) };
     while let Some(word) = words.next() {

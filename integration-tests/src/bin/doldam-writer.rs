@@ -1,10 +1,11 @@
-//! A client that does what its standard input says, for storms that kill clients: `doldam-writer NAMENODE`.
+//! A client that executes instructions from its standard input, for chaos tests that kill clients. Usage:
+//! `doldam-writer NAMENODE`.
 
 use std::process::ExitCode;
 
 use doldam_integration_tests::workload::scripted_client::obey;
 
-// Threads of its own keep leases renewed while this one waits for the next line.
+// The runtime's worker thread keeps renewing leases while the main thread blocks on the next input line.
 #[tokio::main(worker_threads = 1)]
 async fn main() -> ExitCode {
     let Some(namenode) = std::env::args().nth(1) else {

@@ -1,4 +1,4 @@
-//! What a datanode has on disk, and damage to it.
+//! Finds and corrupts the files in a server's data directory.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -9,9 +9,9 @@ use doldam_client::BlockId;
 /// One of the two files of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaFile {
-    /// The bytes of the block.
+    /// The file that holds the block's data.
     Data,
-    /// Its checksum tree.
+    /// The file that holds the block's hash tree, like HDFS's `.meta` file.
     Sidecar,
 }
 
@@ -24,12 +24,12 @@ impl ReplicaFile {
     }
 }
 
-/// All files below `folder`.
+/// Lists all files under the directory `folder` recursively, sorted by path.
 pub fn files_below(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
-        // A running datanode may remove what was listed a moment ago.
+        // Ignore errors: a running datanode may delete an entry just after it was listed.
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             match entry.file_type() {
                 Ok(kind) if kind.is_dir() => folders.push(entry.path()),
@@ -42,7 +42,7 @@ pub fn files_below(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The file of a replica of `block` under a datanode's folder, if there is one.
+/// Finds the data or sidecar file of the replica of `block` in the data directory `folder`.
 pub fn replica_file(folder: &Path, block: BlockId, which: ReplicaFile) -> Option<PathBuf> {
     files_below(&folder.join("blocks")).into_iter().find(|path| {
         let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
@@ -52,7 +52,7 @@ pub fn replica_file(folder: &Path, block: BlockId, which: ReplicaFile) -> Option
     })
 }
 
-/// Bytes of all block files below a datanode's folder.
+/// Returns the total size of all block data files in the data directory `folder`.
 pub fn stored_bytes(folder: &Path) -> u64 {
     let files = files_below(folder);
     let data = files.iter().filter(|path| path.extension().is_some_and(|end| end == "data"));
@@ -73,7 +73,8 @@ pub fn damage_text(folder: &Path, text: &str) {
     assert!(flipped > 0, "no file below {} contains {text:?}", folder.display());
 }
 
-/// Flips the lowest bit of the byte at `offset` in place, as a failing disk does: behind the back of the server.
+/// Flips the lowest bit of the byte at `offset` in place. This simulates disk corruption of which the server is
+/// unaware.
 pub fn flip_bit(path: &Path, offset: u64) {
     let file = OpenOptions::new().read(true).write(true).open(path).unwrap();
     let mut byte = [0];

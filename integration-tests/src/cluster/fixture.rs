@@ -6,31 +6,31 @@ use std::process::Command;
 
 use super::layout::Layout;
 
-/// The racks of a fixture's datanodes, in order.
+/// The rack of each datanode in a fixture, by datanode index.
 const RACKS: [&str; 3] = ["/r1", "/r1", "/r2"];
 
 /// An archive of the data directories of a namenode, or a group of three, and of three datanodes.
 #[derive(Debug, Clone)]
 pub struct Fixture {
-    /// Such as `fixtures/c489dad/clean.tar.gz`.
+    /// The path of the archive, such as `fixtures/c489dad/clean.tar.gz`.
     pub archive: PathBuf,
     /// A JSON file of commands, with the records that the release printed for them.
     pub expectations: PathBuf,
 }
 
 impl Fixture {
-    /// The fixture of `release` in `state`, which is `clean`, `killed` or `group`.
+    /// Returns the fixture of `release` in `state`, which is `clean`, `killed` or `group`.
     pub fn new(release: &str, state: &str) -> Self {
         let stem = directory().join(release).join(state);
         Self { archive: stem.with_extension("tar.gz"), expectations: stem.with_extension("json") }
     }
 
-    /// The metadata backup that was taken with the fixture, if its release had backups.
+    /// Returns the path of the metadata backup that was taken with the fixture, if its release supported backups.
     pub fn backup(&self) -> Option<PathBuf> {
         Some(self.expectations.with_extension("backup")).filter(|path| path.exists())
     }
 
-    /// The fixture in `state` of every release that has one, sorted by name.
+    /// Returns the fixture in `state` of every release that has one, sorted by release name.
     pub fn all(state: &str) -> Vec<Self> {
         let entries = fs::read_dir(directory()).unwrap().map(|entry| entry.unwrap());
         let mut releases: Vec<String> = entries
@@ -59,7 +59,7 @@ impl Fixture {
     }
 }
 
-/// The directory that has a subdirectory for each release.
+/// Returns the fixtures directory, which has a subdirectory for each release.
 pub fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures")
 }

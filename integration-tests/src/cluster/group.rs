@@ -17,17 +17,17 @@ use super::port::ReservedPort;
 use super::process::Server;
 use super::{Cluster, place, server_command};
 
-/// The longest wait for a namenode's view. A frozen namenode never responds.
+/// The timeout for requesting a namenode's view of the group. A frozen namenode never responds.
 pub(super) const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The directory and the addresses of a namenode, whether it runs or not.
+/// A namenode's data directory and addresses. The namenode may be running or stopped.
 #[derive(Debug)]
 pub struct Namenode {
-    /// Its data directory.
+    /// The namenode's data directory.
     pub dir: PathBuf,
     /// `HOST:PORT` for clients, datanodes and other namenodes.
     pub address: String,
-    /// `HOST:PORT` of its web UI, unless it is the first namenode of a layout without a group.
+    /// `HOST:PORT` of the namenode's web UI. `None` for the first namenode if the layout specifies no group.
     pub http: Option<String>,
     host: Host,
     _ports: [Option<ReservedPort>; 2],
@@ -55,12 +55,12 @@ impl Namenode {
         command
     }
 
-    /// A gRPC channel to this namenode alone: it neither retries nor follows the leader.
+    /// Opens a gRPC channel to this namenode only. The channel neither retries nor follows the leader.
     pub async fn channel(&self) -> Option<Channel> {
         Endpoint::from_shared(format!("http://{}", self.address)).unwrap().connect().await.ok()
     }
 
-    /// Its own view of the group, or `None` if it does not respond.
+    /// Returns this namenode's own view of the group, or `None` if it does not respond.
     pub async fn view(&self) -> Option<Group> {
         let request = async {
             let mut service = MemberServiceClient::new(self.channel().await?);
@@ -87,7 +87,7 @@ impl Cluster {
         index
     }
 
-    /// The process of a namenode.
+    /// Returns the process of the namenode with `index`.
     pub fn server(&mut self, index: usize) -> &mut Server {
         match index.checked_sub(1) {
             None => &mut self.namenode,
@@ -95,12 +95,12 @@ impl Cluster {
         }
     }
 
-    /// The command that starts a namenode without `--join`.
+    /// Builds the command that starts a namenode without `--join`.
     pub fn namenode_command(&self, index: usize) -> Command {
         self.namenodes[index].command(self.network.as_ref(), &self.settings)
     }
 
-    /// The command that starts a namenode with `--join` for all others.
+    /// Builds the command that starts a namenode with a `--join` argument for every other namenode.
     pub fn join_command(&self, index: usize) -> Command {
         let mut command = self.namenode_command(index);
         for (_, other) in self.namenodes.iter().enumerate().filter(|(other, _)| *other != index) {
@@ -134,8 +134,8 @@ impl Cluster {
     }
 
     async fn wait_for_agreement(&self, members: &[usize], holds: impl Fn(&Group) -> bool) -> usize {
-        // The term, and the index that its leader had applied when it was first seen. Under load, the present index is
-        // a goal that followers might never be seen to reach.
+        // Holds the term, and the index that its leader had applied when the term was first seen. The goal is fixed
+        // because, under load, followers might never be seen to reach the leader's current index.
         let goal = Mutex::new(None);
         self.until(&format!("the namenodes {members:?} agree and have caught up"), || async {
             let views = join_all(members.iter().map(|index| self.view_of(*index))).await;
@@ -160,7 +160,7 @@ impl Cluster {
         .await
     }
 
-    /// For a failed test: the view of each namenode of a group.
+    /// Describes each namenode's view of the group, for a failure message.
     pub(super) async fn describe_views(&self) -> String {
         if self.added.is_empty() {
             return String::new();

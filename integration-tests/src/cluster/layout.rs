@@ -1,11 +1,11 @@
-//! What a cluster is like before it starts.
+//! The configuration of a test cluster before it starts.
 
 use std::path::PathBuf;
 
 use super::network::Network;
 
-/// Timings of the test clusters: short, but with room for a busy machine. Logs are small: each is written in full
-/// when it is made, and a test is to reach its end.
+/// The default settings of test clusters. Timeouts are short but allow for a busy machine. Log segments are small,
+/// because each is written in full when it is created, and so that tests reach the end of a segment.
 const SETTINGS: &str = "\
 [datanode]
 small_log_bytes = \"2MiB\"
@@ -17,11 +17,11 @@ dead_after = \"4s\"
 block_report_interval = \"2s\"
 ";
 
-/// For tests that wait until nothing unneeded is left: a write that was given up while the namenode was down ends with
-/// its lease only.
+/// Short lease limits, for tests that wait until all unneeded replicas are deleted. A write that was aborted while the
+/// namenode was down is cleaned up only when its lease expires.
 pub const SHORT_LEASES: &str = "lease_soft = \"5s\"\nlease_hard = \"15s\"";
 
-/// Where servers keep their data, how they are set, and which network they are in.
+/// Describes a cluster to start: the servers' data directories, settings and network.
 #[derive(Debug)]
 #[must_use = "nothing starts before `Cluster::start_as`"]
 pub struct Layout {
@@ -35,12 +35,12 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// So many datanodes in one rack, each with a folder in a place for temporary files, all on loopback.
+    /// Creates a layout with `datanodes` datanodes in one rack, all on loopback, each with a temporary data directory.
     pub fn new(datanodes: usize) -> Self {
         Self::in_racks(&vec!["/r1"; datanodes])
     }
 
-    /// As [`new`](Self::new), a datanode in each of `racks`.
+    /// Like [`new`](Self::new), but with one datanode for each entry of `racks`.
     pub fn in_racks(racks: &[&str]) -> Self {
         Self {
             racks: racks.iter().map(|rack| (*rack).to_owned()).collect(),
@@ -66,7 +66,7 @@ impl Layout {
         self
     }
 
-    /// With the settings that servers have unless they are told otherwise.
+    /// Uses the servers' built-in default settings instead of the shortened test settings.
     pub fn as_shipped(mut self) -> Self {
         "[datanode]\n[namenode]\n".clone_into(&mut self.settings);
         self
@@ -78,25 +78,26 @@ impl Layout {
         self
     }
 
-    /// Secures the cluster. Clients and commands act as `admin`.
+    /// Enables TLS and authentication. Clients and commands act as the user `admin`.
     pub fn secure(mut self) -> Self {
         self.is_secure = true;
         self
     }
 
-    /// The namenode keeps its state here.
+    /// Sets the namenode's data directory.
     pub fn namenode_dir(mut self, dir: PathBuf) -> Self {
         self.namenode_dir = Some(dir);
         self
     }
 
-    /// Data folders of one datanode after another; those that have none get one as usual.
+    /// Sets the data directories of each datanode, by index. Datanodes beyond the end of `dirs` get one temporary
+    /// directory.
     pub fn datanode_dirs(mut self, dirs: Vec<Vec<PathBuf>>) -> Self {
         self.datanode_dirs = dirs;
         self
     }
 
-    /// Each server gets a host of its own in `network`.
+    /// Runs each server on its own host in `network`.
     pub fn network(mut self, network: Network) -> Self {
         self.network = Some(network);
         self

@@ -1,4 +1,4 @@
-//! To disturb a transfer when it has come far enough.
+//! Lets a test inject a fault once a transfer has reached a given byte count.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use doldam_client::{PutOptions, WriteOptions};
 use tokio::sync::Notify;
 
-/// Tells a test when a transfer has come far enough to be disturbed.
+/// Notifies a test when a transfer has reached a given byte count.
 #[derive(Debug, Default)]
 pub struct Midway {
     bytes: AtomicU64,
@@ -14,7 +14,8 @@ pub struct Midway {
 }
 
 impl Midway {
-    /// For the transfer: [`reached`](Self::reached) returns once it has made `at_bytes`.
+    /// Returns a progress callback for the transfer. [`reached`](Self::reached) returns once the callback has counted
+    /// `at_bytes`.
     pub fn progress(self: &Arc<Self>, at_bytes: u64) -> doldam_client::Progress {
         let midway = Arc::clone(self);
         Arc::new(move |more| {
@@ -25,18 +26,18 @@ impl Midway {
         })
     }
 
-    /// Waits until the transfer is there.
+    /// Waits until the transfer has reached the byte count that was passed to `progress`.
     pub async fn reached(&self) {
         self.reached.notified().await;
     }
 
-    /// Bytes of the transfer so far.
+    /// Returns the number of bytes transferred so far.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 }
 
-/// A put in blocks of `block_bytes` that tells `progress`.
+/// Returns options for an upload that uses a block size of `block_bytes` and reports to `progress`.
 pub fn put_options(block_bytes: u64, progress: doldam_client::Progress) -> PutOptions {
     let create = WriteOptions { block_bytes: Some(block_bytes), ..WriteOptions::default() };
     PutOptions { create, progress: Some(progress), ..PutOptions::default() }

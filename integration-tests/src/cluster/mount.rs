@@ -1,5 +1,5 @@
-//! Small disks, disks that fill up, disks that lose power. Only inside a [`sandbox`](super::sandbox): its mounts end
-//! with it.
+//! Mounts test disks that are small, fill up or lose power. Use this only inside a [`sandbox`](super::sandbox), which
+//! removes the mounts when the test ends.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -7,23 +7,23 @@ use std::path::{Path, PathBuf};
 
 use super::sandbox::command;
 
-/// `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH`: the file system forgets at once, without writing anything,
-/// all that is not on its disk, its own log included, and refuses everything from then on. What testers of file systems
-/// use for a power cut.
+/// A Perl script that calls `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH`, the usual way to simulate a power
+/// failure in file system tests. The file system immediately discards everything that is not on disk, including
+/// unwritten parts of its own journal, and fails all further operations.
 const POWER_CUT: &str = "open(my $dir, '<', $ARGV[0]) or die \"$ARGV[0]: $!\"; \
                          my $flags = pack('I', 2); \
                          ioctl($dir, 0x8004587d, $flags) or die \"shutdown: $!\"";
 
-/// A disk with a file system, mounted.
+/// A mounted test file system.
 #[derive(Debug)]
 pub struct Disk {
     path: PathBuf,
-    /// What is mounted, if it outlives being unmounted.
+    /// The image file that backs the file system. `None` for an in-memory disk, which does not survive unmounting.
     image: Option<PathBuf>,
 }
 
 impl Disk {
-    /// A disk of `bytes` at `path`, in memory.
+    /// Mounts an in-memory file system of size `bytes` at `path`.
     pub fn in_memory(path: PathBuf, bytes: u64) -> Self {
         fs::create_dir_all(&path).unwrap();
         let size = format!("size={bytes},mode=755");
@@ -31,23 +31,23 @@ impl Disk {
         Self { path, image: None }
     }
 
-    /// A disk of `bytes` at `path`, with ext4 in the file `image`; mounted with `options`.
+    /// Creates an ext4 file system of size `bytes` in the file `image`, and mounts it at `path` with `options`.
     pub fn ext4(path: PathBuf, image: PathBuf, bytes: u64, options: &str) -> Self {
         fs::create_dir_all(&path).unwrap();
         File::create(&image).unwrap().set_len(bytes).unwrap();
-        // Nothing is kept back for root, whom the servers run as.
+        // Reserve no blocks for root, because the servers run as root.
         command("mkfs.ext4", &["-q", "-F", "-m", "0", text(&image)]);
         let disk = Self { path, image: Some(image) };
         disk.mount(options);
         disk
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Mounts it again after a power cut; the file system recovers as after any.
+    /// Remounts the disk after a simulated power failure. The file system recovers as it would after a real one.
     pub fn power_on(&self, options: &str) {
         command("umount", &[text(&self.path)]);
         self.mount(options);
@@ -59,23 +59,23 @@ impl Disk {
         command("mount", &["-t", "ext4", "-o", &options, text(image), text(&self.path)]);
     }
 
-    /// The power goes: all that was not synced is gone, everything fails until [`power_on`](Self::power_on).
+    /// Simulates a power failure: unsynced data is lost, and all operations fail until [`power_on`](Self::power_on).
     pub fn cut_power(&self) {
         command("perl", &["-e", POWER_CUT, text(&self.path)]);
     }
 
-    /// No more writes, as when the file system has found an error; it must be mounted with `errors=remount-ro`.
+    /// Makes all writes fail, as after a file system error. The disk must be mounted with `errors=remount-ro`.
     pub fn make_read_only(&self) {
-        // A plain change to read-only is refused while files are open for writing.
+        // A plain read-only remount is refused while files are open for writing.
         command("mount", &["-o", "remount,abort", text(&self.path)]);
     }
 
-    /// It is pulled out: whoever has a file open keeps that one, nobody finds another.
+    /// Simulates unplugging the disk: open files stay usable, but no path on the disk can be opened any more.
     pub fn pull_out(&self) {
         command("umount", &["--lazy", text(&self.path)]);
     }
 
-    /// Somebody else fills it to the last byte; free again when that is dropped.
+    /// Fills the disk completely with a file, as another program might. Dropping the result frees the space.
     pub fn fill(&self) -> Filling {
         let path = self.path.join("filling");
         let mut file = File::create(&path).unwrap();
@@ -89,13 +89,13 @@ impl Disk {
                 }
             }
         }
-        // Else it might be found out only later that some of it fits.
+        // Sync so that all space is allocated. Otherwise some space might turn out to be free later.
         file.sync_all().unwrap();
         Filling { path }
     }
 }
 
-/// A file that takes all the room of a [`Disk`].
+/// A file that occupies all free space of a [`Disk`] until it is dropped.
 #[derive(Debug)]
 pub struct Filling {
     path: PathBuf,

@@ -1,9 +1,9 @@
-//! Hosts of their own, and the wires between them, to be cut one by one. Only inside a [`sandbox`](super::sandbox): the
-//! network ends with it.
+//! A virtual network in which each server has its own host and each link can be cut individually. Use this only inside
+//! a [`sandbox`](super::sandbox), which removes the network when the test ends.
 //!
-//! Each server is in a network namespace with one address, all on one bridge; the test itself, and so every client, is
-//! at the bridge's address. A wire is cut where it ends: the receiver drops what comes from the other address, so
-//! that senders notice nothing, as with a real cut.
+//! Each server runs in a network namespace with one address, and all namespaces share one bridge. The test process, and
+//! therefore every client, uses the bridge's own address. A link is cut at the receiving end: the receiver drops
+//! packets from the sender's address, so the sender gets no error, as in a real network partition.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,21 +14,21 @@ const PREFIX: &str = "10.77.0";
 const PORT: u16 = 8020;
 const HTTP_PORT: u16 = 8021;
 
-/// Somebody with an address.
+/// A host in the virtual network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Host {
-    /// The test and its clients.
+    /// The host of the test process and its clients.
     Client,
     /// The first namenode.
     Namenode,
-    /// The namenode with this index, from 1 on. See [`Host::namenode`].
+    /// The namenode with this index, which is at least 1. See [`Host::namenode`].
     AddedNamenode(usize),
     /// The datanode with this index.
     Datanode(usize),
 }
 
 impl Host {
-    /// The host of the namenode with `index`.
+    /// Returns the host of the namenode with `index`.
     pub fn namenode(index: usize) -> Self {
         if index == 0 { Self::Namenode } else { Self::AddedNamenode(index) }
     }
@@ -53,19 +53,19 @@ impl Host {
     }
 }
 
-/// Namenodes, datanodes and clients, each on a host.
+/// A virtual network with one host for each namenode and datanode, and one for all clients.
 #[derive(Debug)]
 pub struct Network {
     hosts: Vec<Host>,
 }
 
 impl Network {
-    /// Hosts for a namenode and so many datanodes.
+    /// Creates hosts for one namenode and `datanodes` datanodes.
     pub fn build(datanodes: usize) -> Self {
         Self::with_namenodes(1, datanodes)
     }
 
-    /// Hosts for at most 8 namenodes, and for datanodes.
+    /// Creates hosts for `namenodes` namenodes (at most 8) and `datanodes` datanodes.
     pub fn with_namenodes(namenodes: usize, datanodes: usize) -> Self {
         assert!(namenodes <= 8, "further addresses belong to datanodes");
         std::fs::create_dir_all("/run/netns").unwrap();
@@ -102,34 +102,35 @@ impl Network {
         command("ip", &["-n", &name, "link", "set", "lo", "up"]);
     }
 
-    /// Where the server on `host` listens.
+    /// Returns the address on which the server on `host` listens.
     pub fn address(&self, host: Host) -> String {
         format!("{}:{PORT}", host.ip())
     }
 
-    /// Where the server on `host` serves HTTP.
+    /// Returns the address on which the server on `host` serves HTTP.
     pub fn http_address(&self, host: Host) -> String {
         format!("{}:{HTTP_PORT}", host.ip())
     }
 
-    /// `program` on `host`, to be started; it is then the process itself, so that it can be killed.
+    /// Builds a command that runs `program` on `host`. The spawned process becomes `program` itself, so it can be
+    /// killed directly.
     pub fn command(&self, host: Host, program: &Path) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &host.name()]).arg(program);
         command
     }
 
-    /// Bytes that the test and its clients have received and sent, by the kernel's count: what servers send each other
-    /// is not among them.
+    /// Returns the bytes that the test and its clients have received and sent, as counted by the kernel. Traffic
+    /// between servers is not included.
     pub fn client_bytes(&self) -> u64 {
         let table = std::fs::read_to_string("/proc/net/dev").unwrap();
         let row = table.lines().find_map(|line| line.trim().strip_prefix("bridge0:")).unwrap();
         let count = |column| row.split_whitespace().nth(column).unwrap().parse::<u64>().unwrap();
-        // Eight columns tell of what came, then eight of what went.
+        // The row has eight columns of receive counters, then eight of transmit counters. Each set starts with bytes.
         count(0) + count(8)
     }
 
-    /// Nothing gets from `one` to `other` any more, nor back.
+    /// Drops all packets between `one` and `other`, in both directions.
     pub fn cut(&self, one: Host, other: Host) {
         self.cut_one_way(one, other);
         self.cut_one_way(other, one);
@@ -142,7 +143,7 @@ impl Network {
         }
     }
 
-    /// Nothing gets from `from` to `to` any more.
+    /// Drops all packets from `from` to `to`.
     pub fn cut_one_way(&self, from: Host, to: Host) {
         Self::run(
             to,
@@ -151,7 +152,7 @@ impl Network {
         );
     }
 
-    /// Of what goes from `from` to `to`, so many percent are lost.
+    /// Drops a random `percent` of the packets from `from` to `to`.
     pub fn lose(&self, from: Host, to: Host, percent: u8) {
         let rule = format!(
             "add rule inet cut in ip saddr {} numgen random mod 100 < {percent} drop",
@@ -160,7 +161,7 @@ impl Network {
         Self::run(to, "nft", &[&rule]);
     }
 
-    /// All wires are whole again.
+    /// Restores all links.
     pub fn heal(&self) {
         for host in &self.hosts {
             Self::run(*host, "nft", &["flush", "chain", "inet", "cut", "in"]);

@@ -1,18 +1,18 @@
-//! Ports that no other test takes, although servers give them up and take them again at every restart.
+//! Reserves ports so that no other test takes them, even while a restarting server has released its port.
 
 use std::io;
 use std::net::UdpSocket;
 
 use tokio::net::TcpSocket;
 
-/// Below the range from which systems give out ports by themselves.
+/// The lowest port to reserve. The whole range lies below the operating system's ephemeral ports.
 const FIRST: u16 = 20_000;
 const COUNT: u16 = 12_000;
 
-/// A TCP port of 127.0.0.1 that is ours until this is dropped.
+/// A TCP port on 127.0.0.1 that stays reserved until this value is dropped.
 ///
-/// It is held by its UDP namesake, which no server uses: a test in another process that wants the same number
-/// finds that taken, and our own servers may come and go on the TCP port.
+/// The reservation is a UDP socket bound to the same port number. No server uses UDP, so this test's servers can bind
+/// and release the TCP port freely, while a test in another process fails to reserve the same number.
 #[derive(Debug)]
 pub struct ReservedPort {
     number: u16,
@@ -20,7 +20,7 @@ pub struct ReservedPort {
 }
 
 impl ReservedPort {
-    /// Takes a free one.
+    /// Reserves a free port.
     pub fn take() -> Self {
         let start = (std::process::id() as u16).wrapping_mul(31) % COUNT;
         (0..COUNT)
@@ -34,14 +34,14 @@ impl ReservedPort {
         Some(Self { number, _held: held })
     }
 
-    /// The port.
+    /// Returns the port number.
     pub fn number(&self) -> u16 {
         self.number
     }
 }
 
-/// Fails if somebody listens at the port. It does not listen itself: a child that another thread is starting has a
-/// copy of the socket until it runs its program, and would keep our server out for so long.
+/// Fails if a server is listening on the port. The probe binds but does not listen: a child process that another thread
+/// is spawning inherits the socket until it calls `exec`, and a listening socket would block our server until then.
 fn probe(number: u16) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;

@@ -1,4 +1,4 @@
-//! One server as a process of its own.
+//! Runs one server as a child process.
 
 use std::fs::{self, File, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{DEADLINE, POLL_INTERVAL};
 
-/// Bytes of a log that are printed when a test fails.
+/// How many bytes from the end of a log are printed when a test fails.
 const LOG_BYTES_SHOWN: usize = 12_000;
 
 /// A server: the command that starts it, and the process while it runs.
@@ -25,7 +25,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts `command`; what it prints goes to the end of `log`.
+    /// Starts `command` and appends its output to the file `log`.
     pub fn start(name: &str, command: Command, log: &Path) -> Self {
         let (name, log) = (name.to_owned(), log.to_owned());
         let mut server = Self { name, command, log, log_start: 0, child: None };
@@ -33,7 +33,7 @@ impl Server {
         server
     }
 
-    /// Starts it again after it was killed or stopped.
+    /// Restarts the server after it was killed or stopped.
     pub fn restart(&mut self) {
         assert!(self.child.is_none(), "{} runs already", self.name);
         let log = OpenOptions::new().create(true).append(true).open(&self.log).unwrap();
@@ -43,13 +43,13 @@ impl Server {
         self.child = Some(command.spawn().unwrap());
     }
 
-    /// Starts it again with another command, which later restarts also use.
+    /// Restarts the server with a different command, which later restarts also use.
     pub fn restart_as(&mut self, command: Command) {
         self.command = command;
         self.restart();
     }
 
-    /// The command of the next start.
+    /// Returns the command that the next restart will run, so that it can be modified.
     pub fn command(&mut self) -> &mut Command {
         &mut self.command
     }
@@ -73,59 +73,59 @@ impl Server {
         code.unwrap_or_else(|_| panic!("{} did not exit within {DEADLINE:?}", self.name))
     }
 
-    /// `kill -9`, and waits until it is gone.
+    /// Kills the server with SIGKILL and waits until it has exited.
     pub fn kill(&mut self) {
         let mut child = self.child.take().unwrap_or_else(|| panic!("{} does not run", self.name));
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// Asks it to stop as Ctrl-C does, waits, and returns whether it ended with 0.
+    /// Stops the server with SIGINT, as Ctrl-C does, and waits. Returns whether the exit code was 0.
     pub fn stop(&mut self) -> bool {
         let mut child = self.child.take().unwrap_or_else(|| panic!("{} does not run", self.name));
         self.signal_to(child.id(), "INT");
         child.wait().unwrap().success()
     }
 
-    /// Stops it from doing anything, as an overloaded machine does (`kill -STOP`).
+    /// Pauses the server with SIGSTOP, which simulates an overloaded machine.
     pub fn freeze(&self) {
         self.signal_to(self.id(), "STOP");
-        // Its threads stop one after the other: until all have, an answer may slip out.
+        // Threads stop one at a time, and the server may still respond until all have stopped.
         let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         let process = Pid::from_raw(self.id().cast_signed()).unwrap();
         waitid(WaitId::Pid(process), stopped).unwrap();
     }
 
-    /// Lets it go on after [`freeze`](Self::freeze).
+    /// Resumes the server after [`freeze`](Self::freeze).
     pub fn thaw(&self) {
         self.signal_to(self.id(), "CONT");
     }
 
-    /// The exit code if it ended by itself, for servers that are expected to.
+    /// Returns the exit code if the server has exited by itself, or `None` if it is still running.
     pub fn ended(&mut self) -> Option<i32> {
         let status = self.child.as_mut()?.try_wait().unwrap()?;
         self.child = None;
         Some(status.code().unwrap_or(-1))
     }
 
-    /// All it wrote so far.
+    /// Returns the server's whole log, across all restarts.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    /// What it wrote since it was last started.
+    /// Returns the part of the log that was written since the last start.
     pub fn log_since_start(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap()[self.log_start..]).into_owned()
     }
 
-    /// Prints the end of what it wrote.
+    /// Prints the end of the server's log.
     pub fn print_log(&self) {
         let log = self.log();
         let start = log.ceil_char_boundary(log.len().saturating_sub(LOG_BYTES_SHOWN));
         eprintln!("---- {} ({}) ----\n{}", self.name, self.log.display(), &log[start..]);
     }
 
-    /// Its process id.
+    /// Returns the server's process id.
     pub fn id(&self) -> u32 {
         self.child.as_ref().unwrap_or_else(|| panic!("{} does not run", self.name)).id()
     }
@@ -145,7 +145,8 @@ impl Drop for Server {
     }
 }
 
-/// The `doldam` to test: `DOLDAM_BIN` if set, else the one of this build, made first if it is not up to date.
+/// Returns the `doldam` binary to test: `DOLDAM_BIN` if set, or else this build's binary, which is rebuilt first if it
+/// is out of date.
 pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("DOLDAM_BIN") {
@@ -154,19 +155,19 @@ pub fn binary() -> &'static Path {
     })
 }
 
-/// An example of the client library, made first if it is not up to date.
+/// Returns the path of a client library example, after rebuilding it if it is out of date.
 pub fn example(name: &str) -> PathBuf {
     built(&format!("examples/{name}"), &["--package", "doldam-client", "--example", name])
 }
 
-/// Test executables lie in `<target>/<profile>/deps`, what is at `path` in `<target>/<profile>`; `what` is the target
-/// that makes it.
+/// Returns the binary at `<target>/<profile>/<path>`, after rebuilding it with the Cargo arguments `what` if it is out
+/// of date. The directory is derived from the test executable, which is in `<target>/<profile>/deps`.
 fn built(path: &str, what: &[&str]) -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let profile_dir =
         test.ancestors().find(|path| path.ends_with("deps")).unwrap().parent().unwrap();
     let binary = profile_dir.join(path);
-    // One test builds, the others wait for it.
+    // The lock lets one test build while the others wait.
     let lock = File::create(profile_dir.join(".doldam-test-build.lock")).unwrap();
     lock.lock().unwrap();
     if is_up_to_date(&binary) {
@@ -177,8 +178,9 @@ fn built(path: &str, what: &[&str]) -> PathBuf {
         Some(name) => name.to_owned(),
         None => panic!("no profile in {}", test.display()),
     };
-    // With all packages, and targets that need what tests need, crates have the features that they have in
-    // `cargo test --workspace`: after that there is nothing to build. The simulator forbids it for a release.
+    // Building the whole workspace with its examples, which need the dev-dependencies, enables the same features as
+    // `cargo test --workspace`, so nothing is recompiled after that command. Release builds cannot do this, because
+    // they reject the simulator's features.
     let as_for_tests = ["--workspace", "--bin", "doldam", "--examples"];
     let what = if cfg!(debug_assertions) { &as_for_tests[..] } else { what };
     let status = Command::new(env!("CARGO"))
@@ -192,13 +194,13 @@ fn built(path: &str, what: &[&str]) -> PathBuf {
     binary
 }
 
-/// Whether the binary is newer than everything it is made of: what the compiler noted beside it, and the manifests.
+/// Returns whether `binary` is newer than the workspace manifests and all sources listed in its `.d` dependency file.
 fn is_up_to_date(binary: &Path) -> bool {
     let Ok(noted) = fs::read_to_string(binary.with_extension("d")) else { return false };
     let Some((_, sources)) = noted.split_once(": ") else { return false };
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let manifests = ["Cargo.toml", "Cargo.lock"].map(|name| workspace.join(name));
-    // A blank in a path is written behind a backslash.
+    // The dependency file escapes spaces in paths with a backslash.
     let sources = sources.trim_end().replace("\\ ", "\0");
     let sources = sources.split(' ').map(|path| PathBuf::from(path.replace('\0', " ")));
     let modified = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
@@ -207,7 +209,7 @@ fn is_up_to_date(binary: &Path) -> bool {
     sources.chain(manifests).all(is_older)
 }
 
-/// Takes away what would configure `doldam` from outside: a test decides alone.
+/// Hides the user's `DOLDAM_*` variables and configuration file from `command`, so that only the test configures it.
 pub fn clean_environment(command: &mut Command) -> &mut Command {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("DOLDAM_") {

@@ -1,4 +1,4 @@
-//! A wire that is slow or silent, without any privilege: a port that passes everything on to another.
+//! A TCP proxy that simulates a slow or stalled network link, and needs no privileges.
 
 use std::net::TcpListener as StdListener;
 use std::sync::Arc;
@@ -14,23 +14,23 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// Pieces on the wire at once; each is at most [`PIECE_BYTES`].
+/// The maximum number of chunks in transit in one direction. Each has at most [`PIECE_BYTES`] bytes.
 const PIECES_MAX: usize = 1024;
 const PIECE_BYTES: usize = 16 << 10;
-/// What the system may take in for a narrow wire before anybody reads it. Else that may be more than a writer sends
-/// ahead, who then would not notice.
+/// The socket receive buffer of a bandwidth-limited relay. A larger buffer could absorb a writer's whole send window,
+/// and the writer would then not notice the limit.
 const NARROW_BUFFER_BYTES: usize = 256 << 10;
 
-/// What a wire is like, in each direction of each connection.
+/// The properties of the simulated link. They apply to each direction of each connection separately.
 #[derive(Debug, Clone, Copy)]
 struct Wire {
-    /// For each byte.
+    /// The latency added to every byte.
     delay: Duration,
-    /// `None`: as many as come.
+    /// The bandwidth limit, or `None` for no limit.
     bytes_per_sec: Option<u64>,
 }
 
-/// Passes bytes on, as late as it is told, or not at all.
+/// A TCP proxy that can delay, throttle or stall the traffic to one target.
 #[derive(Debug)]
 pub struct Relay {
     address: String,
@@ -39,14 +39,14 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// A relay to `target`; each byte takes `delay` in either direction.
+    /// Starts a relay to `target` that adds `delay` in each direction.
     pub fn start(target: &str, delay: Duration) -> Self {
         let listener = StdListener::bind("127.0.0.1:0").unwrap();
         Self::over(listener, target, Wire { delay, bytes_per_sec: None })
     }
 
-    /// A relay to `target` that takes so many bytes a second, in either direction of each connection. By its address
-    /// `target` seems to be on another host than all others.
+    /// Starts a relay to `target` that limits each direction of each connection to `bytes_per_sec`. It listens on
+    /// 127.0.0.2, so `target` appears to be on a different host from all other servers.
     pub fn start_narrow(target: &str, bytes_per_sec: u64) -> Self {
         let listener = StdListener::bind("127.0.0.2:0").unwrap();
         set_socket_recv_buffer_size(&listener, NARROW_BUFFER_BYTES).unwrap();
@@ -62,17 +62,17 @@ impl Relay {
         Self { address, silent, task: spawn_detached("relay", serve) }
     }
 
-    /// `HOST:PORT` of this end of the wire.
+    /// Returns `HOST:PORT` on which the relay listens.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// From now on nothing arrives, in either direction, and no connection ends.
+    /// Stops forwarding data in both directions, without closing any connection.
     pub fn silence(&self) {
         self.silent.send_replace(true);
     }
 
-    /// What is on the wire goes on.
+    /// Resumes forwarding, starting with the data that was held back.
     pub fn resume(&self) {
         self.silent.send_replace(false);
     }
@@ -102,7 +102,7 @@ async fn serve(
     }
 }
 
-/// One direction of one connection, until either end closes it.
+/// Forwards one direction of one connection until either end closes it.
 async fn pass(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,

@@ -1,29 +1,29 @@
-//! A test in a world of its own: its mounts, its networks and its processes are seen by nobody else and end with it,
-//! whatever happens.
+//! Runs a test in isolation: its mounts, networks and processes are invisible to the rest of the system, and are
+//! removed however the test ends.
 //!
-//! The test's executable starts itself again, for this one test, in new namespaces of mounts, processes and, if it
-//! needs them, networks (`unshare`, as root). The first process of a process namespace takes all others with it when
-//! it ends, and the kernel takes back mounts, loop devices and networks that nobody uses any more.
+//! The test executable restarts itself for this one test, in new mount, PID and, if needed, network namespaces (with
+//! `unshare`, as root). When the first process of a PID namespace exits, the kernel kills all others in it. The kernel
+//! then releases the mounts, loop devices and networks that are no longer used.
 //!
-//! Where the machine does not allow it the test says so on standard error and does nothing, unless
-//! `DOLDAM_TEST_SANDBOX=required` asks for a failure, as `.ci/run` does.
+//! If the machine does not support this, the test prints the reason on standard error and is skipped. With
+//! `DOLDAM_TEST_SANDBOX=required`, which `.ci/run` sets, it fails instead.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
 
 use super::process;
 
-/// Set for the second process, to its test's name; or to `required`, from outside.
+/// The environment variable that holds the test's name inside the sandbox. Outside, it can be set to `required`.
 const VARIABLE: &str = "DOLDAM_TEST_SANDBOX";
 const REQUIRED: &str = "required";
 
-/// Commands to build networks, each with the Debian package that brings it.
+/// The commands needed to build virtual networks, each with the Debian package that provides it.
 pub const NETWORK: &[(&str, &str)] = &[("ip", "iproute2"), ("nft", "nftables")];
-/// Commands to make and break disks.
+/// The commands needed to create disks and inject disk faults, each with the Debian package that provides it.
 pub const DISKS: &[(&str, &str)] =
     &[("mkfs.ext4", "e2fsprogs"), ("mount", "mount"), ("perl", "perl-base")];
 
-/// Runs the calling test, which needs the commands in `needs`, in a world of its own.
+/// Runs the calling test in a sandbox. `needs` lists the system commands that the test requires.
 pub fn run<F: Future<Output = ()>>(needs: &[(&str, &str)], test: impl FnOnce() -> F) {
     let name = test_name(&test);
     if std::env::var(VARIABLE).is_ok_and(|inside| inside == name) {
@@ -33,7 +33,7 @@ pub fn run<F: Future<Output = ()>>(needs: &[(&str, &str)], test: impl FnOnce() -
     if let Some(reason) = missing(needs) {
         let required = std::env::var(VARIABLE).is_ok_and(|value| value == REQUIRED);
         assert!(!required, "{name} cannot run here: {reason}");
-        // Past the test harness, which keeps what passing tests print to itself.
+        // Write to stderr directly, because the test harness hides the `eprintln!` output of passing tests.
         std::io::stderr().write_all(format!("SKIPPED {name}: {reason}\n").as_bytes()).unwrap();
         return;
     }
@@ -41,7 +41,7 @@ pub fn run<F: Future<Output = ()>>(needs: &[(&str, &str)], test: impl FnOnce() -
     command.arg(std::env::current_exe().unwrap());
     command.args([&name, "--exact", "--include-ignored", "--nocapture", "--test-threads=1"]);
     command.env("DOLDAM_BIN", process::binary()).env(VARIABLE, &name);
-    // Inside, a folder cannot be removed while a disk is mounted in it.
+    // The outer process removes the temporary directory. Inside the sandbox, that fails while a disk is mounted in it.
     let temporary = tempfile::Builder::new().prefix("doldam-sandbox-").tempdir().unwrap();
     command.env("TMPDIR", temporary.path());
     let output = command.stderr(Stdio::inherit()).output().unwrap();
@@ -50,7 +50,8 @@ pub fn run<F: Future<Output = ()>>(needs: &[(&str, &str)], test: impl FnOnce() -
     assert!(printed.contains("1 passed"), "{name} did not run:\n{printed}");
 }
 
-/// Ends with the thread that starts it, and everything in it then too.
+/// Builds the `unshare` command that creates the sandbox. All processes in the sandbox are killed when the thread that
+/// spawned the command exits.
 fn unshare(needs: &[(&str, &str)]) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "unshare", "--mount", "--pid", "--mount-proc"]);
@@ -61,14 +62,15 @@ fn unshare(needs: &[(&str, &str)]) -> Command {
     command
 }
 
-/// A closure is called after the function it stands in: `partition::a_node_is_cut::{{closure}}`.
+/// Derives the test's name from the type name of a closure defined in it, such as
+/// `partition::a_node_is_cut::{{closure}}`.
 fn test_name<T>(_: &T) -> String {
     let name = std::any::type_name::<T>();
     let name = name.split("::{{closure}}").next().unwrap_or(name);
     name.split_once("::").map_or(name, |(_, name)| name).to_owned()
 }
 
-/// Why it cannot be done here.
+/// Returns the reason why the sandbox cannot run on this machine, or `None` if it can.
 fn missing(needs: &[(&str, &str)]) -> Option<String> {
     for (command, package) in needs {
         let found = Command::new("sh").args(["-c", &format!("command -v {command}")]).output();
@@ -88,7 +90,7 @@ fn missing(needs: &[(&str, &str)]) -> Option<String> {
     }
 }
 
-/// Runs a command of the system that must succeed.
+/// Runs a system command, and panics if it fails.
 pub(super) fn command(program: &str, arguments: &[&str]) {
     let output = Command::new(program).args(arguments).output();
     let output = output.unwrap_or_else(|error| panic!("{program}: {error}"));

@@ -16,12 +16,13 @@ use tonic::Request;
 use super::Cluster;
 use super::group::VIEW_TIMEOUT;
 
-/// A network on which connections verify the cluster of `credentials`, and present no certificate.
+/// Returns a network whose TLS connections verify that the server belongs to the cluster in `credentials`. They present
+/// no client certificate.
 pub fn client_net(credentials: &Credentials) -> Arc<dyn Net> {
     Tls::for_client(credentials.cluster, &credentials.roots).unwrap().secure(Arc::new(RealNet))
 }
 
-/// A call with an access key or a join token.
+/// Wraps `message` in a request that carries `secret`, an access key or a join token, as its bearer token.
 pub fn with_bearer<M>(message: M, secret: &str) -> Request<M> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("authorization", format!("Bearer {secret}").parse().unwrap());
@@ -29,28 +30,28 @@ pub fn with_bearer<M>(message: M, secret: &str) -> Request<M> {
 }
 
 impl Cluster {
-    /// Waits for the first namenode's `admin.credentials`, and uses them from now on.
+    /// Waits for the first namenode to write `admin.credentials`, and uses that file for all later requests.
     pub async fn log_in_as_admin(&mut self) {
         let file = self.namenodes[0].dir.join("admin.credentials");
         self.log_in(file).await;
     }
 
-    /// Waits until the credentials in `file` work, and uses them from now on.
+    /// Waits until the cluster accepts the credentials in `file`, and uses them for all later requests.
     pub async fn log_in(&mut self, file: PathBuf) {
         let try_once = || async { self.client_with(Credentials::read(&file).ok()?).await.ok() };
         self.until("the credentials work", try_once).await;
         self.credentials = Some(file);
     }
 
-    /// The credentials that are in use.
+    /// Returns the credentials that the test currently uses, or `None` if the cluster is not secured.
     pub fn own_credentials(&self) -> Option<Credentials> {
         self.credentials.as_ref().map(|file| Credentials::read(file).unwrap())
     }
 
-    /// Connects with other credentials.
+    /// Connects a client with the given credentials.
     ///
     /// # Errors
-    /// If they are refused, or no namenode responds.
+    /// Fails if the credentials are refused or no namenode responds.
     pub async fn client_with(&self, credentials: Credentials) -> Result<Client, ClientError> {
         Client::builder()
             .namenodes(self.address.split(','))
@@ -59,7 +60,7 @@ impl Cluster {
             .await
     }
 
-    /// A new join token for a server with `role`.
+    /// Creates a join token for a server with `role`.
     pub fn join_token(&self, role: &str) -> String {
         self.doldam_ok(&["admin", "join-token", "--role", role]).trim().to_owned()
     }
@@ -78,7 +79,7 @@ impl Cluster {
         }
     }
 
-    /// A namenode's own view of the group, or `None` if it does not respond.
+    /// Returns a namenode's own view of the group, or `None` if it does not respond.
     pub(super) async fn view_of(&self, index: usize) -> Option<Group> {
         let namenode = &self.namenodes[index];
         let Some(credentials) = self.own_credentials() else { return namenode.view().await };

@@ -14,7 +14,7 @@ use super::Error;
 
 const READ_BYTES: usize = 16 << 10;
 
-/// A stream with its unread input. Receiving a message is cancel-safe.
+/// A byte stream with a buffer of input that is not decoded yet. Receiving a message is cancel-safe.
 pub struct Connection {
     stream: BoxStream,
     input: BytesMut,
@@ -36,7 +36,7 @@ impl Connection {
     /// Connects to `address`.
     ///
     /// # Errors
-    /// If that fails or takes longer than `timeout`.
+    /// Fails if the connection cannot be established within `timeout`.
     pub async fn open(net: &dyn Net, address: &str, timeout: Duration) -> Result<Self, Error> {
         let stream = bounded(address, timeout, net.connect(address)).await?;
         Ok(Self { stream, input: BytesMut::new(), address: address.to_owned(), timeout })
@@ -45,25 +45,26 @@ impl Connection {
     /// Sends `bytes`.
     ///
     /// # Errors
-    /// If the connection fails.
+    /// Fails if the connection breaks or times out.
     pub async fn send(&mut self, bytes: &[u8]) -> Result<(), Error> {
         bounded(&self.address, self.timeout, self.stream.write_all(bytes)).await
     }
 
-    /// Ends the output, and returns what the server sends until it closes or resets the connection.
+    /// Shuts down the sending side, and returns all bytes that the server sends until it closes or resets the
+    /// connection.
     ///
     /// # Errors
-    /// If the server keeps the connection open.
+    /// Fails if the server keeps the connection open beyond the timeout.
     pub async fn finish(mut self) -> Result<Bytes, Error> {
         // This fails if the server has already reset the connection.
         let _ = self.stream.shutdown().await;
         self.until_closed().await
     }
 
-    /// As [`finish`](Self::finish), but the server must close first.
+    /// Like [`finish`](Self::finish), but keeps the sending side open, so the server must close first.
     ///
     /// # Errors
-    /// If the server keeps the connection open.
+    /// Fails if the server keeps the connection open beyond the timeout.
     pub async fn until_closed(mut self) -> Result<Bytes, Error> {
         let drain = async {
             while self.stream.read_buf(&mut self.input).await.is_ok_and(|count| count > 0) {}
@@ -76,24 +77,24 @@ impl Connection {
     /// Receives a message of the data transfer protocol.
     ///
     /// # Errors
-    /// If the connection fails or the message is malformed.
+    /// Fails if the connection breaks or the message is malformed.
     pub async fn message<M: Message + Default>(&mut self) -> Result<M, Error> {
         self.receive(decode_message).await
     }
 
-    /// Receives a packet: its head, checksums and data.
+    /// Receives a packet, and returns its header, checksums and data.
     ///
     /// # Errors
-    /// If the connection fails or the packet is malformed.
+    /// Fails if the connection breaks or the packet is malformed.
     pub async fn packet(&mut self) -> Result<(PacketHead, Bytes, Bytes), Error> {
         let head = self.receive(PacketHead::decode).await?;
         Ok((head, self.take(head.checksum_bytes).await?, self.take(head.data_bytes).await?))
     }
 
-    /// Receives the response to a call: its header, and its body if it succeeded.
+    /// Receives an RPC response, and returns its header and, if the call succeeded, its body.
     ///
     /// # Errors
-    /// If the connection fails or the response is malformed.
+    /// Fails if the connection breaks or the response is malformed.
     pub async fn response(&mut self) -> Result<(wire::ResponseHeader, Bytes), Error> {
         let length = self.take(4).await?.get_u32();
         let mut frame = self.take(length as usize).await?;

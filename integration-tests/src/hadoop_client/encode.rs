@@ -1,4 +1,4 @@
-//! What a client sends, as bytes.
+//! Encodes the messages that a Hadoop client sends.
 
 use bytes::{BufMut, BytesMut};
 use doldam_hadoop::checksum::{CHUNK_BYTES, put_crcs};
@@ -7,11 +7,11 @@ use doldam_hadoop::transfer::{self, PacketHead};
 use doldam_hadoop::{put_delimited, wire};
 use prost::Message;
 
-/// The checksum of the packets that [`packet`] encodes.
+/// The checksum type and chunk size of the packets that [`packet`] encodes.
 pub const CHECKSUM: wire::Checksum =
     wire::Checksum { kind: wire::ChecksumType::Crc32c as i32, chunk_bytes: CHUNK_BYTES as u32 };
 
-/// A frame of Hadoop RPC with the header of `id`, followed by the encoded `messages`.
+/// Encodes a Hadoop RPC frame: the call header for `id`, followed by the already encoded `messages`.
 pub fn frame(id: &CallId, messages: &[&[u8]]) -> Vec<u8> {
     let header = wire::CallHeader {
         kind: Some(2),
@@ -28,13 +28,13 @@ pub fn frame(id: &CallId, messages: &[&[u8]]) -> Vec<u8> {
     [&(body.len() as u32).to_be_bytes()[..], &body].concat()
 }
 
-/// The first bytes of a connection to a namenode.
+/// Encodes the first bytes of a connection to a namenode.
 pub fn preamble(uses_sasl: bool) -> Vec<u8> {
     let authentication = if uses_sasl { rpc::SASL_CALL_ID.to_le_bytes()[0] } else { 0 };
     [&rpc::MAGIC[..], &[rpc::VERSION, 0, authentication]].concat()
 }
 
-/// The frame that names the user.
+/// Encodes the connection context frame, which names the user.
 pub fn context(user: &str) -> Vec<u8> {
     let user = wire::connection_context::User { effective: Some(user.to_owned()), real: None };
     let protocol = Some(rpc::CLIENT_PROTOCOL.to_owned());
@@ -43,19 +43,19 @@ pub fn context(user: &str) -> Vec<u8> {
     frame(&id, &[&context.encode_to_vec()])
 }
 
-/// All that precedes the first call of a connection without SASL.
+/// Encodes the preamble and the connection context, which precede the first call on a connection without SASL.
 pub fn greeting(user: &str) -> Vec<u8> {
     [preamble(false), context(user)].concat()
 }
 
-/// A call with an encoded request.
+/// Encodes a call of `method` with an already encoded `request`.
 pub fn call(id: &CallId, method: &str, request: &[u8]) -> Vec<u8> {
     let (method, protocol) = (method.to_owned(), rpc::CLIENT_PROTOCOL.to_owned());
     let header = wire::MethodHeader { method, protocol, protocol_version: 1 };
     frame(id, &[&header.encode_to_vec(), request])
 }
 
-/// An operation of the data transfer protocol.
+/// Encodes an operation of the data transfer protocol.
 pub fn operation(code: u8, message: &impl Message) -> Vec<u8> {
     let mut out = BytesMut::new();
     out.put_u16(transfer::VERSION);
@@ -64,7 +64,7 @@ pub fn operation(code: u8, message: &impl Message) -> Vec<u8> {
     out.into()
 }
 
-/// A packet with `data` and its CRCs. The lengths in `head` are ignored.
+/// Encodes a packet with `data` and its CRCs. The lengths in `head` are ignored.
 pub fn packet(head: PacketHead, data: &[u8]) -> Vec<u8> {
     let (mut out, mut crcs) = (BytesMut::new(), BytesMut::new());
     put_crcs(data, &mut crcs);

@@ -1,4 +1,4 @@
-//! Reads a file as it was when it was opened, from the first replica of each block that works.
+//! Reads a file as it was when it was opened. Each block is read from the first replica that works.
 
 use std::ops::Range;
 
@@ -11,10 +11,10 @@ use prost::Message;
 use super::connection::Connection;
 use super::{Client, Error, Event, address_of, check_status, encode};
 
-/// The range for which Java requests locations when it opens a file.
+/// The length of the range whose block locations the Java client requests when it opens a file.
 const PREFETCH_BYTES: u64 = 10 * (128 << 20);
 
-/// An open file.
+/// A file that is open for reading.
 pub struct Reader<'a> {
     client: &'a Client,
     located: wire::LocatedBlocks,
@@ -24,7 +24,7 @@ impl Client {
     /// Opens `path`, or returns `None` if it is not a file.
     ///
     /// # Errors
-    /// As [`call`](Self::call).
+    /// Fails in the same cases as [`call`](Self::call), or if the block locations are inconsistent.
     pub async fn open(&self, path: &str) -> Result<Option<Reader<'_>>, Error> {
         let request =
             wire::LocationsRequest { path: path.to_owned(), offset: 0, length: PREFETCH_BYTES };
@@ -49,7 +49,7 @@ impl Client {
 }
 
 impl Reader<'_> {
-    /// The file's length, blocks and state when it was opened.
+    /// Returns the file's length, blocks and state at the time it was opened.
     pub fn located(&self) -> &wire::LocatedBlocks {
         &self.located
     }
@@ -57,7 +57,7 @@ impl Reader<'_> {
     /// Reads the whole file.
     ///
     /// # Errors
-    /// If no replica of a block can be read.
+    /// Fails if some block has no readable replica.
     pub async fn read_all(&self) -> Result<Vec<u8>, Error> {
         self.read(0..self.located.file_length).await
     }
@@ -65,7 +65,7 @@ impl Reader<'_> {
     /// Reads the part of `range` that is within the file.
     ///
     /// # Errors
-    /// If no replica of a block can be read.
+    /// Fails if some block in the range has no readable replica.
     pub async fn read(&self, range: Range<u64>) -> Result<Vec<u8>, Error> {
         let mut bytes = Vec::new();
         for block in &self.located.blocks {
@@ -86,7 +86,8 @@ impl Reader<'_> {
     ) -> Result<Vec<u8>, Error> {
         let (mut bytes, mut failures) = (Vec::new(), Vec::new());
         for node in &block.locations {
-            // As in Java, the bytes from a replica that fails later are kept.
+            // As in the Java client, bytes already read from a failed replica are kept, and the next replica supplies
+            // the rest.
             let rest = range.start + bytes.len() as u64..range.end;
             match self.read_replica(block, node, rest, &mut bytes).await {
                 Err(error) if (bytes.len() as u64) < range.end - range.start => {
@@ -103,10 +104,10 @@ impl Reader<'_> {
         Err(Error::Failed(format!("no replica of block {} works: {failures:?}", block.block.id)))
     }
 
-    /// Appends `range` of the replica on `node` to `bytes`, as far as its CRCs are correct.
+    /// Reads `range` of the replica on `node` and appends it to `bytes`, stopping at the first wrong CRC.
     ///
     /// # Errors
-    /// If the datanode fails, refuses, or sends a wrong CRC.
+    /// Fails if the datanode is unreachable, refuses the read, or sends a wrong CRC.
     pub async fn read_replica(
         &self,
         block: &wire::LocatedBlock,

@@ -12,14 +12,15 @@ use tokio::time::sleep;
 use super::{Client, Error, Event, encode};
 
 const ATTEMPTS_MAX: i32 = 30;
-/// The pause grows by this much with each retry.
+/// The pause before a retry grows by this much with each attempt.
 const BACKOFF: Duration = Duration::from_millis(25);
 
 impl Client {
-    /// Calls `method`. Every retry has the same client id and call id.
+    /// Calls `method` on the active namenode, with retries and failover. Every retry has the same client id and call
+    /// id.
     ///
     /// # Errors
-    /// [`Error::Remote`] if the namenode refuses the call. After any other error, the outcome is unknown.
+    /// Returns [`Error::Remote`] if the namenode refuses the call. After any other error, the outcome is unknown.
     pub async fn call<R: Message + Default>(
         &self,
         method: &str,
@@ -72,7 +73,7 @@ impl Client {
         };
         connection.send(&[greeting, encode::call(id, method, request)].concat()).await?;
         if self.config.interrupts_one_call_in.is_some_and(|calls| self.random.below(calls) == 0) {
-            // The retry follows the first attempt, or races with it.
+            // Randomly choose whether the retry starts after the first attempt has completed, or races with it.
             if self.random.below(2) == 0 {
                 connection.response().await?;
             }

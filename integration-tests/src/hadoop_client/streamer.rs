@@ -1,6 +1,6 @@
-//! Sends a writer's packets, and sets up and recovers its pipelines, in the steps of Java's `DataStreamer`.
+//! Sends a writer's packets, and sets up and recovers its pipelines, following the steps of Java's `DataStreamer`.
 //!
-//! Java does this in background threads. Here it happens whenever the writer waits for a [`Goal`].
+//! The Java client does this in background threads. Here it happens whenever the writer waits for a [`Goal`].
 
 use std::collections::VecDeque;
 
@@ -12,14 +12,14 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::connection::Connection;
 use super::{Client, Error, Event, address_of, check_status, encode};
 
-/// Packets in flight.
+/// The maximum number of unacknowledged packets.
 const WINDOW: usize = 80;
 const NEW_BLOCK_ATTEMPTS: usize = 4;
 const REPLACEMENT_ATTEMPTS: usize = 3;
-/// Recoveries in a row without an acknowledgement.
+/// The maximum number of consecutive pipeline recoveries without an acknowledgement.
 const RECOVERIES_MAX: u32 = 5;
 
-/// What a writer waits for.
+/// The condition that a writer waits for while the streamer runs.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Goal {
     Sent,
@@ -34,7 +34,7 @@ struct BadNode {
 }
 
 impl From<Error> for BadNode {
-    /// Blames the first datanode, for lack of better knowledge.
+    /// Blames the first datanode of the pipeline, because the error does not identify a datanode.
     fn from(cause: Error) -> Self {
         Self { position: 0, cause }
     }
@@ -57,19 +57,19 @@ pub(super) struct Streamer<'a> {
     sent_bytes: u64,
     last_sent: Instant,
     last_heard: Instant,
-    /// Not wanted for new blocks.
+    /// Datanodes to exclude when allocating a new block.
     excluded: Vec<wire::Datanode>,
-    /// Not wanted as replacements.
+    /// Datanodes to exclude when choosing a replacement for a failed one.
     failed: Vec<wire::Datanode>,
     recoveries: u32,
-    /// Whether the file was appended to or flushed, which calls for the replacement of every failed datanode.
+    /// Whether the file was appended to or flushed. If so, every failed datanode is replaced.
     wants_full_pipeline: bool,
     /// Whether a pipeline was set up since the last `fsync` call.
     needs_fsync: bool,
 }
 
 impl<'a> Streamer<'a> {
-    /// Starts with `last_block`, if an append continues one.
+    /// Creates a streamer. For an append that continues a partial block, `last_block` is that block.
     pub(super) fn new(
         client: &'a Client,
         path: &str,
@@ -116,7 +116,7 @@ impl<'a> Streamer<'a> {
                 file_id: self.status.file_id,
             };
             self.client.call::<wire::Empty>("fsync", &request).await?;
-            // No heartbeat was sent meanwhile.
+            // Restart the timeout, because no pipeline heartbeat was sent during the namenode call.
             self.last_heard = Instant::now();
         }
         self.wants_full_pipeline = true;
@@ -211,7 +211,8 @@ impl<'a> Streamer<'a> {
         let sent = self.connection()?.send(packet).await;
         self.last_sent = Instant::now();
         if sent.is_err() {
-            // The first datanode may have named another one before it closed the connection.
+            // Read the remaining acknowledgements: the first datanode may have reported another datanode as failed
+            // before it closed the connection.
             while let Ok(ack) = self.connection()?.message().await {
                 self.acknowledge(&ack)?;
                 if self.stage == Stage::Create {
@@ -371,7 +372,7 @@ impl<'a> Streamer<'a> {
         self.client.report(event, &details);
         (self.block, self.last_heard) = (Some(request.new_block), Instant::now());
         if std::mem::replace(&mut self.stage, Stage::Streaming) == Stage::Close {
-            // The datanodes have finished the block without its last packet.
+            // Close recovery has finalized the block on the datanodes, so its last packet need not be sent.
             self.queued.pop_front();
             self.recoveries = 0;
             self.end_block();
@@ -379,7 +380,7 @@ impl<'a> Streamer<'a> {
         Ok(())
     }
 
-    /// Java's default policy.
+    /// Returns whether a failed datanode should be replaced, following the Java client's default policy.
     fn wants_replacement(&self) -> bool {
         let (wanted, nodes) = (self.status.replication() as usize, self.nodes.len());
         (self.stage != Stage::Close || self.client.config.replaces_at_close)
@@ -437,7 +438,7 @@ impl<'a> Streamer<'a> {
     }
 }
 
-/// The stage that sets up a pipeline for an existing block, and the event that reports its success.
+/// Returns the stage with which to set up a pipeline for an existing block, and the event to report on success.
 fn setup_for(stage: Stage, is_recovery: bool) -> (Stage, Event) {
     match stage {
         Stage::Append if is_recovery => (Stage::AppendRecovery, Event::AppendRecovery),

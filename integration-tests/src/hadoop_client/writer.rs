@@ -1,4 +1,4 @@
-//! Cuts a file into the packets that Java's `DFSOutputStream` sends, including its odd ones.
+//! Splits a file into the same packets that Java's `DFSOutputStream` sends, including its irregular ones.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep};
 use super::streamer::{Goal, Streamer};
 use super::{Client, Error};
 
-/// The most that a packet takes on the wire.
+/// The maximum size of a packet on the wire.
 const PACKET_BYTES: u64 = 64 << 10;
-/// What Java reserves for the head of a packet.
+/// The bytes that the Java client reserves for a packet header.
 const HEAD_BYTES: u64 = 33;
 const FLAG_CREATE: u32 = 1;
 const FLAG_OVERWRITE: u32 = 2;
@@ -23,7 +23,7 @@ const COMPLETE_ATTEMPTS: u32 = 6;
 /// The properties of a new file.
 #[derive(Debug, Clone, Copy)]
 pub struct CreateOptions {
-    /// Whether it replaces an existing file.
+    /// Whether to replace an existing file.
     pub overwrite: bool,
     /// The replication factor.
     pub replication: u32,
@@ -31,29 +31,31 @@ pub struct CreateOptions {
     pub block_bytes: u64,
 }
 
-/// An open file. After an error it must be dropped, which leaves the file open like a writer that crashed.
+/// A file that is open for writing. After an error the writer must be dropped, which leaves the file open as if the
+/// client had crashed.
 pub struct Writer<'a> {
     streamer: Streamer<'a>,
     block_bytes: u64,
     /// Bytes that are not in a packet yet, and the partial chunk of the last flush, which is sent again.
     pending: Vec<u8>,
-    /// Where `pending` starts in the block.
+    /// The offset in the block at which `pending` starts.
     offset: u64,
-    /// Where the last flush ended in the block.
+    /// The offset in the block at which the last flush ended.
     flushed: u64,
-    /// The data bytes of the next full packet.
+    /// How many data bytes fit in the next packet.
     capacity: usize,
     sequence: i64,
 }
 
-/// The data of a packet that may take `bytes` on the wire: whole chunks, and at least one.
+/// Returns how many data bytes fit in a packet of at most `bytes` on the wire: a whole number of checksum chunks, and
+/// at least one.
 fn capacity_for(bytes: u64) -> usize {
     let body = bytes.min(PACKET_BYTES).saturating_sub(HEAD_BYTES) as usize;
     (body / (CHUNK_BYTES + CRC_BYTES)).max(1) * CHUNK_BYTES
 }
 
 impl Client {
-    /// The request that [`create`](Self::create) sends.
+    /// Builds the request that [`create`](Self::create) sends.
     pub fn create_request(&self, path: &str, options: CreateOptions) -> wire::CreateRequest {
         wire::CreateRequest {
             path: path.to_owned(),
@@ -67,10 +69,10 @@ impl Client {
         }
     }
 
-    /// Creates `path` and its parents.
+    /// Creates the file `path` and any missing parent directories.
     ///
     /// # Errors
-    /// As [`call`](Self::call).
+    /// Fails in the same cases as [`call`](Self::call).
     pub async fn create(&self, path: &str, options: CreateOptions) -> Result<Writer<'_>, Error> {
         let request = self.create_request(path, options);
         let response: wire::StatusResponse = self.call("create", &request).await?;
@@ -80,7 +82,7 @@ impl Client {
     /// Opens `path` for appending.
     ///
     /// # Errors
-    /// As [`call`](Self::call).
+    /// Fails in the same cases as [`call`](Self::call).
     pub async fn append(&self, path: &str) -> Result<Writer<'_>, Error> {
         let (client, flags) = (self.name.clone(), Some(FLAG_APPEND));
         let request = wire::AppendRequest { path: path.to_owned(), client, flags };
@@ -116,21 +118,21 @@ impl<'a> Writer<'a> {
         Ok(Self { streamer, block_bytes, pending, offset, flushed: 0, capacity, sequence: 0 })
     }
 
-    /// The file's status when it was opened.
+    /// Returns the file's status at the time it was opened.
     pub fn status(&self) -> &wire::FileStatus {
         &self.streamer.status
     }
 
-    /// Closes the connection to the pipeline once, at the given step from now, so that its first datanode seems to have
-    /// failed. Each packet has two steps: one before it is sent, and one after.
+    /// Arranges for the pipeline connection to be closed once, `step` steps from now, so that the first datanode
+    /// appears to have failed. Each packet counts as two steps: one before it is sent, and one after.
     pub fn interrupt_at(&mut self, step: u64) {
         self.streamer.steps_to_interruption = Some(step);
     }
 
-    /// Writes `bytes`, and sends the packets that they fill.
+    /// Buffers `bytes`, and sends every packet that becomes full.
     ///
     /// # Errors
-    /// If the pipeline cannot be set up or recovered.
+    /// Fails if the pipeline cannot be set up or recovered.
     pub async fn write(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         while !bytes.is_empty() {
             let (part, rest) = bytes.split_at(bytes.len().min(self.capacity - self.pending.len()));
@@ -138,7 +140,8 @@ impl<'a> Writer<'a> {
             bytes = rest;
             if self.pending.len() == self.capacity {
                 self.queue_pending();
-                // After a full block, Hadoop 3.3 finds no space and starts the next block with one chunk.
+                // At the end of a block, Hadoop 3.3 computes zero remaining space, so the first packet of the next
+                // block holds only one chunk. This does the same.
                 self.capacity = capacity_for(self.block_bytes - self.offset);
                 if self.offset == self.block_bytes {
                     self.end_block();
@@ -151,14 +154,15 @@ impl<'a> Writer<'a> {
     /// Makes all written bytes visible to new readers: `hflush`, or `hsync` if `sync` is set.
     ///
     /// # Errors
-    /// If the pipeline cannot be recovered, or the namenode refuses.
+    /// Fails if the pipeline cannot be recovered or the namenode refuses the call.
     pub async fn flush(&mut self, sync: bool) -> Result<(), Error> {
         let end = self.offset + self.pending.len() as u64;
         let has_data = !self.pending.is_empty();
         if has_data && end != self.flushed {
             self.queue(PacketHead { offset: self.offset, sync, ..PacketHead::default() }, true);
         } else {
-            // Java numbers a packet for the partial chunk before it finds that there is nothing new to send.
+            // The Java client uses up a sequence number for the partial chunk before it notices that there is nothing
+            // new to send.
             self.sequence += i64::from(has_data);
             if sync && end > 0 {
                 self.queue(PacketHead { offset: end, sync, ..PacketHead::default() }, false);
@@ -172,10 +176,10 @@ impl<'a> Writer<'a> {
         self.streamer.flush().await
     }
 
-    /// Lets `time` pass, with heartbeats and any recovery that they call for.
+    /// Waits for `time` while sending pipeline heartbeats, and recovers the pipeline if one fails.
     ///
     /// # Errors
-    /// If the pipeline cannot be recovered.
+    /// Fails if the pipeline cannot be recovered.
     pub async fn idle(&mut self, time: Duration) -> Result<(), Error> {
         self.streamer.run(Goal::Time(Instant::now() + time)).await
     }
@@ -183,7 +187,7 @@ impl<'a> Writer<'a> {
     /// Ends the last block and completes the file.
     ///
     /// # Errors
-    /// If the pipeline cannot be recovered, or the namenode refuses.
+    /// Fails if the pipeline cannot be recovered or the namenode refuses to complete the file.
     pub async fn close(mut self) -> Result<(), Error> {
         if !self.pending.is_empty() {
             self.queue_pending();

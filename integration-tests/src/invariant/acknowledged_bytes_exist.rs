@@ -1,8 +1,8 @@
-//! Of every block of an acknowledged file there is a good copy on some disk, whatever is down: in a file of its own, or
-//! in the log from which a start makes one.
+//! Invariant: every block of an acknowledged file has an intact copy on some disk, whichever servers are down. The copy
+//! is either a replica file or a record in the small-block log, from which a starting datanode restores the replica.
 //!
-//! The moment the last one goes is the moment to fail, long before anybody misses it. Files that were written with
-//! less durability than the power loss that came are left out: they were promised nothing.
+//! The check fails as soon as the last copy disappears, long before a reader would notice. It skips files whose
+//! requested durability was too weak for a power failure that followed, because their survival was never guaranteed.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use crate::simulation::oracle::content::ContentId;
 use crate::simulation::oracle::tree::{Node, Tree};
 use crate::simulation::world::World;
 
-/// Checks it.
+/// Checks that every block of every acknowledged file has an intact copy.
 pub(super) fn check(world: &World) -> Result<(), Violation> {
     let there = replica_hashes(world);
     let logged = OnceCell::new();
@@ -24,7 +24,8 @@ pub(super) fn check(world: &World) -> Result<(), Violation> {
             continue;
         }
         let is_lost = |hash: &blake3::Hash| {
-            // Small blocks are where a start looks first: read only when a block is nowhere else.
+            // A starting datanode restores small blocks from its log. Parse the logs only if a block has no replica
+            // file.
             !there.contains(hash.as_bytes())
                 && !logged.get_or_init(|| logged_copies(world)).contains(hash.as_bytes())
         };
@@ -36,7 +37,7 @@ pub(super) fn check(world: &World) -> Result<(), Violation> {
     Ok(())
 }
 
-/// What is in a file in every state that is possible.
+/// Returns the contents that some file holds in every state that the oracle considers possible.
 fn certain_contents(world: &World) -> BTreeSet<ContentId> {
     let mut certain = BTreeSet::new();
     for history in world.histories.borrow().iter() {

@@ -1,4 +1,4 @@
-//! No namenode completes a `Register` in an older term once a newer leader has committed.
+//! Invariant: no namenode completes a `Register` call in an older term once a newer leader has committed an entry.
 //!
 //! A datanode obeys the namenode with which it registered last, so such a registration would let a deposed leader
 //! delete replicas. A probe registers as a datanode without replicas at every namenode that claims to lead. Partitions
@@ -20,19 +20,19 @@ use crate::simulation::settings::{NAMENODES_MAX, namenode_address};
 use crate::simulation::trace::Fault;
 use crate::simulation::world::World;
 
-/// The name of the promise.
+/// The name under which a violation of this invariant is reported.
 pub const PROMISE: &str = "a deposed leader registers no datanode";
 const MACHINE: &str = "reg";
 /// How often the probe looks for a deposed leader.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// How often it registers with the current leader, which keeps it known and connected.
+/// How often the probe registers with the current leader, so that it stays known and connected.
 const REFRESH: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Probes every member of a group until the faults end.
 ///
 /// # Errors
-/// If a deposed leader registers the probe.
+/// Fails if a deposed leader accepts the probe's registration.
 pub async fn probe(world: &World) -> Result<(), Violation> {
     if world.settings.group.is_some() {
         try_join_all((0..NAMENODES_MAX).map(|number| probe_one(world, number))).await?;
@@ -57,7 +57,7 @@ async fn probe_one(world: &World, number: usize) -> Result<(), Violation> {
             world.trace.met(Fault::StaleRegister);
         }
         let registered = matches!(timeout(TIMEOUT, client.register(request())).await, Ok(Ok(_)));
-        // It may have been elected again meanwhile.
+        // Read the term again, because the namenode may have been re-elected during the call.
         let served = world.group.last_term_served(number);
         if registered && served < committed {
             let what = format!("{address} did in term {served}, after a commit in {committed}");

@@ -1,4 +1,4 @@
-//! The safety properties of a group, checked at each event that a member reports to its probe.
+//! The Raft safety properties of a namenode group, checked at each event that a member reports to the simulator.
 
 use std::collections::BTreeMap;
 
@@ -7,43 +7,43 @@ use doldam_proto::wire::LogPosition;
 
 use crate::simulation::Violation;
 
-/// The promise that members have equal tables after the same entry.
+/// The invariant that members have equal tables after applying the same log entry.
 pub const EQUAL_TABLES: &str = "members have equal tables";
-/// The promise that all members commit the same entry at an index.
+/// The invariant that all members commit the same entry at each log index.
 pub const ONE_ENTRY: &str = "one entry is committed at each index";
-/// The promise that a checkpoint contains no uncommitted entry.
+/// The invariant that a checkpoint contains no uncommitted entry.
 pub const COMMITTED_CHECKPOINTS: &str = "checkpoints contain only committed entries";
-/// The promise that at most one member serves in a term.
+/// The invariant that at most one member serves as leader in a term.
 pub const ONE_LEADER: &str = "one member serves in each term";
-/// The promise that a member neither changes nor forgets a vote that it sent.
+/// The invariant that a member neither changes nor forgets a vote that it sent.
 pub const ONE_VOTE: &str = "a member keeps its vote";
 
-/// What the events so far have established.
+/// The votes, leaders, commits and table digests that the members have reported so far.
 #[derive(Debug, Default)]
 pub struct Observed {
     members: BTreeMap<u64, Member>,
-    /// The member that served, by term.
+    /// The member that served as leader, by term.
     leaders: BTreeMap<u64, u64>,
-    /// The terms of committed entries, by index. It has gaps.
+    /// The term of each entry known to be committed, by log index. Some indexes are missing.
     committed: BTreeMap<u64, u64>,
-    /// The digest of all tables, by index and term.
+    /// The digest of all tables after applying an entry, by the entry's index and term.
     tables: BTreeMap<(u64, u64), [u8; 32]>,
 }
 
 #[derive(Debug, Default)]
 struct Member {
-    /// The candidates of the votes that it sent, by term.
+    /// The candidate for which this member voted, by term.
     votes: BTreeMap<u64, u64>,
     commit_index: u64,
-    /// The terms of the entries in its tables that it has not shown to be committed, by index.
+    /// The term of each entry that this member has applied but is not yet known to have committed, by log index.
     speculative: BTreeMap<u64, u64>,
 }
 
 impl Observed {
-    /// Adds an event.
+    /// Records an event that a member reported.
     ///
     /// # Errors
-    /// If it contradicts an earlier event.
+    /// Fails if the event contradicts an earlier one.
     pub fn add(&mut self, event: &Event) -> Result<(), Violation> {
         let checked = match *event {
             Event::Opened { member, term, vote } => self.opened(member, term, vote),
@@ -73,18 +73,18 @@ impl Observed {
         checked.map_err(|it| Violation::new(it.promise, format!("{event:?}, but {}", it.what)))
     }
 
-    /// The last entry that any member has committed, or zeros.
+    /// Returns the position of the last entry that any member has committed, or index 0 and term 0 if there is none.
     pub fn committed(&self) -> LogPosition {
         let last = self.committed.last_key_value();
         last.map(|(&index, &term)| LogPosition { index, term }).unwrap_or_default()
     }
 
-    /// The number of terms in which a member served.
+    /// Returns the number of terms in which some member served as leader.
     pub fn terms_served(&self) -> usize {
         self.leaders.len()
     }
 
-    /// Whether `member` has committed anything since it opened its log.
+    /// Returns whether `member` has committed an entry since it opened its log.
     pub fn has_committed(&self, member: u64) -> bool {
         self.members.get(&member).is_some_and(|member| member.commit_index > 0)
     }
@@ -122,7 +122,8 @@ impl Observed {
         require(first == tables, EQUAL_TABLES, || format!("the digest was {first:?}"))
     }
 
-    /// Records a committed entry. Terms never decrease along the log, which also covers the gaps.
+    /// Records a committed entry, and checks that terms never decrease along the log. This also constrains the indexes
+    /// that were never reported.
     fn commit(&mut self, index: u64, term: u64) -> Result<(), Violation> {
         let before = self.committed.range(..=index).next_back().filter(|(_, it)| **it > term);
         let after = self.committed.range(index..).next().filter(|(_, it)| **it < term);
@@ -135,7 +136,7 @@ impl Observed {
     }
 
     fn checkpointed(&mut self, index: u64, term: u64) -> Result<(), Violation> {
-        // Before the group's first commit, a checkpoint has only what the lone namenode had.
+        // Before the group's first commit, a checkpoint holds only the state from the time when the namenode ran alone.
         let Some((&last, _)) = self.committed.last_key_value() else { return Ok(()) };
         require(index <= last, COMMITTED_CHECKPOINTS, || format!("the commit index is {last}"))?;
         self.commit(index, term).map_err(|it| Violation::new(COMMITTED_CHECKPOINTS, it.what))

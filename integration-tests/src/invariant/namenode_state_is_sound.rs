@@ -1,10 +1,11 @@
-//! A namenode's tables agree with each other: what its own `engine/invariant.rs` recomputes.
+//! Invariant: a namenode's tables agree with each other, as verified by the namenode's own `engine/invariant.rs`.
 
 use crate::simulation::Violation;
 use crate::simulation::metadata_rot::DAMAGED;
 use crate::simulation::world::World;
 
-/// Checks one namenode, if it runs. The members of a group take turns, because the check reads all tables.
+/// Checks one namenode, if it is running. Each call checks a different member of a group, because reading all tables is
+/// expensive.
 pub(super) fn check(world: &World) -> Result<(), Violation> {
     let number = world.next_namenode_to_check();
     let Some(namenode) = world.namenode(number) else { return Ok(()) };

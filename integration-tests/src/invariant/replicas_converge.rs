@@ -1,4 +1,4 @@
-//! After all healed the disks hold what the namenode lists, good and durable, and nothing else.
+//! Invariant: after recovery, the disks hold exactly the replicas that the namenode lists, all intact and durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -10,14 +10,15 @@ use crate::simulation::oracle::tree::snapshot_path;
 use crate::simulation::stream_snapshots;
 use crate::simulation::world::World;
 
-/// Checks it.
+/// Compares the replicas on the disks with those that `fsck` listed in `files`.
 ///
 /// # Errors
-/// Why it is not so yet.
+/// Describes the first difference. The cluster may still be recovering.
 pub fn check(world: &World, files: &[FsckFile]) -> Result<(), String> {
     let copies = replica_copies(world);
     let mut listed: BTreeSet<(usize, String)> = BTreeSet::new();
-    // Whoever wrote on behind what a snapshot shows of a block may have told nobody.
+    // Replicas of streamed files in snapshots, whose content the oracle may not know: a writer may have extended the
+    // block beyond the snapshot's length without recording the bytes.
     let mut unknown: BTreeSet<String> = BTreeSet::new();
     for file in files {
         if file.health != BlockHealth::Healthy {
@@ -48,7 +49,7 @@ pub fn check(world: &World, files: &[FsckFile]) -> Result<(), String> {
     nothing_is_left_over(world)
 }
 
-/// The good copy that the datanode at `address` has of a block.
+/// Finds the replica of a block on the datanode at `address`, and returns the server's index and the replica's name.
 fn find(
     world: &World,
     copies: &BTreeMap<String, Vec<Copy>>,
@@ -69,7 +70,7 @@ fn find(
     Err(format!("{address} is listed with {prefix} and does not have it"))
 }
 
-/// Nothing waits in the folders of what comes and goes.
+/// Checks that the `writing`, `trash` and `quarantine` directories of all datanodes are empty.
 fn nothing_is_left_over(world: &World) -> Result<(), String> {
     for server in world.servers.borrow().iter().filter(|server| server.is_datanode()) {
         for (path, _) in server.machine.files_below(Path::new("/")) {

@@ -1,12 +1,12 @@
-//! No server piles up work: the number of its tasks has a bound, however long the trouble.
+//! Invariant: the number of tasks on each server stays bounded, however long the faults last.
 
 use crate::simulation::Violation;
 use crate::simulation::world::World;
 
-/// Far more than so small a cluster has to do.
+/// The task limit for each server. It is far more than such a small cluster needs.
 const TASKS_MAX: usize = 400;
 
-/// Checks it.
+/// Checks that no server runs more than `TASKS_MAX` tasks.
 pub(super) fn check(world: &World) -> Result<(), Violation> {
     for server in world.servers.borrow().iter() {
         let tasks = server.tasks_running();

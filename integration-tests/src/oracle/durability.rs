@@ -1,4 +1,5 @@
-//! What must be there at the end: every acknowledged file with its bytes, and nothing that nobody wrote.
+//! The final check: every acknowledged file must exist with the right bytes, and no file may exist that no client
+//! wrote.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,10 +7,11 @@ use super::Violation;
 use super::history::{Content, History, list};
 
 impl History {
-    /// Compares what the cluster lists, each path with the content that was read there, with what it must hold.
+    /// Compares `found`, the content read from each file that the cluster lists, with the contents that the history
+    /// allows.
     ///
     /// # Errors
-    /// Every difference.
+    /// Returns a violation for every difference.
     pub fn check_all(&self, found: &BTreeMap<String, Content>) -> Result<(), Vec<Violation>> {
         let known: BTreeSet<&str> = self.paths().collect();
         let unknown = found.keys().filter(|path| !known.contains(path.as_str()));

@@ -1,31 +1,31 @@
-//! Changes and their answers, and what each path may hold in consequence.
+//! Records changes and their outcomes, and derives which contents each path may have.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use super::Violation;
 
-/// What is at a path.
+/// The content of a path.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Content {
-    /// Nothing.
+    /// The path does not exist.
     Absent,
-    /// A file; no two writes have the same bytes, so the digest tells who wrote it.
+    /// A file. No two writes use the same bytes, so the digest identifies the write.
     File {
-        /// In bytes.
+        /// The file's length in bytes.
         length: u64,
-        /// As `b3sum` prints it.
+        /// The file's BLAKE3 hash, as `b3sum` prints it.
         digest: String,
     },
 }
 
 impl Content {
-    /// A file with these bytes.
+    /// Returns the content of a file that holds `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         Self::File { length: bytes.len() as u64, digest: blake3::hash(bytes).to_string() }
     }
 
-    /// Whether there is a file.
+    /// Returns whether the path holds a file.
     pub fn is_file(&self) -> bool {
         matches!(self, Self::File { .. })
     }
@@ -42,44 +42,44 @@ impl fmt::Display for Content {
     }
 }
 
-/// What a client is about to ask for.
+/// A change that a client is about to request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// A file is written, and replaces what is there.
+    /// Writes a file, replacing any existing one.
     Write {
-        /// Where.
+        /// The path of the file.
         path: String,
-        /// What it will be.
+        /// The file's new content.
         content: Content,
     },
-    /// A file moves, and replaces what is there.
+    /// Renames a file, replacing any file at the destination.
     Rename {
-        /// From here.
+        /// The source path.
         from: String,
-        /// To there.
+        /// The destination path.
         to: String,
     },
-    /// Files are there a second time, all or none: a copy, or what a snapshot shows.
+    /// Atomically duplicates a set of files. This models both a copy and the creation of a snapshot.
     Copy {
-        /// From where to where; each replaces what is there.
+        /// Pairs of source and destination paths. Existing destination files are replaced.
         files: Vec<(String, String)>,
     },
-    /// Files go, all or none.
+    /// Atomically deletes a set of files.
     Delete {
-        /// Where.
+        /// The paths of the files.
         paths: Vec<String>,
     },
 }
 
-/// A change that has begun and has no answer yet.
+/// Identifies a change that has started and whose outcome is not recorded yet.
 #[derive(Debug)]
 #[must_use = "a change has an answer, or its answer is unknown"]
 pub struct Ticket(usize);
 
-/// A moment: the count of everything the history was told.
+/// A logical timestamp, which advances with the events recorded in the history.
 pub(super) type Moment = u64;
 
-/// A content that a path may have had, from one moment until another.
+/// A content that a path may have had, with the period during which it was possible.
 #[derive(Debug, Clone)]
 pub(super) struct Span {
     pub(super) content: Content,
@@ -87,7 +87,7 @@ pub(super) struct Span {
     pub(super) until: Option<Moment>,
 }
 
-/// What a change does to one path.
+/// The effect of a change on one path.
 #[derive(Debug, Clone)]
 struct Effect {
     path: String,
@@ -95,26 +95,28 @@ struct Effect {
     after: Content,
 }
 
-/// All that clients did and were told.
+/// The record of all changes that clients requested, and of their outcomes.
 #[derive(Debug, Default)]
 pub struct History {
     pub(super) now: Moment,
     pub(super) paths: BTreeMap<String, Vec<Span>>,
     changes: Vec<Vec<Effect>>,
-    /// Changes whose answer never came, until a look at their paths shows what became of them.
+    /// Indexes of the changes that got no response. Each stays here until a read of one of its paths reveals the
+    /// outcome.
     doubts: Vec<usize>,
     acknowledged: u64,
     unknown: u64,
 }
 
 impl History {
-    /// A client is about to ask for `change`.
+    /// Records that a client is about to request `change`.
     ///
     /// # Panics
-    /// If the actor has not settled what an earlier change of these paths came to: see [`observed`](Self::observed).
+    /// Panics if an earlier change to one of these paths still has an unknown outcome. Resolve it first with
+    /// [`observed`](Self::observed).
     pub fn begin(&mut self, change: Change) -> Ticket {
         let mut effects = self.effects(change);
-        // A copy may replace its like.
+        // Ignore effects that change nothing: a copy may overwrite a file with identical content.
         effects.retain(|effect| effect.before != effect.after);
         let now = self.tick();
         for Effect { path, after, .. } in &effects {
@@ -125,28 +127,28 @@ impl History {
         Ticket(self.changes.len() - 1)
     }
 
-    /// The client was told that it is done.
+    /// Records that the change succeeded.
     pub fn acknowledged(&mut self, ticket: Ticket) {
         self.acknowledged += 1;
         self.settle(ticket.0, true);
     }
 
-    /// The client was told that it is not done, and never will be.
+    /// Records that the change failed and will never take effect.
     pub fn refused(&mut self, ticket: Ticket) {
         self.settle(ticket.0, false);
     }
 
-    /// The client was told nothing that decides it.
+    /// Records that the outcome of the change is unknown.
     pub fn unknown(&mut self, ticket: Ticket) {
         self.unknown += 1;
         self.doubts.push(ticket.0);
     }
 
-    /// The actor of `path` looked and saw `content`, with no change of its own under way. Settles a change of unknown
-    /// outcome, on all of its paths.
+    /// Records that the client that changes `path` read `content` there while it had no change in progress. If a change
+    /// to `path` has an unknown outcome, this resolves the outcome for all paths of that change.
     ///
     /// # Errors
-    /// If the path cannot hold that.
+    /// Fails if the history does not allow `content` at `path`.
     pub fn observed(&mut self, path: &str, content: &Content) -> Result<(), Violation> {
         let possible = self.possible(path);
         if !possible.contains(content) {
@@ -168,7 +170,7 @@ impl History {
         Ok(())
     }
 
-    /// What `path` may hold right now, in order.
+    /// Returns the contents that `path` may currently have, sorted.
     pub fn possible(&self, path: &str) -> Vec<Content> {
         let Some(spans) = self.paths.get(path) else { return vec![Content::Absent] };
         let open = spans.iter().filter(|span| span.until.is_none());
@@ -178,18 +180,18 @@ impl History {
         contents
     }
 
-    /// Every path that may hold a file right now, or may have held one.
+    /// Returns every path that may hold a file or may have held one earlier.
     pub fn paths(&self) -> impl Iterator<Item = &str> {
         self.paths.keys().map(String::as_str)
     }
 
-    /// Paths that certainly hold a file right now.
+    /// Returns the paths that certainly hold a file at present.
     pub fn files(&self) -> Vec<String> {
         let is_file = |path: &&str| self.possible(path).iter().all(Content::is_file);
         self.paths().filter(is_file).map(str::to_owned).collect()
     }
 
-    /// Names of the files that certainly are in `directory` right now, without those below its directories.
+    /// Returns the names of the files that are certainly in `directory` at present, excluding those in subdirectories.
     pub fn files_in(&self, directory: &str) -> Vec<String> {
         let name = |path: String| {
             let name = path.strip_prefix(directory)?.strip_prefix('/')?;
@@ -198,7 +200,7 @@ impl History {
         self.files().into_iter().filter_map(name).collect()
     }
 
-    /// How many changes clients were told to be done, and of how many they were told nothing.
+    /// Returns the number of acknowledged changes and the number of changes that got no response.
     pub fn counts(&self) -> (u64, u64) {
         (self.acknowledged, self.unknown)
     }
@@ -247,7 +249,8 @@ impl History {
                 let open = spans.iter_mut().filter(|span| span.until.is_none());
                 open.filter(|span| span.content == before).for_each(|span| span.until = Some(now));
             } else {
-                // It was never there: who sees it later has seen a lie, even if its read began before.
+                // The new content never existed, so remove its span. Any read that returns it later is a violation,
+                // even if the read began earlier.
                 spans.retain(|span| span.until.is_some() || span.content != after);
             }
         }
@@ -264,7 +267,7 @@ impl History {
     }
 }
 
-/// "a, or b".
+/// Formats `contents` as alternatives: "a, or b".
 pub(super) fn list(contents: &[Content]) -> String {
     contents.iter().map(ToString::to_string).collect::<Vec<_>>().join(", or ")
 }

@@ -1,71 +1,74 @@
-//! Files that are flushed, written on, cut and left, by any client at any time: what may be seen of each.
+//! The oracle for files that any client may flush, append to, truncate or abandon at any time. It tracks which lengths
+//! and bytes a reader may see.
 //!
-//! A file is as short as was flushed last, as long as its writer came, or anything between once that writer is gone. A
-//! change is *tried* before it is asked for and *done* when it was answered; from the first on it may be seen, from the
-//! second on nothing else. Who looks may see whatever was possible at some time since it asked.
+//! A file is at least as long as its last flush, and at most as long as the data that its writer has written. Once the
+//! writer is gone, the file may end anywhere in between. A change is *tried* just before the client requests it, and
+//! *done* when the response arrives. Once it is tried, readers may see its result. Once it is done, they must. A reader
+//! may see any state that was possible at some time since its request began.
 //!
-//! What was flushed and not synced may be lost when power is lost. Then the file may end anywhere behind what was
-//! synced, or there when it was opened, and nobody may count on what is seen of it until it is closed or flushed again.
+//! A power failure may lose data that was flushed but not synced. The file may then end anywhere after the bytes that
+//! were synced or already existed when it was opened. Its visible length is unreliable until it is closed or flushed
+//! again.
 
 use std::sync::Arc;
 
 use doldam_client::FileStatus;
 
-/// What may be seen at a path.
+/// A state of the path that a reader may observe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Sight {
-    /// Nothing.
+    /// The path does not exist.
     Absent,
-    /// The first `least..=most` bytes of `bytes`.
+    /// A file whose content is a prefix of `bytes` that is at least `least` bytes long.
     File {
-        /// The session that wrote the end of it.
+        /// The number of the write session that wrote the end of the file.
         session: u64,
-        /// As much as there may be.
+        /// The longest content that the file may have.
         bytes: Arc<Vec<u8>>,
-        /// Fewer than these are never seen.
+        /// The minimum length that a reader may see.
         least: usize,
-        /// So many of these survive a loss of power.
+        /// The length of the prefix that survives a power failure.
         durable: usize,
-        /// Power was lost: what is seen may be less the next time.
+        /// Whether a power failure may have lost unsynced bytes, so that a later read may see a shorter file.
         is_shaky: bool,
     },
 }
 
-/// What somebody saw at a path.
+/// The state of a file as a client observed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seen {
-    /// In bytes.
+    /// The file's length in bytes.
     pub length: usize,
-    /// As the cluster says.
+    /// The file's digest, as reported by the cluster.
     pub digest: blake3::Hash,
-    /// Nobody writes it, nor will it be closed.
+    /// Whether the file is closed: it has no writer, and no lease recovery is pending.
     pub is_closed: bool,
 }
 
-/// A client that writes the file, from its open on.
+/// One writer's session on the file, which starts when the writer opens it.
 #[derive(Debug)]
 pub struct Session {
     number: u64,
-    /// The bytes of the file with what was written.
+    /// The file's content, including all bytes written in this session.
     pub bytes: Arc<Vec<u8>>,
     is_shown: bool,
-    /// Bytes that were synced, or there before.
+    /// The length of the prefix that was synced, or that existed before the session.
     durable: usize,
-    /// How often memory had been lost when it wrote last.
+    /// The value of `StreamFile::losses` when this session last wrote data.
     losses: u64,
 }
 
-/// One path.
+/// The oracle's state for one path.
 #[derive(Debug)]
 pub struct StreamFile {
-    /// What was possible, from the beginning on.
+    /// The history of the possible states, oldest first. Each entry lists all states that were possible at that moment.
     sights: Vec<Arc<Vec<Sight>>>,
     sessions: u64,
-    /// Lengths to which somebody may be cutting it, each with who had opened it last when that was asked for.
+    /// The truncations in progress: each target length, with the value of `writer` when the truncation was requested.
     cutting: Vec<(usize, u64)>,
-    /// Who opened it last.
+    /// The number of the session that opened the file last.
     writer: u64,
-    /// How often memory was lost.
+    /// How many times a node may have lost unsynced data.
     losses: u64,
 }
 
@@ -78,7 +81,7 @@ impl Default for StreamFile {
 }
 
 impl Seen {
-    /// What this says; `None` of a directory.
+    /// Converts a file status, or returns `None` for a directory.
     pub fn of(status: &FileStatus) -> Option<Self> {
         let digest: [u8; 32] = status.digest?.to_bytes().as_ref().try_into().ok()?;
         let (length, is_closed) = (status.length as usize, !status.being_written);
@@ -99,17 +102,17 @@ impl Sight {
 }
 
 impl StreamFile {
-    /// Now, to be given to [`saw`](Self::saw) by who asks now.
+    /// Returns the current logical time. A reader takes it before its request and passes it to [`saw`](Self::saw).
     pub fn moment(&self) -> usize {
         self.sights.len() - 1
     }
 
-    /// What is possible now.
+    /// Returns the states that are currently possible.
     pub fn possible(&self) -> &[Sight] {
         self.sights.last().map_or(&[], |sights| sights)
     }
 
-    /// The shortest length that is possible now; `None` if nothing may be there.
+    /// Returns the shortest length that is currently possible, or `None` if the file may not exist.
     pub fn least(&self) -> Option<usize> {
         let least = self.possible().iter().map(|sight| match sight {
             Sight::Absent => None,
@@ -131,11 +134,11 @@ impl StreamFile {
         }
     }
 
-    /// Who asked at `since` saw this; returns the bytes. It never becomes less, unless power was lost before it was
-    /// closed.
+    /// Records that a read that began at `since` observed `seen`, and returns the bytes that the file must contain.
+    /// Later reads must not see a shorter file, unless a power failure occurred before the file was closed.
     ///
     /// # Errors
-    /// If that was never possible.
+    /// Fails if `seen` was not possible at any time since `since`.
     pub fn saw(&mut self, since: usize, seen: Option<Seen>) -> Result<Vec<u8>, String> {
         let length = seen.map_or(0, |seen| seen.length);
         let possible = self.sights[since..].iter().rev().flat_map(|sights| sights.iter());
@@ -150,7 +153,7 @@ impl StreamFile {
         if since == self.moment() {
             let mut sights = self.possible().to_vec();
             for sight in &mut sights {
-                // The others stay: what was tried may still come.
+                // Keep the states that do not match, because a change that was tried may still take effect.
                 if let Sight::File { bytes: of, least, durable, is_shaky, .. } = sight
                     && of.get(..length) == Some(&bytes[..])
                 {
@@ -168,22 +171,23 @@ impl StreamFile {
         Ok(bytes)
     }
 
-    /// Whether the file may have had `length` bytes at some time since `since`.
+    /// Returns whether the file may have been `length` bytes long at some time since `since`.
     pub fn allows_length(&self, since: usize, length: usize) -> bool {
         self.sights[since..].iter().flat_map(|sights| sights.iter()).any(|sight| {
             matches!(sight, Sight::File { bytes, least, .. } if (*least..=bytes.len()).contains(&length))
         })
     }
 
-    /// A new file was opened, which nobody sees yet.
+    /// Starts a session for a newly created file, which is not visible to readers yet.
     pub fn opened_new(&mut self) -> Session {
         self.opened(Arc::default(), 0)
     }
 
-    /// The file was opened to be written on, and seen then: until it is flushed it is just this.
+    /// Starts a session for an append to a file whose state was `seen` after opening. Until the first flush, that is
+    /// the only possible state.
     ///
     /// # Errors
-    /// If that was not possible at `since`.
+    /// Fails if `seen` was not possible at any time since `since`.
     pub fn opened_behind(&mut self, since: usize, seen: Seen) -> Result<Session, String> {
         let bytes = Arc::new(self.saw(since, Some(seen))?);
         let session = self.opened(bytes, seen.length);
@@ -198,12 +202,12 @@ impl StreamFile {
         Session { number, bytes, is_shown: false, durable, losses }
     }
 
-    /// Somebody else has opened it since: what `session` does has no effect any more.
+    /// Returns whether a later open or truncation has superseded `session`, so that its operations have no effect.
     pub fn is_over(&self, session: &Session) -> bool {
         self.writer != session.number
     }
 
-    /// More is about to be written.
+    /// Records that the session is about to write `more`.
     pub fn writes(&mut self, session: &mut Session, more: &[u8]) {
         Arc::make_mut(&mut session.bytes).extend_from_slice(more);
         if !more.is_empty() {
@@ -223,7 +227,7 @@ impl StreamFile {
         }
     }
 
-    /// All that was written is about to be flushed, or the file to be closed.
+    /// Records that the session is about to flush all of its data or close the file.
     pub fn tries(&mut self, session: &mut Session) {
         if self.is_over(session) {
             return;
@@ -236,14 +240,17 @@ impl StreamFile {
         }
     }
 
-    /// That was done; `is_durable` if a power loss of every node does no harm to it. Else it is as if memory had been
-    /// lost after it, if that was since something was written last: a flush of what was sent before asks no datanode.
+    /// Records that a flush or close succeeded. `is_durable` says whether the data survives a power failure on all
+    /// nodes.
+    ///
+    /// If the data is not durable and a node may have lost unsynced data since the session's last write, that loss also
+    /// applies after this flush, because flushing bytes that were already sent contacts no datanode.
     pub fn done(&mut self, session: &mut Session, is_durable: bool) {
         if is_durable {
             session.durable = session.bytes.len();
         }
         if self.is_over(session) {
-            return; // It was, and the answer was late: then who opened it since has seen it.
+            return; // The response came late. The next writer has already seen the result.
         }
         self.set(vec![session.sight()]);
         if session.losses != self.losses {
@@ -251,20 +258,23 @@ impl StreamFile {
         }
     }
 
-    /// The file is about to be cut: that may happen at any time from now on.
+    /// Records that a truncation to `length` is about to be requested. It may take effect at any later time.
     pub fn cuts(&mut self, length: usize) {
         self.cutting.push((length, self.writer));
         self.set(self.possible().to_vec());
     }
 
-    /// It was, if nothing else happened to it since, or it will not be cut any more.
+    /// Records the end of a truncation. `cut_since` is the moment when it was requested if it succeeded, or `None` if
+    /// it failed and will not take effect. If it succeeded and nothing else has happened since, only the truncated
+    /// states remain possible.
     pub fn ends_cut(&mut self, length: usize, cut_since: Option<usize>) {
         let position = self.cutting.iter().position(|(cutting, _)| *cutting == length);
         if let Some((_, writer)) = position.map(|position| self.cutting.remove(position))
             && cut_since.is_some()
             && writer == self.writer
         {
-            // That writer's end came before, whenever it hears of it.
+            // The last writer's session ended before the truncation, even if that writer has not received its response
+            // yet.
             self.sessions += 1;
             self.writer = self.sessions;
         }
@@ -273,7 +283,7 @@ impl StreamFile {
         }
     }
 
-    /// Some node lost power, or what it had in memory only.
+    /// Records that some node lost power, or otherwise lost unsynced data.
     pub fn memory_lost(&mut self) {
         self.losses += 1;
         self.may_be_less();
@@ -282,8 +292,8 @@ impl StreamFile {
     fn may_be_less(&mut self) {
         let mut sights = self.possible().to_vec();
         for sight in &mut sights {
-            // Also if no more than what was synced must be there: a flush that nobody was told of may show more until
-            // its loss is found out.
+            // This applies even if only the synced bytes are required to exist. An unacknowledged flush may make more
+            // bytes visible until their loss is detected.
             if let Sight::File { bytes, least, durable, is_shaky, .. } = sight
                 && *durable < bytes.len()
             {

@@ -1,4 +1,4 @@
-//! Tests of the oracle: what it must accept, and what it must not.
+//! Tests that the oracle accepts valid histories and rejects invalid ones.
 
 use std::collections::BTreeMap;
 

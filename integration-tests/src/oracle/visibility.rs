@@ -1,10 +1,10 @@
-//! What a reader may see while changes are under way: what the path held at some moment of the read, and nothing that
-//! it never held, or no longer.
+//! Checks reads that run concurrently with changes. A read must return a content that the path had at some moment
+//! during the read.
 
 use super::Violation;
 use super::history::{Content, History, Moment, list};
 
-/// A read that has begun.
+/// A read in progress.
 #[derive(Debug)]
 pub struct Read {
     path: String,
@@ -12,22 +12,22 @@ pub struct Read {
 }
 
 impl Read {
-    /// What is read.
+    /// Returns the path that is being read.
     pub fn path(&self) -> &str {
         &self.path
     }
 }
 
 impl History {
-    /// A reader is about to open `path`.
+    /// Records that a reader is about to open `path`.
     pub fn begin_read(&mut self, path: &str) -> Read {
         Read { path: path.to_owned(), begun: self.tick() }
     }
 
-    /// It saw `content`, whole.
+    /// Checks the result of a read that returned the whole `content`.
     ///
     /// # Errors
-    /// If the path held that at no moment of the read.
+    /// Fails if the path did not have that content at any moment during the read.
     pub fn seen(&self, read: &Read, content: &Content) -> Result<(), Violation> {
         let possible = self.possible_since(&read.path, read.begun);
         if possible.contains(content) {
@@ -37,7 +37,7 @@ impl History {
         Err(Violation { path: read.path.clone(), what })
     }
 
-    /// Whether the path held one and the same content all the time since the read began.
+    /// Returns whether the path's content has stayed the same since the read began.
     pub fn was_steady(&self, read: &Read) -> bool {
         self.possible_since(&read.path, read.begun).len() == 1
     }

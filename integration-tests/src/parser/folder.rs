@@ -1,4 +1,4 @@
-//! Small files of the servers' folders, and the names of files there.
+//! Fuzzes the parsers of the small files and the file names in the servers' data directories.
 
 use std::fs;
 
@@ -10,19 +10,21 @@ use doldam_runtime::disk::RealDisk;
 use super::member::{self, member_version};
 use super::memory_folder::in_empty_folder;
 
-/// Of the datanode's files: bytes before the checksum.
+/// The number of bytes that precede the checksum in a datanode's `VERSION` and `SCRUB` files.
 const CHECKED_BYTES: usize = 40;
 const VERSION_FILE: u8 = 0;
 const SCRUB_FILE: u8 = 1;
 const NAMENODE_VERSION_FILE: u8 = 2;
 const REPLICA_NAME: u8 = 3;
-/// A member's `VERSION` file, and the same without the checksum line, which is then added.
+/// Input kinds for a group member's `VERSION` file. With the second kind, the input lacks the checksum line and a
+/// correct one is appended.
 const MEMBER_VERSION_FILE: u8 = 4;
 const MEMBER_VERSION_LINES: u8 = 5;
-/// Added to the kind: the checksum is made right, as random changes would never get behind it.
+/// A flag in the kind byte that makes the harness fix the checksum. Otherwise random mutations would never pass the
+/// checksum test.
 const MEND: u8 = 0x80;
 
-/// A file or a name, its kind chosen by the first byte.
+/// Parses a small file or a file name. The first input byte selects the kind.
 pub fn folder_file(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     let mut file = bytes.to_vec();
@@ -58,7 +60,8 @@ pub fn folder_file(bytes: &[u8]) {
     }
 }
 
-/// A folder that has this file keeps it, or is refused.
+/// Opens a namenode directory with `file` as its `VERSION` file. The directory must be refused or keep the cluster id
+/// in that file.
 fn namenode_version(file: &[u8]) {
     in_empty_folder(|folder| {
         let path = folder.join(identity::FILE_NAME);

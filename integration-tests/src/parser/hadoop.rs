@@ -1,4 +1,4 @@
-//! What Hadoop clients send to namenodes and datanodes.
+//! Fuzzes the parsers of the messages that Hadoop clients send to namenodes and datanodes.
 
 use std::fmt::Debug;
 
@@ -13,7 +13,8 @@ use prost::Message;
 
 use crate::hadoop_client::encode;
 
-/// Four sizes of pieces, and the input of a connection to a namenode. It has the same events however it is split.
+/// Parses the input of a namenode connection, and checks that it yields the same events however it is split. The first
+/// four bytes choose the sizes of the pieces.
 pub fn hadoop_rpc(bytes: &[u8]) {
     let Some((sizes, input)) = bytes.split_first_chunk::<4>() else { return };
     let whole = events_of(input, std::iter::repeat(input.len()));
@@ -31,7 +32,7 @@ pub fn hadoop_rpc(bytes: &[u8]) {
     }
 }
 
-/// The events of `input` when it arrives in pieces of `sizes`, and the error that ends them.
+/// Returns the events that `input` yields when it arrives in pieces of `sizes`, and the error that ends them, if any.
 fn events_of(
     mut input: &[u8],
     sizes: impl Iterator<Item = usize>,
@@ -78,7 +79,7 @@ fn survives<M: Message + Default + PartialEq + Debug>(bytes: &[u8]) {
     assert_eq!(M::decode(message.encode_to_vec().as_slice()), Ok(message));
 }
 
-/// Every request of `ClientProtocol`.
+/// A round-trip check for every request type of `ClientProtocol`.
 const REQUESTS: [fn(&[u8]); 33] = [
     survives::<wire::AbandonBlockRequest>,
     survives::<wire::AddBlockRequest>,
@@ -115,7 +116,7 @@ const REQUESTS: [fn(&[u8]); 33] = [
     survives::<wire::XattrsRequest>,
 ];
 
-/// The body of a call, as every request: what decodes has the same meaning after a round trip.
+/// Decodes an RPC body as every request type. Any message that decodes must survive a round trip unchanged.
 pub fn hadoop_request(bytes: &[u8]) {
     for request in REQUESTS {
         request(bytes);
@@ -186,7 +187,7 @@ pub(super) fn hadoop_request_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Decodes the start of `bytes`. The result depends only on the bytes that it took, and needs all of them.
+/// Decodes the start of `bytes`, and checks that the result needs all of the consumed bytes and depends on no others.
 fn decode_prefix<T: PartialEq + Debug>(
     decode: fn(&[u8]) -> Decoded<T>,
     bytes: &[u8],
@@ -200,7 +201,7 @@ fn decode_prefix<T: PartialEq + Debug>(
     decoded
 }
 
-/// A request to a datanode, and the status that ends a read.
+/// Decodes the input both as a datanode operation and as the status message that ends a read.
 pub fn hadoop_operation(bytes: &[u8]) {
     decode_prefix(transfer::decode_message::<wire::ReadStatus>, bytes);
     let Some((operation, taken)) = decode_prefix(transfer::decode_operation, bytes) else { return };
@@ -248,7 +249,8 @@ pub(super) fn hadoop_operation_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// A checksum type, a chunk size (`u16`) and a packet. Its CRCs are accepted only if another implementation agrees.
+/// Decodes a checksum type, a chunk size (`u16`) and a packet. The packet's CRCs may be accepted only if an independent
+/// implementation agrees.
 pub fn hadoop_packet(bytes: &[u8]) {
     let Some((&[kind, low, high], packet)) = bytes.split_first_chunk() else { return };
     let Some((head, taken)) = decode_prefix(PacketHead::decode, packet) else { return };
@@ -289,7 +291,8 @@ pub(super) fn hadoop_packet_seeds() -> Vec<Vec<u8>> {
     .to_vec()
 }
 
-/// The block and token of an operation: a token is accepted only for its block, and survives a round trip.
+/// Decodes an operation's block and token. A token must be accepted only for its own block, and must survive a round
+/// trip.
 pub fn hadoop_token(bytes: &[u8]) {
     if let Ok(header) = wire::BlockHeader::decode(bytes) {
         check_token(&header);

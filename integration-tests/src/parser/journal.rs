@@ -1,4 +1,4 @@
-//! Segments of the namenode's journal, as a start finds them.
+//! Fuzzes the parser that reads the namenode's journal segments at startup.
 
 use std::fs;
 use std::path::Path;
@@ -14,19 +14,18 @@ const GRAIN_BYTES: usize = 4096;
 const SEGMENT_BYTES_MAX: usize = 64 << 10;
 const RECORDS_START: usize = 4096;
 const RECORD_HEADER_BYTES: usize = 32;
-/// Where the two marks of what was acknowledged stand.
+/// The offsets in a segment of the two marks that record the last acknowledged journal index.
 const MARKS: [usize; 2] = [512, 1024];
 const MARK_BYTES: usize = 32;
-/// Bits of the first byte of an input: make the checksums of the segment's header, of the records, or of the marks,
-/// right.
+/// Flags in the first input byte that make the harness fix the checksums of the segment header, the records or the
+/// marks.
 const MEND_HEADER: u8 = 1;
 const MEND_RECORDS: u8 = 2;
 const MEND_MARKS: u8 = 4;
 
-/// The only segment of a journal: it is replayed in order up to its end, or refused.
+/// Replays the input as a journal's only segment. The segment must be replayed in order to its end, or be refused.
 ///
-/// Checksums keep random changes out of everything behind them, so the first byte of the input says which of them
-/// are made right again.
+/// Random mutations would rarely pass the checksums, so the first input byte selects which checksums the harness fixes.
 pub fn journal_segment(bytes: &[u8]) {
     let Some((mend, bytes)) = bytes.split_first() else { return };
     let mut segment = bytes[..bytes.len().min(SEGMENT_BYTES_MAX)].to_vec();
@@ -95,7 +94,7 @@ fn mend_records(segment: &mut [u8]) {
     }
 }
 
-/// Except those of zeros, which were never written.
+/// Fixes the magic number and checksum of each mark, unless it is all zeros, which means that it was never written.
 fn mend_marks(segment: &mut [u8]) {
     for at in MARKS {
         let mark = &mut segment[at..at + MARK_BYTES];
@@ -107,7 +106,7 @@ fn mend_marks(segment: &mut [u8]) {
     }
 }
 
-/// The first segment of a journal, with one record for each payload.
+/// Builds a valid first journal segment, with one record for each payload.
 pub(super) fn intact_segment(payloads: &[&[u8]]) -> Vec<u8> {
     let mut segment = without_checksums(payloads);
     segment.resize(segment.len().next_multiple_of(GRAIN_BYTES) + GRAIN_BYTES, 0);

@@ -1,18 +1,20 @@
-//! Segments of the log in which a datanode keeps small blocks.
+//! Fuzzes the parser of the log segments in which a datanode stores small blocks.
 
 use doldam_datanode::inspect;
 use doldam_proto::digest::BlockTree;
 
 const SECTOR_BYTES: usize = 512;
-/// Of a record: bytes before the hash, and before the body.
+/// The number of bytes in a record before its hash (`CHECKED_BYTES`) and before its body (`HEADER_BYTES`).
 const CHECKED_BYTES: usize = 24;
 const HEADER_BYTES: usize = 56;
-/// Of the sidecar of a block of one group.
+/// The sidecar size of a block that has a single checksum chunk.
 const SIDECAR_BYTES: usize = 160;
-/// First byte of an input: make the checksums right, as random changes would never get behind them.
+/// The value of the first input byte that makes the harness fix the checksums. Otherwise random mutations would never
+/// pass them.
 const MEND: u8 = 1;
 
-/// A segment: what is found in it fits into it, and is found again behind the same start.
+/// Parses a log segment. The records found must fit in the segment, and appending a sector of zeros must not change
+/// them.
 pub fn log_segment(bytes: &[u8]) {
     let Some((mend, bytes)) = bytes.split_first() else { return };
     let mut segment = bytes.to_vec();
@@ -24,15 +26,15 @@ pub fn log_segment(bytes: &[u8]) {
     assert!((1..=65_536).contains(&longest));
     let needed: usize = found.iter().map(|it| HEADER_BYTES + SIDECAR_BYTES + it.data.len()).sum();
     assert!(SECTOR_BYTES + needed <= segment.len() || found.is_empty());
-    // Of a last sector that is cut off, a record may lack nothing but the zeros at its end: it is there once they are,
-    // and if its epoch is a newer one, the others are not. Files are whole sectors.
+    // Pad to whole sectors first, like a real file. A record in a truncated last sector may lack only its trailing
+    // zeros. Padding then makes it valid, and if it has a newer epoch, it hides the other records.
     segment.resize(segment.len().next_multiple_of(SECTOR_BYTES), 0);
     let found = inspect::log_segment(&segment);
     segment.resize(segment.len() + SECTOR_BYTES, 0);
     assert_eq!(inspect::log_segment(&segment), found, "zeros behind change nothing");
 }
 
-/// Makes the checksums of the header and of every record right.
+/// Fixes the checksums of the segment header and of every record.
 fn mend_segment(segment: &mut [u8]) {
     if segment.len() < SECTOR_BYTES {
         return;
@@ -47,7 +49,7 @@ fn mend_segment(segment: &mut [u8]) {
         let mut length = [0; 4];
         length.copy_from_slice(&record[4..8]);
         let body = SIDECAR_BYTES.saturating_add(u32::from_le_bytes(length) as usize);
-        // The first byte of every further sector is none of the record's.
+        // Skip the first byte of every sector after the first, which is not part of the record.
         let content = record.iter().enumerate().filter(|(at, _)| *at == 0 || at % SECTOR_BYTES > 0);
         let content: Vec<u8> = content.map(|(_, byte)| *byte).take(HEADER_BYTES + body).collect();
         let mut hasher = blake3::Hasher::new();

@@ -1,4 +1,4 @@
-//! The directory of a group's member: its `VERSION` file and its Raft log.
+//! Fuzzes the parsers of a group member's `VERSION` file and Raft log.
 
 use std::fs;
 use std::path::Path;
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use super::journal::intact_segment;
 use super::memory_folder::{in_empty_folder, new_folder};
 
-/// A `VERSION` file of format 3, without its last line.
+/// A `VERSION` file of format 3, without its final checksum line.
 pub(super) const VERSION: &str = "\
 doldam namenode
 format 3
@@ -31,7 +31,7 @@ state member
 const RECORDS_MAX: usize = 64;
 
 thread_local! {
-    /// A member with an empty store. Verifying it changes nothing, so all inputs share it.
+    /// A member directory with an empty store. Verification does not modify it, so all inputs share it.
     static MEMBER: TempDir = {
         let dir = new_folder();
         fs::write(dir.path().join(identity::FILE_NAME), with_checksum(VERSION.as_bytes())).unwrap();
@@ -51,12 +51,13 @@ pub(super) fn with_checksum(lines: &[u8]) -> Vec<u8> {
     [lines, format!("checksum {:08x}\n", crc32c::crc32c(lines)).as_bytes()].concat()
 }
 
-/// A `VERSION` file of format 3 is accepted only if it has all its lines and ends with their checksum.
+/// Checks that a `VERSION` file of format 3 is accepted only if it has all its lines and ends with their checksum.
 pub(super) fn member_version(file: &[u8]) {
     in_empty_folder(|dir| {
         fs::write(dir.join(identity::FILE_NAME), file).unwrap();
         let Ok(Some(found)) = identity::read(&RealDisk, dir) else { return };
-        // An accepted file leads to the next error: the directory has no store.
+        // Verification always fails, because the directory has no store. Any error but `Identity` means that the file
+        // was accepted.
         if found.format == identity::MEMBER_FORMAT
             && !matches!(verify(&disk(), dir), Err(StartError::Identity { .. }))
         {
@@ -67,14 +68,15 @@ pub(super) fn member_version(file: &[u8]) {
     });
 }
 
-/// The records of a member's log, each after one byte with its length, in a segment with correct checksums.
+/// Verifies a member's Raft log. The input is a sequence of records, each prefixed with a one-byte length, which the
+/// harness puts in a segment with correct checksums.
 ///
-/// The log is refused, or exactly its committed entries are applied.
+/// The log must be refused, or exactly its committed entries must be applied.
 pub fn raft_log(bytes: &[u8]) {
     let _refused = verify_log(bytes);
 }
 
-/// Returns the last index and the commit index.
+/// Builds a log from the input and verifies it. Returns the last index and the commit index.
 fn verify_log(mut bytes: &[u8]) -> Result<(u64, u64), StartError> {
     let mut payloads = Vec::new();
     while let Some((length, rest)) = bytes.split_first().filter(|_| payloads.len() < RECORDS_MAX) {
@@ -124,7 +126,7 @@ pub(super) fn raft_log_seeds() -> Vec<Vec<u8>> {
         vec![],
         // A new leader replaces an uncommitted entry.
         vec![entry(2, command), record(2, None), entry(2, empty(3, 2)), record(3, None)],
-        // A gap.
+        // The log has a gap in its indexes.
         vec![entry(2, empty(4, 1))],
     ];
     let encode = |record: &RaftRecord| record.encode_length_delimited_to_vec();

@@ -1,4 +1,4 @@
-//! A folder in memory for parsers that read files: there is no point in waiting for a disk hundreds of times a second.
+//! An in-memory directory for parsers that read files. It avoids waiting for a disk hundreds of times a second.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ pub(super) fn new_folder() -> TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
-/// Runs `body` in a folder of this thread; what an earlier input left is no part of it.
+/// Runs `body` in this thread's directory, after removing the files that earlier inputs left there.
 pub(super) fn in_empty_folder(body: impl FnOnce(&Path)) {
     FOLDER.with(|folder| {
         for entry in fs::read_dir(folder.path()).unwrap() {

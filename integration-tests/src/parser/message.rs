@@ -1,4 +1,4 @@
-//! Messages of the gRPC services, from wire to domain, and errors on their way back.
+//! Fuzzes the decoding of gRPC messages into domain types, and of the errors that the services return.
 
 use doldam_client::{ClusterReport, FsckFile, Group};
 use doldam_proto::FsError;
@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 
 use super::member::{membership, membership_entry};
 
-/// Details of a gRPC status: what is read as one of our errors can be sent and read again.
+/// Parses the input as the details of a gRPC status. Any `FsError` that decodes must encode and decode again.
 pub fn error_status(bytes: &[u8]) {
     let status = Status::with_details(Code::Aborted, "", bytes.to_vec().into());
     let Some(error) = FsError::from_status(&status) else { return };
@@ -38,7 +38,8 @@ pub(super) fn error_status_seeds() -> Vec<Vec<u8>> {
     .to_vec()
 }
 
-/// A message, its kind chosen by the first byte: what passes the checks is the same after another trip.
+/// Decodes a message whose type is selected by the first byte. Any message that passes validation must survive a round
+/// trip unchanged.
 pub fn wire_message(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     match kind {
@@ -66,7 +67,8 @@ pub fn wire_message(bytes: &[u8]) {
     }
 }
 
-/// A view becomes a group with all its members, and only known roles count as voters.
+/// Checks that converting a `GroupView` to a `Group` keeps all members, and that only leaders and followers count as
+/// voters.
 fn group_view(bytes: &[u8]) {
     decodes::<wire::GroupView>(bytes);
     let Ok(view) = wire::GroupView::decode(bytes) else { return };
@@ -88,7 +90,8 @@ where
     assert!(again.is_ok_and(|again| again == domain));
 }
 
-/// What has only one way: it is read, or refused.
+/// Checks that decoding and converting a message does not panic. Used for types that have no conversion back to the
+/// wire format.
 fn is_read<W: Message + Default, D: TryFrom<W>>(bytes: &[u8]) {
     if let Ok(message) = W::decode(bytes) {
         let _ = D::try_from(message);
@@ -146,7 +149,7 @@ fn status() -> FileStatus {
     }
 }
 
-/// Kinds 0 to 4.
+/// Returns seed inputs for message kinds 0 to 4.
 fn shared_types() -> Vec<Vec<u8>> {
     let (id, generation) = (BlockId(7), Generation(1));
     let allocated = AllocatedBlock { id, generation, index: 2, targets: vec![node()] };
@@ -167,7 +170,7 @@ fn shared_types() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Kinds 5 to 10.
+/// Returns seed inputs for message kinds 5 to 10.
 fn requests() -> Vec<Vec<u8>> {
     let create = wire::CreateRequest { path: "/ü".into(), ..wire::CreateRequest::default() };
     let register = wire::RegisterRequest {
@@ -236,7 +239,7 @@ fn requests() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Kinds 11 to 14.
+/// Returns seed inputs for message kinds 11 to 14.
 fn answers() -> Vec<Vec<u8>> {
     let datanode = wire::DatanodeReport {
         node: Some(node().into()),
@@ -268,7 +271,7 @@ fn answers() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Kinds 15 to 19.
+/// Returns seed inputs for message kinds 15 to 19.
 fn group_messages() -> Vec<Vec<u8>> {
     let status = wire::PeerStatus {
         cluster_id: vec![3; 16].into(),

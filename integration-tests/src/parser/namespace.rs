@@ -1,9 +1,10 @@
-//! What users name.
+//! Fuzzes the parser of file system paths.
 
 use doldam_proto::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX, PATH_DEPTH_MAX};
 use doldam_proto::path::FsPath;
 
-/// A path: what is accepted is normal, within the limits and rebuilt from its components.
+/// Parses a path. An accepted path must be normalized, respect the limits, and equal the path rebuilt from its
+/// components.
 pub fn path(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let Ok(path) = FsPath::parse(text) else { return };

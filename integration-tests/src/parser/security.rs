@@ -1,4 +1,4 @@
-//! Access keys, join tokens, credentials files and block tokens.
+//! Fuzzes the parsers of access keys, join tokens, credentials files and block tokens.
 
 use bytes::Bytes;
 use doldam_hadoop::delegation;
@@ -17,7 +17,7 @@ fn key() -> AccessKey {
     AccessKey { user: "ann".to_owned(), secret: Secret([7; 32]) }
 }
 
-/// An access key or a join token, as text, in an `Authorization` header, or in a Hadoop token.
+/// Parses an access key or a join token from plain text, from an `Authorization` header and from a Hadoop token.
 pub fn secret(bytes: &[u8]) {
     if let Some(key) = delegation::access_key(bytes) {
         assert_eq!(delegation::access_key(&delegation::token(&key, "", 0, 0)), Some(key));
@@ -43,7 +43,7 @@ pub(super) fn secret_seeds() -> Vec<Vec<u8>> {
     vec![key().expose().into(), format!("Bearer {}", token.expose()).into(), hadoop]
 }
 
-/// A credentials file.
+/// Parses a credentials file.
 pub fn credentials(bytes: &[u8]) {
     match String::from_utf8_lossy(bytes).parse::<Credentials>() {
         Ok(parsed) => {
@@ -77,7 +77,7 @@ fn claims() -> AccessClaims {
     }
 }
 
-/// A block token. Only the claims that were signed may pass a check.
+/// Parses a block token. The token may pass verification only with the claims that were signed.
 pub fn block_token(bytes: &[u8]) {
     let Ok(token) = Token::decode(&Bytes::copy_from_slice(bytes)) else { return };
     let wanted = Wanted {

@@ -1,10 +1,10 @@
-//! Settings, as administrators write them.
+//! Fuzzes the parser of configuration files.
 
 use doldam_datanode::DatanodeConfig;
 use doldam_namenode::NamenodeConfig;
 
-/// The sections of a configuration file: what is accepted is checked without a panic, and is the same when it is
-/// written and read again.
+/// Parses the input as the namenode and datanode sections of a configuration file. Accepted settings must validate
+/// without a panic and survive a round trip unchanged.
 pub fn config(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Ok(settings) = toml::from_str::<NamenodeConfig>(text) {

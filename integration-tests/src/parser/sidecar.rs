@@ -1,17 +1,17 @@
-//! Sidecars of replicas, as a datanode or a tool finds them.
+//! Fuzzes the parser of sidecars, the files that hold a replica's identity and hash tree.
 
 use doldam_proto::digest::BlockTree;
 use doldam_proto::limits::{BLOCK_BYTES_MAX, GROUP_BYTES};
 
 const HEADER_BYTES: usize = 128;
-/// Bits of the first byte of an input: make the hash of the nodes, or the checksum of the header, right.
+/// Flags in the first input byte that make the harness fix the hash of the tree nodes or the header checksum.
 const MEND_NODES: u8 = 1;
 const MEND_HEADER: u8 = 2;
 
-/// A sidecar: what is accepted is as long as its block asks for, and of a block that may be.
+/// Parses a sidecar. An accepted sidecar must describe a valid block and have the size that the block's length
+/// requires.
 ///
-/// Checksums keep random changes out of everything behind them, so the first byte of the input says which of them
-/// are made right again.
+/// Random mutations would rarely pass the checksums, so the first input byte selects which checksums the harness fixes.
 pub fn sidecar(bytes: &[u8]) {
     let Some((mend, bytes)) = bytes.split_first() else { return };
     let mut file = bytes.to_vec();

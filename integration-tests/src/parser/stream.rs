@@ -1,4 +1,4 @@
-//! What comes over a block stream.
+//! Fuzzes the parsers of the block stream protocol, which carries block data to and from datanodes.
 
 use bytes::BytesMut;
 use doldam_proto::digest::block::stored_nodes;
@@ -18,7 +18,7 @@ use prost::Message;
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-/// A frame header: what is accepted is within the limits and encodes to the same bytes.
+/// Parses a frame header. An accepted header must respect the limits and encode to the same bytes.
 pub fn frame_header(bytes: &[u8]) {
     let Some(bytes) = bytes.first_chunk::<HEADER_BYTES>() else { return };
     if let Ok(header) = FrameHeader::decode(bytes) {
@@ -40,7 +40,7 @@ pub(super) fn frame_header_seeds() -> Vec<Vec<u8>> {
     .to_vec()
 }
 
-/// A handshake: only our own is accepted.
+/// Parses a handshake. Only the exact handshake of this cluster may be accepted.
 pub fn handshake(bytes: &[u8]) {
     let Some(bytes) = bytes.first_chunk::<HANDSHAKE_BYTES>() else { return };
     if greeting::check(bytes, CLUSTER).is_ok() {
@@ -52,7 +52,7 @@ pub(super) fn handshake_seeds() -> Vec<Vec<u8>> {
     vec![greeting::encode(CLUSTER).to_vec(), greeting::encode(ClusterId([0; 16])).to_vec()]
 }
 
-/// A length prefix and the message behind it, as a request and as an answer.
+/// Parses a length-prefixed message as a request, as a response and as a failure.
 pub fn stream_message(bytes: &[u8]) {
     let Some((prefix, rest)) = bytes.split_first_chunk::<PREFIX_BYTES>() else { return };
     let Ok(length) = decode_prefix(*prefix) else { return };
@@ -63,8 +63,9 @@ pub fn stream_message(bytes: &[u8]) {
     message_survives::<BlockFailure>(message);
 }
 
-/// What decodes has the same meaning after another trip. It may have grown (numbers in their shortest form never
-/// do, but a text repeated in a field counts once), so only the bound of the encoder is allowed to refuse it.
+/// Checks that a decoded message survives a round trip unchanged. Re-encoding may change its size (numbers take their
+/// shortest form, and a field that was sent repeatedly counts once), so the encoder may refuse it, but only for
+/// exceeding the size limit.
 fn message_survives<M: Message + Default + PartialEq>(bytes: &[u8]) {
     let Ok(message) = decode_message::<M>(bytes) else { return };
     let mut buffer = BytesMut::new();
@@ -168,7 +169,8 @@ pub(super) fn stream_message_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// A proof behind the shape it claims: leaves, start and end of the range (u16 each), the block's value.
+/// Verifies a hash tree proof. The input holds the leaf count and the start and end of the range (`u16` each), then the
+/// block's hash, then the proof.
 pub fn proof(bytes: &[u8]) {
     let Some((shape, rest)) = bytes.split_first_chunk::<6>() else { return };
     let Some((block, proof)) = rest.split_first_chunk::<VALUE_BYTES>() else { return };

@@ -1,4 +1,4 @@
-//! The namenode's state as a start finds it: records of its tables, and the file of its store.
+//! Fuzzes the code that reads the namenode's state at startup: the table records and the store's database file.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,11 +23,11 @@ use super::memory_folder::in_empty_folder;
 
 const ENTRIES_MAX: usize = 200;
 
-/// Entries of the tables, one after another: table (one byte), length of the key and of the value (u16), key, value.
-/// What cannot be is said, and no reader of the state panics, nor a command that goes by what it finds there.
+/// Loads arbitrary table entries. Each has a table number (one byte), the key and value lengths (`u16` each), the key
+/// and the value. Invalid state must be reported as an error: no query or command that reads it may panic.
 pub fn table_records(bytes: &[u8]) {
     let tables = decode_entries(bytes);
-    // Violations are what is to be expected.
+    // Arbitrary entries are expected to violate the invariants. Only a panic is a failure.
     let _ = invariant::check(&tables);
     read_views(&tables);
     let order = Order::CollectGarbage(CollectGarbageCommand { max_items: 100 });
@@ -35,7 +35,7 @@ pub fn table_records(bytes: &[u8]) {
     let _ = apply(&tables, &command);
 }
 
-/// What a namenode reads to answer and to plan.
+/// Runs the queries that a namenode uses to serve requests and to plan repairs.
 fn read_views(tables: &dyn Tables) {
     for path in ["/", "/d", "/d/f"] {
         let Ok(path) = view::parse_path(path) else { continue };
@@ -78,8 +78,8 @@ fn decode_entries(mut bytes: &[u8]) -> MemoryTables {
     tables
 }
 
-/// A small namespace: two nodes, a complete file, an unfinished one, a deleted one; or all of it `deleted` and waiting
-/// to be collected.
+/// Builds a small namespace with two datanodes, a complete file, an unfinished file and a deleted file. With `deleted`,
+/// all files are deleted and await garbage collection.
 fn state(deleted: bool) -> MemoryTables {
     let mut tables = MemoryTables::new();
     let mut time_ms = 1000;
@@ -161,7 +161,8 @@ fn encode_entries(tables: &MemoryTables) -> Vec<u8> {
     bytes
 }
 
-/// A name that is too long for a key, in a directory that is being collected.
+/// Builds a seed input in which a directory that awaits garbage collection has a child whose name is too long for a
+/// key.
 fn with_long_name() -> Vec<u8> {
     let children = Table::ALL.iter().position(|table| *table == Table::Children).unwrap_or(0);
     let key = [&2_u64.to_be_bytes()[..], &[b'a'; 300]].concat();
@@ -177,7 +178,7 @@ pub(super) fn table_records_seeds() -> Vec<Vec<u8>> {
     vec![encode_entries(&state(false)), encode_entries(&state(true)), with_long_name()]
 }
 
-/// The database file and the checksum file of a store with the small namespace in it.
+/// Returns the bytes of the database file and the checksum file of a store that holds the namespace from `state`.
 fn store_files() -> &'static [Vec<u8>; 2] {
     static FILE: OnceLock<[Vec<u8>; 2]> = OnceLock::new();
     FILE.get_or_init(|| {
@@ -206,8 +207,10 @@ fn options(check_at_open: bool) -> StoreOptions {
     StoreOptions { cache_bytes: 1 << 20, check_at_open }
 }
 
-/// A damaged database file. The input holds flags (1: verify at the start, 2: no checksum file, as before a migration),
-/// how many pages to truncate, and then an offset (u32) and a byte for each change. Reads are right or refused.
+/// Damages a valid database file, and checks that every read returns correct data or fails.
+///
+/// The first input byte holds flags (1: verify at startup, 2: omit the checksum file, as before a migration). The
+/// second is the number of pages to truncate. The rest are patches, each an offset (`u32`) and a new byte.
 pub fn store_damage(bytes: &[u8]) {
     let Some(([check, cut], patches)) = bytes.split_first_chunk::<2>() else { return };
     let mut file = store_files()[0].clone();
@@ -230,7 +233,7 @@ pub fn store_damage(bytes: &[u8]) {
 fn read_store(folder: &std::path::Path, check_at_open: bool) -> Result<(), StoreError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let store = Store::open(&disk, folder, options(check_at_open))?;
-    // Without the checksum file, damage to redb's header can select the checkpoint before, which is empty.
+    // Without the checksum file, damage to redb's header can select the previous checkpoint, which is empty.
     let expected = if store.applied_index().0 == 0 { MemoryTables::new() } else { state(false) };
     for table in Table::ALL {
         let mut found = BTreeMap::new();

@@ -1,15 +1,16 @@
-//! What people write beside paths and files: quantities, addresses, patterns, choices.
+//! Fuzzes the parsers of other user input: sizes, durations, addresses, ids and glob patterns.
 
 use doldam_proto::digest::FileDigest;
 use doldam_proto::id::ClusterId;
 use doldam_proto::node::{host_of, is_on_host};
 use doldam_runtime::config::{ByteSize, HumanDuration};
 
-// The command line is a program and no library; this file of it stands alone.
+// The CLI is a binary and cannot be imported, so include this self-contained source file directly.
 #[path = "../../../cli/src/tree/glob/name_pattern.rs"]
 mod name_pattern;
 
-/// A size, a duration, an address, an id: what is accepted reads the same when it is written again.
+/// Parses the input as a size, a duration, an address and an id. Accepted values must survive formatting and parsing
+/// unchanged.
 pub fn quantity(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Ok(size) = text.parse::<ByteSize>() {
@@ -54,8 +55,8 @@ pub(super) fn quantity_seeds() -> Vec<Vec<u8>> {
     .to_vec()
 }
 
-/// A pattern of names and, behind a zero byte, a name: matching ends, and a name without special characters matches
-/// itself.
+/// Parses a glob pattern and a name, separated by a zero byte. Matching must terminate, and a pattern without special
+/// characters must match only itself.
 pub fn name_pattern(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let (pattern, name) = text.split_once('\0').unwrap_or((text, "a.gz"));
