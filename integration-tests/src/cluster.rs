@@ -67,14 +67,14 @@ pub struct Datanode {
     _port: Option<ReservedPort>,
 }
 
-/// A namenode, or a [`group`] of them, and some datanodes.
+/// A running test cluster: a namenode or a [`group`] of them, and some datanodes.
 #[derive(Debug)]
 pub struct Cluster {
     /// The first namenode's process.
     pub namenode: Server,
     /// All namenodes ever added, in order. [`server`](Self::server) returns their processes.
     pub namenodes: Vec<Namenode>,
-    /// All datanodes ever added, in order.
+    /// All datanodes that were ever added, in the order of their indexes.
     pub datanodes: Vec<Datanode>,
     /// The virtual network that connects the servers, or `None` if they all listen on loopback.
     pub network: Option<Network>,

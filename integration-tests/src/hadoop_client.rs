@@ -32,7 +32,7 @@ use self::connection::Connection;
 pub use self::reader::Reader;
 pub use self::writer::{CreateOptions, Writer};
 
-/// Why an operation failed.
+/// The reason why an operation of the Hadoop client failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A namenode refused the call.

@@ -33,7 +33,7 @@ pub use stream::{frame_header, handshake, proof, stream_message};
 pub use tables::{store_damage, table_records};
 pub use text::{name_pattern, quantity};
 
-/// One parser under test.
+/// One parser under test, with its fuzzing entry point and seed inputs.
 #[derive(Debug, Clone, Copy)]
 pub struct Parser {
     /// The name of the parser's fuzz target and of its corpus directory.

@@ -1,17 +1,20 @@
-//! A whole cluster with its clients in one process, on one thread, under one seed.
+//! Deterministic simulation of a whole cluster and its clients, in one process, on one thread, from one seed.
 //!
-//! Every server and client is the code that runs in production, with simulated doors to time, chance, disk and
-//! network ([`Seams`](doldam_runtime::Seams)). Time stands still while anything can happen and then jumps to the next
-//! moment at which something does, so that minutes pass in a fraction of a second. All chance comes from the seed: the
-//! same seed has the same trace, byte for byte.
+//! Every server and client runs its production code, with simulated implementations of the clock, randomness, disk and
+//! network ([`Seams`](doldam_runtime::Seams)). Simulated time stands still while any task can run, and then jumps to
+//! the next timer, so minutes pass in a fraction of a second. All randomness comes from the seed, so the same seed
+//! always produces the same trace, byte for byte.
 //!
-//! * [`world`]: the machines and the processes on them; [`process`], [`disk`], [`net`], [`clock`]: what they stand on.
-//! * [`schedule`]: which trouble comes when. [`workload`], `streaming`, [`features`]: what clients do meanwhile.
-//! * [`group`]: faults and membership changes of a group of namenodes. [`shared_paths`]: clients that compete.
-//! * [`hadoop`]: clients that use Hadoop's protocols.
-//! * [`scenario`]: one run from the start to the verdict; [`convergence`]: what must be true after all healed.
-//! * [`oracle`], [`invariant`](crate::invariant): what must hold for clients, and inside.
-//! * [`trace`], [`log`]: what happened.
+//! - [`world`]: the machines and their processes. It builds on [`process`], [`disk`], [`net`] and [`clock`].
+//! - [`schedule`]: decides which faults are injected when.
+//! - [`workload`], `streaming`, [`features`]: the operations that clients run during the faults.
+//! - [`group`]: faults and membership changes of a group of namenodes.
+//! - [`shared_paths`]: clients that compete for the same paths.
+//! - [`hadoop`]: clients that use Hadoop's protocols.
+//! - [`scenario`]: drives one run from startup to its result.
+//! - [`convergence`]: the final checks after the faults have ended.
+//! - [`oracle`], [`invariant`](crate::invariant): check the guarantees to clients, and the servers' internal state.
+//! - [`trace`], [`log`]: record the events of a run.
 
 mod change;
 pub mod clock;
@@ -53,20 +56,20 @@ use self::trace::{Fault, Trace};
 use self::world::World;
 use crate::hadoop_client::Event;
 
-/// What to run.
+/// The parameters of one simulation run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
-    /// Decides everything.
+    /// The seed from which all random choices are derived.
     pub seed: u64,
-    /// Keeps every line of the trace, with the logs of all processes.
+    /// Whether to keep every line of the trace, including the logs of all processes, instead of only the last lines.
     pub whole_trace: bool,
-    /// A bug to plant.
+    /// A deliberate bug to enable, which tests whether the simulator detects it.
     pub bug: Option<Bug>,
     /// The number of namenodes, one of [`settings::NAMENODE_COUNTS`]. By default the seed decides.
     pub namenodes: Option<usize>,
     /// Whether Hadoop clients take part. By default the seed decides.
     pub hadoop: Option<bool>,
-    /// Injects only this pattern of faults into a group of namenodes.
+    /// If set, this is the only fault pattern that is injected into the group of namenodes.
     pub pattern: Option<Pattern>,
     /// Ends the run when the clients have finished, without the recovery and the final verification. That is several
     /// times faster, and enough to find a bug that shows during the faults.
@@ -74,7 +77,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Of `seed`, keeping the end of the trace only.
+    /// Returns the default options for `seed`, which keep only the end of the trace.
     pub fn new(seed: u64) -> Self {
         Self {
             seed,
@@ -88,66 +91,66 @@ impl Options {
     }
 }
 
-/// A promise that was broken.
+/// A violated guarantee or invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which, by the name of the invariant or the check.
+    /// The name of the invariant or check that failed.
     pub promise: &'static str,
-    /// How it shows.
+    /// The details of the violation.
     pub what: String,
 }
 
 impl Violation {
-    /// Of `promise`.
+    /// Creates a violation of the invariant named `promise`.
     pub fn new(promise: &'static str, what: impl Into<String>) -> Self {
         Self { promise, what: what.into() }
     }
 }
 
-/// What a run came to.
+/// The result of one simulation run.
 #[derive(Debug, Clone)]
 pub struct Run {
-    /// Its seed.
+    /// The run's seed.
     pub seed: u64,
-    /// What was done, or what was broken.
+    /// The statistics of a successful run, or the first violation.
     pub result: Result<Summary, Violation>,
-    /// Of the whole trace.
+    /// The hash of the whole trace.
     pub hash: String,
-    /// The trace, or its end.
+    /// The trace, or only its last lines unless `Options::whole_trace` is set.
     pub trace: String,
-    /// The faults that processes met.
+    /// The kinds of faults that actually affected a process.
     pub faults: BTreeSet<Fault>,
     /// How often Hadoop clients retried, recovered or failed over.
     pub hadoop: BTreeMap<Event, u64>,
 }
 
-/// What a run without a violation did.
+/// Statistics of a run without a violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Summary {
-    /// Namenodes at the end.
+    /// The number of namenodes at the end of the run.
     pub namenodes: u64,
-    /// Terms in which a member of a group served.
+    /// The number of terms in which a member of the group served as leader.
     pub leaders: u64,
-    /// Operations on shared paths whose history was checked for linearizability.
+    /// The number of operations on shared paths whose history was checked for linearizability.
     pub shared_operations: u64,
-    /// Operations of clients in their homes.
+    /// The number of operations by the clients that have a home directory.
     pub operations: u64,
-    /// Of them with an outcome that the client knows.
+    /// How many of those `operations` were changes with a known outcome.
     pub known: u64,
-    /// Troubles.
+    /// The number of injected faults.
     pub faults: u64,
-    /// Files at the end.
+    /// The number of files and directories in the clients' home directories after the faults.
     pub files: u64,
-    /// Simulated seconds in all.
+    /// The run's total simulated time, in seconds.
     pub secs: u64,
-    /// Simulated seconds from the end of the troubles to full health.
+    /// Simulated seconds from the end of the faults until the cluster was fully healthy.
     pub healing_secs: u64,
 }
 
-/// Runs one seed from the start to the verdict.
+/// Runs the simulation for one seed and returns its result.
 ///
 /// # Panics
-/// If no runtime can be made.
+/// Panics if the Tokio runtime cannot be created.
 pub fn run(options: Options) -> Run {
     let trace = Trace::new(options.whole_trace);
     let panics = Panics::watch();
@@ -173,7 +176,7 @@ pub fn run(options: Options) -> Run {
     drop(runtime);
     drop(entered);
     plant(None);
-    // The checker uses threads and real time, so it runs after the simulation.
+    // The linearizability checker uses threads and real time, so it runs after the simulation.
     let result = result.and_then(|summary| {
         shared_history.check()?;
         Ok(Summary { shared_operations: shared_history.operations() as u64, ..summary })

@@ -1,8 +1,9 @@
-//! Clients that write, copy, rename, delete, make snapshots and read, tell the oracle, and never stop of themselves.
+//! A workload for chaos tests: clients that write, copy, rename, delete, snapshot and read files until they are
+//! stopped, and report each operation to the oracle.
 //!
-//! Each writer has a directory of its own and does one thing after another there; readers read whatever is there of
-//! anybody. What they do follows from a seed; when, from the machine. Files that are flushed, synced, written on and
-//! cut have clients of their own, which may be killed: [`streams`].
+//! Each writer has its own directory and runs one operation at a time in it. Readers read the files of all writers. A
+//! seed determines the operations, but their timing depends on the machine. Files that are flushed, synced, appended to
+//! and truncated have separate clients, which can be killed: see [`streams`].
 
 mod reader;
 pub mod scripted_client;
@@ -23,35 +24,35 @@ use self::streams::{Streamer, Streams};
 use crate::cluster::Cluster;
 use crate::oracle::{Content, History, Ticket, Violation};
 
-/// How much is going on.
+/// The parameters of a workload.
 #[derive(Debug, Clone, Copy)]
 pub struct Load {
-    /// Clients that change things.
+    /// The number of clients that modify files.
     pub writers: u64,
-    /// Clients that only read.
+    /// The number of clients that only read.
     pub readers: u64,
-    /// Longest file, in bytes.
+    /// The maximum file size, in bytes.
     pub bytes_max: u64,
-    /// What files are written with, each as often as the others.
+    /// The durability levels for new files. Each is chosen with equal probability.
     pub durability: &'static [Durability],
 }
 
 impl Default for Load {
     fn default() -> Self {
-        // The death of a process loses nothing at any level.
+        // Killing a process loses no data at any durability level, so use all of them.
         let durability = &[Durability::All, Durability::One, Durability::Memory];
         Self { writers: 5, readers: 3, bytes_max: 700_000, durability }
     }
 }
 
-/// Clients at work.
+/// A running workload.
 #[derive(Debug)]
 pub struct Workload {
     shared: Arc<Shared>,
     actors: Vec<JoinHandle<()>>,
 }
 
-/// What all clients of a workload share.
+/// The state that all clients of a workload share.
 #[derive(Debug, Default)]
 struct Shared {
     history: Mutex<History>,
@@ -61,12 +62,12 @@ struct Shared {
     reads: AtomicU64,
     failures: AtomicU64,
     first_failure: OnceLock<String>,
-    /// How often disks began or ceased to fail under running servers: odd while they do.
+    /// Incremented at the start and the end of each disk outage, so it is odd during an outage.
     disk_outages: AtomicU64,
 }
 
 impl Workload {
-    /// Sets clients to work, each with a connection that `client` makes.
+    /// Starts the writers and readers. Each gets its own connection from `client`.
     pub async fn start(seed: u64, load: Load, client: impl AsyncFn() -> Client) -> Self {
         let shared = Arc::new(Shared::default());
         let mut actors = Vec::new();
@@ -83,7 +84,7 @@ impl Workload {
         Self { shared, actors }
     }
 
-    /// Sets more clients to work, on `streams`.
+    /// Starts additional clients that write and read the files in `streams`.
     pub async fn stream(
         &mut self,
         seed: u64,
@@ -95,25 +96,25 @@ impl Workload {
         }
     }
 
-    /// Runs `outage`, in which disks fail under servers that still answer. A read that overlaps it may be told with
-    /// reason that no good replica was found; what any read returns is judged as ever.
+    /// Runs `outage`, during which disks fail while their servers keep responding. A read that overlaps the outage may
+    /// legitimately fail because no intact replica was found. Any data that a read returns is checked as usual.
     pub fn during_disk_outage(&self, outage: impl FnOnce()) {
         self.shared.disk_outages.fetch_add(1, Ordering::SeqCst);
         outage();
         self.shared.disk_outages.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// How many changes were acknowledged so far.
+    /// Returns the number of changes acknowledged so far.
     pub fn changes(&self) -> u64 {
         self.shared.changes.load(Ordering::Relaxed)
     }
 
-    /// How many files were read whole so far.
+    /// Returns the number of files read completely so far.
     pub fn reads(&self) -> u64 {
         self.shared.reads.load(Ordering::Relaxed)
     }
 
-    /// How often a client was told that something is not possible right now.
+    /// Returns the number of operations that have failed with a tolerated error, for example because a server was down.
     pub fn failures(&self) -> u64 {
         self.shared.failures.load(Ordering::Relaxed)
     }
@@ -128,19 +129,20 @@ impl Workload {
         cluster.until(&format!("{count} more changes are acknowledged"), is_reached).await;
     }
 
-    /// Panics if any operation has failed. Use it without readers, whose files can be deleted under them.
+    /// Panics if any operation has failed. Use it only without readers, because a read fails if its file is deleted
+    /// concurrently.
     pub fn assert_no_failure(&self) {
         let first = self.shared.first_failure.get();
         assert_eq!(self.failures(), 0, "operations failed, the first with {first:?}");
     }
 
-    /// Panics with all promises that were seen not to hold so far.
+    /// Panics with a list of all violations found so far, if there are any.
     pub fn assert_no_violation(&self) {
         let violations = self.shared.violations.lock().unwrap();
         assert!(violations.is_empty(), "{}", list(&violations));
     }
 
-    /// Lets every client end what it is doing, and returns what they were told.
+    /// Lets every client finish its current operation, and returns the history. Panics if a violation was found.
     pub async fn stop(mut self) -> History {
         self.shared.stopping.store(true, Ordering::Relaxed);
         for actor in std::mem::take(&mut self.actors) {
@@ -168,7 +170,7 @@ impl Shared {
         self.stopping.load(Ordering::Relaxed)
     }
 
-    /// Keeps a violation; everybody stops, so that the end of the logs is about it.
+    /// Records a violation and stops all clients, so that the logs end with the relevant events.
     fn check(&self, verdict: Result<(), Violation>) {
         if let Err(violation) = verdict {
             self.violations.lock().unwrap().push(violation);
@@ -180,7 +182,8 @@ impl Shared {
         self.check(Err(Violation { path: path.to_owned(), what }));
     }
 
-    /// What is at `path`, if that can be read right now. To be told that it is damaged is a violation.
+    /// Reads `path`, or returns `None` if the read fails. A corruption error is a violation, except during a disk
+    /// outage.
     async fn try_read(&self, client: &Client, path: &str) -> Option<Content> {
         let outages = || self.disk_outages.load(Ordering::SeqCst);
         let before = outages();
@@ -193,7 +196,7 @@ impl Shared {
             Err(error) if error.kind() == ErrorKind::Damaged && disks_worked() => {
                 self.violation(path, format!("a reader was told: {error}"));
             }
-            // Too many nodes may be down, or the file was replaced or deleted under the reader.
+            // Tolerated: too many nodes may be down, or the file was replaced or deleted during the read.
             Err(error) => self.failed(&error),
         }
         None
@@ -214,10 +217,10 @@ fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Reads what is at `path`, whole.
+/// Reads the whole file at `path`, or returns `Content::Absent` if it does not exist.
 ///
 /// # Errors
-/// If it cannot be read; that nothing is there is no error.
+/// Fails if the file cannot be opened or read.
 pub async fn read(client: &Client, path: &str) -> Result<Content, ClientError> {
     let reader = match client.open(path).await {
         Ok(reader) => reader,
@@ -225,7 +228,7 @@ pub async fn read(client: &Client, path: &str) -> Result<Content, ClientError> {
         Err(error) => return Err(error),
     };
     let length = reader.status().length as usize;
-    // One byte more than there is: the end is the end.
+    // Request one extra byte, to check that the file ends at its reported length.
     Ok(Content::of(&reader.read_at(0, length + 1).await?))
 }
 

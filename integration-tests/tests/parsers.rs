@@ -1,4 +1,5 @@
-//! Every parser over its committed corpus and over random changes of it: what the fuzz targets look for longer.
+//! Runs every parser on its committed corpus and on random mutations of it. This is a short version of the fuzz
+//! targets.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
@@ -15,7 +16,7 @@ fn corpus_folder(parser: &Parser) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(parser.name)
 }
 
-/// The committed inputs of a parser, in the order of their names.
+/// Returns the committed corpus inputs of `parser`, sorted by file name.
 fn corpus(parser: &Parser) -> Vec<Vec<u8>> {
     let folder = corpus_folder(parser);
     let mut files: Vec<PathBuf> = fs::read_dir(&folder)
@@ -26,7 +27,7 @@ fn corpus(parser: &Parser) -> Vec<Vec<u8>> {
     files.iter().map(|file| fs::read(file).unwrap()).collect()
 }
 
-/// One change to an input.
+/// A mutation of a corpus input.
 #[derive(Debug, Clone)]
 enum Change {
     FlipBit(Index),
@@ -102,14 +103,15 @@ fn every_parser_has_a_corpus_at_least_as_large_as_its_seeds() {
 #[test]
 fn the_corpus_passes_every_parser() {
     for parser in PARSERS {
-        // Input for one parser is food for every other.
+        // Feed every parser the inputs of all other parsers too.
         for input in PARSERS.iter().flat_map(|other| [corpus(other), (other.seeds)()].concat()) {
             (parser.feed)(&input);
         }
     }
 }
 
-/// All places of a small input; of a larger one so many of them, evenly spread and not all in the same bit.
+/// Returns all positions below `count`, or at most `most` evenly spaced ones. The step is odd, so that bit positions
+/// vary within the byte.
 fn places(count: usize, most: usize) -> impl Iterator<Item = usize> {
     (0..count).step_by(count.div_ceil(most).max(1) | 1)
 }
@@ -153,8 +155,8 @@ fn random_changes_of_the_corpus_pass() {
     }
 }
 
-/// Writes the seeds that the corpus does not have, after a parser or a seed was added:
-/// `cargo test -p doldam-integration-tests --test parsers -- --ignored`.
+/// Adds missing seed inputs to the corpus. After adding a parser or a seed, run `cargo test -p doldam-integration-tests
+/// --test parsers -- --ignored`.
 #[test]
 #[ignore = "writes to the source tree"]
 fn write_the_seeds() {

@@ -1,9 +1,10 @@
-//! Simulations: a whole cluster in one process, seed by seed. See `docs/testing.md`, "Simulation".
+//! Simulation tests, each of which runs a whole cluster in one process for a set of seeds. See "Simulation" in
+//! `docs/testing.md`.
 //!
-//! `DOLDAM_SIM_SEEDS=N` has N fresh seeds run as well. A seed that fails is printed; replay it with
-//! `cargo run -p doldam-integration-tests --bin doldam-sim -- --seed N`, mend what it found, and add it to
-//! [`REGRESSIONS`], or to the list in `simulation/hadoop.rs` if it has Hadoop clients, or else to the list in
-//! `simulation/groups.rs` if it has several namenodes.
+//! `DOLDAM_SIM_SEEDS=N` also runs N random seeds. A failing seed is printed. Replay it with `cargo run -p
+//! doldam-integration-tests --bin doldam-sim -- --seed N`, fix the bug, and add the seed to a regression list: the one
+//! in `simulation/hadoop.rs` if it has Hadoop clients, the one in `simulation/groups.rs` if it has several namenodes,
+//! and otherwise [`REGRESSIONS`].
 
 #![cfg(feature = "simulation")]
 
@@ -25,9 +26,9 @@ use doldam_integration_tests::test_size;
 use doldam_runtime::planted::Bug;
 use doldam_runtime::random::{Random, SystemRandom};
 
-/// Seeds that are always run with a lone namenode.
+/// Seeds that are always run with a single namenode.
 const FIXED: Range<u64> = 1..9;
-/// Seeds that failed once with a lone namenode, with what they found.
+/// Seeds that once failed with a single namenode, each with the bug that it found.
 const REGRESSIONS: &[(u64, &str)] = &[
     (5, "a namenode and its datanodes compared inventories as fast as the network carried it"),
     (25, "garbage that came while garbage was collected was never collected"),
@@ -61,7 +62,7 @@ const REGRESSIONS: &[(u64, &str)] = &[
     (1_701_065, "nothing: a bit was flipped in a file that a replica without another shared"),
     (2_002_670, "a file moved away from under its replacement left one name more than a quota has"),
 ];
-/// Seeds within which each planted bug is found.
+/// The seeds within which each deliberately planted bug must be detected.
 const BUG_SEEDS: Range<u64> = 100..220;
 
 fn lone(seed: u64) -> Options {
@@ -82,7 +83,7 @@ fn the_fixed_seeds_keep_every_promise() {
     }
 }
 
-/// None unless their number is set: without it each run of all tests has the same seeds.
+/// Runs no seeds unless `DOLDAM_SIM_SEEDS` is set, so that by default every test run uses the same seeds.
 #[test]
 fn fresh_seeds_keep_every_promise() {
     let count: u64 = std::env::var("DOLDAM_SIM_SEEDS").map_or(0, |text| text.parse().unwrap());
@@ -93,7 +94,8 @@ fn fresh_seeds_keep_every_promise() {
     }
 }
 
-/// Among them is every kind of fault: promises that were never put to the test are easily kept.
+/// Also checks that these seeds cover every kind of fault, because a run proves nothing about a fault that never
+/// occurred.
 #[test]
 #[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn seeds_that_failed_once_keep_every_promise() {
@@ -111,13 +113,13 @@ fn seeds_that_failed_once_keep_every_promise() {
 #[test]
 fn one_seed_has_one_trace_byte_for_byte() {
     let mut hashes = BTreeSet::new();
-    // From seed 360 on, the namenode stops, by an operator or by itself, while it is asked something.
+    // In the seeds from 360 on, the namenode is stopped or exits while it is handling a request.
     for seed in test_size(vec![3, 360], vec![3, 4, 360, 10324, 56823]) {
         assert!(hashes.insert(assert_replays(lone(seed)).hash), "another seed, another run");
     }
 }
 
-/// Runs twice, compares the whole traces, and returns one of the runs.
+/// Runs the simulation twice, asserts that the whole traces are identical, and returns one of the runs.
 fn assert_replays(options: Options) -> Run {
     let whole = Options { whole_trace: true, ..options };
     let (first, second) = (run(whole), run(whole));
@@ -128,7 +130,7 @@ fn assert_replays(options: Options) -> Run {
     first
 }
 
-/// What one does with the number that a failed run prints.
+/// Tests the command with which a developer replays the seed that a failed run printed.
 #[test]
 fn the_command_replays_a_seed_with_all_that_happened() {
     let command = env!("CARGO_BIN_EXE_doldam-sim");

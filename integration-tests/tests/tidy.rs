@@ -1,4 +1,4 @@
-//! The house rules that a machine can keep.
+//! Checks the project's source code conventions that can be verified automatically.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
@@ -13,7 +13,8 @@ use toml::{Table, Value};
 const LINES_MAX: usize = 600;
 const COLUMNS_MAX: usize = 120;
 
-/// Every package and which of ours it may use: none of those after it, and no server knows another.
+/// Each package's directory, its name, and the workspace packages that it may depend on. A package never depends on a
+/// later one, and no server depends on another.
 const PACKAGES: &[(&str, &str, &[&str])] = &[
     ("proto", "doldam-proto", &[]),
     ("proto/runtime", "doldam-runtime", &["doldam-proto"]),
@@ -68,7 +69,7 @@ const PACKAGES: &[(&str, &str, &[&str])] = &[
     ("integration-tests/fuzz", "doldam-fuzz", &["doldam-integration-tests"]),
 ];
 
-/// What has no place where only decisions are made.
+/// Words that must not appear in engine code, which only makes decisions and uses no I/O, clock, randomness or locks.
 const IMPURE: &[&str] = &[
     ".await",
     "async fn",
@@ -104,7 +105,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// Files of the source tree with one of `extensions`, by their path from the root.
+/// Returns the path, relative to the repository root, and the text of each source file with one of `extensions`.
 fn files(extensions: &[&str]) -> Vec<(String, String)> {
     fn walk(folder: &Path, extensions: &[&str], found: &mut Vec<PathBuf>) {
         for entry in fs::read_dir(folder).unwrap() {
@@ -131,7 +132,7 @@ fn assert_none(rule: &str, findings: &[String]) {
     assert!(findings.is_empty(), "{rule}:\n  {}", findings.join("\n  "));
 }
 
-/// The part of a source file that is no test.
+/// Returns the numbered lines of a source file that precede its test module.
 fn without_tests(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let lines = text.lines().enumerate().map(|(index, line)| (index + 1, line));
     let mut previous_is_cfg_test = false;
@@ -142,7 +143,7 @@ fn without_tests(text: &str) -> impl Iterator<Item = (usize, &str)> {
     })
 }
 
-/// Whether `code` has `word`, not only as the start of a longer one.
+/// Returns whether `code` contains `word` other than as the prefix of a longer identifier.
 fn has_word(code: &str, word: &str) -> bool {
     let continues = |letter: char| letter.is_alphanumeric() || letter == '_';
     code.match_indices(word).any(|(at, _)| {
@@ -201,7 +202,8 @@ fn nothing_under_an_engine_is_impure() {
     assert_none("an engine decides, and touches nothing", &findings);
 }
 
-/// What only the real one of two worlds may use: a simulator steers all else.
+/// Code that runs in the simulator must avoid constructs that the simulator cannot control: `spawn_blocking`, and
+/// `select!` without `biased`.
 #[test]
 fn what_a_simulator_steers_goes_through_its_doors() {
     let mut findings = Vec::new();
@@ -226,8 +228,8 @@ fn what_a_simulator_steers_goes_through_its_doors() {
     assert_none("a simulation cannot be replayed", &findings);
 }
 
-/// Who waits for a time in place of what is to happen by then fails on a busy machine. A test may sleep in virtual
-/// time, and between two looks.
+/// A test that sleeps for a fixed time instead of waiting for a condition fails on a busy machine. Sleeping is allowed
+/// only in virtual time and in polling loops.
 #[test]
 fn tests_wait_for_what_is_to_happen_and_not_for_a_time() {
     let mut findings = Vec::new();
@@ -235,12 +237,12 @@ fn tests_wait_for_what_is_to_happen_and_not_for_a_time() {
         let is_test = ["/tests/", "/testing/", "_test.rs", "/tests.rs"]
             .iter()
             .any(|part| path.contains(part));
-        // What a fake server does late it is told to.
+        // Fake servers may sleep, because tests configure their delays on purpose.
         if !is_test || path.contains("/fakes/") {
             continue;
         }
         let mut is_virtual = false;
-        // What a line stands in: how far that is indented, and whether it is a loop that looks.
+        // The lines that enclose the current one: each one's indentation, and whether it starts a polling loop.
         let mut around: Vec<(usize, bool)> = Vec::new();
         for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.is_empty()) {
             let code = line.trim_start();
@@ -305,7 +307,7 @@ fn packages_build_upon_each_other_in_one_order() {
         for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
             let Some(Value::Table(dependencies)) = manifest.get(section) else { continue };
             for used in dependencies.keys().filter(|used| used.starts_with("doldam")) {
-                // A package may use itself in its tests, as its users do.
+                // A package may depend on itself, so that its tests use it as its users do.
                 if !allowed.contains(&used.as_str()) && used != name {
                     findings.push(format!("{name} uses {used}"));
                 }
@@ -333,7 +335,7 @@ fn every_package_is_listed_and_keeps_the_lints_of_the_workspace() {
     }
 }
 
-/// Who builds upon the client library builds no server, no page and no command line with it.
+/// Depending on the client library must not pull in a server, the web UI or the CLI.
 #[test]
 fn the_client_library_brings_little_along() {
     let tree = Command::new(env!("CARGO"))
@@ -358,7 +360,7 @@ fn the_client_library_brings_little_along() {
     assert!(crates.len() <= 100, "{} crates are many: {crates:?}", crates.len());
 }
 
-/// What GitHub makes of a heading.
+/// Returns the anchor that GitHub generates for a heading.
 fn anchor(heading: &str) -> String {
     let kept = heading.trim().to_lowercase();
     let kept = kept.chars().filter(|letter| letter.is_alphanumeric() || " -_".contains(*letter));
@@ -370,7 +372,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
     headings.map(|line| anchor(line.trim_start_matches('#'))).collect()
 }
 
-/// Targets of all `[text](target)` of a Markdown file, outside code blocks.
+/// Returns the targets of all `[text](target)` links in a Markdown file, outside code blocks.
 fn links(text: &str) -> Vec<String> {
     let mut in_code = false;
     let mut found = Vec::new();
@@ -412,13 +414,13 @@ fn documents_have_no_dead_links() {
     assert_none("links lead somewhere", &findings);
 }
 
-/// Code blocks of a Markdown file in `language`.
+/// Returns the code blocks of a Markdown file whose language is `language`.
 fn blocks<'a>(text: &'a str, language: &str) -> Vec<&'a str> {
     let parts = text.split("```").skip(1).step_by(2);
     parts.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
 }
 
-/// The numbers in a text, sorted, so that two languages may have them in another order.
+/// Returns the numbers in `text`, sorted, because a translation may have them in a different order.
 fn numbers(text: &str) -> Vec<&str> {
     let words = text.split(|letter: char| !letter.is_ascii_digit() && letter != '.');
     let words = words.map(|word| word.trim_matches('.'));
@@ -427,7 +429,7 @@ fn numbers(text: &str) -> Vec<&str> {
     found
 }
 
-/// The numbers in each row of its tables, then all that have a point.
+/// Returns the numbers in each table row of `text`, followed by all of its numbers that contain a decimal point.
 fn figures(text: &str) -> Vec<Vec<&str>> {
     let rows = text.lines().filter(|line| line.starts_with('|')).map(numbers);
     let mut with_point = numbers(text);
@@ -446,7 +448,7 @@ fn the_korean_readme_has_the_commands_links_and_figures_of_the_english_one() {
         links.sort_unstable();
         links
     };
-    // Each names the other.
+    // Each README links to the other, so normalize that link.
     let korean = korean.replace("](README.md)", "](README.ko.md)");
     assert_eq!(sorted(links(&korean)), sorted(links(&english)));
 }
@@ -459,14 +461,14 @@ fn the_code_of_the_readmes_is_that_of_an_example() {
         let text = read(name);
         let [code] = blocks(&text, "rust")[..] else { panic!("{name} has one block of Rust") };
         for line in code.lines() {
-            // What stands behind is in the language of the reader.
+            // Ignore trailing comments, which are translated in each README.
             let line = line.split(" //").next().unwrap().replace("\"127.0.0.1:8020\"", "&namenode");
             assert!(example.contains(&line), "{name}: {line}");
         }
     }
 }
 
-/// `Dockerfile` needs a registry, so CI does not build it.
+/// Checks the text of `Dockerfile`, because building it needs a registry and CI cannot do that.
 #[test]
 fn the_image_is_built_from_all_packages_as_the_binary_is() {
     let read = |name| fs::read_to_string(root().join(name)).unwrap();

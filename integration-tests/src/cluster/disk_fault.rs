@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use doldam_client::BlockId;
 
-/// One of the two files of a replica.
+/// One of the two files that make up a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaFile {
     /// The file that holds the block's data.

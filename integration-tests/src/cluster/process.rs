@@ -13,7 +13,7 @@ use super::{DEADLINE, POLL_INTERVAL};
 /// How many bytes from the end of a log are printed when a test fails.
 const LOG_BYTES_SHOWN: usize = 12_000;
 
-/// A server: the command that starts it, and the process while it runs.
+/// A server: the command that starts it, and its process while it is running.
 #[derive(Debug)]
 pub struct Server {
     name: String,
@@ -160,8 +160,8 @@ pub fn example(name: &str) -> PathBuf {
     built(&format!("examples/{name}"), &["--package", "doldam-client", "--example", name])
 }
 
-/// Returns the binary at `<target>/<profile>/<path>`, after rebuilding it with the Cargo arguments `what` if it is out
-/// of date. The directory is derived from the test executable, which is in `<target>/<profile>/deps`.
+/// Returns the binary at `<target>/<profile>/<path>`, after rebuilding it if it is out of date. `what` holds the Cargo
+/// arguments that select it. The directory is derived from the test executable, which is in `<target>/<profile>/deps`.
 fn built(path: &str, what: &[&str]) -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let profile_dir =

@@ -14,7 +14,7 @@ const GRAIN_BYTES: usize = 4096;
 const SEGMENT_BYTES_MAX: usize = 64 << 10;
 const RECORDS_START: usize = 4096;
 const RECORD_HEADER_BYTES: usize = 32;
-/// The offsets in a segment of the two marks that record the last acknowledged journal index.
+/// The offsets in a segment of the two marks that record the index of the last durable record.
 const MARKS: [usize; 2] = [512, 1024];
 const MARK_BYTES: usize = 32;
 /// Flags in the first input byte that make the harness fix the checksums of the segment header, the records or the

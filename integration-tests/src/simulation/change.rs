@@ -1,4 +1,4 @@
-//! How a client asks for what the oracle knows as one change, and what an answer means for it.
+//! Executes the oracle's `Change`s with a real client, and classifies the responses for the oracle.
 
 use doldam_client::{
     Client, ClientError, ConcatOptions, CopyOptions, Durability, FsError, PolicyChange,
@@ -14,10 +14,11 @@ use crate::simulation::oracle::history::Answer;
 use crate::simulation::oracle::tree::{Change, Node, chosen_for};
 
 impl Actor {
-    /// Asks for a change of what no other client changes.
+    /// Requests `change`, which affects only paths that no other client changes, and returns its outcome.
     ///
     /// # Errors
-    /// If the namenode thinks otherwise of its blocks than the client, which is for neither to explain.
+    /// Fails if the namenode responds with `BlockMismatch`. No fault may make the client and the namenode disagree
+    /// about a file's blocks.
     pub async fn change(
         &self,
         client: &Client,
@@ -103,14 +104,14 @@ impl Actor {
         }
     }
 
-    /// Whether a new file at `path` surely has such blocks if its creator does not choose.
+    /// Returns whether `block_bytes` is the default block size for a new file at `path` in every possible state.
     fn is_default(&self, path: &str, block_bytes: u64) -> bool {
         let histories = self.world().histories.borrow();
         let mut states = histories[self.number()].states().iter();
         states.all(|state| chosen_for(state, path).1 == block_bytes)
     }
 
-    /// What `change` may write once more.
+    /// Returns the contents that `change` may duplicate. The result is empty unless it is a copy.
     fn copied(&self, change: &Change) -> Vec<ContentId> {
         let Change::Copy { from, .. } = change else { return Vec::new() };
         let histories = self.world().histories.borrow();
@@ -122,7 +123,7 @@ impl Actor {
         found.filter_map(content).collect()
     }
 
-    /// From when on the bytes of a change are promised.
+    /// Marks the contents that `change` wrote as acknowledged, which starts their durability guarantee.
     pub(super) fn note_content(&self, change: &Change, answer: Answer) {
         let written = match change {
             Change::Put { content, .. } | Change::Concat { joined: content, .. }
@@ -130,7 +131,7 @@ impl Actor {
             {
                 vec![*content]
             }
-            // If it was not made there is the source as before.
+            // If the copy failed, the content is still acknowledged, because the source file is unchanged.
             Change::Copy { .. } if answer != Answer::Unknown => self.copied(change),
             _ => Vec::new(),
         };
@@ -147,12 +148,12 @@ async fn put(
     options: WriteOptions,
 ) -> Result<(), ClientError> {
     let mut writer = client.create(path).options(options).open().await?;
-    // A failure shows at the close again, with its cause.
+    // A write error is returned again by `close`, with its cause.
     let _ = writer.write_all(bytes).await;
     writer.close().await.map(drop)
 }
 
-/// What an error means for the state of the tree.
+/// Classifies `error` by whether the change was refused, failed, or may have been applied.
 pub(super) fn answer_of(error: &ClientError) -> Answer {
     match error {
         ClientError::Refused(refusal) => match refusal {

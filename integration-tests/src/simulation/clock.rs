@@ -1,4 +1,4 @@
-//! Simulated time, as one process tells it.
+//! The simulated clock of one process.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use doldam_runtime::clock::{Clock, Uptime};
 use tokio::time::Instant;
 
-/// Wall time at the beginning: an arbitrary moment in 2023.
+/// The wall clock time at the start of a run: an arbitrary moment in 2023.
 const WALL_START_MS: i64 = 1_700_000_000_000;
 
-/// See the module. Monotonic time is the simulator's; the wall clock of a machine may jump.
+/// A process's simulated clock. Monotonic time follows the simulator, while the machine's wall clock can jump.
 #[derive(Debug, Clone)]
 pub struct SimClock {
     began: Instant,
@@ -18,7 +18,8 @@ pub struct SimClock {
 }
 
 impl SimClock {
-    /// Of a process that starts now, on a machine whose wall clock is off by `jumped_ms`.
+    /// Creates the clock of a process that starts now. `began` is the start of the run, and `jumped_ms` is the offset
+    /// of the machine's wall clock.
     pub fn new(began: Instant, jumped_ms: Arc<AtomicI64>) -> Self {
         Self { began, started: Instant::now(), jumped_ms }
     }
@@ -32,7 +33,7 @@ impl Clock for SimClock {
     fn wall_ms(&self) -> u64 {
         let since = i64::try_from(self.began.elapsed().as_millis()).unwrap_or(i64::MAX / 2);
         let wall = WALL_START_MS + since + self.jumped_ms.load(Ordering::Relaxed);
-        wall.unsigned_abs() // It never jumps as far as 1970.
+        wall.unsigned_abs() // The clock never jumps back before 1970.
     }
 }
 

@@ -1,4 +1,5 @@
-//! After the trouble the cluster must come to full health in bounded simulated time, and keep every promise.
+//! The final checks of a run. After the faults end, the cluster must become fully healthy within a bounded simulated
+//! time, and all guarantees must hold.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -16,19 +17,19 @@ use crate::simulation::oracle::content::ContentId;
 use crate::simulation::oracle::history::Answer;
 use crate::simulation::oracle::tree::{Change, Node, SNAPSHOT_DIR, snapshot_of, snapshot_path};
 
-/// Longest way to full health.
+/// The maximum simulated time for the cluster to become fully healthy.
 pub(super) const HEALING_MAX: Duration = Duration::from_mins(4);
-/// Longest write of a small file to a healthy cluster.
+/// The maximum time to write a small file to a healthy cluster.
 const PUT_MAX: Duration = Duration::from_secs(3);
-/// Files written at the end.
+/// The number of files that each client writes after the cluster has recovered.
 const LAST_PUTS: usize = 6;
-/// How long the trash is kept at the end.
+/// The trash retention that is set at the end of a run, so that the trash expires.
 const TRASH_KEEP: Duration = Duration::from_secs(5);
 
-/// Waits for health, then holds the cluster to what it promised.
+/// Waits until the cluster is healthy, and then verifies all guarantees.
 ///
 /// # Errors
-/// If it does not become healthy in time, or a promise is broken.
+/// Fails if the cluster does not become healthy in time or a guarantee is violated.
 pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     let began = Instant::now();
     let deadline = began + HEALING_MAX;
@@ -57,7 +58,7 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     hadoop::write_last(world).await?;
     actors[0].0.fill_space(&actors[0].1).await?;
     until_healthy(world, &actors[0].1, Instant::now() + HEALING_MAX).await?;
-    // What only the trash and snapshots had goes with them.
+    // Empty the trash and delete all snapshots. The blocks that only they referenced must then be deleted too.
     expire_trash(world, &actors).await?;
     for (actor, client) in &actors {
         actor.delete_snapshots(client).await?;
@@ -67,7 +68,7 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     invariant::check(world)
 }
 
-/// Restarts the namenodes with a short trash retention. Only the trash may disappear then.
+/// Restarts the namenodes with a short trash retention, and checks that the trash expires and nothing else disappears.
 async fn expire_trash(world: &World, actors: &[(Actor, Client)]) -> Result<(), Violation> {
     if world.trash.borrow().iter().all(|trash| trash.names().is_empty()) {
         return Ok(());
@@ -86,7 +87,8 @@ async fn expire_trash(world: &World, actors: &[(Actor, Client)]) -> Result<(), V
     Ok(())
 }
 
-/// Also makes the home of a client that could never connect before.
+/// Connects client `number`, retrying until `deadline`. Also creates its home directory, in case it could never connect
+/// during the faults.
 async fn connect(world: &World, number: usize, deadline: Instant) -> Result<Client, Violation> {
     loop {
         let connected = match world.connect(number).await {
@@ -101,7 +103,7 @@ async fn connect(world: &World, number: usize, deadline: Instant) -> Result<Clie
     }
 }
 
-/// What rids a home of `path`: of what is in a snapshot only the end of that does.
+/// Returns the change that removes `path`. A path inside a snapshot can only be removed by deleting the snapshot.
 fn deletion(path: &str) -> Change {
     match snapshot_of(path) {
         Some((path, name)) => Change::DeleteSnapshot { path, name },
@@ -147,7 +149,7 @@ async fn is_healthy(world: &World, client: &Client) -> Result<(), String> {
     replicas_converge::check(world, &files)
 }
 
-/// Every snapshot that may be there.
+/// Returns the paths of all snapshots that are known to exist.
 fn snapshots(world: &World) -> Vec<String> {
     let histories = world.histories.borrow();
     let paths =
@@ -158,7 +160,7 @@ fn snapshots(world: &World) -> Vec<String> {
     paths.filter(is_one).cloned().chain(world.stream_snapshot_paths()).collect()
 }
 
-/// A healthy cluster takes files at once.
+/// Checks that the recovered cluster accepts new files without delay.
 async fn last_puts(world: &World, actor: &Actor, client: &Client) -> Result<(), Violation> {
     for number in 0..LAST_PUTS {
         let content = world.contents.borrow_mut().add(70_000 + number as u64, 65_536, false);
@@ -176,7 +178,7 @@ async fn last_puts(world: &World, actor: &Actor, client: &Client) -> Result<(), 
 }
 
 impl Actor {
-    /// Finds out which of the possible states is the real one.
+    /// Reads the client's namespace until the oracle has only one possible state left, and fails if several remain.
     async fn settle(&self, client: &Client, deadline: Instant) -> Result<(), Violation> {
         self.look_everywhere(client, deadline).await?;
         match self.world().histories.borrow()[self.number()].states() {
@@ -188,7 +190,7 @@ impl Actor {
         }
     }
 
-    /// Looks at the home, the trash and every directory that may be there.
+    /// Reads the trash, the home directory and every directory that may exist, and reports the results to the oracle.
     async fn look_everywhere(&self, client: &Client, deadline: Instant) -> Result<(), Violation> {
         while !(self.look_into_trash(client).await?
             && self.read_note(client).await?
@@ -224,7 +226,7 @@ impl Actor {
         paths
     }
 
-    /// Deletes the files that were promised too little for what came, if they are lost: as their owner would.
+    /// Deletes the unreadable files whose durability level allowed a power failure to lose them, as their owner would.
     async fn give_up_lost(&self, client: &Client, deadline: Instant) -> Result<(), Violation> {
         let mut gone = BTreeSet::new();
         for (path, content) in self.files() {
@@ -255,7 +257,7 @@ impl Actor {
         Ok(())
     }
 
-    /// Has something deleted.
+    /// Retries the deletion `change` until it succeeds. Fails at `deadline` or on an unknown outcome.
     async fn insist(
         &self,
         client: &Client,
@@ -295,7 +297,7 @@ impl Actor {
         files.collect()
     }
 
-    /// Reads every file of the home, every byte.
+    /// Reads every file in the client's home directory and verifies all of its bytes.
     async fn read_all(&self, client: &Client) -> Result<(), Violation> {
         for (path, content) in self.files() {
             let facts = self.world().contents.borrow().get(content).clone();

@@ -1,8 +1,9 @@
-//! A machine's disks in memory, with all that a disk may do to a program.
+//! A machine's disks, simulated in memory, with fault injection.
 //!
-//! A [`Machine`] outlives the processes on it. A process sees it through a [`SimDisk`] of its own, which is cut off
-//! with the process: what a killed process still does changes nothing. A kill leaves the page cache; a power loss
-//! leaves what was synced, and of the rest some: bytes by sectors, names by changes. See [`Faults`] for the others.
+//! A [`Machine`] outlives the processes on it. Each process accesses it through its own [`SimDisk`], which stops
+//! working when the process is killed, so a killed process cannot change anything. Killing a process preserves the page
+//! cache. A power failure preserves synced data and a random part of the rest: file data is kept or lost per sector,
+//! and directory entries per change. See [`Faults`] for the other faults.
 
 mod content;
 mod names;
@@ -26,29 +27,29 @@ use super::pace;
 use super::process::Incarnation;
 use super::trace::{Fault, Trace};
 
-/// Room on a machine whose disk is not full.
+/// The free space of a disk that is not simulated as full.
 const ROOM_BYTES: u64 = 16 << 30;
 /// How long a direct write takes on a healthy disk.
 const DIRECT_WRITE_TIME: Duration = Duration::from_millis(4);
-/// Name of the file that `lock_dir` takes, as on the real disk.
+/// The name of the lock file that `lock_dir` creates, as on a real disk.
 const LOCK_NAME: &str = "LOCK";
 
-/// How a machine's disk misbehaves at present.
+/// The faults that are currently injected into a machine's disk.
 #[derive(Debug, Clone, Default)]
 pub struct Faults {
-    /// Of a thousand reads, how many fail.
+    /// How many reads in a thousand fail.
     pub read_errors: u64,
-    /// How many more syncs of files succeed before one fails and loses what it was to keep.
+    /// How many more file syncs succeed before one fails. The data of the failed sync never becomes durable.
     pub sync_fails_after: Option<u64>,
-    /// Bytes that may still be written before it is full.
+    /// How many more bytes can be written before the disk is full.
     pub room: Option<u64>,
-    /// How long each sync takes longer.
+    /// The extra time that each sync takes.
     pub slow: Duration,
-    /// How many more changes of the disk the process on it survives.
+    /// How many more modifying disk operations succeed before the process crashes.
     pub crash_after: Option<u64>,
 }
 
-/// A machine: its disk stays when its processes go.
+/// A simulated machine, whose disk contents persist across process restarts.
 #[derive(Debug)]
 pub struct Machine {
     name: String,
@@ -66,7 +67,7 @@ struct State {
 }
 
 impl Machine {
-    /// An empty one.
+    /// Creates a machine with an empty disk.
     pub fn new(name: &str, seed: u64, trace: Arc<Trace>) -> Arc<Self> {
         let machine = Self {
             name: name.to_owned(),
@@ -74,17 +75,17 @@ impl Machine {
             chance: SeededRandom::new(seed),
             trace,
         };
-        // The root is there from the beginning.
+        // The root directory always exists.
         let _ = machine.state.lock().names.create_folders(Path::new("/"));
         Arc::new(machine)
     }
 
-    /// The disk as a process sees it.
+    /// Returns the handle through which `process` accesses this machine's disk.
     pub fn disk_of(self: &Arc<Self>, process: &Arc<Incarnation>) -> SimDisk {
         SimDisk { machine: Arc::clone(self), process: Arc::clone(process) }
     }
 
-    /// Makes it misbehave, or behave again.
+    /// Replaces the injected disk faults. Pass the default value to clear them.
     pub fn set_faults(&self, faults: Faults) {
         self.trace.line(&self.name, format_args!("disk faults: {faults:?}"));
         let mut state = self.state.lock();
@@ -93,12 +94,13 @@ impl Machine {
         state.faults = faults;
     }
 
-    /// Whether it ever misbehaved in a way that a program may take for its end.
+    /// Returns whether a fault was ever injected that could make a server mark the disk as failed.
     pub fn has_failed(&self) -> bool {
         self.state.lock().has_failed
     }
 
-    /// Loses what was not durable. No process runs on it.
+    /// Simulates a power failure, which may lose any data that is not durable. No process may be running on the
+    /// machine.
     pub fn lose_power(&self) {
         let mut state = self.state.lock();
         state.names.lose_power(&self.chance);
@@ -115,7 +117,8 @@ impl Machine {
         }
     }
 
-    /// The paths of all files below `folder`, in order, each with what is equal only if its bytes are.
+    /// Returns the sorted paths of all files under `folder`. Each comes with a file id and version, which are equal
+    /// only if the bytes are.
     pub fn files_below(&self, folder: &Path) -> Vec<(PathBuf, (u64, u64))> {
         let mut found = Vec::new();
         let is_below = |path: &Path| path.starts_with(folder);
@@ -123,10 +126,11 @@ impl Machine {
         found
     }
 
-    /// Shows the files of the folders that are wanted, in order. Nothing is copied: this is done after every step.
+    /// Calls `see` for each file in the directories that `is_wanted` selects, in sorted order. It copies nothing,
+    /// because it runs after every simulation step.
     pub fn each_file(&self, is_wanted: impl Fn(&Path) -> bool, mut see: impl FnMut(&Seen<'_>)) {
         let state = self.state.lock();
-        // Most are empty.
+        // Most directories are empty, so filter those out first.
         let filled = state.names.folders().filter(|(_, names)| !names.is_empty());
         for (folder, names) in filled.filter(|(folder, _)| is_wanted(folder)) {
             for (name, entry) in names {
@@ -137,7 +141,7 @@ impl Machine {
         }
     }
 
-    /// Flips a bit of the file at `path`; whether there was one.
+    /// Flips a random bit of the file at `path`. Returns false if the file is missing or empty.
     pub fn flip(&self, path: &Path) -> bool {
         let Some(inode) = self.inode(path) else { return false };
         let mut content = inode.lock();
@@ -161,7 +165,7 @@ impl Machine {
         }
     }
 
-    /// Restores the rotten bytes of the file at `path`.
+    /// Undoes all bit rot in the file at `path`.
     pub fn undo_rot(&self, path: &Path) {
         if let Some(inode) = self.inode(path) {
             inode.lock().undo_rot();
@@ -176,7 +180,7 @@ impl Machine {
     }
 }
 
-/// A machine's disk, as one process sees it.
+/// The handle through which one process accesses its machine's disk.
 #[derive(Debug, Clone)]
 pub struct SimDisk {
     machine: Arc<Machine>,
@@ -189,7 +193,8 @@ impl SimDisk {
         Ok(self.machine.state.lock())
     }
 
-    /// Before each change: the process may die here, and then this change and all after it do not happen.
+    /// Locks the disk state for a modifying operation. If `crash_after` has run out, the process crashes here, and
+    /// neither this operation nor any later one takes effect.
     fn change(
         &self,
         what: std::fmt::Arguments<'_>,
@@ -210,7 +215,7 @@ impl SimDisk {
         Ok(state)
     }
 
-    /// A slow disk lets who syncs wait.
+    /// Charges the delay of a slow disk to the task that syncs.
     fn wait_for_sync(&self, slow: Duration) {
         if !slow.is_zero() {
             self.machine.trace.met(Fault::SlowSync);
@@ -343,7 +348,7 @@ struct Lock {
 impl Drop for Lock {
     fn drop(&mut self) {
         let locks = &mut self.disk.machine.state.lock().locks;
-        // A later process may have it, if this one was killed.
+        // If this process was killed, a later process may hold the lock by now.
         if locks.get(&self.path).is_some_and(|holder| Arc::ptr_eq(holder, &self.disk.process)) {
             locks.remove(&self.path);
         }

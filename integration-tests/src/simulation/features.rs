@@ -1,5 +1,5 @@
-//! What clients use beside files and directories: snapshots, copies, joined files, the trash, attributes,
-//! defaults, quotas and permissions.
+//! Client operations beyond plain files and directories: snapshots, copies, concatenation, the trash, attributes,
+//! directory defaults, quotas and permissions.
 
 use std::sync::Arc;
 
@@ -12,27 +12,27 @@ use super::workload::{Actor, SET_MS_MAX};
 use super::world::home;
 use crate::simulation::oracle::tree::{Change, Node, snapshot_of, snapshot_path};
 
-/// Longest file that is made by joining others.
+/// The maximum length of a file that is created by concatenation.
 const JOINED_BYTES_MAX: u64 = 500_000;
-/// The attribute of a home of which every value is followed.
+/// The extended attribute on each home directory whose value the oracle tracks.
 const NOTE: &str = "user.note";
 
-/// Something that clients use.
+/// An optional feature that clients use in some runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
-    /// Making, reading and deleting them.
+    /// Creating, reading and deleting snapshots.
     Snapshots,
-    /// Copying files, also from snapshots, and joining them.
+    /// Copying files, including from snapshots, and concatenating them.
     Copies,
-    /// Moving to the trash, and having back.
+    /// Moving paths to the trash and restoring them.
     Trash,
     /// Extended attributes, permissions and times.
     Notes,
-    /// A directory with quotas that all share.
+    /// A directory with quotas that all clients share.
     Quota,
-    /// All but one may not do everything.
+    /// Permission checks: only one client is a superuser.
     Rights,
-    /// Directories that say what new files are like.
+    /// Per-directory defaults for the replication and block size of new files.
     Defaults,
 }
 
@@ -47,13 +47,13 @@ const ALL: [Feature; 7] = [
 ];
 
 impl Feature {
-    /// Some of them only: what hides behind one shows without it.
+    /// Picks a random subset of the features, because one feature can mask a bug that shows without it.
     pub fn mix(chance: &SeededRandom) -> Vec<Self> {
         ALL.into_iter().filter(|_| chance.below(3) > 0).collect()
     }
 }
 
-/// Values that the attribute of a home may have.
+/// Tracks the values that the `NOTE` attribute of a home directory may have.
 #[derive(Debug)]
 pub struct Note {
     last: u64,
@@ -67,10 +67,10 @@ impl Default for Note {
 }
 
 impl Actor {
-    /// Uses one of the features that this run has, in place of something plain.
+    /// Runs one operation of a random feature that is enabled in this run.
     ///
     /// # Errors
-    /// If something is seen that cannot be.
+    /// Fails if a result contradicts the oracle.
     pub(super) async fn use_feature(
         &self,
         client: &Client,
@@ -128,7 +128,7 @@ impl Actor {
         }
     }
 
-    /// Mostly of something that is there.
+    /// Picks a random path, usually one that exists.
     fn any_path(&self) -> String {
         match self.chance().below(4) {
             0 => self.folder(),
@@ -141,7 +141,7 @@ impl Actor {
         }
     }
 
-    /// Files of the home and its snapshots.
+    /// Returns the files in the home directory and its snapshots, according to the oracle's first possible state.
     fn files_that_may_be(&self) -> Vec<String> {
         let histories = self.world().histories.borrow();
         let state = histories[self.number()].states().iter().take(1).flatten();
@@ -149,7 +149,7 @@ impl Actor {
         files.filter(|path| path.starts_with('/')).cloned().collect()
     }
 
-    /// A path that a snapshot may have, or a directory in it.
+    /// Picks the path of a snapshot, or of a directory in a snapshot. It may not exist.
     fn any_snapshot(&self) -> String {
         let at = snapshot_path(&self.folder(), &self.snapshot_name());
         let below = ["", "/a", "/b"][self.chance().below(3) as usize];
@@ -184,7 +184,7 @@ impl Actor {
             0..3 => Some(Change::Snapshot { path, name }),
             3..5 => Some(Change::DeleteSnapshot { path, name }),
             5 => {
-                // Nothing of this may be done.
+                // Snapshots are read-only, so each of these changes must be refused.
                 let path = format!("{}/f{}", snapshot_path(&path, &name), self.chance().below(4));
                 Some(match self.chance().below(3) {
                     0 => Change::Mkdir { path },
@@ -209,7 +209,8 @@ impl Actor {
         }
     }
 
-    /// Two files of the home; none if nobody knows what is in them.
+    /// Picks two files in the home directory to concatenate. Returns `None` if the oracle is unsure of their contents
+    /// or the pair is unsuitable.
     fn choose_concat(&self) -> Option<Change> {
         let files: Vec<_> = {
             let histories = self.world().histories.borrow();
@@ -242,7 +243,7 @@ impl Actor {
         match (self.chance().below(8), there) {
             (0..4, _) => {
                 let (path, to) = (self.any_path(), trash.next_name());
-                // A home is always there.
+                // The home directory itself must always exist, so use a subdirectory instead.
                 let path = if path == home(self.number()) { format!("{path}/a") } else { path };
                 Some(Change::Trash { path, recursive: self.chance().below(4) > 0, to })
             }
@@ -255,7 +256,8 @@ impl Actor {
         }
     }
 
-    /// Notes something at `path`; at the home so that it can be followed.
+    /// Changes an extended attribute or the permissions of `path`. On the home directory, it sets the `NOTE` attribute,
+    /// whose value is tracked.
     pub(super) async fn write_note(&self, client: &Client, path: &str) -> Result<(), ClientError> {
         if path == home(self.number()) {
             let value = {
@@ -279,10 +281,10 @@ impl Actor {
         if self.chance().below(3) == 0 { client.remove_xattr(path, &name).await } else { Ok(()) }
     }
 
-    /// Reads the attribute of the home; whether an answer came.
+    /// Reads and checks the `NOTE` attribute of the home directory. Returns whether the read succeeded.
     ///
     /// # Errors
-    /// If it has another value than was set last.
+    /// Fails if the value is neither the last acknowledged one nor that of a later write with an unknown outcome.
     pub(super) async fn read_note(&self, client: &Client) -> Result<bool, Violation> {
         let Ok(seen) = client.xattr(home(self.number()), NOTE).await else { return Ok(false) };
         let value = seen.as_ref().and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());

@@ -1,4 +1,4 @@
-//! A group of namenodes: what the simulator knows about its members, and when it has converged.
+//! Tracks the members of a namenode group, and detects when the group has converged.
 //!
 //! [`patterns`] injects the faults that matter for consensus, and [`operator`] changes the membership. Namenodes are
 //! identified by their number, which stays the same when a machine rejoins under a new member id.
@@ -25,23 +25,23 @@ use super::trace::Fault;
 use super::world::World;
 use crate::invariant::members_agree::Observed;
 
-/// How often the simulator looks whether the group has reached a state.
+/// How often the simulator checks whether the group has reached an awaited state.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What the simulator knows about the group. It stays empty for a lone namenode.
+/// The simulator's record of the namenode group. It stays empty if the cluster has a single namenode.
 #[derive(Debug, Default)]
 pub struct Group {
-    /// What the members' events have established.
+    /// The votes, leaders and commits that the members have reported.
     pub observed: RefCell<Observed>,
-    /// The namenode whose metadata is damaged, until it has rebuilt itself.
+    /// The number of the namenode whose metadata is damaged, until it has rebuilt its metadata from the group.
     pub damaged: Cell<Option<usize>>,
-    /// The namenode of each member id.
+    /// The namenode number for each member id.
     numbers: RefCell<BTreeMap<u64, usize>>,
     /// The member id with which each namenode last opened its log.
     ids: RefCell<BTreeMap<usize, u64>>,
-    /// The last term in which each namenode served.
+    /// The last term in which each namenode served as leader.
     served: RefCell<BTreeMap<usize, u64>>,
-    /// Whether namenode 0 has lost the directory that it formatted, and must join like the others.
+    /// Whether namenode 0, which formatted the cluster, has been wiped and must therefore join like the others.
     founder_was_wiped: Cell<bool>,
     last_voter: Cell<usize>,
     voted: Notify,
@@ -50,7 +50,7 @@ pub struct Group {
     violated: Notify,
 }
 
-/// The observer of all members' probes.
+/// Returns a callback that records and checks each event that a group member reports.
 pub(super) fn observer(world: &Rc<World>) -> Rc<dyn Fn(Event)> {
     let world = Rc::clone(world);
     Rc::new(move |event| {
@@ -64,7 +64,7 @@ pub(super) fn observer(world: &Rc<World>) -> Rc<dyn Fn(Event)> {
 }
 
 impl Group {
-    /// Waits until the members' events contradict each other.
+    /// Waits until a member's event violates a safety property, and returns the violation.
     pub async fn first_violation(&self) -> Violation {
         loop {
             if let Some(violation) = self.violation.take() {
@@ -74,12 +74,12 @@ impl Group {
         }
     }
 
-    /// The last term in which namenode `number` served, or 0.
+    /// Returns the last term in which namenode `number` served as leader, or 0 if it never did.
     pub fn last_term_served(&self, number: usize) -> u64 {
         self.served.borrow().get(&number).copied().unwrap_or(0)
     }
 
-    /// The namenode that served in the highest term. It may have been deposed or killed since.
+    /// Returns the namenode that served as leader in the highest term. It may have been deposed or killed since.
     pub fn last_leader(&self) -> usize {
         self.served.borrow().iter().max_by_key(|(_, term)| **term).map_or(0, |(number, _)| *number)
     }
@@ -121,20 +121,20 @@ impl Group {
 }
 
 impl World {
-    /// Namenode `number`, if it is up.
+    /// Returns the handle of namenode `number`, if it is running.
     pub fn namenode(&self, number: usize) -> Option<NamenodeHandle> {
         let server = &self.servers.borrow()[self.settings.server_of(number)];
         server.namenode.clone().filter(|_| server.incarnation.is_alive())
     }
 
-    /// The numbers of the namenodes that are to run.
+    /// Returns the numbers of the namenodes that should be running, which excludes spares.
     pub fn enabled_namenodes(&self) -> Vec<usize> {
         let servers = self.servers.borrow();
         let is_enabled = |number: &usize| servers[self.settings.server_of(*number)].is_enabled;
         (0..self.settings.namenode_machines()).filter(is_enabled).collect()
     }
 
-    /// A random namenode, with a preference for the leader.
+    /// Picks a random namenode, with a preference for the leader.
     pub fn any_namenode(&self, chance: &SeededRandom) -> usize {
         if self.settings.group.is_none() || chance.below(3) == 0 {
             return self.group.last_leader();
@@ -142,19 +142,20 @@ impl World {
         pick(chance, &self.enabled_namenodes())
     }
 
-    /// Each enabled namenode in turn.
+    /// Returns the next enabled namenode, in round-robin order.
     pub fn next_namenode_to_check(&self) -> usize {
         let enabled = self.enabled_namenodes();
         enabled[self.group.checks.replace(self.group.checks.get() + 1) % enabled.len()]
     }
 
-    /// Whether namenode `number` is up and considers itself the leader.
+    /// Returns whether namenode `number` is running and considers itself the leader.
     pub fn claims_to_lead(&self, number: usize) -> bool {
         let view = self.namenode(number).map(|namenode| namenode.group());
         view.as_ref().and_then(own_entry).is_some_and(|own| own.role() == MemberRole::Leader)
     }
 
-    /// The `join` setting of namenode `number`. Every second one gets a single address.
+    /// Returns the `join` setting of namenode `number`. Odd-numbered namenodes get a single address, and must discover
+    /// the other members.
     pub(super) fn join_addresses(&self, number: usize) -> Vec<String> {
         let Some(group) = self.settings.group else { return Vec::new() };
         if number == 0 && !self.group.founder_was_wiped.get() {
@@ -167,7 +168,8 @@ impl World {
         others.map(namenode_address).collect()
     }
 
-    /// The leader's view, if its members are exactly the enabled namenodes, and all of them vote.
+    /// Returns the leader's view of the group, if its members are exactly the enabled namenodes and all of them are
+    /// voters.
     fn complete_view(&self) -> Result<GroupView, String> {
         let leader = self.group.last_leader();
         let namenode = self.namenode(leader).filter(|_| self.claims_to_lead(leader));
@@ -199,11 +201,11 @@ impl World {
         Ok(())
     }
 
-    /// Waits until the group has a leader, and all enabled namenodes vote and have applied everything that is committed
-    /// now. Background work may commit more meanwhile.
+    /// Waits until the group has a leader, and all enabled namenodes are voters and have applied every entry that was
+    /// committed before this call. Background work may commit more meanwhile.
     ///
     /// # Errors
-    /// Why that is not so at `deadline`.
+    /// Returns the reason if the group has not converged by `deadline`.
     pub async fn until_group_converges(&self, deadline: Instant) -> Result<(), String> {
         if self.settings.group.is_none() {
             return Ok(());
@@ -218,12 +220,12 @@ impl World {
     }
 }
 
-/// The responder's entry in its own view.
+/// Returns the entry of the member that produced `view`.
 fn own_entry(view: &GroupView) -> Option<&Member> {
     view.members.iter().find(|member| member.id == view.responder_id)
 }
 
-/// A random duration from `min_ms` to `max_ms`.
+/// Returns a random duration from `min_ms` to `max_ms`, inclusive.
 fn between(chance: &SeededRandom, min_ms: u64, max_ms: u64) -> Duration {
     Duration::from_millis(min_ms + chance.below(max_ms - min_ms + 1))
 }

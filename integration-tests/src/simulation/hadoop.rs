@@ -1,10 +1,10 @@
-//! Hadoop clients that work beside the native ones, in some of the runs.
+//! Hadoop clients that run alongside the native clients in some runs.
 //!
-//! Their files are judged by the same oracle as native streams ([`StreamFile`]): `hflush` is `flush`, and `hsync` is
-//! `sync`. The difference is that a file is visible from its creation, and may grow with any write.
+//! Their files are checked by the same oracle as natively streamed files ([`StreamFile`]), with `hflush` as `flush` and
+//! `hsync` as `sync`. The difference is that a file is visible from its creation, and may grow with any write.
 //!
-//! * `writing`: creates, flushes, appends, lease recovery, and calls that must apply once.
-//! * `reading`: Hadoop and native readers of these files, and Hadoop readers of native files.
+//! - `writing`: creates, flushes, appends, lease recovery, and calls that must be applied exactly once.
+//! - `reading`: Hadoop and native readers of these files, and Hadoop readers of native files.
 
 mod reading;
 mod writing;
@@ -26,36 +26,36 @@ use super::world::World;
 use crate::hadoop_client::{Client, Config, Event};
 use crate::oracle::stream::StreamFile;
 
-/// The clients' machines. The first only reads.
+/// The machines of the Hadoop clients. The client on the first one only reads.
 pub const MACHINES: [&str; 3] = ["j0", "j1", "j2"];
-/// The promise that fails if a client reports an [`Event::Violation`].
+/// The invariant that is violated if a client reports an [`Event::Violation`].
 pub const PROTOCOL: &str = "servers follow Hadoop's protocols";
 
-/// Java's timeout, shortened like the servers' timeouts.
+/// The Hadoop clients' timeout. It is shortened from Java's default, like the servers' timeouts.
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// The longest operation: every wait in it has a timeout.
+/// The time limit for one operation. Every wait within an operation has a timeout, so exceeding this indicates a hang.
 const OPERATION_MAX: Duration = Duration::from_mins(15);
-/// A superuser in every run.
+/// The user as which Hadoop clients act. It is a superuser in every run.
 const USER: &str = "c0";
 
-/// What the Hadoop clients of a run share.
+/// The state that all Hadoop clients of a run share.
 #[derive(Debug, Default)]
 pub struct Hadoop {
-    /// What may be seen of each file. Its position determines its path.
+    /// The oracle of each file. A file's index determines its path.
     files: RefCell<Vec<StreamFile>>,
     events: Rc<RefCell<BTreeMap<Event, u64>>>,
     violation: Rc<RefCell<Option<String>>>,
-    /// Numbers the processes of clients, and the paths that they use once.
+    /// A counter that provides unique numbers for client processes and for single-use paths.
     counter: Cell<u64>,
 }
 
 impl Hadoop {
-    /// How often each event occurred.
+    /// Returns how often each client event occurred.
     pub fn events(&self) -> BTreeMap<Event, u64> {
         self.events.borrow().clone()
     }
 
-    /// Data that was not synced may be lost.
+    /// Tells the oracle of each file that unsynced data may have been lost.
     pub(super) fn lose_memory(&self) {
         self.files.borrow_mut().iter_mut().for_each(StreamFile::memory_lost);
     }
@@ -77,13 +77,13 @@ fn broken(promise: &'static str, path: &str, what: impl std::fmt::Display) -> Vi
 /// Runs all Hadoop clients until the faults end.
 ///
 /// # Errors
-/// The first promise that is broken.
+/// Returns the first violated guarantee.
 pub async fn run(world: &World) -> Result<(), Violation> {
     let machines = MACHINES.into_iter().filter(|_| world.settings.has_hadoop);
     try_join_all(machines.map(|machine| Actor::new(world, machine).work())).await.map(drop)
 }
 
-/// After the faults: every file is closed, and can be read over both protocols.
+/// Checks after the faults that every Hadoop file gets closed and can be read over both protocols.
 pub(super) async fn settle(world: &World, deadline: Instant) -> Result<(), Violation> {
     let actor = Actor::new(world, MACHINES[0]);
     let files = world.hadoop.files.borrow().len();
@@ -93,7 +93,7 @@ pub(super) async fn settle(world: &World, deadline: Instant) -> Result<(), Viola
     Ok(())
 }
 
-/// In a healthy cluster: a write survives the failure of a datanode.
+/// Checks that in a healthy cluster, a Hadoop write survives the failure of a datanode.
 pub(super) async fn write_last(world: &World) -> Result<(), Violation> {
     if !world.settings.has_hadoop {
         return Ok(());
@@ -132,7 +132,7 @@ impl<'a> Actor<'a> {
         Ok(())
     }
 
-    /// Runs an operation, which must end, and during which the servers must follow the protocols.
+    /// Runs `operation`. Fails if it exceeds `OPERATION_MAX` or a server violates Hadoop's protocols meanwhile.
     async fn bounded(
         &self,
         operation: impl Future<Output = Result<(), Violation>>,
@@ -144,7 +144,8 @@ impl<'a> Actor<'a> {
         ended.map_err(|_| Violation::new("every operation ends", self.machine))?
     }
 
-    /// A new process with a client. One that `varies` interrupts calls and may depart from Java's defaults.
+    /// Creates a client in a new simulated process. With `varies`, the client may interrupt its own calls and deviate
+    /// from Java's defaults.
     fn client(&self, varies: bool) -> Client {
         let (world, machine) = (self.world, self.machine);
         let mut namenodes: Vec<String> =
@@ -180,7 +181,8 @@ impl<'a> Actor<'a> {
         self.world.trace.line(self.machine, format_args!("{path}: {what}"));
     }
 
-    /// Traces the error of a step. During faults, any step may fail.
+    /// Returns the result of a step, or logs its error to the trace and returns `None`. During faults, any step may
+    /// fail.
     fn tolerate<T, E: std::error::Error>(
         &self,
         path: &str,
@@ -191,7 +193,7 @@ impl<'a> Actor<'a> {
         result.map_err(tell).ok()
     }
 
-    /// Calls the oracle of `file`.
+    /// Runs `call` on the oracle of `file`.
     fn oracle<T>(&self, file: usize, call: impl FnOnce(&mut StreamFile) -> T) -> T {
         call(&mut self.world.hadoop.files.borrow_mut()[file])
     }

@@ -1,4 +1,4 @@
-//! What the processes log and where they panic.
+//! Captures the log output and the panics of the simulated processes.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write};
@@ -15,16 +15,17 @@ use tracing_subscriber::{Layer, Registry};
 
 use super::trace::Trace;
 
-/// Name of the span that a process runs in, with its name as the one field.
+/// The name of the tracing span in which each simulated process runs. The span's only field is the process name.
 pub(super) const PROCESS_SPAN: &str = "process";
 
-/// Sends what this thread logs to `trace`, as long as the guard lives.
+/// Redirects this thread's log output to `trace` until the guard is dropped.
 pub(super) fn to_trace(trace: &Arc<Trace>) -> DefaultGuard {
     let layer = ToTrace { trace: Arc::clone(trace) };
     tracing::subscriber::set_default(Registry::default().with(layer))
 }
 
-/// The name of the process whose code is running, if it runs in one of that process's background tasks.
+/// Returns the name of the simulated process whose code is running, if the caller is in one of that process's
+/// background tasks.
 pub(super) fn current_process() -> Option<String> {
     let name = Span::current().with_subscriber(|(id, dispatch)| {
         let mut scope = dispatch.downcast_ref::<Registry>()?.span(id)?.scope();
@@ -88,12 +89,12 @@ thread_local! {
     static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
 
-/// The panics of this thread, also those that a task keeps to itself.
+/// Collects the panics on this thread, including those that the runtime catches inside a task.
 #[derive(Debug)]
 pub(super) struct Panics;
 
 impl Panics {
-    /// Begins to watch.
+    /// Starts collecting panics.
     pub(super) fn watch() -> Self {
         static HOOK: Once = Once::new();
         HOOK.call_once(|| {
@@ -111,7 +112,7 @@ impl Panics {
         Self
     }
 
-    /// The first.
+    /// Returns the message of the first panic, if any, and stops collecting.
     pub(super) fn first(&self) -> Option<String> {
         let Self = self;
         PANICS.take().and_then(|panics| panics.into_iter().next())

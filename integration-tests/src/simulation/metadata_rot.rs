@@ -1,7 +1,8 @@
-//! Bit rot in a lone namenode's store and journal.
+//! Injects bit rot into the store and journal of a namenode that is not in a group.
 //!
-//! A namenode with rotten files may stop or refuse to start, but every answer that it gives must still be right: the
-//! usual oracles judge that. The operator repairs the files after a while, and the cluster must then heal.
+//! A namenode with damaged files may stop or refuse to start, but every response that it sends must still be correct,
+//! which the usual oracles check. The simulated operator repairs the files after a while, and the cluster must then
+//! recover.
 
 use std::cell::Cell;
 use std::io;
@@ -16,23 +17,25 @@ use super::settings::NAMENODE_DIR;
 use super::world::World;
 use crate::invariant;
 
-/// Bits that rot at once. Most of a small store is free pages, where rot has no effect.
+/// The maximum number of bits flipped in one injection. Most of a small store is free pages, where a flip has no
+/// effect.
 const BITS_MAX: u64 = 4;
 
-/// Part of the error of a read that finds rot.
+/// A substring of the error that a metadata read returns when it detects damage.
 pub(crate) const DAMAGED: &str = "the metadata store is damaged: ";
 
-/// See the module.
+/// Tracks the bit rot that was injected into the namenode's metadata files.
 #[derive(Debug, Default)]
 pub struct MetadataRot {
     is_rotten: Cell<bool>,
-    /// The namenode writes checksums back in blocks, which makes rot in them permanent.
+    /// Whether the checksum file was damaged. The namenode rewrites that file in whole blocks, which makes such damage
+    /// permanent.
     hit_checksums: Cell<bool>,
     must_remove_checksums: Cell<bool>,
 }
 
 impl MetadataRot {
-    /// Damages the files, repairs them, or does nothing.
+    /// With a probability of one in three, damages the metadata files, or repairs them if they are already damaged.
     pub fn step(&self, world: &World, chance: &SeededRandom) {
         if chance.below(3) > 0 {
             return;
@@ -44,14 +47,15 @@ impl MetadataRot {
         let Some(path) = files.get(chance.below(files.len().max(1) as u64) as usize) else {
             return;
         };
-        // The database is the largest file and gets half of the rot.
+        // The database is the largest file, so choose it at least half of the time.
         let path = if chance.below(2) == 0 { &store_file("tables.redb") } else { path };
         self.is_rotten.set(true);
         self.hit_checksums.set(*path == store_file("tables.sums"));
         for _ in 0..=chance.below(BITS_MAX) {
             world.servers.borrow()[0].machine.rot(path, chance);
         }
-        // A running namenode has so small a store in its cache, where only the scrub meets the rot.
+        // The store is so small that a running namenode caches all of it, and only the scrubber would read the flipped
+        // bits. So usually force a restart.
         if chance.below(3) > 0 {
             world.kill(0, false, Duration::ZERO);
         }
@@ -72,10 +76,10 @@ impl MetadataRot {
         world.kill(0, false, Duration::ZERO);
     }
 
-    /// The part of a repair that needs a stopped namenode.
+    /// Removes the damaged checksum file if a repair requires it. The namenode must be stopped.
     ///
     /// # Errors
-    /// If the disk fails. The next start tries again.
+    /// Fails if the disk does. The next start tries again.
     pub fn before_start(&self, disk: &dyn Disk) -> io::Result<()> {
         if self.must_remove_checksums.get() {
             let path = store_file("tables.sums");
@@ -89,10 +93,11 @@ impl MetadataRot {
     }
 }
 
-/// Checks the invariants. While the metadata is rotten, the namenode may refuse to read its state for that.
+/// Checks the invariants. While the metadata has bit rot, it is acceptable that the check cannot read the namenode's
+/// state.
 ///
 /// # Errors
-/// The first invariant that does not hold.
+/// Returns the first violated invariant.
 pub fn check_invariants(world: &World) -> Result<(), Violation> {
     let is_rotten = world.metadata_rot.is_rotten.get();
     match invariant::check(world) {
@@ -105,7 +110,7 @@ pub(super) fn store_file(name: &str) -> PathBuf {
     Path::new(NAMENODE_DIR).join("store").join(name)
 }
 
-/// The store's files and the journal's segments on a server.
+/// Returns the paths of the store files and journal segments on `server`.
 pub(super) fn files(world: &World, server: usize) -> Vec<PathBuf> {
     let files = world.servers.borrow()[server].machine.files_below(Path::new(NAMENODE_DIR));
     let is_metadata = |path: &PathBuf| {

@@ -1,9 +1,9 @@
-//! A network in memory: connections with latency, and all that a network may do to them.
+//! An in-memory network with latency and fault injection.
 //!
-//! Bytes of one connection arrive in order, each piece after a latency of its own; those of different connections
-//! overtake each other. A blocked link, one way or both, delivers nothing until it heals; then what was under way
-//! arrives, or the connection is reset. A killed process resets its connections; a machine without power is silent,
-//! and its peers learn of it only when they talk to it again.
+//! Within a connection, bytes arrive in order, and each write has its own random latency. Data on different connections
+//! can be reordered. A link can be blocked in one or both directions, and then delivers nothing until it heals. After
+//! that, either the data in transit arrives or the connection is reset. Killing a process resets its connections. A
+//! machine without power stays silent, and its peers get a reset only after its power returns.
 
 mod pipe;
 mod stream;
@@ -23,19 +23,19 @@ use self::stream::SimStream;
 use super::process::Incarnation;
 use super::trace::{Fault, Trace};
 
-/// Connections that nobody has accepted yet.
+/// The maximum number of connections that wait to be accepted on one port.
 const BACKLOG: usize = 128;
 
-/// What links do to what is sent over them.
+/// The latency and the faults that apply to all links.
 #[derive(Debug, Clone)]
 pub struct LinkFaults {
-    /// The least a piece takes.
+    /// The minimum latency of a write, in milliseconds.
     pub latency_min_ms: u64,
-    /// The most a piece takes.
+    /// The maximum latency of a write, in milliseconds.
     pub latency_max_ms: u64,
-    /// Of a thousand connections, how many are refused.
+    /// How many connection attempts in a thousand are refused.
     pub refused: u64,
-    /// Of a thousand pieces, how many reset their connection.
+    /// How many writes in a thousand reset their connection.
     pub resets: u64,
 }
 
@@ -45,7 +45,7 @@ impl Default for LinkFaults {
     }
 }
 
-/// All machines and what is between them.
+/// The simulated network that connects all machines.
 #[derive(Debug)]
 pub struct Network {
     state: Mutex<State>,
@@ -80,7 +80,7 @@ struct Port {
 }
 
 impl Network {
-    /// One without machines.
+    /// Creates an empty network.
     pub fn new(seed: u64, trace: Arc<Trace>) -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::default(),
@@ -90,30 +90,30 @@ impl Network {
         })
     }
 
-    /// The network as a process sees it.
+    /// Returns the handle through which `process` accesses the network.
     pub fn net_of(self: &Arc<Self>, process: &Arc<Incarnation>) -> SimNet {
         SimNet { network: Arc::clone(self), process: Arc::clone(process) }
     }
 
-    /// Sets what all links do.
+    /// Sets the latency and the fault rates of all links.
     pub fn set_faults(&self, faults: LinkFaults) {
         self.trace.line("net", format_args!("{faults:?}"));
         self.state.lock().faults = faults;
     }
 
-    /// Delays all that a machine sends and receives.
+    /// Adds `delay` to all traffic to and from `machine`.
     pub fn set_slow(&self, machine: &str, delay: Duration) {
         self.trace.line("net", format_args!("{machine} is {delay:?} slower"));
         self.state.lock().slow.insert(machine.to_owned(), delay);
     }
 
-    /// Delivers nothing from one machine to another.
+    /// Blocks all traffic from machine `from` to machine `to`.
     pub fn block(&self, from: &str, to: &str) {
         self.trace.line("net", format_args!("{from} cannot reach {to}"));
         self.state.lock().blocked.insert((from.to_owned(), to.to_owned()));
     }
 
-    /// Delivers everywhere again; of the connections that were held up, some are reset.
+    /// Unblocks all links and clears all link faults. About half of the blocked connections are reset.
     pub fn heal(&self) {
         self.trace.line("net", format_args!("heals"));
         let mut state = self.state.lock();
@@ -124,7 +124,7 @@ impl Network {
         self.unblock(&blocked);
     }
 
-    /// Delivers on these links again. Some of the connections that were held up are reset.
+    /// Unblocks the given links. About half of the connections that were blocked on them are reset.
     pub fn unblock(&self, blocked: &BTreeSet<(String, String)>) {
         let mut state = self.state.lock();
         state.blocked.retain(|link| !blocked.contains(link));
@@ -144,12 +144,12 @@ impl Network {
         self.changed.notify_waiters();
     }
 
-    /// Holds everything that a machine sends and receives until [`thaw`](Self::thaw).
+    /// Holds back all traffic to and from `machine` until [`thaw`](Self::thaw).
     pub fn freeze(&self, machine: &str) {
         self.state.lock().frozen.insert(machine.to_owned());
     }
 
-    /// Delivers what was held for a frozen machine. No connection is reset.
+    /// Delivers the traffic that was held back for a frozen machine. No connection is reset.
     pub fn thaw(&self, machine: &str) {
         let mut state = self.state.lock();
         if state.frozen.remove(machine) {
@@ -160,7 +160,7 @@ impl Network {
         }
     }
 
-    /// Resets some of the open connections.
+    /// Resets each open connection with a probability of one in `one_in`.
     pub fn reset_some(&self, one_in: u64) {
         let state = self.state.lock();
         for connection in &state.connections {
@@ -170,7 +170,8 @@ impl Network {
         }
     }
 
-    /// Ends all that a process had open: at once by a kill, unheard if its machine lost power.
+    /// Closes the listeners and connections of a dead process. With `loud`, as after a kill, its peers get a reset
+    /// immediately. Otherwise, as after a power failure, the connections just go silent.
     pub fn drop_process(&self, process: &Arc<Incarnation>, loud: bool) {
         let mut state = self.state.lock();
         state.listeners.retain(|_, port| !Arc::ptr_eq(&port.process, process));
@@ -193,7 +194,7 @@ impl Network {
         self.changed.notify_waiters();
     }
 
-    /// The machine has power again: connections from before are unknown to it.
+    /// Restores a machine's power, and resets its connections from before the power failure.
     pub fn power_on(&self, machine: &str) {
         let mut state = self.state.lock();
         if state.off.remove(machine) {
@@ -208,7 +209,7 @@ impl Network {
         self.changed.notify_waiters();
     }
 
-    /// How long a piece from one machine to another takes; `None` while nothing gets there.
+    /// Draws the latency of one write from `from` to `to`. Returns `None` while the link is blocked.
     fn latency(&self, from: &str, to: &str) -> Option<Duration> {
         let state = self.state.lock();
         if state.is_blocked(from, to) {
@@ -231,7 +232,7 @@ impl Network {
         self.state.lock().is_blocked(from, to)
     }
 
-    /// Whether the network resets a connection now that a piece is sent over it.
+    /// Randomly decides whether the current write resets its connection.
     fn resets(&self) -> bool {
         let resets = self.state.lock().faults.resets;
         self.strikes(resets, Fault::Reset)
@@ -242,7 +243,7 @@ impl Network {
         self.strikes(refused, Fault::Refusal)
     }
 
-    /// Whether a fault that is met so many times of a thousand is met this time.
+    /// Returns true with a probability of `per_mille` in a thousand, and then records `fault` in the trace.
     fn strikes(&self, per_mille: u64, fault: Fault) -> bool {
         let strikes = per_mille > 0 && self.chance.below(1000) < per_mille;
         if strikes {
@@ -251,7 +252,7 @@ impl Network {
         strikes
     }
 
-    /// Waits until something gets from one machine to the other and back, and for that long.
+    /// Waits until the two machines can reach each other in both directions, and then for one round trip time.
     async fn round_trip(&self, from: &str, to: &str) {
         loop {
             let changed = self.changed.notified();
@@ -284,7 +285,7 @@ impl Connection {
     }
 }
 
-/// The network, as one process sees it.
+/// The handle through which one process accesses the network.
 #[derive(Debug, Clone)]
 pub struct SimNet {
     network: Arc<Network>,
@@ -292,7 +293,7 @@ pub struct SimNet {
 }
 
 impl SimNet {
-    /// Opens a connection to `port`, which is there.
+    /// Opens a connection to the listener `port`.
     fn open(&self, address: &str, port: &Arc<Port>) -> io::Result<BoxStream> {
         let network = &self.network;
         let mut state = network.state.lock();

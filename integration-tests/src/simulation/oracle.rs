@@ -1,12 +1,13 @@
-//! What clients were promised, and whether it held. It knows what a client knows and nothing of the cluster inside.
+//! The simulator's oracle, which checks the guarantees given to clients. It uses only information that clients have,
+//! and none of the cluster's internal state.
 //!
-//! * [`content`]: the bytes that were written, each made again from its number.
-//! * [`tree`]: what an operation does to the names below a client's home.
-//! * [`history`]: every state that the answers so far allow.
-//! * [`linearizability`]: whether the operations of several clients on shared paths have a valid order.
+//! - [`content`]: the bytes of each written file, which can be regenerated from its id.
+//! - [`tree`]: a model of each operation's effect on a client's home directory.
+//! - [`history`]: every state that is consistent with the responses so far.
+//! - [`linearizability`]: checks that the operations of several clients on shared paths have a valid order.
 //!
-//! What may be seen of files that are flushed, written on and cut is in [`stream`](crate::oracle::stream), which
-//! storms of real processes use, too.
+//! The oracle for files that are flushed, appended to and truncated is in [`stream`](crate::oracle::stream), because
+//! the chaos tests with real processes use it too.
 
 pub mod content;
 pub mod history;

@@ -1,6 +1,7 @@
-//! Simulated time that disk work takes: owed by the disk, waited for by who asked for the work.
+//! Simulates the time that disk operations take. The disk adds a delay to an owed total, and the task that requested
+//! the operation sleeps it off at its next pause point.
 //!
-//! The same pauses implement a freeze: each thread of a frozen process stops at its next pause.
+//! The same pause points implement a freeze: each thread of a frozen process stops at its next one.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -37,12 +38,12 @@ impl State {
     }
 }
 
-/// Adds to what the present work takes.
+/// Adds `time` to the delay that the current disk work owes.
 pub(super) fn owe(time: Duration) {
     STATE.with_borrow_mut(|state| *state.owed.entry(state.debtor()).or_default() += time);
 }
 
-/// Owes nothing, at the beginning of a run. A group needs `is_per_task`, or one slow disk would stall all members.
+/// Clears all owed delays at the start of a run. A group needs `is_per_task`, or one slow disk would stall all members.
 pub(super) fn reset(is_per_task: bool) {
     STATE.set(State { is_per_task, ..State::default() });
 }
@@ -53,19 +54,20 @@ pub(super) fn freeze(process: &str, time: Duration) {
     STATE.with_borrow_mut(|state| state.frozen_until.insert(process.to_owned(), until));
 }
 
-/// Suspends no further threads of `process`.
+/// Ends the freeze of `process`, so that no more of its threads are suspended.
 pub(super) fn thaw(process: &str) {
     STATE.with_borrow_mut(|state| state.frozen_until.remove(process));
 }
 
-/// See the module.
+/// Tells the runtime how long to sleep at each pause point, for disk delays and freezes.
 #[derive(Debug)]
 pub(super) struct DiskPace;
 
 impl Pace for DiskPace {
     fn take_owed(&self) -> Duration {
         STATE.with_borrow_mut(|state| {
-            // Half now and half at the next pause: what was done waits for its end, and what comes for its beginning.
+            // Sleep half of the delay now and keep half for the next pause. This delays both the completion of the
+            // finished work and the start of the next.
             let debtor = state.debtor();
             let owed = state.owed.remove(&debtor).unwrap_or_default() / 2;
             if !owed.is_zero() {

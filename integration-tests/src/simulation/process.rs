@@ -1,4 +1,4 @@
-//! One life of one process: what it holds of the world is cut off with it.
+//! Tracks one run of a simulated process. When the process dies, its disk and network handles stop working.
 
 use std::io;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
 
-/// One run of a process, from its start to its kill.
+/// One run of a process, from its start until it is killed.
 #[derive(Debug)]
 pub struct Incarnation {
     name: String,
@@ -16,7 +16,7 @@ pub struct Incarnation {
 }
 
 impl Incarnation {
-    /// The `number`th of `name`.
+    /// Creates run `number` of the process on the machine `name`.
     pub fn new(name: &str, number: u64) -> Arc<Self> {
         Arc::new(Self {
             name: name.to_owned(),
@@ -26,36 +26,38 @@ impl Incarnation {
         })
     }
 
-    /// The machine it runs on.
+    /// Returns the name of the machine on which the process runs.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Which of its runs, from 1.
+    /// Returns the number of this run, counted from 1.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// Whether what it does has an effect.
+    /// Returns whether the process is alive, so that its disk and network operations take effect.
     pub fn is_alive(&self) -> bool {
         !self.dead.load(Ordering::Acquire)
     }
 
-    /// From now on nothing it does has an effect.
+    /// Marks the process as dead. Its later disk and network operations have no effect.
     pub fn die(&self) {
         self.dead.store(true, Ordering::Release);
         self.died.notify_one();
     }
 
-    /// Waits until it died. For one who waits.
+    /// Waits until the process has died. Only one task may wait at a time.
     pub async fn died(&self) {
         while self.is_alive() {
             self.died.notified().await;
         }
     }
 
+    /// Checks that the process is alive.
+    ///
     /// # Errors
-    /// If it is dead.
+    /// Fails if the process is dead.
     pub fn check(&self) -> io::Result<()> {
         if self.is_alive() { Ok(()) } else { Err(io::Error::other("this process is dead")) }
     }

@@ -1,4 +1,4 @@
-//! One directory with quotas of names and of space, which all clients fill and empty at the same time.
+//! A workload on one directory with a name quota and a space quota, which all clients fill and empty concurrently.
 
 use std::time::Duration;
 
@@ -15,17 +15,17 @@ use super::world::chain;
 use crate::simulation::oracle::content::bytes_of;
 
 const DIRECTORY: &str = "/q";
-/// Names that fit.
+/// The directory's name quota.
 const QUOTA: u64 = 6;
-/// Names that clients try.
+/// The number of distinct names that clients try to create.
 const NAMES: u64 = 12;
-/// Replicas of each file.
+/// The replication factor of each file.
 const REPLICAS: u64 = 3;
-/// Bytes of the smallest files...
+/// The size of the smallest files, in bytes.
 const FILE_BYTES: u64 = 1000;
-/// ... and how many of these there is space for: fewer than names.
+/// How many of the smallest files fit in the space quota. This is less than the name quota.
 const FILES: u64 = 5;
-/// Bytes that fit, all replicas counted.
+/// The directory's space quota in bytes, counting all replicas.
 const SPACE_QUOTA: u64 = FILES * FILE_BYTES * REPLICAS;
 const PROMISE: &str = "quotas hold, and no less";
 
@@ -43,7 +43,7 @@ async fn make(client: &Client) -> Result<(), ClientError> {
     client.set_policy(DIRECTORY, quotas).await
 }
 
-/// Names in the directory, and bytes of all replicas of its files.
+/// Returns the number of entries in the directory, and the total bytes of all replicas of its files.
 async fn used(client: &Client) -> Result<(u64, u64), ClientError> {
     let entries: Vec<FileStatus> = client.list(DIRECTORY).try_collect().await?;
     let space = entries.iter().map(|entry| entry.length * u64::from(entry.replication)).sum();
@@ -56,10 +56,10 @@ fn is_full(error: &ClientError) -> bool {
 }
 
 impl Actor {
-    /// Does something in the directory.
+    /// Runs one random operation in the quota directory.
     ///
     /// # Errors
-    /// If more is in it than may be.
+    /// Fails if the directory exceeds a quota.
     pub(super) async fn crowd(&self, client: &Client) -> Result<(), Violation> {
         let name = self.chance().below(NAMES);
         let done = match self.chance().below(8) {
@@ -95,15 +95,16 @@ impl Actor {
         let create = client.create(path_of(name)).block_bytes(block_bytes).overwrite(true);
         let create = create.replication(REPLICAS as u32).permissions(Permissions::OLD_FILE);
         let mut writer = create.open().await?;
-        // A failure shows at the close again, with its cause.
+        // A write error is returned again by `close`, with its cause.
         let _ = writer.write_all(&bytes_of(content, length)).await;
         writer.close().await.map(drop)
     }
 
-    /// After all healed: empties the directory, and fills it up to exactly its quota of names.
+    /// Checks the name quota after the faults: empties the directory, and creates subdirectories until the quota
+    /// refuses one.
     ///
     /// # Errors
-    /// If more fits, or less until `deadline`.
+    /// Fails if more names fit than the quota allows, or if fewer still fit at `deadline`.
     pub(super) async fn settle_quota(
         &self,
         client: &Client,
@@ -112,7 +113,7 @@ impl Actor {
         loop {
             match self.fill(client, false).await {
                 Ok(QUOTA) => return Ok(()),
-                // What was left unfinished counts until its lease ends.
+                // An unfinished file counts against the quota until its lease expires, so retry.
                 Ok(count) if count < QUOTA && Instant::now() < deadline => {}
                 Err(_) if Instant::now() < deadline => {}
                 filled => return Err(Violation::new(PROMISE, format!("{filled:?} of {QUOTA}"))),
@@ -121,11 +122,11 @@ impl Actor {
         }
     }
 
-    /// In a healthy cluster, with nothing left unfinished: empties the directory, and fills it up with files to exactly
-    /// its quota of space.
+    /// Checks the space quota: empties the directory, and writes files until the quota refuses one. The cluster must be
+    /// healthy and have no unfinished files.
     ///
     /// # Errors
-    /// If more fit, or fewer.
+    /// Fails unless exactly `FILES` files fit.
     pub(super) async fn fill_space(&self, client: &Client) -> Result<(), Violation> {
         match self.fill(client, true).await {
             Ok(FILES) => Ok(()),

@@ -1,5 +1,5 @@
-//! Owners and permissions: where clients are not superusers, each has a file of its own in a directory to which
-//! everybody may add names, and others try to get at that and at each other's homes.
+//! A workload for owners and permissions. Each client keeps a private file in a world-writable directory. Clients that
+//! are not superusers try to access the private files and home directories of the others, and must be refused.
 
 use doldam_client::{Client, ClientError, CopyOptions, Permissions, XattrMode};
 use doldam_runtime::random::Random;
@@ -10,9 +10,9 @@ use super::features::Feature;
 use super::workload::Actor;
 use super::world::{World, chain, home};
 
-/// The client that may do everything, in every run: the one that sets quotas and looks after the cluster.
+/// The client that is a superuser in every run. It sets the quotas and administers the cluster.
 const SUPERUSER: usize = 0;
-/// For its owner only.
+/// Permission bits that grant access only to the owner.
 const PRIVATE: u32 = 0o600;
 const SECRET: &[u8] = b"nobody else's";
 const PROMISE: &str = "what is its owner's stays its owner's";
@@ -25,14 +25,14 @@ fn private() -> Permissions {
     Permissions::new(PRIVATE).unwrap_or(Permissions::FILE)
 }
 
-/// Makes a directory in which everybody may do everything.
+/// Creates a directory in which all users have full permissions.
 pub(super) async fn make_common(client: &Client, directory: &str) -> Result<(), ClientError> {
     client.mkdir(directory, true).await?;
     client.set_permissions(directory, Permissions::OLD_DIRECTORY).await
 }
 
 impl World {
-    /// The users that may do everything.
+    /// Returns the names of the superusers. All clients are superusers unless the run tests permissions.
     pub(super) fn superusers(&self) -> Vec<String> {
         let is_one =
             |client: &usize| *client == SUPERUSER || !self.features.contains(&Feature::Rights);
@@ -42,10 +42,10 @@ impl World {
 }
 
 impl Actor {
-    /// Looks after its own file, or tries what it may not do.
+    /// Creates or verifies this client's private file, or attempts a forbidden operation on another client's files.
     ///
     /// # Errors
-    /// If its own is not as it was left, or it can do what it may not.
+    /// Fails if the private file has changed or the forbidden operation succeeds.
     pub(super) async fn guard(&self, client: &Client) -> Result<(), Violation> {
         let other = self.chance().below(self.world().settings.clients as u64) as usize;
         let done = if other == self.number() || self.number() == SUPERUSER {
@@ -67,7 +67,7 @@ impl Actor {
             let create = client.create(&path).overwrite(true).permissions(private());
             let made = async {
                 let mut writer = create.open().await?;
-                // A failure shows at the close again, with its cause.
+                // A write error is returned again by `close`, with its cause.
                 let _ = writer.write_all(SECRET).await;
                 writer.close().await
             };
@@ -92,7 +92,8 @@ impl Actor {
         }
     }
 
-    /// Tries something with what is `of` another: whatever comes back, it is not success.
+    /// Attempts a forbidden operation on the private file or home directory of client `of`. Any error is acceptable,
+    /// but success is a violation.
     async fn intrude(
         &self,
         client: &Client,

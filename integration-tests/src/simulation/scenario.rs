@@ -1,4 +1,4 @@
-//! One run from the start to the verdict.
+//! Drives one simulation run: starts the cluster, injects faults while clients work, and runs the final checks.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use super::world::World;
 use super::{Summary, Violation, convergence, hadoop, schedule, shared_paths};
 use crate::invariant::deposed_leaders_are_fenced;
 
-/// Longest start of the whole cluster.
+/// The timeout for starting the whole cluster.
 const START_MAX: Duration = Duration::from_mins(1);
 
 /// Runs the servers, the faults and the clients of `world`.
 ///
 /// # Errors
-/// The first promise that is broken.
+/// Returns the first violated guarantee.
 pub async fn run(world: &Rc<World>, skips_recovery: bool) -> Result<Summary, Violation> {
     let servers = (0..world.servers.borrow().len()).map(|index| {
         let supervised = Rc::clone(world).supervise(index);

@@ -1,4 +1,4 @@
-//! Which trouble comes when: chosen by the seed, each seed with a mix of its own.
+//! Decides which faults are injected when. Each seed selects its own mix of fault kinds.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -14,10 +14,10 @@ use super::world::World;
 use super::{Violation, group, hadoop, metadata_rot, shared_paths};
 use crate::invariant::{Copy, replica_copies};
 
-/// How far a wall clock jumps at the most.
+/// The maximum jump of a wall clock, in milliseconds.
 const HOUR_MS: i64 = 3_600_000;
 
-/// Kinds of trouble.
+/// The kinds of faults that the schedule can inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Trouble {
     KillDatanode,
@@ -65,18 +65,19 @@ const TROUBLES: [Trouble; 20] = [
     Trouble::Calm,
 ];
 
-/// Makes trouble for as long as the settings say.
+/// Injects random faults for the duration `settings.trouble`, and checks the invariants after each.
 ///
 /// # Errors
-/// At the first invariant that does not hold.
+/// Returns the first violated invariant.
 pub async fn run(world: &Rc<World>) -> Result<(), Violation> {
     let chance = world.chance("schedule");
-    // Some kinds only: what hides behind one shows without it.
+    // Use a random subset of the fault kinds, because one kind can mask a bug that shows without it.
     let mut mix: Vec<Trouble> = TROUBLES.into_iter().filter(|_| chance.below(3) > 0).collect();
     match world.settings.group {
         None => {}
         Some(group) if group.pattern.is_some() => mix.clear(),
-        // Faults accumulate until a calm. A group has its own on top, and would rarely have a quorum.
+        // Faults accumulate until a `Calm` clears them. A group also suffers its own fault patterns, and would rarely
+        // have a quorum without extra `Calm` entries.
         Some(_) => mix.extend(vec![Trouble::Calm; mix.len() / 3]),
     }
     world.trace.line("world", format_args!("mix: {mix:?}"));
@@ -107,7 +108,7 @@ pub fn heal(world: &World) {
     world.is_troubled.set(false);
 }
 
-/// Everything but what is broken already behaves again.
+/// Clears all injected network and disk faults. Damage that they have already caused remains.
 fn calm(world: &World) {
     world.network.heal();
     for server in world.servers.borrow().iter() {
@@ -218,8 +219,8 @@ fn trouble_disk(world: &World, trouble: Trouble, chance: &SeededRandom, server: 
     world.servers.borrow()[server].machine.set_faults(faults);
 }
 
-/// Flips a bit of a replica of which two other good ones are durable: nobody promises more. The same holds for each
-/// replica that shares the file.
+/// Flips a bit in a replica of a block that has two other intact, durable replicas, because the cluster guarantees
+/// nothing with fewer. The same condition must hold for every replica that shares the file through a hard link.
 fn flip(world: &World, chance: &SeededRandom) {
     let copies = replica_copies(world);
     let mut flipped = world.flipped.borrow_mut();

@@ -1,4 +1,4 @@
-//! What the seed decides about the cluster, and the resulting configuration of each process.
+//! The cluster settings that are derived from the seed, and the resulting configuration of each process.
 
 use std::time::Duration;
 
@@ -17,42 +17,43 @@ use super::world::derive;
 pub const NAMENODE_DIR: &str = "/nn";
 /// The numbers of namenodes with which a run can start.
 pub const NAMENODE_COUNTS: [usize; 3] = [1, 3, 5];
-/// Machines for namenodes in a run with a group. Those that the group does not need are spares.
+/// The number of namenode machines in a run with a group. Machines that the group does not need are spares.
 pub const NAMENODES_MAX: usize = 5;
-/// Most clients.
+/// The maximum number of clients with a home directory.
 const CLIENTS_MAX: usize = 3;
 /// How long a run with a single pattern injects faults.
 const PATTERN_TROUBLE: Duration = Duration::from_secs(12);
 
-/// What the seed decides about the cluster.
+/// The cluster settings that are derived from the seed.
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
-    /// Datanodes.
+    /// The number of datanodes.
     pub datanodes: usize,
-    /// Data folders of each.
+    /// The number of data directories on each datanode.
     pub folders: usize,
-    /// Clients, each with a home that only it changes.
+    /// The number of clients. Each has a home directory that no other client changes.
     pub clients: usize,
-    /// How long there is trouble.
+    /// How long faults are injected.
     pub trouble: Duration,
-    /// Bytes after which datanodes write directly. The blocks are too small to reach the default.
+    /// The number of bytes of a block after which datanodes switch to direct I/O. Simulated blocks are too small to
+    /// reach the default.
     pub direct_io_after: ByteSize,
     /// Whether Hadoop clients take part.
     pub has_hadoop: bool,
-    /// `None` for a lone namenode.
+    /// The settings of the namenode group, or `None` for a single namenode.
     pub group: Option<GroupSettings>,
 }
 
-/// What the seed decides about a group of namenodes.
+/// The settings of a namenode group that are derived from the seed.
 #[derive(Debug, Clone, Copy)]
 pub struct GroupSettings {
-    /// Members before any resizing.
+    /// The number of members before any resizing.
     pub members: usize,
     /// Whether the faults and the workload begin while the first namenode is still alone.
     pub starts_alone: bool,
-    /// The namenode whose address is the only one that some processes get. It is never removed permanently.
+    /// The namenode whose address is given to the processes that get only one address. It is never removed permanently.
     pub contact: usize,
-    /// The only kind of fault to inject.
+    /// If set, the only fault pattern to inject.
     pub pattern: Option<Pattern>,
     election_timeout: Duration,
     checkpoint_interval: Duration,
@@ -78,17 +79,19 @@ impl Settings {
         settings
     }
 
-    /// Machines for namenodes, including spares.
+    /// Returns the number of namenode machines, including spares.
     pub fn namenode_machines(&self) -> usize {
         if self.group.is_some() { NAMENODES_MAX } else { 1 }
     }
 
-    /// The position of namenode `number` among the servers: the first precedes the datanodes, the others follow them.
+    /// Returns the index of namenode `number` in `World::servers`. Namenode 0 precedes the datanodes, and the other
+    /// namenodes follow them.
     pub fn server_of(&self, number: usize) -> usize {
         if number == 0 { 0 } else { self.datanodes + number }
     }
 
-    /// The namenode addresses for the client or datanode `number`. Every second one must discover the other members.
+    /// Returns the namenode addresses for client or datanode `number`. Odd-numbered ones get a single address, and must
+    /// discover the other members.
     pub fn addresses_for(&self, number: usize) -> Vec<String> {
         match self.group {
             None => vec![namenode_address(0)],
@@ -114,23 +117,23 @@ impl GroupSettings {
             pattern,
             election_timeout: Duration::from_millis(pick(&chance, &[600, 1200, 1200, 1200])),
             checkpoint_interval: Duration::from_millis(pick(&chance, &[700, 2000, 10_000])),
-            // Mostly so small that a member that was offline for seconds needs a snapshot.
+            // The log is usually so small that a member that was offline for a few seconds needs a snapshot.
             raft_log_bytes: ByteSize(pick(&chance, &[16 << 10, 48 << 10, 1 << 20])),
         })
     }
 }
 
-/// One of `choices`, which must not be empty.
+/// Picks a random element of `choices`, which must not be empty.
 pub(super) fn pick<T: Copy>(chance: &SeededRandom, choices: &[T]) -> T {
     choices[chance.below(choices.len() as u64) as usize]
 }
 
-/// The machine of namenode `number`.
+/// Returns the machine name of namenode `number`.
 pub fn namenode_name(number: usize) -> String {
     if number == 0 { "nn".to_owned() } else { format!("nn{number}") }
 }
 
-/// Where namenode `number` listens.
+/// Returns the address on which namenode `number` listens.
 pub fn namenode_address(number: usize) -> String {
     format!("{}:8020", namenode_name(number))
 }
@@ -139,7 +142,7 @@ fn secs(secs: u64) -> HumanDuration {
     HumanDuration(Duration::from_secs(secs))
 }
 
-/// The configuration of namenode `number`.
+/// Returns the configuration of namenode `number`.
 pub(super) fn namenode_config(number: usize, settings: &Settings) -> NamenodeConfig {
     let lone = NamenodeConfig {
         dir: NAMENODE_DIR.into(),
@@ -151,7 +154,7 @@ pub(super) fn namenode_config(number: usize, settings: &Settings) -> NamenodeCon
         default_block_bytes: ByteSize(BLOCK_BYTES),
         checkpoint_interval: secs(10),
         cache_bytes: ByteSize(1 << 20),
-        // So that faults also meet the step from one to the next, and the removal of old ones.
+        // Small segments, so that faults also hit segment rollover and the removal of old segments.
         journal_segment_bytes: ByteSize(32 << 10),
         repair_copy_timeout: secs(10),
         repair_pause_window: secs(20),
@@ -170,7 +173,7 @@ pub(super) fn namenode_config(number: usize, settings: &Settings) -> NamenodeCon
     }
 }
 
-/// The configuration of datanode `index`, counted from 0.
+/// Returns the configuration of datanode `index`, counted from 0.
 pub(super) fn datanode_config(index: usize, settings: &Settings) -> DatanodeConfig {
     DatanodeConfig {
         dirs: (0..settings.folders).map(|folder| format!("/d{folder}").into()).collect(),
@@ -178,7 +181,7 @@ pub(super) fn datanode_config(index: usize, settings: &Settings) -> DatanodeConf
         namenodes: settings.addresses_for(index),
         rack: format!("/r{}", index % 2),
         reserve_bytes: ByteSize(1 << 20),
-        // Small enough to be full now and then.
+        // Small enough that the small-block log occasionally fills up.
         small_log_bytes: ByteSize(512 << 10),
         direct_io_after: settings.direct_io_after,
         scrub_interval: secs(20),
@@ -192,7 +195,7 @@ pub(super) fn datanode_config(index: usize, settings: &Settings) -> DatanodeConf
     }
 }
 
-/// The configuration of client `client`.
+/// Returns the configuration of client number `client`.
 pub(super) fn client_config(client: usize) -> ClientConfig {
     ClientConfig {
         operation_timeout: Duration::from_secs(20),
@@ -206,7 +209,7 @@ pub(super) fn client_config(client: usize) -> ClientConfig {
         block_attempts_max: 4,
         retained_bytes_max: 16 << 20,
         holder: Some(format!("c{client}")),
-        // Each has a trash of its own.
+        // A separate user gives each client its own trash.
         user: Some(format!("c{client}")),
         ..ClientConfig::default()
     }

@@ -15,20 +15,21 @@ use super::convergence::{HEALING_MAX, unhealthy};
 use super::oracle::linearizability::{NAMES, Request, Response};
 use super::world::{World, chain};
 
-/// The clients' machines. A deposed leader blocks a client at its first call that needs a quorum, so the first client
-/// mostly reads, and the second mostly makes changes that succeed.
+/// The clients' machines. The first client mostly reads, and the second mostly makes changes that succeed. They
+/// specialize because a deposed leader blocks a client at its first call that needs a quorum.
 pub const MACHINES: [&str; 3] = ["s0", "s1", "s2"];
 const DIRECTORY: &str = "/linearizable";
 const ATTRIBUTE: &str = "user.value";
-/// With this many changes of unknown outcome, the clients only read. It bounds the checker's work.
+/// Once this many changes have an unknown outcome, the clients only read. This bounds the linearizability checker's
+/// work.
 const OPEN_CHANGES_MAX: usize = 10;
-/// Most padding of a value. It makes the log grow quickly enough to be purged.
+/// The maximum padding of an attribute value, in bytes. Padding makes the Raft log grow quickly enough to be purged.
 const PADDING_MAX: u64 = 3000;
 
 /// Runs all clients until the faults end. Each then reads the whole state, which exposes lost changes.
 ///
 /// # Errors
-/// If a client cannot do that in time.
+/// Fails if a client cannot read the final state in time, or reads a value that no client wrote.
 pub async fn run(world: &World) -> Result<(), Violation> {
     let clients = (0..MACHINES.len()).map(|number| {
         let chance = world.chance(&format!("shared client {number}"));
@@ -49,7 +50,8 @@ struct SharedClient<'a> {
 impl SharedClient<'_> {
     async fn work(self) -> Result<(), Violation> {
         let client = self.connect().await;
-        // A deposed leader is exposed for less than a second. A lone namenode needs no such haste.
+        // A deposed leader can serve stale data for less than a second, so a group needs frequent requests. A single
+        // namenode does not.
         let pause_max_ms = if self.world.settings.group.is_some() { 400 } else { 3000 };
         let mut value = self.number as u64;
         while self.world.is_troubled.get() {
@@ -127,7 +129,7 @@ impl SharedClient<'_> {
         Ok(true)
     }
 
-    /// Returns `None` for a value or a name that no client writes.
+    /// Sends `request` and returns the response, or `None` if it contains a value or a name that no client writes.
     async fn send(
         &self,
         client: &Client,

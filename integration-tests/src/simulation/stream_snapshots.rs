@@ -1,4 +1,5 @@
-//! Snapshots of the directory in which all clients flush, write on and cut: what one shows never changes.
+//! Takes snapshots of the directory in which all clients flush, append to and truncate files, and checks that a
+//! snapshot's contents never change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,25 +16,25 @@ use super::world::{World, chain};
 use crate::simulation::oracle::history::Answer;
 use crate::simulation::oracle::tree::{SNAPSHOT_DIR, snapshot_path};
 
-/// The directory.
+/// The directory that holds the streamed files.
 pub const DIRECTORY: &str = "/s";
-/// Most at a time.
+/// The maximum number of snapshots that exist at the same time.
 const SNAPSHOTS_MAX: usize = 3;
 const PROMISE: &str = "snapshots never change";
 
-/// Names, each with length, digest and wanted replicas.
+/// The length, digest and replication factor of each file in a snapshot, by name.
 type Listing = BTreeMap<String, (u64, String, u32)>;
 
-/// What clients know of one snapshot.
+/// The state of one snapshot, as far as the clients know it.
 #[derive(Debug, Default)]
 pub struct StreamSnapshot {
-    /// Its maker has no answer yet.
+    /// Whether the request that creates the snapshot is still in progress.
     is_coming: bool,
-    /// It was acknowledged, or seen.
+    /// Whether the snapshot's creation was acknowledged, or a client has listed it.
     is_there: bool,
-    /// Somebody asked for its end.
+    /// Whether a client has requested the snapshot's deletion.
     is_going: bool,
-    /// What it showed when it was first looked at.
+    /// The snapshot's contents when it was first listed.
     shown: Option<Listing>,
 }
 
@@ -56,10 +57,10 @@ fn shown(file: FileStatus) -> (String, (u64, String, u32)) {
 }
 
 impl Actor {
-    /// Makes, looks at or deletes one.
+    /// Creates, lists or deletes a random snapshot.
     ///
     /// # Errors
-    /// If one does not show what it showed before.
+    /// Fails if a snapshot's contents differ from an earlier listing.
     pub(super) async fn snapshot_streams(&self, client: &Client) -> Result<(), Violation> {
         let names = self.world().stream_snapshot_names();
         let roll = self.chance().below(names.len().max(1) as u64) as usize;
@@ -72,7 +73,7 @@ impl Actor {
                 let made = client.create_snapshot(DIRECTORY, &name).await;
                 self.tell_snapshot(&name, "is made", made.as_ref().err());
                 let mut snapshots = snapshots.borrow_mut();
-                // Another may have seen and deleted it before this answer came.
+                // Another client may have seen and deleted the snapshot before this response arrived.
                 let Some(snapshot) = snapshots.get_mut(&name) else { return Ok(()) };
                 snapshot.is_coming = false;
                 match made.as_ref().map_err(answer_of) {
@@ -99,7 +100,7 @@ impl Actor {
         self.world().trace.line(&who, format_args!("{}: {what} {error}", path_of(name)));
     }
 
-    /// Whether it is gone.
+    /// Deletes the snapshot `name`, and returns whether it is certainly gone.
     async fn delete_stream_snapshot(&self, client: &Client, name: &str) -> bool {
         let snapshots = &self.world().stream_snapshots;
         if let Some(snapshot) = snapshots.borrow_mut().get_mut(name) {
@@ -116,7 +117,7 @@ impl Actor {
         is_gone
     }
 
-    /// What it shows; `None` if no answer came.
+    /// Lists the snapshot `name` and compares the result with its first listing. Returns `None` if the request failed.
     async fn look_at_snapshot(
         &self,
         client: &Client,
@@ -138,7 +139,7 @@ impl Actor {
                 return Err(Violation::new(PROMISE, format!("{} is gone", path_of(name))));
             }
             if known.is_going && !known.is_coming {
-                snapshots.remove(name); // Whoever asked for its end had no answer.
+                snapshots.remove(name); // The deletion succeeded, but its response was lost.
             }
             return Ok(Some(Listing::new()));
         };
@@ -151,11 +152,12 @@ impl Actor {
         Ok(Some(listing))
     }
 
-    /// After all healed: all that the snapshots show can be read, and those show the same between which nothing is said
-    /// to have changed. One that has bytes that were never synced, and may be lost, is deleted.
+    /// Checks after the faults that all files in all snapshots can be read, and that snapshots which the namenode
+    /// reports as unchanged have equal contents. An unreadable snapshot is deleted instead if unsynced data may have
+    /// been lost.
     ///
     /// # Errors
-    /// If not, until `deadline`.
+    /// Fails if a snapshot is still unreadable at `deadline`, or if its contents are wrong.
     pub(super) async fn settle_stream_snapshots(
         &self,
         client: &Client,
@@ -192,7 +194,8 @@ impl Actor {
         }
     }
 
-    /// Whoever looks for differences passes over directories that are said to be the same.
+    /// Checks that any two snapshots for which `is_same_below` holds contain the same files. A snapshot diff skips such
+    /// directories, so it would miss their differences.
     fn compare_snapshots(&self, listed: &[FileStatus]) -> Result<(), Violation> {
         let snapshots = self.world().stream_snapshots.borrow();
         let files = |snapshot: &FileStatus| {
@@ -230,7 +233,7 @@ impl Actor {
         true
     }
 
-    /// Deletes them all.
+    /// Deletes all snapshots of the streamed files.
     pub(super) async fn clear_stream_snapshots(&self, client: &Client) {
         for name in self.world().stream_snapshot_names() {
             self.delete_stream_snapshot(client, &name).await;
@@ -243,7 +246,7 @@ impl World {
         self.stream_snapshots.borrow().keys().cloned().collect()
     }
 
-    /// Where those are read that are there.
+    /// Returns the paths of the snapshots that are known to exist.
     pub(super) fn stream_snapshot_paths(&self) -> Vec<String> {
         let snapshots = self.stream_snapshots.borrow();
         snapshots.iter().filter(|(_, it)| it.is_there).map(|(name, _)| path_of(name)).collect()

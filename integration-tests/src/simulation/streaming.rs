@@ -1,4 +1,4 @@
-//! Clients that flush, sync, write on, cut, and leave files half-written: all in the same few files.
+//! A workload in which all clients flush, sync, append to, truncate and abandon the same few files.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,30 +17,30 @@ use super::workload::{Actor, SIZES};
 use super::world::{World, chain};
 use crate::oracle::stream::{Seen, Session};
 
-/// Bytes of a block of every file here.
+/// The block size of every streamed file.
 const BLOCK_BYTES: u64 = 64 << 10;
-/// Longest file that is written on.
+/// Files longer than this are recreated instead of appended to.
 const LENGTH_MAX: u64 = 400_000;
 
 pub(super) fn path_of(file: usize) -> String {
     format!("/s/f{file}")
 }
 
-/// What a look at a file came to.
+/// The result of looking up a streamed file.
 enum Looked {
-    /// At this, whole and being written or not.
+    /// The file exists, open or closed. Holds its status, its observed state, and the bytes that the oracle expects.
     File(Box<FileStatus>, Seen, Vec<u8>),
-    /// Nothing is there.
+    /// The file does not exist.
     Absent,
-    /// No answer came.
+    /// The request failed.
     Unknown,
 }
 
 impl Actor {
-    /// Does something with one of the files.
+    /// Runs one random operation on one of the streamed files.
     ///
     /// # Errors
-    /// If something is seen there that cannot be.
+    /// Fails if a result contradicts the oracle.
     pub(super) async fn stream(
         &self,
         client: &Client,
@@ -98,7 +98,7 @@ impl Actor {
         })
     }
 
-    /// Reads some of the file and checks every byte; whether all that was asked for came.
+    /// Reads the whole file or a random range, and verifies every byte. Returns whether the read succeeded.
     async fn read_stream(&self, client: &Client, file: usize) -> Result<bool, Violation> {
         let since = self.world().streams.borrow()[file].moment();
         let opened = client.open(path_of(file)).await;
@@ -168,12 +168,12 @@ impl Actor {
                 return Ok(());
             }
         };
-        // As long as this client has it open and does nothing, nobody changes it.
+        // No other client can change the file while this client holds the lease and writes nothing.
         let since = self.world().streams.borrow()[file].moment();
         let Looked::File(_, seen, _) = self.look_at(client, file).await? else { return Ok(()) };
         if seen.length as u64 != writer.length() {
-            // It was given up on by all, or another took it over, maybe before the answer came that was long on its
-            // way: that shows at the first flush.
+            // The lease may have expired or been taken by another client, possibly before a delayed append response
+            // arrived. The writer would notice that at its first flush.
             let taken_over = self.world().streams.borrow()[file].moment() != asked;
             let what = format!("{} bytes are seen, {} written on", seen.length, writer.length());
             self.tell(file, &what);
@@ -283,10 +283,10 @@ impl Actor {
         Ok(())
     }
 
-    /// After all healed: the file is closed, and all of it can be read.
+    /// Waits after the faults until the file is closed and can be read.
     ///
     /// # Errors
-    /// If not, until `deadline`.
+    /// Fails if the file is still open or unreadable at `deadline`.
     pub(super) async fn settle_stream(
         &self,
         client: &Client,
@@ -324,7 +324,7 @@ fn broken(promise: &'static str, file: usize, what: &str) -> Violation {
 }
 
 impl World {
-    /// How many files are streamed into.
+    /// Returns the number of streamed files.
     pub(super) fn stream_count(&self) -> usize {
         self.streams.borrow().len()
     }

@@ -1,4 +1,5 @@
-//! What happened, line by line with simulated time: the same for the same seed, byte for byte.
+//! The trace of a run: one line per event, with its simulated time. The same seed produces the same trace, byte for
+//! byte.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::{self, Write};
@@ -7,31 +8,31 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Lines kept for the report of a failure, where not all are.
+/// How many of the last lines are kept for a failure report, unless the whole trace is kept.
 const LINES_KEPT: usize = 400;
 
-/// A kind of fault that processes meet. If none did, a run without a violation proves nothing about it.
+/// A kind of fault that can affect a process. A successful run proves nothing about a fault that affected no process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// A connection is reset.
     Reset,
-    /// Somebody listens, and yet a connection is refused.
+    /// A connection is refused although a server is listening.
     Refusal,
-    /// Something is sent over a link that is cut.
+    /// A process tries to send over a blocked link.
     CutLink,
-    /// Something is late on its way.
+    /// Network traffic is delayed.
     SlowLink,
-    /// A disk cannot read.
+    /// A disk read fails.
     ReadError,
-    /// A sync fails, and drops what it was to keep.
+    /// A sync fails, and its data never becomes durable.
     SyncError,
-    /// A sync takes long.
+    /// A sync is slow.
     SlowSync,
-    /// A disk has little room, or none.
+    /// A disk is full or nearly full.
     FullDisk,
-    /// A process dies between two changes of its disk.
+    /// A process crashes between two modifying disk operations.
     DeathAtDisk,
-    /// The power goes while not all is durable.
+    /// A machine loses power while it has unsynced data.
     PowerLoss,
     /// A bit flips on a disk.
     Flip,
@@ -58,7 +59,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Every kind that a cluster with a lone namenode can meet.
+    /// Every kind of fault that can occur in a cluster with a single namenode.
     pub const ALL: [Self; 13] = [
         Self::Reset,
         Self::Refusal,
@@ -76,7 +77,7 @@ impl Fault {
     ];
 }
 
-/// The record of one run.
+/// The event log of one simulation run.
 #[derive(Debug)]
 pub struct Trace {
     inner: Mutex<Inner>,
@@ -93,7 +94,7 @@ struct Inner {
 }
 
 impl Trace {
-    /// Keeps `whole`, or only the end and a hash of it all.
+    /// Creates an empty trace. Unless `whole` is set, it keeps only the last lines and a hash of all lines.
     pub fn new(whole: bool) -> Arc<Self> {
         let hash = blake3::Hasher::new();
         let (lines, met) = (VecDeque::new(), BTreeSet::new());
@@ -101,12 +102,12 @@ impl Trace {
         Arc::new(Self { inner: Mutex::new(inner), whole })
     }
 
-    /// Time begins now.
+    /// Sets the current simulated time as zero for the trace's timestamps.
     pub fn start(&self) {
         self.inner.lock().started = Some(Instant::now());
     }
 
-    /// Adds a line about `who`.
+    /// Appends a line about the machine or component `who`.
     pub fn line(&self, who: &str, what: fmt::Arguments<'_>) {
         let mut inner = self.inner.lock();
         let now = inner.started.map(|started| started.elapsed()).unwrap_or_default();
@@ -121,23 +122,23 @@ impl Trace {
         inner.lines.push_back(line);
     }
 
-    /// Notes that some process met this fault. That is no line.
+    /// Records that `fault` affected some process. This adds no line to the trace.
     pub fn met(&self, fault: Fault) {
         self.inner.lock().met.insert(fault);
     }
 
-    /// The faults that processes met.
+    /// Returns the kinds of faults that affected some process.
     pub fn faults(&self) -> BTreeSet<Fault> {
         self.inner.lock().met.clone()
     }
 
-    /// The lines that were kept.
+    /// Returns the lines that were kept, as one string.
     pub fn text(&self) -> String {
         let inner = self.inner.lock();
         inner.lines.iter().fold(String::new(), |text, line| text + line + "\n")
     }
 
-    /// Of every line there was.
+    /// Returns a hash of all lines, including those that were not kept.
     pub fn hash(&self) -> String {
         self.inner.lock().hash.finalize().to_hex()[..16].to_owned()
     }

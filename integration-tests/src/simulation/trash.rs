@@ -1,5 +1,5 @@
-//! What clients moved to the trash. The oracle has a name of its own for each such thing: where it really is only the
-//! answer tells, or, if none came, a look into the trash.
+//! Tracks the items that clients moved to the trash. The oracle gives each item its own name. The item's real path
+//! comes from the namenode's response or, if none arrived, from listing the trash.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,44 +14,44 @@ use super::world::chain;
 use crate::simulation::oracle::history::Answer;
 use crate::simulation::oracle::tree::Change;
 
-/// How the names begin that the oracle has for what is in the trash.
+/// The prefix of the oracle's names for items in the trash.
 const PREFIX: &str = "trash:";
 
-/// What one client has in the trash.
+/// The items in one client's trash.
 #[derive(Debug, Default)]
 pub struct Trash {
     count: u64,
-    /// Where it is, by the oracle's name.
+    /// The real path of each item, by its name in the oracle.
     places: BTreeMap<String, String>,
-    /// What may have been moved there by a change of unknown outcome.
+    /// The name of an item that a change with an unknown outcome may have moved to the trash.
     doubted: Option<String>,
-    /// Whether a change of unknown outcome may have taken something out.
+    /// Whether a change with an unknown outcome may have removed an item from the trash.
     is_open: bool,
 }
 
 impl Trash {
-    /// A name for the next that is moved there.
+    /// Allocates the oracle's name for the next item that is moved to the trash.
     pub fn next_name(&mut self) -> String {
         self.count += 1;
         format!("{PREFIX}{}", self.count)
     }
 
-    /// The namenode said where something is.
+    /// Records that the item `name` is at the real path `path`.
     pub fn is_at(&mut self, name: &str, path: &str) {
         self.places.insert(name.to_owned(), path.to_owned());
     }
 
-    /// Whether something may be there, or not, that a look would tell.
+    /// Returns whether the trash's contents are uncertain until it is listed again.
     pub fn is_in_doubt(&self) -> bool {
         self.is_open || self.doubted.is_some()
     }
 
-    /// The names of what is there.
+    /// Returns the oracle's names of the items in the trash.
     pub fn names(&self) -> Vec<String> {
         self.places.keys().cloned().collect()
     }
 
-    /// A change came to this.
+    /// Updates the tracked items after `change` ended with `answer`.
     pub fn noted(&mut self, change: &Change, answer: Answer) {
         match (change, answer) {
             (Change::Trash { to, .. }, Answer::Unknown) => self.doubted = Some(to.clone()),
@@ -67,7 +67,7 @@ impl Trash {
         }
     }
 
-    /// All that is known, which a look tells anew.
+    /// Returns the tracked state and clears it, so that a new listing can rebuild it.
     fn open(&mut self) -> Self {
         let count = self.count;
         std::mem::replace(self, Self { count, ..Self::default() })
@@ -80,14 +80,14 @@ impl Trash {
     }
 }
 
-/// What is in the trash, by where it is.
+/// Lists the items in the client's trash, by real path.
 async fn list(client: &Client) -> Result<BTreeMap<String, DeletedFile>, ClientError> {
     let files: Vec<DeletedFile> = client.list_trash().try_collect().await?;
     let mut found = BTreeMap::new();
     for mut file in files {
         let place = file.path.as_str().to_owned();
         if file.status.is_dir() {
-            // The list does not tell what is set for a directory.
+            // The listing omits a directory's policy, so request it separately.
             file.status = client.stat(&place).await?;
         }
         found.insert(place, file);
@@ -96,16 +96,16 @@ async fn list(client: &Client) -> Result<BTreeMap<String, DeletedFile>, ClientEr
 }
 
 impl Actor {
-    /// Where the namenode has what the oracle has at `path`.
+    /// Translates a path in the oracle's model to the real path. They differ only for items in the trash.
     pub(super) fn real_path(&self, path: &str) -> String {
         let real = self.world().trash.borrow()[self.number()].real_path(path);
         real.unwrap_or_else(|| path.to_owned())
     }
 
-    /// Looks into the trash, and tells the oracle what is there; whether an answer came.
+    /// Lists the trash and reports its items to the oracle. Returns whether the listing succeeded.
     ///
     /// # Errors
-    /// If something else is there than can be.
+    /// Fails if the listing contradicts the oracle.
     pub(super) async fn look_into_trash(&self, client: &Client) -> Result<bool, Violation> {
         let mut found = match list(client).await {
             Ok(found) => found,
@@ -128,10 +128,10 @@ impl Actor {
         }
     }
 
-    /// Waits until the trash is empty, and tells the oracle that this was its end.
+    /// Waits until the trash is empty, and then records its items as deleted in the oracle.
     ///
     /// # Errors
-    /// If something is left at `deadline`.
+    /// Fails if the trash is not empty at `deadline`.
     pub(super) async fn see_trash_expire(
         &self,
         client: &Client,

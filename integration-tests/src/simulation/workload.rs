@@ -1,4 +1,4 @@
-//! What clients do: one operation after another, each told to the oracle.
+//! The main client workload. Each client runs one random operation at a time and reports its result to the oracle.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -18,16 +18,17 @@ use crate::simulation::oracle::content::ContentId;
 use crate::simulation::oracle::history::{Answer, STATES_MAX};
 use crate::simulation::oracle::tree::{Change, Node};
 
-/// Longest any operation may take: every wait in it has a deadline.
+/// The time limit for one operation. Every wait within an operation has a timeout, so exceeding this indicates a hang.
 const OPERATION_MAX: Duration = Duration::from_mins(10);
-/// After the death of a client, until what it asked for has come through or never will.
+/// How long to wait after a client's death until its last request has either taken effect or never will.
 const AFTER_DEATH: Duration = Duration::from_secs(6);
-/// Clients set times before this one, in milliseconds since 1970. No simulated clock ever tells such a time.
+/// The upper bound of the modification times that clients set, in milliseconds since 1970. No simulated clock is ever
+/// this early, so explicitly set times are recognizable.
 pub(super) const SET_MS_MAX: u64 = 1_000_000;
-/// Sizes around which there is something to get wrong.
+/// File sizes that include the edge cases, such as empty files and block boundaries.
 pub(super) const SIZES: [u64; 8] = [0, 1, 5000, 65_535, 65_536, 65_537, 131_072, 200_000];
 
-/// A client that works in its home.
+/// A simulated client that runs random operations in its own home directory.
 pub struct Actor {
     world: Rc<World>,
     number: usize,
@@ -36,16 +37,16 @@ pub struct Actor {
 }
 
 impl Actor {
-    /// Of the client `number`.
+    /// Creates the actor for client `number`.
     pub fn new(world: &Rc<World>, number: usize) -> Self {
         let chance = world.chance(&format!("client {number}"));
         Self { world: Rc::clone(world), number, chance, client: None }
     }
 
-    /// Works until there is no more trouble.
+    /// Runs random operations until the faults end.
     ///
     /// # Errors
-    /// At the first promise that is broken.
+    /// Returns the first violated guarantee.
     pub async fn work(&mut self) -> Result<(), Violation> {
         while self.world.is_troubled.get() {
             sleep(Duration::from_millis(self.chance.below(600))).await;
@@ -75,7 +76,8 @@ impl Actor {
     async fn client(&mut self) -> Option<Client> {
         if self.client.is_none() {
             self.client = self.world.connect(self.number).await.ok();
-            // Its home is made before anything else is done, so that it is part of every state.
+            // Create the home directory before any other operation, because the oracle assumes it exists in every
+            // state.
             let client = self.client.clone()?;
             if client.mkdir(home(self.number), true).await.is_err() {
                 self.client = None;
@@ -130,7 +132,8 @@ impl Actor {
         }
     }
 
-    /// Asks for a change, and tells the oracle.
+    /// Requests `change` and reports its outcome to the oracle. If the client is killed meanwhile, the outcome is
+    /// unknown.
     pub(super) async fn make(
         &self,
         client: &Client,
@@ -146,25 +149,25 @@ impl Actor {
         self.note(change, answer)
     }
 
-    /// Its own.
+    /// Returns this client's random number generator.
     pub fn chance(&self) -> &SeededRandom {
         &self.chance
     }
 
-    /// Which client it is.
+    /// Returns this client's number.
     pub fn number(&self) -> usize {
         self.number
     }
 
-    /// The world it is in.
+    /// Returns the state shared by the whole simulation.
     pub fn world(&self) -> &World {
         &self.world
     }
 
-    /// Tells the oracle.
+    /// Reports the outcome of `change` to the oracle.
     ///
     /// # Errors
-    /// If that cannot be.
+    /// Fails if no possible state allows that outcome.
     pub fn note(&self, change: &Change, answer: Answer) -> Result<(), Violation> {
         let world = &self.world;
         world.trace.line(&format!("c{}", self.number), format_args!("{answer:?}: {change:?}"));
@@ -177,7 +180,7 @@ impl Actor {
         noted.map_err(|what| Violation::new("answers are true", what))
     }
 
-    /// A path of a directory: the home, or one below.
+    /// Picks a random directory: the home directory or one of its two subdirectories.
     pub(super) fn folder(&self) -> String {
         match self.chance.below(4) {
             0 => format!("{}/a", home(self.number)),
@@ -233,10 +236,10 @@ impl Actor {
         (change, durability)
     }
 
-    /// Reads a file, or a range of it, and checks every byte.
+    /// Reads a file of client `of`, or a range of it, and verifies every byte.
     ///
     /// # Errors
-    /// If a byte is wrong, or another file is there than can be.
+    /// Fails if a byte is wrong or the oracle does not allow this file at `path`.
     pub async fn read(&self, client: &Client, of: usize, path: &str) -> Result<(), Violation> {
         let reader = match client.open(self.real_path(path)).await {
             Ok(reader) => reader,
@@ -262,7 +265,7 @@ impl Actor {
 
     pub(super) fn saw(&self, of: usize, path: &str, node: Option<&Node>) -> Result<(), Violation> {
         if of != self.number {
-            return Ok(()); // Its owner may be changing it now.
+            return Ok(()); // Another client's path cannot be checked: its owner may be changing it.
         }
         let seen = self.world.histories.borrow_mut()[of].saw(path, node);
         seen.map_err(|what| Violation::new("what is seen is so", what))
@@ -275,7 +278,7 @@ impl Actor {
             .and_then(|digest| contents.find(&digest.to_bytes().as_ref().try_into().ok()?));
         let is_so = |found: &ContentId| {
             let facts = contents.get(*found);
-            // Of no bytes there is only one content, whatever the block size.
+            // All empty files share one content id, so their block size is not compared.
             let is_cut_alike = status.length == 0 || facts.block_bytes == status.block_bytes;
             facts.length == status.length && is_cut_alike
         };
@@ -294,10 +297,10 @@ impl Actor {
         })
     }
 
-    /// Looks at what is set for the home, which no listing shows; whether an answer came.
+    /// Checks the home directory's own policy, which appears in no listing. Returns whether the request succeeded.
     ///
     /// # Errors
-    /// If that cannot be.
+    /// Fails if the result contradicts the oracle.
     pub(super) async fn look_at_home(&self, client: &Client) -> Result<bool, Violation> {
         let path = home(self.number);
         let Ok(status) = client.try_stat(&path).await else { return Ok(false) };
@@ -306,7 +309,7 @@ impl Actor {
         Ok(true)
     }
 
-    /// Looks at the home, and lists a directory of it.
+    /// Checks the home directory's status, and lists the home directory and one random directory.
     async fn look(&self, client: &Client) -> Result<(), Violation> {
         self.look_at_home(client).await?;
         for path in [home(self.number), self.folder()] {
@@ -315,10 +318,11 @@ impl Actor {
         Ok(())
     }
 
-    /// Lists a directory; whether an answer came.
+    /// Lists a directory and checks its entries against the oracle. Returns whether the namenode gave a definite
+    /// response.
     ///
     /// # Errors
-    /// If it cannot have these names.
+    /// Fails if the oracle does not allow these entries.
     pub async fn list(&self, client: &Client, path: &str) -> Result<bool, Violation> {
         let entries = client.list(self.real_path(path)).try_collect().await;
         let entries: Result<Vec<FileStatus>, ClientError> = entries;

@@ -1,4 +1,4 @@
-//! The machines, the processes on them, and what all parts of a run share.
+//! The simulated machines, their processes, and the state shared by all parts of a run.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,21 +36,22 @@ use crate::oracle::stream::StreamFile;
 use crate::simulation::oracle::content::Contents;
 use crate::simulation::oracle::history::History;
 
-/// From the end of a process to its next start.
+/// The pause between a process's exit and its restart.
 const RESTART_PAUSE: Duration = Duration::from_millis(500);
-/// Time for a process to start or to stop; those that take longer are killed.
+/// The timeout for a process to start. A process that takes longer is killed.
 const START_TIMEOUT: Duration = Duration::from_mins(1);
-/// How long a write that was acknowledged before its sync may be lost by a power loss.
+/// How long after its acknowledgement a write that was not synced yet may be lost in a power failure.
 const LATE_SYNC_WINDOW: Duration = Duration::from_secs(40);
-/// How long the trash is kept at first: longer than any run takes, though wall clocks may jump further.
+/// The initial trash retention. It is longer than any run, although wall clocks may jump further than this.
 const TRASH_KEEP: Duration = Duration::from_hours(1);
 
-/// The operation timeout of clients without a home: shorter than some outages, so that some outcomes stay unknown.
+/// The operation timeout of clients without a home directory. It is shorter than some outages, so that some outcomes
+/// stay unknown.
 const SHORT_OPERATION: Duration = Duration::from_secs(6);
-/// Files that any client streams into.
+/// The number of streamed files, which all clients flush, append to and truncate.
 const STREAMS: usize = 3;
 
-/// What runs on a server.
+/// The kind of process that runs on a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// The namenode with this number. Namenode 0 formats the cluster.
@@ -59,25 +60,25 @@ pub enum Role {
     Datanode(usize),
 }
 
-/// A server, whether it runs or not. See [`Settings::server_of`] for their order.
+/// A simulated server, running or stopped. See [`Settings::server_of`] for the order of the servers.
 #[derive(Debug)]
 pub struct Server {
-    /// Of its machine.
+    /// The name of the server's machine.
     pub name: String,
-    /// What runs on it.
+    /// Whether the server is a namenode or a datanode, and its number.
     pub role: Role,
-    /// Whether it is to run. A spare namenode is not.
+    /// Whether the server should be running. This is false for a spare namenode.
     pub is_enabled: bool,
-    /// Its disks.
+    /// The machine that holds the server's disks.
     pub machine: Arc<Machine>,
-    /// Its present or last run.
+    /// The current run of the server's process, or the last one if it is down.
     pub incarnation: Arc<Incarnation>,
-    /// It has started and not ended.
+    /// Whether the process has finished starting and has not exited.
     pub is_up: bool,
-    /// The namenode, while it is up.
+    /// The handle of the namenode, while one is running on this server.
     pub namenode: Option<NamenodeHandle>,
     tasks: BackgroundTasks,
-    /// Its end is a power loss.
+    /// Whether the machine loses power when the current process dies.
     loses_power: bool,
     down_until: Instant,
     jumped_ms: Arc<AtomicI64>,
@@ -104,84 +105,84 @@ impl Server {
         }
     }
 
-    /// Whether a datanode runs on it.
+    /// Returns whether this server is a datanode.
     pub fn is_datanode(&self) -> bool {
         matches!(self.role, Role::Datanode(_))
     }
 
-    /// Its tasks at present.
+    /// Returns the number of background tasks that the server is running.
     pub fn tasks_running(&self) -> usize {
         self.tasks.running().len()
     }
 }
 
-/// The version of a log's bytes, and the hashes of the blocks in them.
+/// The version of a small-block log file, and the hashes of the blocks in that version.
 pub type Logged = (u64, Vec<[u8; 32]>);
 
-/// See the module.
+/// The state of one simulation run: its machines, network, oracles and trace.
 #[derive(Debug)]
 pub struct World {
-    /// The seed.
+    /// The seed from which all random choices are derived.
     pub seed: u64,
-    /// What it decides about the cluster.
+    /// The cluster settings that were derived from the seed.
     pub settings: Settings,
-    /// What happens.
+    /// The run's event log.
     pub trace: Arc<Trace>,
-    /// Between the machines.
+    /// The network that connects the machines.
     pub network: Arc<Network>,
-    /// The servers.
+    /// All namenodes and datanodes, including spares.
     pub servers: RefCell<Vec<Server>>,
-    /// The present run of each client.
+    /// The current process of each client.
     pub clients: RefCell<Vec<Arc<Incarnation>>>,
-    /// What was written.
+    /// All file contents that clients have generated.
     pub contents: RefCell<Contents>,
-    /// What each client was told.
+    /// The possible states of each client's home directory.
     pub histories: RefCell<Vec<History>>,
-    /// What may be seen of the files that any client streams into.
+    /// The oracle of each streamed file, which all clients flush, append to and truncate.
     pub streams: RefCell<Vec<StreamFile>>,
-    /// What clients use beside files and directories.
+    /// The optional features that clients use in this run.
     pub features: Vec<Feature>,
-    /// What each client moved to the trash.
+    /// The items in each client's trash.
     pub trash: RefCell<Vec<Trash>>,
-    /// How long the namenode keeps that, from its next start on.
+    /// The trash retention that a namenode gets at its next start.
     pub trash_keep: Cell<Duration>,
-    /// What each client noted at its home.
+    /// The possible values of the tracked extended attribute on each client's home directory.
     pub notes: RefCell<Vec<Note>>,
-    /// The directory of the files that any client streams into is there, for all of them.
+    /// Whether the directory of the streamed files exists and is writable by all clients.
     pub has_streams: Cell<bool>,
-    /// Whether each client has a file that is its alone.
+    /// For each client, whether it has created its private file for the permission checks.
     pub kept: RefCell<Vec<bool>>,
-    /// The shared directory has its quota.
+    /// Whether the shared quota directory exists and has its quotas set.
     pub has_quota: Cell<bool>,
-    /// Snapshots of the directory of the files that any client streams into.
+    /// The snapshots of the streamed files' directory, by name.
     pub stream_snapshots: RefCell<BTreeMap<String, StreamSnapshot>>,
-    /// What was not synced may have been lost at some time.
+    /// Whether unsynced data may have been lost at any time in this run.
     pub memory_lost: Cell<bool>,
-    /// A disk may have dropped what it was to sync.
+    /// Whether a failed disk sync may have dropped unsynced data.
     pub drops_memory: Cell<bool>,
-    /// What was done.
+    /// The run's statistics.
     pub summary: RefCell<Summary>,
-    /// Of the bytes of files, by what changes with them.
+    /// A cache of replica hashes, by file id, file version and length.
     pub hashes: RefCell<BTreeMap<(u64, u64, u64), blake3::Hash>>,
-    /// What each log had when it was looked into last, by its file.
+    /// A cache of the block hashes in each small-block log file, by file id.
     pub logged: RefCell<BTreeMap<u64, Logged>>,
-    /// Replicas of which a bit was flipped, by their names.
+    /// The names of the replicas in which a bit was flipped.
     pub flipped: RefCell<BTreeSet<String>>,
-    /// The damage to the namenode's files.
+    /// The bit rot that was injected into the namenode's metadata files.
     pub metadata_rot: MetadataRot,
-    /// What is known about the group of namenodes.
+    /// The simulator's record of the namenode group.
     pub group: Group,
     /// The operations on the paths that several clients share.
     pub shared_history: RefCell<SharedHistory>,
     /// The files and events of Hadoop clients.
     pub hadoop: Hadoop,
-    /// Whether there is trouble.
+    /// Whether faults are still being injected.
     pub is_troubled: Cell<bool>,
     began: Instant,
     allowed: Notify,
 }
 
-/// A number for `label`, decided by `seed`.
+/// Derives an independent seed from `seed`, `label` and `number`.
 pub fn derive(seed: u64, label: &str, number: u64) -> u64 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&seed.to_le_bytes()).update(&number.to_le_bytes()).update(label.as_bytes());
@@ -190,13 +191,13 @@ pub fn derive(seed: u64, label: &str, number: u64) -> u64 {
     u64::from_le_bytes(bytes)
 }
 
-/// The home of a client.
+/// Returns the path of a client's home directory.
 pub fn home(client: usize) -> String {
     format!("/h{client}")
 }
 
 impl World {
-    /// The machines of a run; nothing runs yet.
+    /// Creates the machines of a run, without starting any process.
     pub fn new(options: &Options, trace: &Arc<Trace>) -> Rc<Self> {
         let (seed, settings) = (options.seed, Settings::new(options));
         let roles = std::iter::once(Role::Namenode(0))
@@ -242,17 +243,18 @@ impl World {
         })
     }
 
-    /// Chance for one purpose.
+    /// Returns a random number generator that is derived from the run's seed and `label`.
     pub fn chance(&self, label: &str) -> SeededRandom {
         SeededRandom::new(derive(self.seed, label, 1))
     }
 
-    /// Since the beginning.
+    /// Returns the simulated time since the start of the run.
     pub fn now(&self) -> Duration {
         self.began.elapsed()
     }
 
-    /// Lets a server end: by `kill -9`, or with the power of its machine. It stays down for `down`.
+    /// Kills a server like `kill -9`, or cuts its machine's power if `loses_power` is set. The server stays down for
+    /// `down`.
     pub fn kill(&self, index: usize, loses_power: bool, down: Duration) {
         let mut servers = self.servers.borrow_mut();
         let server = &mut servers[index];
@@ -263,19 +265,19 @@ impl World {
         server.incarnation.die();
     }
 
-    /// How a server that dies at its disk ends.
+    /// Sets whether the machine also loses power when the server crashes at a disk operation.
     pub fn dies_by_power(&self, index: usize, loses_power: bool) {
         self.servers.borrow_mut()[index].loses_power = loses_power;
     }
 
-    /// Stops a server as its operator does.
+    /// Stops a server gracefully, as an operator would.
     pub fn stop(&self, index: usize) {
         let servers = self.servers.borrow();
         self.trace.line(&servers[index].name, format_args!("is stopped"));
         servers[index].tasks.stop();
     }
 
-    /// Lets the wall clock of a machine jump.
+    /// Makes a machine's wall clock jump by `by_ms` milliseconds.
     pub fn jump(&self, index: usize, by_ms: i64) {
         let servers = self.servers.borrow();
         self.trace.line(&servers[index].name, format_args!("clock jumps by {by_ms} ms"));
@@ -283,8 +285,8 @@ impl World {
         servers[index].jumped_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
 
-    /// Lets every server start again at once. One whose disk failed it is started anew, as its operator would, who
-    /// has put a good disk in: a data folder that failed is not used again before.
+    /// Lets all stopped servers restart immediately. Servers whose disk has failed are restarted too, as an operator
+    /// would do after fixing the disk, because a failed data directory stays unused until a restart.
     pub fn allow_all(&self) {
         for server in self.servers.borrow_mut().iter_mut() {
             server.down_until = Instant::now();
@@ -315,15 +317,15 @@ impl World {
         server.machine = Machine::new(&server.name, seed, Arc::clone(&self.trace));
     }
 
-    /// Whether every enabled server runs.
+    /// Returns whether every enabled server is running.
     pub fn all_up(&self) -> bool {
         self.servers.borrow().iter().all(|server| server.is_up || !server.is_enabled)
     }
 
-    /// Starts a server whenever it may run and does not.
+    /// Keeps server `index` running: restarts it after each exit, as soon as it is allowed to run.
     ///
     /// # Errors
-    /// None so far; it never ends.
+    /// Never returns, not even with an error.
     pub async fn supervise(self: Rc<Self>, index: usize) -> Result<Infallible, Violation> {
         loop {
             self.until_allowed(index).await;
@@ -333,7 +335,7 @@ impl World {
                 () = incarnation.died() => {}
                 () = async {
                     tasks.stopping().cancelled().await;
-                    let _ = tasks.shutdown(Duration::from_secs(10)).await; // Killed then.
+                    let _ = tasks.shutdown(Duration::from_secs(10)).await; // On timeout, kill it.
                 } => incarnation.die(),
             }
             self.clean_up(index);
@@ -426,7 +428,7 @@ impl World {
         }
     }
 
-    /// After the end of a process: what it held is gone.
+    /// Releases the tasks and connections of a dead process, and simulates the power failure if it had one.
     fn clean_up(&self, index: usize) {
         let mut servers = self.servers.borrow_mut();
         let server = &mut servers[index];
@@ -446,7 +448,7 @@ impl World {
         }
     }
 
-    /// What is in memory only may be gone.
+    /// Tells the oracles of all streamed files that unsynced data may have been lost.
     pub fn lose_memory(&self) {
         self.memory_lost.set(true);
         self.streams.borrow_mut().iter_mut().for_each(StreamFile::memory_lost);
@@ -468,10 +470,10 @@ impl World {
         }
     }
 
-    /// A new run of a client, connected.
+    /// Kills the previous process of client number `client`, and connects a new one.
     ///
     /// # Errors
-    /// If no namenode answers.
+    /// Fails if no namenode responds.
     pub async fn connect(&self, client: usize) -> Result<Client, ClientError> {
         let seams = {
             let mut clients = self.clients.borrow_mut();
@@ -487,11 +489,11 @@ impl World {
         builder.config(client_config(client)).connect().await
     }
 
-    /// Connects a superuser's client that has no home and is never killed, from the machine `name`. Each `attempt` has
-    /// its own randomness, and thus its own client id.
+    /// Connects a superuser's client from the machine `name`. It has no home directory and is never killed. Each
+    /// `attempt` has its own randomness, and thus its own client id.
     ///
     /// # Errors
-    /// If no namenode responds.
+    /// Fails if no namenode responds.
     pub async fn connect_from(
         &self,
         name: &str,
@@ -505,7 +507,7 @@ impl World {
     }
 }
 
-/// An error with all that caused it.
+/// Formats `error` followed by its chain of causes.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

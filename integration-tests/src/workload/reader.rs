@@ -1,4 +1,4 @@
-//! A client that only reads.
+//! A workload client that only reads.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use doldam_runtime::random::{Random, SeededRandom};
 
 use super::Shared;
 
-/// Reads any file of anybody, again and again.
+/// Reads and checks random files of all writers until the workload stops.
 pub(super) async fn run(client: Client, random: SeededRandom, shared: Arc<Shared>) {
     while !shared.is_stopping() {
         let begun = {

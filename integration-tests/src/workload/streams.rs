@@ -1,9 +1,10 @@
-//! Files that are flushed, synced, written on and cut by clients that are killed, and read by others meanwhile.
+//! A workload on files that are flushed, synced, appended to and truncated by clients that get killed, while other
+//! clients read them.
 //!
-//! Each file has one client at a time that writes it, a process of its own
-//! ([`scripted_client`](super::scripted_client)); after its death the next one goes on with the file, whatever state
-//! that is in. What may be seen of it is known to [`stream`](crate::oracle::stream), by the same rules as in the
-//! simulator. Here only processes die, so nothing that was flushed is ever lost.
+//! Each file has one writer at a time, which is a separate process ([`scripted_client`](super::scripted_client)). When
+//! it dies, a new writer continues with the file in whatever state it was left. The [`stream`](crate::oracle::stream)
+//! oracle checks all reads, by the same rules as in the simulator. Only processes die here, so flushed data is never
+//! lost.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,18 +22,18 @@ use crate::cluster::{Cluster, POLL_INTERVAL};
 use crate::oracle::Violation;
 use crate::oracle::stream::{Seen, Session, StreamFile};
 
-/// Files that are streamed into, each by a client of its own.
+/// The number of streamed files. Each has its own writer.
 const FILES: usize = 3;
-/// A file of this length is not written on.
+/// Files that have reached this length are not appended to.
 const LENGTH_MAX: usize = 200_000;
-/// Bytes written at once at the most: around the end of a block, often.
+/// The maximum size of one write. It is close to the block size, so writes often cross a block boundary.
 const WRITE_MAX: u64 = 60_000;
 
-/// The files, and who writes them.
+/// The streamed files, and the settings for starting their writers.
 #[derive(Debug)]
 pub struct Streams {
     files: Vec<File>,
-    /// The program that is a client, `doldam-writer`.
+    /// The path of the client binary, `doldam-writer`.
     binary: PathBuf,
     namenode: String,
     steps: AtomicU64,
@@ -41,37 +42,38 @@ pub struct Streams {
 #[derive(Debug, Default)]
 struct File {
     known: Mutex<StreamFile>,
-    /// Its writer is to be killed.
+    /// Signals that the file's writer should be killed.
     killer: Notify,
 }
 
-/// What a look at a file came to.
+/// The result of reading a streamed file.
 enum Looked {
     At(Seen),
     Absent,
-    /// It could not be read whole.
+    /// The file could not be read completely.
     Unknown,
 }
 
 impl Streams {
-    /// Files of the cluster of `namenode`.
+    /// Prepares the streamed files for the cluster at `namenode`. Their writers will run `binary`.
     pub fn new(binary: impl Into<PathBuf>, namenode: &str) -> Arc<Self> {
         let files = (0..FILES).map(|_| File::default()).collect();
         let (binary, namenode) = (binary.into(), namenode.to_owned());
         Arc::new(Self { files, binary, namenode, steps: AtomicU64::new(0) })
     }
 
-    /// `kill -9` of one of the writers, in the middle of what it does next or is doing.
+    /// Kills a random writer with SIGKILL during its current or next instruction.
     pub fn kill_one(&self, random: &SeededRandom) {
         self.files[random.below(FILES as u64) as usize].killer.notify_one();
     }
 
-    /// How often a writer was told that something is done.
+    /// Returns the number of instructions that the writers have completed successfully.
     pub fn steps(&self) -> u64 {
         self.steps.load(Ordering::Relaxed)
     }
 
-    /// All servers run and nobody writes any more: waits until every file is closed, and has been read whole.
+    /// Waits until every file is closed and has been read completely. All servers must be running and all writers
+    /// stopped.
     pub async fn settle(&self, cluster: &Cluster) {
         let client = patient_client(cluster).await;
         for file in 0..FILES {
@@ -90,7 +92,7 @@ impl Streams {
         self.files[file].known.lock().unwrap()
     }
 
-    /// Reads a file whole and checks every byte.
+    /// Reads a whole file and verifies every byte.
     async fn look(&self, client: &Client, file: usize) -> Result<Looked, Violation> {
         let since = self.known(file).moment();
         let (reader, seen) = match client.open(path_of(file)).await {
@@ -103,14 +105,14 @@ impl Streams {
         };
         let expected = self.known(file).saw(since, seen).map_err(|what| broken(file, what))?;
         let (Some(reader), Some(seen)) = (reader, seen) else { return Ok(Looked::Absent) };
-        // One byte more than there is: the end is the end.
+        // Request one extra byte, to check that the file ends at its reported length.
         match reader.read_at(0, expected.len() + 1).await {
             Ok(bytes) if bytes == expected => Ok(Looked::At(seen)),
             Ok(bytes) => {
                 let what = format!("{} bytes came as {} others", expected.len(), bytes.len());
                 Err(broken(file, what))
             }
-            // Too many nodes may be down, or the file was replaced or cut under the reader.
+            // Tolerated: too many nodes may be down, or the file was replaced or truncated during the read.
             Err(_) => Ok(Looked::Unknown),
         }
     }
@@ -124,7 +126,7 @@ fn broken(file: usize, what: String) -> Violation {
     Violation { path: path_of(file), what }
 }
 
-/// Who tells the writers of one file what to do.
+/// Drives the writer process of one streamed file, and starts a new process after each kill.
 pub(super) struct Streamer {
     streams: Arc<Streams>,
     file: usize,
@@ -134,7 +136,7 @@ pub(super) struct Streamer {
 }
 
 impl Streamer {
-    /// One for each file, each with a client to look with.
+    /// Creates one `Streamer` for each file, each with its own client for verifying reads.
     pub(super) async fn all(
         streams: &Arc<Streams>,
         seed: u64,
@@ -149,7 +151,7 @@ impl Streamer {
         all
     }
 
-    /// Does one thing after another.
+    /// Runs random writes, truncations and reads until the workload stops.
     pub(super) async fn run(mut self, shared: Arc<Shared>) {
         while !shared.is_stopping() {
             let done = match self.random.below(10) {
@@ -167,7 +169,7 @@ impl Streamer {
         }
     }
 
-    /// Writes a new file or on behind the old one, and may leave it in any state.
+    /// Creates the file or appends to it. The file may end up closed, abandoned or still open.
     async fn write(&mut self, shared: &Shared) -> Result<(), Violation> {
         let may_append = match self.streams.look(&self.client, self.file).await? {
             Looked::At(seen) => seen.length < LENGTH_MAX,
@@ -188,7 +190,9 @@ impl Streamer {
         Ok(())
     }
 
-    /// What is there while nobody else can change it; `None` if it could not be read.
+    /// Starts the oracle's session for an append, after checking that the file has the `length` that the writer
+    /// reported. The writer's lease keeps the file from changing meanwhile. Returns `None` if the file could not be
+    /// read.
     async fn opened_behind(&self, length: u64) -> Result<Option<Session>, Violation> {
         let since = self.streams.known(self.file).moment();
         let looked = self.streams.look(&self.client, self.file).await?;
@@ -225,7 +229,7 @@ impl Streamer {
         }
     }
 
-    /// Makes all that was written visible; whether the client was told so.
+    /// Sends a flush, sync or close instruction and records it in the oracle. Returns whether it succeeded.
     async fn show(&mut self, shared: &Shared, session: &mut Session, order: Order) -> bool {
         self.streams.known(self.file).tries(session);
         let is_done = matches!(self.ask(shared, &order).await, Answer::Done(_));
@@ -249,7 +253,7 @@ impl Streamer {
         self.streams.known(self.file).ends_cut(length as usize, since);
     }
 
-    /// Has the client of this file do something; a new one if there is none.
+    /// Sends `order` to this file's writer process, after starting one if none is running.
     async fn ask(&mut self, shared: &Shared, order: &Order) -> Answer {
         let (streams, killer) = (&self.streams, &self.streams.files[self.file].killer);
         if self.hand.is_none() {
@@ -261,7 +265,7 @@ impl Streamer {
             Answer::Done(_) => count(&streams.steps),
             Answer::Failed(_) => {
                 count(&shared.failures);
-                // It may be that the lease of a client that was killed must end first.
+                // Pause before the next attempt: the lease of a killed client may have to expire first.
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             Answer::Killed => self.hand = None,

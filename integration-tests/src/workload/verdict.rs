@@ -1,4 +1,5 @@
-//! The end of a storm: the cluster comes to full health, and holds what clients were promised, and no more.
+//! The final checks of a chaos test: the cluster must become fully healthy, and hold exactly the files that the
+//! clients' history allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::cluster::disk_fault::files_below;
 use crate::cluster::{Cluster, POLL_INTERVAL, is_whole};
 use crate::oracle::{Content, History};
 
-/// Of a client that sits out restarts.
+/// Returns a client configuration whose timeouts are long enough to outlast server restarts.
 pub(super) fn patient_config() -> ClientConfig {
     ClientConfig {
         operation_timeout: Duration::from_mins(1),
@@ -23,15 +24,15 @@ pub(super) fn patient_config() -> ClientConfig {
     }
 }
 
-/// A client that sits out restarts.
+/// Connects a client whose timeouts are long enough to outlast server restarts.
 pub async fn patient_client(cluster: &Cluster) -> Client {
     let builder =
         || Client::builder().namenodes(cluster.address().split(',')).config(patient_config());
     cluster.until("the namenode answers", || async { builder().connect().await.ok() }).await
 }
 
-/// All servers run and clients have ended: panics unless everything that was promised is there, with all replicas, and
-/// nothing else is, neither in the namespace nor on any disk.
+/// Panics unless every acknowledged file exists with all of its replicas, and neither the namespace nor any disk holds
+/// anything else. All servers must be running and all clients stopped.
 pub async fn check(cluster: &Cluster, history: &History, load: Load) {
     cluster.wait_until_live(cluster.datanodes.len()).await;
     let files = cluster.wait_until_healed("/").await;
@@ -56,12 +57,13 @@ async fn delete_snapshots(client: &Client, writers: u64) {
     }
 }
 
-/// A replica whose removal was ordered of a server that died is found when lists are compared, which a namenode and a
-/// datanode do once a minute if they differ; it may take two such rounds and the time of an order.
+/// The timeout for surplus replicas to be deleted. If a datanode died before it executed a deletion command, the
+/// replica is found through a block report, which is sent once a minute while the datanode and the namenode disagree.
+/// The deletion may take two such rounds plus the time for the command.
 const SURPLUS_DEADLINE: Duration = Duration::from_mins(4);
 
-/// Waits until every disk holds the replicas that are listed, and nothing else. Which those are may change meanwhile: a
-/// replica that is found where one was lost is as good as the one that took its place.
+/// Waits until the disks hold exactly the replicas that the namenode lists. The list may change meanwhile, because a
+/// replica that was presumed lost and reappears is as good as its replacement.
 pub async fn wait_until_nothing_is_surplus(cluster: &Cluster) {
     let deadline = timeout(SURPLUS_DEADLINE, async {
         loop {
@@ -80,7 +82,8 @@ pub async fn wait_until_nothing_is_surplus(cluster: &Cluster) {
     }
 }
 
-/// Every replica that the namenode lists, with the index of its datanode; `None` if it does not answer.
+/// Returns every replica that the namenode lists, with the index of its datanode, or `None` if the namenode does not
+/// respond.
 async fn listed(cluster: &Cluster) -> Option<BTreeSet<(usize, String)>> {
     let files = cluster.fsck("/").await?;
     let blocks = files.iter().flat_map(|file| &file.blocks);
@@ -92,14 +95,14 @@ async fn listed(cluster: &Cluster) -> Option<BTreeSet<(usize, String)>> {
     Some(replicas.collect())
 }
 
-/// Every replica on disk, finished or not, with the index of its datanode.
+/// Returns every replica on disk, finalized or not, with the index of its datanode.
 fn stored(cluster: &Cluster) -> BTreeSet<(usize, String)> {
     let mut found = BTreeSet::new();
     for (index, node) in cluster.datanodes.iter().enumerate() {
         for dir in &node.dirs {
             for place in ["blocks", "writing"] {
                 for file in files_below(&dir.join(place)) {
-                    // BLOCK_GENERATION_LENGTH.data
+                    // File names have the form `BLOCK_GENERATION_LENGTH.data`.
                     let name = file.file_name().unwrap().to_string_lossy().into_owned();
                     let name: Vec<&str> = name.split(['_', '.']).take(2).collect();
                     let prefix = if place == "blocks" { "" } else { "writing/" };
@@ -111,7 +114,7 @@ fn stored(cluster: &Cluster) -> BTreeSet<(usize, String)> {
     found
 }
 
-/// Everything the cluster lists, in snapshots as well, with what is read there.
+/// Lists and reads every file in the writers' directories and their snapshots. Returns the contents by path.
 async fn everything(client: &Client, writers: u64) -> BTreeMap<String, Content> {
     let mut found = BTreeMap::new();
     let with_snapshots = |directory: String| {
@@ -121,7 +124,7 @@ async fn everything(client: &Client, writers: u64) -> BTreeMap<String, Content> 
     for directory in (0..writers).map(directory).flat_map(with_snapshots) {
         let entries: Vec<_> = match client.list(&directory).try_collect().await {
             Ok(entries) => entries,
-            // Its first file may never have come into being.
+            // The directory may not exist, for example if no file was ever created in it.
             Err(error) if error.is_not_found() => continue,
             Err(error) => panic!("{directory}: {error}"),
         };

@@ -1,4 +1,4 @@
-//! A client that changes things in a directory of its own, of which it keeps snapshots.
+//! A workload client that changes files in its own directory and takes snapshots of it.
 
 use std::sync::Arc;
 
@@ -10,18 +10,18 @@ use super::{Load, Shared};
 use crate::cluster::content::bytes;
 use crate::oracle::{Change, Content, Ticket};
 
-/// Names in the directory of one writer.
+/// The number of distinct file names that each writer uses.
 const NAMES: u64 = 10;
 const BLOCK_BYTES: u64 = 64 << 10;
-/// Snapshots of that directory at the most, named by number.
+/// The maximum number of snapshots of a writer's directory. Their names are the numbers below this.
 const SNAPSHOTS: u64 = 3;
 
-/// The directory of a writer.
+/// Returns the path of a writer's directory.
 pub(super) fn directory(writer: u64) -> String {
     format!("/w{writer}")
 }
 
-/// The snapshots that this directory may have: their names, and where they are seen.
+/// Returns the name and the path of each snapshot that `directory` may have.
 pub(super) fn snapshots(directory: &str) -> Vec<(String, String)> {
     (0..SNAPSHOTS).map(|name| (name.to_string(), format!("{directory}/.snapshot/{name}"))).collect()
 }
@@ -39,7 +39,7 @@ impl Writer {
         Self { index, client, random, load, written: 0 }
     }
 
-    /// Does one thing after another.
+    /// Runs random operations until the workload stops.
     pub(super) async fn run(mut self, shared: Arc<Shared>) {
         while !shared.is_stopping() {
             let path = self.any_path();
@@ -80,7 +80,8 @@ impl Writer {
         self.written(shared, ticket, copied, to).await;
     }
 
-    /// A new file needs datanodes, of which there may be too few.
+    /// Records the outcome of a write or copy. Unlike other changes, it may legitimately fail, because too few
+    /// datanodes may be available.
     async fn written(
         &self,
         shared: &Shared,
@@ -94,7 +95,7 @@ impl Writer {
             Err(error) if error.kind() == ErrorKind::Damaged || is_confused(&error) => {
                 shared.violation(&path, format!("a writer was told: {error}"));
             }
-            // Nothing is visible then: the library says so, and whoever reads it now tells.
+            // The client library guarantees that a failed write leaves nothing visible. Later reads verify that.
             Err(error) => {
                 shared.history().refused(ticket);
                 shared.failed(&error);
@@ -102,7 +103,7 @@ impl Writer {
         }
     }
 
-    /// Half of the files fit one block.
+    /// Picks a random file length. At least half of the files fit in one block.
     fn any_length(&self) -> usize {
         let most = if self.random.below(2) == 0 { BLOCK_BYTES } else { self.load.bytes_max };
         1 + self.random.below(most) as usize
@@ -114,9 +115,9 @@ impl Writer {
         let create = self.client.create(path).parents(true).overwrite(true);
         let create = create.block_bytes(BLOCK_BYTES).durability(durability);
         let mut file = create.open().await?;
-        // In pieces, as applications do.
+        // Write in pieces, as applications do.
         for piece in content.chunks(50_000) {
-            // Given up here, it is never completed; the cause is kept, and `close` would tell it.
+            // After a failed write the file is never completed. The writer keeps the error, and `close` returns it.
             if file.write_all(piece).await.is_err() {
                 break;
             }
@@ -142,7 +143,8 @@ impl Writer {
         self.answered(shared, ticket, deleted, &paths).await;
     }
 
-    /// Makes a snapshot of its directory, or deletes the one that has the name.
+    /// Picks a random snapshot name, and deletes that snapshot of the writer's directory if it exists, or else creates
+    /// it.
     async fn snapshot(&self, shared: &Shared) {
         let directory = directory(self.index);
         let (name, place) = snapshots(&directory).remove(self.random.below(SNAPSHOTS) as usize);
@@ -155,7 +157,7 @@ impl Writer {
         }
         let files = shared.history().files_in(&directory);
         if files.is_empty() {
-            return; // An empty one could not be told from none.
+            return; // The oracle cannot tell an empty snapshot from a missing one.
         }
         let at = |place: &str, file| format!("{place}/{file}");
         let paths: Vec<_> = files.iter().map(|file| at(&place, file)).collect();
@@ -165,7 +167,8 @@ impl Writer {
         self.answered(shared, ticket, made, &paths).await;
     }
 
-    /// Nobody else changes anything here: a change that was refused was applied twice, or what it is about was lost.
+    /// Records the outcome of a namespace change. No other client changes this directory, so a refusal is a violation:
+    /// either the change was applied twice, or its target was lost.
     async fn answered(
         &self,
         shared: &Shared,
@@ -180,7 +183,7 @@ impl Writer {
         }
     }
 
-    /// Nobody said what became of a change: looks until it is known.
+    /// Records that a change has an unknown outcome, and reads its paths until the outcome is known.
     async fn settle(&self, shared: &Shared, ticket: Ticket, error: &ClientError, paths: &[String]) {
         shared.history().unknown(ticket);
         shared.failed(error);
@@ -189,7 +192,8 @@ impl Writer {
         }
     }
 
-    /// Reads a file of its own, with no change under way; tells whether there was an answer.
+    /// Reads one of this writer's files while no change is in progress, and reports the content to the oracle. Returns
+    /// whether the read succeeded.
     async fn look(&self, shared: &Shared, path: &str) -> bool {
         let Some(content) = shared.try_read(&self.client, path).await else { return false };
         let verdict = shared.history().observed(path, &content);
@@ -198,12 +202,13 @@ impl Writer {
     }
 }
 
-/// Whether client and namenode differ about the blocks of a file that nobody else writes.
+/// Returns whether `error` means that the client and the namenode disagree about a file's blocks, although no other
+/// client writes it.
 fn is_confused(error: &ClientError) -> bool {
     matches!(error.refusal(), Some(FsError::BlockMismatch { .. }))
 }
 
-/// Whether nobody can say if the change was made.
+/// Returns whether `error` leaves it unknown if the change was applied.
 fn is_open(error: &ClientError) -> bool {
     let gone = matches!(error, ClientError::Unreachable { .. });
     gone || matches!(error.refusal(), Some(FsError::Unavailable { .. }))

@@ -1,4 +1,5 @@
-//! A flipped bit on a datanode's disk: never read, always found, replaced and gone.
+//! Tests that a flipped bit on a datanode's disk never reaches a reader, and that the corrupt replica is detected,
+//! replaced and deleted.
 
 use std::fs;
 use std::path::PathBuf;
@@ -21,17 +22,17 @@ async fn put(cluster: &Cluster, path: &str, seed: u64) {
     file.close().await.unwrap();
 }
 
-/// The blocks of one file with their holders, once all are there.
+/// Waits until the file is fully replicated, and returns its blocks with their replica locations.
 async fn blocks(cluster: &Cluster, path: &str) -> Vec<FsckBlock> {
     cluster.wait_until_healed(path).await.remove(0).blocks
 }
 
-/// Indexes of the datanodes that hold `block`.
+/// Returns the indexes of the datanodes that hold `block`.
 fn holders(cluster: &Cluster, block: &FsckBlock) -> Vec<usize> {
     block.replicas.iter().map(|node| cluster.index_of(&node.address)).collect()
 }
 
-/// Reads the whole file until a read meets a bad replica; every read must return what was written.
+/// Reads the whole file repeatedly until a read encounters a corrupt replica. Every read must return the written bytes.
 async fn read_until_found(cluster: &Cluster, path: &str, seed: u64) {
     let (client, expected) = (cluster.client().await, bytes(seed, LENGTH));
     cluster
@@ -43,7 +44,8 @@ async fn read_until_found(cluster: &Cluster, path: &str, seed: u64) {
         .await;
 }
 
-/// Every file of any replica of `block`, anywhere below any datanode's folder, with what is in it.
+/// Returns the path and bytes of every file that belongs to a replica of `block`, anywhere in any datanode's data
+/// directory.
 fn stored(cluster: &Cluster, block: BlockId) -> Vec<(PathBuf, Vec<u8>)> {
     let is_of_block = |path: &PathBuf| {
         let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
@@ -51,12 +53,12 @@ fn stored(cluster: &Cluster, block: BlockId) -> Vec<(PathBuf, Vec<u8>)> {
     };
     let files = cluster.datanodes.iter().flat_map(|node| files_below(&node.dir));
     let files = files.filter(is_of_block);
-    // One that is removed between listing and reading is gone, which is fine.
+    // Skip files that are deleted between listing and reading.
     files.filter_map(|path| fs::read(&path).ok().map(|bytes| (path, bytes))).collect()
 }
 
-/// Damages one replica of one block, reads until a reader meets it, and waits until all that is stored of the block
-/// is three replicas, each equal to what was stored before the damage, and nothing else.
+/// Corrupts one replica of one block, and reads until a reader detects it. Then waits until the disks hold exactly
+/// three replicas of the block, each identical to the original.
 async fn damage_is_found_and_mended(which: ReplicaFile, offset_from_end: u64, seed: u64) {
     let cluster = Cluster::start(4).await;
     put(&cluster, "/file", seed).await;
@@ -129,7 +131,7 @@ async fn the_last_copy_is_kept_though_it_is_bad_and_never_read() {
     let reader = client.open("/only").await.unwrap();
     let error = reader.read_at(69_000, 2000).await.unwrap_err();
     assert!(!error.is_not_found(), "it is there, but bad: {error}");
-    // It has no good replica.
+    // The block has no intact replica, so `fsck` must report a problem.
     cluster.wait_until_fsck("/only", 1).await;
     let kept = files_below(dir)
         .into_iter()

@@ -1,5 +1,5 @@
-//! Wall clocks that jump, in both directions, under a cluster that runs in this process: they are for people, and
-//! decide nothing.
+//! Tests that jumps of the wall clock, in either direction, do not affect an in-process cluster. Wall time is only
+//! informational and must not drive any decision.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use tokio::io::AsyncWriteExt;
 const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
 const NOW_MS: u64 = 57 * YEAR_MS;
 
-/// Monotonic time as it is, wall time as a test says.
+/// A clock with real monotonic time and a wall time that the test sets.
 #[derive(Default)]
 struct JumpingClock {
     monotonic: SystemClock,
@@ -42,7 +42,7 @@ struct InProcess {
     address: String,
 }
 
-/// Starts a namenode and three datanodes over the folders below `dir`.
+/// Starts a namenode and three datanodes with their data directories under `dir`.
 async fn start(dir: &Path, seams: &Seams) -> InProcess {
     let tasks = BackgroundTasks::default();
     let listen = "127.0.0.1:0".to_owned();
@@ -78,7 +78,7 @@ impl InProcess {
     }
 }
 
-/// Waits until the namenode says that so much time has passed for it.
+/// Waits until the namenode's reported uptime has grown by `by_ms` milliseconds.
 async fn wait_for_namenode_to_age(client: &Client, by_ms: u64) {
     let started = client.report().await.unwrap().uptime_ms;
     while client.report().await.unwrap().uptime_ms < started + by_ms {
@@ -113,21 +113,21 @@ async fn wall_clocks_that_jump_end_no_lease_kill_no_node_and_lose_nothing() {
     let mut cluster = start(dir.path(), &seams).await;
     let mut client = cluster.client().await;
     put(&client, "/before", &content(0)).await;
-    // Ten years ahead, before the epoch, and back: each while a file is being written.
+    // Jump ten years ahead, to 1970, back to the present, and to extreme values, each while a file is being written.
     let jumps = [NOW_MS + 10 * YEAR_MS, 0, NOW_MS, u64::MAX / 2, 1];
     for (index, jump) in (1_u64..).zip(jumps) {
         let path = format!("/file-{index}");
         let mut file = client.create(&path).open().await.unwrap();
         file.write_all(&content(index)[..70_000]).await.unwrap();
         clock.wall_ms.store(jump, Ordering::Relaxed);
-        // The namenode looks at leases and liveness ten times a second, on its monotonic clock.
+        // The namenode checks leases and datanode liveness ten times a second, using its monotonic clock.
         wait_for_namenode_to_age(&client, 1000).await;
         assert!(all_are_live(&client).await, "after a jump to {jump}");
         file.write_all(&content(index)[70_000..]).await.unwrap();
         file.close().await.unwrap();
         client.rename(&path, &format!("/renamed-{index}"), false).await.unwrap();
 
-        // The namenode's next run starts with this clock, and has everything.
+        // Restart the cluster with the changed clock. All files must still be there.
         cluster.stop().await;
         cluster = start(dir.path(), &seams).await;
         client = cluster.client().await;

@@ -1,4 +1,5 @@
-//! Life in a cluster of real processes: joining, leaving, racks, healing, trimming, and the size of things.
+//! Tests normal operation with real processes: datanodes joining and leaving, racks, re-replication, removal of excess
+//! replicas, and files and directories of various sizes.
 
 use std::collections::BTreeSet;
 
@@ -85,7 +86,7 @@ async fn a_write_with_too_few_nodes_succeeds_and_is_healed_when_nodes_join() {
     assert!(addresses(&file).iter().all(|holders| holders.len() == 3));
     cluster.wait_until_fsck("/", 0).await;
 
-    // Each new replica is good for itself: with the first node gone the file is whole.
+    // Check that the new replicas are intact: the file must be readable without the first datanode.
     cluster.datanodes[0].server.kill();
     assert!(get(&client, "/file").await == content);
 }
@@ -217,7 +218,8 @@ async fn without_datanodes_a_write_says_so_and_leaves_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joined_block_is_on_stable_storage_wherever_it_is_made() {
-    // Each node makes the block by itself and may be the only one that is done in time, whoever was to sync it.
+    // Each datanode builds the concatenated block by itself, and any of them may be the only one that finishes in time.
+    // So all must sync it, whatever the durability level. Disable the delayed sync, which would hide a missing one.
     let nobody_syncs_late = "late_sync_after = \"1h\"";
     let cluster = Cluster::start_as(Layout::new(3).datanode_settings(nobody_syncs_late)).await;
     let client = cluster.client().await;
@@ -231,7 +233,7 @@ async fn a_joined_block_is_on_stable_storage_wherever_it_is_made() {
     let files = cluster.fsck("/f").await.unwrap();
     let id = files[0].blocks[0].id;
     for node in &cluster.datanodes {
-        // Until it is synced its sidecar has another name.
+        // The sidecar gets its final name only once the replica is synced.
         let sidecar = replica_file(&node.dir, id, ReplicaFile::Sidecar);
         assert!(sidecar.is_some(), "not synced in {}", node.dir.display());
     }

@@ -1,4 +1,5 @@
-//! Released data still opens, and released interfaces still exist. See `docs/compatibility.md`.
+//! Tests that data written by released versions still opens, and that released interfaces still exist. See
+//! `docs/compatibility.md`.
 
 mod command_line;
 pub(crate) mod data;

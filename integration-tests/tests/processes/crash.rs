@@ -1,5 +1,5 @@
-//! `kill -9` of servers in the middle of work: nothing acknowledged is lost, nothing happens twice. And a namenode that
-//! is started from an old copy of its folder.
+//! Tests that killing servers with SIGKILL during operations loses no acknowledged data and applies no operation twice.
+//! Also tests starting a namenode from an old copy of its data directory.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -25,20 +25,20 @@ fn put_options(progress: doldam_client::Progress) -> PutOptions {
     midway::put_options(BLOCK_BYTES, progress)
 }
 
-/// A small file with so many blocks that every node of a small cluster holds some of it.
+/// Writes a small file with enough blocks that every datanode of a small cluster holds some of them.
 async fn put_on_every_node(client: &Client, path: &str) {
     let mut file = client.create(path).block_bytes(65_536).open().await.unwrap();
     file.write_all(&bytes(0, 20 * 65_536)).await.unwrap();
     file.close().await.unwrap();
 }
 
-/// A datanode that is receiving a block right now, else the first.
+/// Returns the index of a datanode that is currently receiving a block, or 0 if none is.
 fn a_busy_datanode(cluster: &Cluster) -> usize {
     let is_busy = |dir: &Path| !files_below(&dir.join("writing")).is_empty();
     cluster.datanodes.iter().position(|node| is_busy(&node.dir)).unwrap_or(0)
 }
 
-/// Gets `path` and compares it with what was put.
+/// Downloads `path` and checks that it has the expected digest and that every byte was verified.
 async fn assert_identical(cluster: &Cluster, client: &Client, path: &str, digest: &str) {
     let target = cluster.folder().join("got");
     let options = GetOptions { overwrite: true, ..GetOptions::default() };
@@ -96,7 +96,7 @@ async fn a_datanode_killed_during_a_get_is_not_noticed() {
     let get = client.get_file("/file", &target, options);
     let kill = async {
         midway.reached().await;
-        // Two of four: whatever is read next, some of it is on one of them.
+        // Kill two of the four datanodes, so that every remaining block has a replica on a dead one.
         cluster.datanodes[0].server.kill();
         cluster.datanodes[1].server.kill();
     };
@@ -108,7 +108,8 @@ async fn a_datanode_killed_during_a_get_is_not_noticed() {
 }
 
 #[expect(clippy::field_reassign_with_default, reason = "the struct is non-exhaustive")]
-/// A client that retries for `timeout`: long enough to sit out a restart, or short enough to notice a death.
+/// Connects a client that retries for `timeout`. A long timeout outlasts a restart, and a short one detects a dead
+/// server quickly.
 async fn client_with_timeout(cluster: &Cluster, timeout: Duration) -> Client {
     let mut config = ClientConfig::default();
     config.operation_timeout = timeout;
@@ -117,7 +118,7 @@ async fn client_with_timeout(cluster: &Cluster, timeout: Duration) -> Client {
     Client::builder().namenodes([cluster.address()]).config(config).connect().await.unwrap()
 }
 
-/// Creates, renames and marks one file, each step exclusive: a step that were applied twice would be refused.
+/// Creates a file, renames it, and creates a marker directory. Each step would fail if a retry applied it twice.
 async fn create_one(client: &Client, index: usize, done: &AtomicU64) -> String {
     let (first, last) = (format!("/creates/{index}.new"), format!("/creates/{index}"));
     let mut file = client.create(&first).replication(2).block_bytes(65536).open().await.unwrap();
@@ -173,7 +174,8 @@ async fn all_servers_killed_at_once_come_back_with_every_acknowledged_file() {
         let client = client_with_timeout(&cluster, Duration::from_secs(5)).await;
         let (done, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
         let puts = async {
-            // Ends with the first error once the servers are dead; before that a busy disk may be the cause of one.
+            // Stop at the first error after the servers are killed. Earlier errors may be caused by a busy disk, and
+            // are ignored.
             let mut kept = Vec::new();
             for index in 0.. {
                 let seed = round * 1_000_000 + index;
@@ -217,7 +219,7 @@ async fn all_servers_killed_at_once_come_back_with_every_acknowledged_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_stays_open_outlives_every_restart_of_its_datanodes() {
-    // More than pipelines that may fail in a row, and all in one block.
+    // More rounds than the limit of consecutive pipeline failures, all within one block.
     const ROUNDS: usize = 12;
     const PIECE_BYTES: usize = 100_000;
     let mut cluster = Cluster::start(3).await;
@@ -297,7 +299,7 @@ async fn a_put_that_dies_leaves_nothing_visible_and_its_path_free() {
     let mut command = Command::new(doldam_integration_tests::cluster::process::binary());
     command.args(["--namenode", cluster.address(), "put", "--overwrite", "-", "/file"]);
     let mut put = command.stdin(Stdio::piped()).spawn().unwrap();
-    // It waits for the end of what it is given, and so cannot be done before it dies.
+    // Standard input stays open, so the upload cannot finish before it is killed.
     Write::write_all(put.stdin.as_mut().unwrap(), &bytes(6, 8 << 20)).unwrap();
     cluster
         .until("the put is writing", || async {
@@ -314,7 +316,7 @@ async fn a_put_that_dies_leaves_nothing_visible_and_its_path_free() {
     assert_eq!(listed.len(), 1, "and nothing else: {listed:?}");
 }
 
-/// Copies all files below a folder.
+/// Copies all files under the directory `from` to `to`, recursively.
 fn copy_folder(from: &Path, to: &Path) {
     for file in files_below(from) {
         let target = to.join(file.strip_prefix(from).unwrap());
@@ -323,13 +325,13 @@ fn copy_folder(from: &Path, to: &Path) {
     }
 }
 
-/// The blocks of all files below `path`.
+/// Returns the block ids of all files under `path`.
 async fn blocks_below(cluster: &Cluster, path: &str) -> Vec<BlockId> {
     let files = cluster.fsck(path).await.unwrap();
     files.iter().flat_map(|file| &file.blocks).map(|block| block.id).collect()
 }
 
-/// How many replicas of these blocks there are on the disks of all datanodes.
+/// Counts the replicas of `blocks` on the disks of all datanodes.
 fn replicas_on_disk(cluster: &Cluster, blocks: &[BlockId]) -> usize {
     let on = |node: &Datanode| {
         let (dir, kind) = (&node.dir, ReplicaFile::Data);
@@ -372,7 +374,7 @@ async fn an_old_copy_of_the_namenode_takes_no_block_for_another_and_keeps_what_i
     std::fs::rename(&copy, &state).unwrap();
     cluster.namenode.restart();
     cluster.wait_until_live(3).await;
-    // As long as those that nobody knows any more, and others.
+    // Write files with the same lengths as those that the restored namenode has forgotten, but with different bytes.
     for seed in 97..101 {
         put_small(&client, &format!("/after/{seed}"), seed).await.unwrap();
     }
@@ -384,7 +386,7 @@ async fn an_old_copy_of_the_namenode_takes_no_block_for_another_and_keeps_what_i
             (found == 3 * newer.len() as u64).then_some(())
         })
         .await;
-    // Its blocks are gone.
+    // The old metadata still lists this file, but its replicas were deleted.
     cluster.wait_until_fsck("/deleted", 1).await;
     assert_eq!(replicas_on_disk(&cluster, &newer), 3 * newer.len());
 

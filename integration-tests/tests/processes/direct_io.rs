@@ -1,5 +1,5 @@
-//! Large files, which datanodes write with direct I/O, on ext4 and on tmpfs: crashes, bit flips and full disks.
-//! `power_loss.rs` cuts their power.
+//! Tests large files, which datanodes write with direct I/O, under crashes, bit flips and full disks, on ext4 and on
+//! tmpfs. `power_loss.rs` covers power failures.
 
 use std::fs::{self, File};
 use std::io::IoSliceMut;
@@ -28,7 +28,7 @@ enum FileSystem {
     Tmpfs,
 }
 
-/// The servers are dropped before their disks.
+/// A cluster and its disks. The field order ensures that the servers are dropped before their disks.
 struct Machines {
     cluster: Cluster,
     dirs: Vec<PathBuf>,
@@ -67,7 +67,7 @@ fn is_cached(path: &Path, offset: usize) -> bool {
     preadv2(file, &mut [IoSliceMut::new(&mut byte)], offset as u64, ReadWriteFlags::NOWAIT).is_ok()
 }
 
-/// Most bytes that one file in `dirs` has allocated after its end.
+/// Returns the largest number of bytes that any file in `dirs` has allocated beyond its end.
 fn most_preallocated(dirs: &[PathBuf]) -> u64 {
     let files = dirs.iter().flat_map(|dir| files_below(dir));
     let found = files.filter_map(|path| path.metadata().ok());
@@ -94,7 +94,7 @@ async fn repairs_a_flipped_bit(file_system: FileSystem) {
             .and_then(|path| fs::read(path).ok())
             .is_some_and(|found| found == content[..16 * MIB])
     };
-    // Each host prefers another order of the replicas.
+    // Use a new client host name for each read, because each host tries the replicas in a different order.
     let hosts = std::cell::Cell::new(0);
     let target = cluster.folder().join("target");
     let read_and_look = || async {

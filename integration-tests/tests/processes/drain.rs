@@ -1,5 +1,5 @@
-//! Datanodes that leave and join as administrators decide: drained during writes, away for maintenance, a second rack,
-//! a new empty node. Real processes, steered by the real command line.
+//! Tests administrative changes to datanodes: decommissioning during writes, maintenance mode, adding a second rack,
+//! and adding an empty node. The tests drive real processes through the real CLI.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use doldam_runtime::tasks::spawn_detached;
 use tokio::io::AsyncWriteExt;
 
 const MIB: u64 = 1 << 20;
-/// What `--wait-max` is set to: more than any test may take, so that no busy machine fails it.
+/// The value for `--wait-max`. It exceeds any test's run time, so that a busy machine does not cause a timeout.
 const WAIT_MAX: &str = "10m";
 
 async fn put(client: &Client, path: &str, replication: u32, content: &[u8]) {
@@ -28,7 +28,7 @@ async fn get(client: &Client, path: &str) -> Vec<u8> {
     reader.read_at(0, reader.status().length as usize + 1).await.unwrap().to_vec()
 }
 
-/// Runs `doldam admin`, which must do as asked; what it printed.
+/// Runs a `doldam admin` command with `--json`, asserts that it succeeds, and returns its output.
 fn admin(cluster: &Cluster, arguments: &[&str]) -> String {
     let arguments = [&["--json", "admin"], arguments].concat();
     tokio::task::block_in_place(|| cluster.doldam_ok(&arguments))
@@ -40,8 +40,8 @@ async fn node(cluster: &Cluster, index: usize) -> DatanodeReport {
     report.datanodes.into_iter().find(|node| node.node.address == *address).unwrap()
 }
 
-/// Waits until `count` datanodes are live, nothing is missed and nothing is copied: each of them may be silent for a
-/// moment, and its replicas are missed then.
+/// Waits until `count` datanodes are live, no block is missing and no re-replication is running. One check is not
+/// enough, because a datanode can be briefly unresponsive, and its replicas then count as missing.
 async fn wait_until_at_rest(cluster: &Cluster, count: usize) {
     let is_at_rest = |report: &ClusterReport| {
         live(report) == count && (report.missing, report.repairs_running) == (0, 0)
@@ -50,7 +50,7 @@ async fn wait_until_at_rest(cluster: &Cluster, count: usize) {
     cluster.until(&what, || async { cluster.report().await.filter(is_at_rest) }).await;
 }
 
-/// How many blocks under `/` have a replica on the datanode.
+/// Counts the blocks that have a replica on the datanode with `index`.
 async fn blocks_on(cluster: &Cluster, index: usize) -> usize {
     let address = &cluster.datanodes[index].address;
     let files = cluster.until("fsck answers", || cluster.fsck("/")).await;
@@ -163,7 +163,7 @@ async fn a_node_in_maintenance_is_away_without_its_blocks_being_copied_until_its
     assert!(get(&client, "/only").await == bytes(2, 4 << 20), "its only replicas were copied");
     wait_until_at_rest(&cluster, 3).await;
 
-    // A new end, which passes while the node is still away.
+    // Shorten the maintenance period so that it expires while the datanode is still offline.
     admin(&cluster, &["maintenance", "--for", "1s", &address]);
     cluster
         .until("its time is over", || async {
@@ -204,7 +204,8 @@ async fn a_new_empty_node_is_filled_by_balancing_and_nothing_is_lost_on_the_way(
     }
     let index = cluster.add_datanode("/r1");
     cluster.wait_until_live(4).await;
-    // All are on one disk, so shares are tiny: eight megabytes of it are the threshold.
+    // All datanodes share one large disk, so their usage percentages are tiny. Use the percentage that corresponds to 8
+    // MiB as the threshold.
     let full = cluster
         .until("what is stored is reported", || async {
             let full = node(&cluster, 0).await;

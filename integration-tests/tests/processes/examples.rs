@@ -1,4 +1,4 @@
-//! The examples of the client library, as the programs that they are, against a cluster.
+//! Runs the client library's example programs against a real cluster.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -9,7 +9,7 @@ use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::{b3sum, write_file};
 use doldam_integration_tests::cluster::process::example;
 
-/// Runs an example to its end, with `input` on its standard input; returns what it printed.
+/// Runs the example `name` with `input` on its standard input, asserts that it succeeds, and returns its output.
 fn run(cluster: &Cluster, name: &str, arguments: &[&str], input: &str) -> String {
     let path = cluster.folder().join("input");
     fs::write(&path, input).unwrap();

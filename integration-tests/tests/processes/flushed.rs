@@ -1,4 +1,4 @@
-//! What a client has flushed outlives it and any one datanode.
+//! Tests that flushed data survives the death of its writer together with any one datanode.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use doldam_integration_tests::cluster::layout::{Layout, SHORT_LEASES};
 use doldam_integration_tests::workload::scripted_client::{Answer, Order, ScriptedClient};
 use tokio::sync::Notify;
 
-/// Two whole blocks and a part of a third.
+/// The length to flush: two full blocks and part of a third.
 const FLUSHED_BYTES: usize = 150_000;
 
 async fn read(client: &Client, path: &str) -> Vec<u8> {
@@ -30,12 +30,12 @@ async fn flushed_bytes_outlive_their_client_and_any_one_datanode() {
         {
             assert_eq!(writer.ask(&order, &never).await, Answer::Done(0), "{order}");
         }
-        // Both at once, and with `kill -9`.
+        // Kill the writer and one datanode at the same time, both with SIGKILL.
         drop(writer);
         cluster.datanodes[victim].server.kill();
         assert!(read(&client, &path).await == content, "{path} as it was left");
 
-        // The next writer has it closed behind the dead one, by the datanodes that are left.
+        // The next append triggers lease recovery, which the surviving datanodes carry out.
         let take_over = || async { client.append(&path).open().await.ok() };
         let next = cluster.until("another may write on", take_over).await;
         assert_eq!(next.length(), FLUSHED_BYTES as u64);

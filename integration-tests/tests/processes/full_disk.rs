@@ -1,5 +1,5 @@
-//! Disks that fill up: of one datanode, of all of them, of the namenode. Refusals are typed, nothing that was
-//! acknowledged is lost, and room that comes back is used.
+//! Tests full disks on one datanode, on all datanodes, and on the namenode. Requests must fail with specific errors, no
+//! acknowledged data may be lost, and freed space must be used again.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ fn temporary() -> TempDir {
     tempfile::Builder::new().prefix("doldam-test-disks-").tempdir().unwrap()
 }
 
-/// Disks of `DISK_BYTES`, and a cluster whose first datanodes are on them.
+/// Starts a cluster of `datanodes` datanodes, the first of which store their data on `disks`.
 async fn cluster_on(disks: &[Disk], datanodes: usize) -> Cluster {
     let dirs: Vec<Vec<PathBuf>> = disks.iter().map(|disk| vec![disk.path().join("data")]).collect();
     Cluster::start_as(Layout::new(datanodes).datanode_dirs(dirs)).await
@@ -37,7 +37,7 @@ fn small_disks(parent: &TempDir, count: usize) -> Vec<Disk> {
     (0..count).map(disk).collect()
 }
 
-/// A client that does not wait long for a cluster that has no room.
+/// Connects a client with short timeouts, so that writes to a full cluster fail quickly.
 async fn hasty_client(cluster: &Cluster) -> Client {
     let config = ClientConfig {
         operation_timeout: Duration::from_secs(10),
@@ -51,7 +51,7 @@ async fn hasty_client(cluster: &Cluster) -> Client {
 async fn put(client: &Client, index: u64) -> Result<WriteReport, ClientError> {
     let create = client.create(path(index)).block_bytes(BLOCK_BYTES);
     let mut file = create.open().await?;
-    // Its cause is kept, and told by `close`.
+    // A write error is returned again by `close`, with its cause.
     let _ = file.write_all(&content(index)).await;
     file.close().await
 }
@@ -64,7 +64,7 @@ fn content(index: u64) -> Vec<u8> {
     bytes(index, FILE_BYTES)
 }
 
-/// Each file of `kept` has its bytes, and no other number below `count` has a file.
+/// Asserts that each file in `kept` has the right content, and that no other file with an index below `count` exists.
 async fn assert_kept(client: &Client, kept: &[u64], count: u64) {
     for index in 0..count {
         let is_kept = kept.contains(&index);
@@ -135,9 +135,9 @@ fn a_disk_that_others_fill_in_the_middle_of_a_put_costs_nothing() {
     });
 }
 
-/// Makes directories until that is refused; returns those that were made, and why not more.
+/// Creates directories until a request fails. Returns the paths that were created, and the error.
 async fn make_directories(client: &Client) -> (Vec<String>, ClientError) {
-    // Long names, to fill the disk soon.
+    // Long names fill the disk faster.
     let path = |index: usize| format!("/{index:0>200}");
     let mut answers = futures::stream::iter(0..DIRECTORIES_MAX)
         .map(|index| async move { (path(index), client.mkdir(path(index), false).await) })
@@ -161,7 +161,7 @@ fn a_namenode_whose_disk_is_full_loses_no_acknowledged_change() {
         let parent = temporary();
         let image = parent.path().join("image");
         let disk = Disk::ext4(parent.path().join("disk"), image, 192 << 20, "defaults");
-        // Small, so that checkpoints and new segments come soon.
+        // Small limits, so that checkpoints and new journal segments happen soon.
         let settings = "overlay_bytes = \"256KiB\"\ncheckpoint_interval = \"2s\"";
         let layout = Layout::new(2).settings(settings).namenode_dir(disk.path().join("namenode"));
         let mut cluster = Cluster::start_as(layout).await;
@@ -169,7 +169,7 @@ fn a_namenode_whose_disk_is_full_loses_no_acknowledged_change() {
         let filling = disk.fill();
         let (made, refused) = make_directories(&client).await;
         assert_eq!(refused.kind(), ErrorKind::Unavailable, "{refused}");
-        // It either goes on without changes, or has ended and says why.
+        // The namenode must either keep running and refuse changes, or exit with an error that names the full disk.
         if let Some(code) = cluster.namenode.ended() {
             let log = cluster.namenode.log();
             assert!(code != 0 && log.contains("No space left"), "{code}");

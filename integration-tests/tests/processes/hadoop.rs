@@ -1,7 +1,7 @@
-//! Hadoop's protocols on real servers: a round trip with hdfs-native, and what no ordinary client sends.
+//! Tests Hadoop's protocols on real servers: a round trip with hdfs-native, and messages that no ordinary client sends.
 //!
-//! * [`rpc`]: the namenode's port.
-//! * [`transfer`]: the datanode's port.
+//! - [`rpc`]: the namenode's RPC protocol.
+//! - [`transfer`]: the datanode's data transfer protocol.
 
 mod rpc;
 mod transfer;
@@ -23,7 +23,7 @@ const BLOCK_BYTES: u64 = 128 << 10;
 const OPTIONS: CreateOptions =
     CreateOptions { overwrite: false, replication: 2, block_bytes: BLOCK_BYTES };
 
-/// A client that fails the test if a server violates the protocol.
+/// Creates a Hadoop client that fails the test if a server violates the protocol.
 fn hadoop_client(cluster: &Cluster) -> Client {
     let namenodes = cluster.address().split(',').map(str::to_owned).collect();
     let observer = Rc::new(|event, details: &str| assert_ne!(event, Event::Violation, "{details}"));

@@ -1,4 +1,4 @@
-//! Groups of namenodes: failover, operations, catch-up, recovery and operators' mistakes.
+//! Tests groups of namenodes: failover, planned operations, catch-up, recovery and operator mistakes.
 
 mod catch_up;
 mod chaos;
@@ -26,19 +26,19 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// The members of a group of three.
+/// The namenode indexes of a group of three.
 const ALL: [usize; 3] = [0, 1, 2];
 
 fn layout(datanodes: usize) -> Layout {
     Layout::new(datanodes).settings(SHORT_LEASES).namenodes(ALL.len())
 }
 
-/// The two members of [`ALL`] other than `member`.
+/// Returns the two members of [`ALL`] other than `member`.
 fn others(member: usize) -> [usize; 2] {
     [(member + 1) % ALL.len(), (member + 2) % ALL.len()]
 }
 
-/// Writers of which no operation may fail.
+/// A background write workload in which no operation may fail.
 struct Writers(Workload);
 
 impl Writers {
@@ -46,7 +46,7 @@ impl Writers {
         Load { writers: 2, readers: 0, bytes_max: 150_000, ..Load::default() }
     }
 
-    /// Each client gets the addresses that the cluster has now, and the default timeouts.
+    /// Starts the writers. Each client gets the cluster's current namenode addresses and the default timeouts.
     async fn start(cluster: &Cluster) -> Self {
         let writers =
             Self(Workload::start(26, Self::load(), async || cluster.client().await).await);
@@ -59,7 +59,7 @@ impl Writers {
         self.0.assert_no_failure();
     }
 
-    /// Stops the writers, and checks that the cluster has exactly what was acknowledged.
+    /// Stops the writers, and checks that the cluster holds exactly the acknowledged files.
     async fn finish(self, cluster: &Cluster) {
         self.assert_progress(cluster).await;
         let history = self.0.stop().await;
@@ -103,7 +103,7 @@ async fn hand_over(cluster: &Cluster, member: usize) {
     assert_eq!(cluster.until("the handover succeeds", try_once).await.to, *address);
 }
 
-/// The address and the id of every member, from `admin members`.
+/// Returns the id of every member by its address, as listed by `admin members`.
 fn members(cluster: &Cluster) -> BTreeMap<String, String> {
     let field = |member: &Value, key| member[key].as_str().unwrap().to_owned();
     let members = records(cluster, &["admin", "members"]);
@@ -154,7 +154,7 @@ fn recover(dir: &Path) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-/// The digest of every file below `dir`, except the lock file and unfinished files, which a start removes.
+/// Returns the digest of every file under `dir`, except the lock file and the temporary files that startup removes.
 fn digests(dir: &Path) -> BTreeMap<PathBuf, String> {
     let is_kept =
         |path: &PathBuf| !path.ends_with("LOCK") && path.extension().is_none_or(|end| end != "new");
@@ -174,7 +174,7 @@ fn copy_directory(from: &Path, to: &Path) {
 async fn http(cluster: &Cluster, member: usize, line: &str, body: &str) -> Option<(u16, String)> {
     let address = cluster.namenodes[member].http.as_ref().unwrap();
     let mut stream = TcpStream::connect(address).await.ok()?;
-    // HTTP/1.0 has no chunked encoding.
+    // Use HTTP/1.0 so that the response is not chunked.
     let head = format!("{line} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {}", body.len());
     stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
     let mut response = String::new();

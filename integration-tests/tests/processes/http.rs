@@ -1,4 +1,4 @@
-//! Files over HTTP, against a real cluster that is hurt on the way.
+//! Tests the HTTP file API against a real cluster, with faults injected during transfers.
 
 mod digests;
 mod keep_alive;
@@ -23,13 +23,13 @@ use tokio::net::TcpStream;
 
 const MIB: usize = 1 << 20;
 
-/// The HTTP side of a cluster, in this process.
+/// An HTTP gateway for a cluster, running in the test process.
 struct Server {
     address: String,
     tasks: BackgroundTasks,
 }
 
-/// An answer, read to the end of its connection.
+/// An HTTP response, read until the connection closed.
 struct Answer {
     status: u16,
     head: String,
@@ -53,7 +53,7 @@ impl Server {
         Self { address, tasks }
     }
 
-    /// Sends a request with `body`, of which all must be taken.
+    /// Sends a request that declares `length` body bytes, followed by `body`. The server must accept all of `body`.
     async fn begin(&self, line: &str, headers: &str, length: usize, body: &[u8]) -> TcpStream {
         let mut stream = TcpStream::connect(&self.address).await.unwrap();
         let host = &self.address;
@@ -83,7 +83,7 @@ impl Drop for Server {
 impl Answer {
     async fn read(mut stream: TcpStream) -> Self {
         let mut answer = Vec::new();
-        // One that breaks off may end with an error; what came before counts.
+        // An interrupted response may end with an error. Keep the bytes received before it.
         let _ = stream.read_to_end(&mut answer).await;
         let end = answer.windows(4).position(|part| part == b"\r\n\r\n").unwrap_or(answer.len());
         let body = answer.split_off((end + 4).min(answer.len()));
@@ -202,7 +202,7 @@ async fn however_many_ask_for_files_monitors_are_answered() {
     let server = Server::start(&cluster).await;
     let mut uploads = Vec::new();
     for at in 0..CONNECTIONS_MAX {
-        // The body never comes.
+        // Never send the body, so that the upload keeps its connection.
         uploads.push(server.begin(&format!("PUT /files/{at}"), "", 10, b"").await);
     }
     let refused = cluster
@@ -259,7 +259,7 @@ async fn a_datanode_killed_in_mid_download_is_not_noticed() {
     let mut stream = server.begin("GET /files/f", "", 0, b"").await;
     let mut start = vec![0; 4 * MIB];
     stream.read_exact(&mut start).await.unwrap();
-    // The rest does not fit what systems keep of a connection, so it is still to be read.
+    // The rest of the file exceeds the socket buffers, so the gateway still has to read it from the datanodes.
     cluster.datanodes[1].server.kill();
     let mut rest = Vec::new();
     stream.read_to_end(&mut rest).await.unwrap();
@@ -296,7 +296,7 @@ async fn an_upload_that_breaks_off_leaves_nothing() {
     let half = bytes(4, 5 * MIB);
     let stream = server.begin(&format!("PUT /files/f{options}"), "", 10 * MIB, &half).await;
     drop(stream);
-    // The path is free as soon as the write was given up, not when its lease ends.
+    // The path must become writable as soon as the upload is aborted, without waiting for its lease to expire.
     cluster
         .until("another may write there", || async {
             assert_eq!(server.get("/files/f").await.status, 404);

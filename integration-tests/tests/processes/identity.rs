@@ -1,4 +1,5 @@
-//! Datanode identity with real processes: clones, replaced disks, retired datanodes and a namenode on the wrong disk.
+//! Tests datanode identity with real processes: cloned datanodes, replaced disks, retired datanodes, and a namenode on
+//! the wrong disk.
 
 use std::fs;
 use std::process::Command;
@@ -8,7 +9,7 @@ use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::layout::Layout;
 use doldam_integration_tests::cluster::process::Server;
 
-/// Stores `path` with its own name as content.
+/// Uploads a file to `path` whose content is that path.
 fn put(cluster: &Cluster, path: &str, replication: &str) {
     let file = cluster.folder().join("upload");
     fs::write(&file, path).unwrap();
@@ -128,7 +129,7 @@ async fn datanodes_outlast_a_namenode_on_an_empty_directory() {
     fs::remove_dir_all(&dir).unwrap();
     fs::rename(&aside, &dir).unwrap();
     cluster.namenode.restart();
-    // The datanodes are in their longest pause between attempts, and this write waits for them.
+    // The datanodes have reached their maximum reconnect backoff, and this write must wait for them.
     put(&cluster, "/after", "3");
     let written = cluster.fsck("/after").await.unwrap().remove(0);
     assert_eq!(written.blocks[0].replicas.len(), 3);

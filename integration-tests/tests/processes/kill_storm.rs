@@ -1,7 +1,8 @@
-//! `kill -9` of any process at any time, clients among them, again and again, while clients write, overwrite, rename,
-//! copy, delete and read, make snapshots, flush, sync, write on and cut.
+//! A chaos test that repeatedly kills random servers and clients with SIGKILL. Meanwhile, clients write, overwrite,
+//! rename, copy, delete, read, snapshot, flush, sync, append and truncate.
 //!
-//! `DOLDAM_STORM_KILLS` says how many kills, `DOLDAM_STORM_SEED` which; the seed is printed.
+//! `DOLDAM_STORM_KILLS` sets the number of kills, and `DOLDAM_STORM_SEED` determines their targets. The seed is
+//! printed.
 
 use std::env;
 use std::io::Write;
@@ -16,18 +17,18 @@ use doldam_integration_tests::workload::{Load, Workload};
 use doldam_runtime::random::{Random, SeededRandom, SystemRandom};
 
 const DATANODES: usize = 5;
-/// Between two kills so many changes and reads get through, and at the most this many more.
+/// Between two kills, clients complete at least `STEPS_MIN` operations, plus a random number below `STEPS_MORE`.
 const STEPS_MIN: u64 = 3;
 const STEPS_MORE: u64 = 40;
 
-/// Kills servers, and starts them again; and clients.
+/// The chaos test's driver, which kills and restarts servers and kills clients.
 struct Storm {
     cluster: Cluster,
     random: SeededRandom,
     workload: Workload,
     streams: Arc<Streams>,
     kills: u64,
-    /// Datanodes that are down, to be started later.
+    /// The indexes of the datanodes that were killed and are not restarted yet.
     down: Vec<usize>,
 }
 
@@ -39,7 +40,7 @@ impl Storm {
             match self.random.below(20) {
                 0..=2 => self.restart_namenode(),
                 3 => {
-                    // Everything at once, as when the power of a machine room goes.
+                    // Kill all servers together, as in a data center power failure.
                     self.kill_datanodes(DATANODES);
                     self.restart_namenode();
                     self.start_all();
@@ -55,7 +56,7 @@ impl Storm {
                 }
                 _ => self.kill_datanodes(1),
             }
-            // Two of five may stay down for a while: what has three replicas goes on.
+            // Up to two of the five datanodes may stay down for a while. Files with three replicas remain available.
             if self.down.len() >= 2 || self.random.below(2) == 0 {
                 self.start_all();
             }
@@ -63,7 +64,7 @@ impl Storm {
         self.start_all();
     }
 
-    /// Waits until clients got something done since the last kill.
+    /// Waits until the clients have completed a random number of further operations.
     async fn let_work(&self) {
         let steps = STEPS_MIN + self.random.below(STEPS_MORE);
         let done = || self.workload.changes() + self.workload.reads();
@@ -83,7 +84,7 @@ impl Storm {
         self.kills += 1;
     }
 
-    /// Kills so many of those that run.
+    /// Kills `count` random running datanodes.
     fn kill_datanodes(&mut self, count: usize) {
         for _ in 0..count {
             let running: Vec<usize> =
@@ -111,7 +112,7 @@ fn number(variable: &str) -> Option<u64> {
 async fn a_storm_of_kills_loses_nothing_that_was_acknowledged() {
     let kills = number("DOLDAM_STORM_KILLS").unwrap_or_else(|| test_size(16, 40));
     let seed = number("DOLDAM_STORM_SEED").unwrap_or_else(|| SystemRandom.next_u64() >> 32);
-    // Past the test harness, which keeps what passing tests print to itself.
+    // Write to stderr directly, because the test harness hides the `eprintln!` output of passing tests.
     let line = format!("{kills} kills, DOLDAM_STORM_SEED={seed}\n");
     std::io::stderr().write_all(line.as_bytes()).unwrap();
     let cluster = Cluster::start_as(Layout::new(DATANODES).settings(SHORT_LEASES)).await;

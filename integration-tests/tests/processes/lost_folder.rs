@@ -1,5 +1,5 @@
-//! A datanode loses one of its two data folders while it runs: the other goes on, and what the lost one held is made
-//! again elsewhere.
+//! Tests a running datanode that loses one of its two data directories. It must keep using the other one, and the lost
+//! replicas must be re-replicated.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,9 +17,10 @@ const DATANODES: usize = 4;
 const BLOCK_BYTES: u64 = 1 << 20;
 const FILE_BYTES: usize = 24 << 20;
 
-/// Where the first datanode has its two folders; the first of them is about to be lost.
+/// Returns a layout in which the first datanode uses the two data directories `folders`. The test removes the first of
+/// them.
 fn layout(folders: [PathBuf; 2]) -> Layout {
-    // A lost folder shows when it is looked at: by a reader, a writer, or the scrubber.
+    // A lost directory is detected only when a reader, a writer or the scrubber accesses it, so scrub often.
     let settings = "scrub_interval = \"2s\"\nscrub_bytes_per_sec = \"1GB\"";
     Layout::new(DATANODES).datanode_settings(settings).datanode_dirs(vec![folders.to_vec()])
 }
@@ -41,7 +42,8 @@ async fn assert_identical(client: &Client, path: &str, seed: u64) {
     assert!(reader.read_at(0, FILE_BYTES + 1).await.unwrap() == bytes(seed, FILE_BYTES), "{path}");
 }
 
-/// Stores a file, loses the folder by `lose`, and checks that nobody notices and everything is replaced.
+/// Stores a file and calls `lose` to break the first data directory. Checks that clients see no errors and that all
+/// lost replicas are replaced.
 async fn lose_a_folder(folders: [PathBuf; 2], lose: impl FnOnce()) -> Cluster {
     let (lost, kept) = (folders[0].clone(), folders[1].clone());
     let cluster = Cluster::start_as(layout(folders)).await;
@@ -60,7 +62,7 @@ async fn lose_a_folder(folders: [PathBuf; 2], lose: impl FnOnce()) -> Cluster {
             report.datanodes.iter().any(|node| !node.failed_volumes.is_empty()).then_some(())
         })
         .await;
-    // Every node has a replica of every block; this one has only one folder left for all of them.
+    // Every datanode holds a replica of every block, so this one must store them all in its remaining directory.
     cluster
         .until("what was lost is in the other folder", || async {
             (stored_bytes(&kept) == 2 * FILE_BYTES as u64).then_some(())
@@ -69,7 +71,7 @@ async fn lose_a_folder(folders: [PathBuf; 2], lose: impl FnOnce()) -> Cluster {
     let files = cluster.wait_until_healed("/").await;
     assert_eq!(files.len(), 2);
 
-    // What is counted as a replica is one: all other nodes may go now.
+    // Kill all other datanodes, to verify that this one really has the replicas that the namenode counts.
     let mut cluster = cluster;
     for node in &mut cluster.datanodes[1..] {
         node.server.kill();
@@ -90,14 +92,14 @@ async fn a_folder_that_is_removed_is_replaced_by_copies_elsewhere() {
     let folders = [parent.path().join("one"), parent.path().join("two")];
     let (lost, aside) = (folders[0].clone(), parent.path().join("aside"));
     let lose = || {
-        // Moved away first: a folder in which the datanode makes files meanwhile cannot be removed.
+        // Rename the directory first, because removing it fails if the datanode creates files in it meanwhile.
         fs::rename(&lost, &aside).unwrap();
         fs::remove_dir_all(&aside).unwrap();
     };
     lose_a_folder(folders, lose).await;
 }
 
-/// Two disks of the same size, so that both are used.
+/// Creates two disks of the same size, so that the datanode uses both.
 fn disks(parent: &TempDir) -> [Disk; 2] {
     ["one", "two"].map(|name| {
         let image = parent.path().join(format!("image-{name}"));
@@ -126,7 +128,7 @@ fn a_disk_that_is_pulled_out_is_replaced_by_copies_elsewhere() {
     sandbox::run(sandbox::DISKS, || lose_a_disk(Disk::pull_out));
 }
 
-/// As a file system does that found an error: reads go on, writes fail.
+/// Simulates a file system that turns read-only after an error: reads succeed and writes fail.
 #[test]
 fn a_disk_that_is_read_only_takes_nothing_and_serves_what_it_has() {
     sandbox::run(sandbox::DISKS, || async {

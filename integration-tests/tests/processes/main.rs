@@ -1,6 +1,7 @@
-//! Whole clusters on real sockets and disks, a module for each kind of trouble.
+//! Tests of whole clusters with real processes, sockets and disks, with one module for each kind of fault.
 //!
-//! They are one program: what they share is built once, and a test that waits holds up none of another module.
+//! They form one test binary, so shared code is built once, and a test that waits does not delay those of other
+//! modules.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 

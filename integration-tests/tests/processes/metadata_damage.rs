@@ -1,4 +1,5 @@
-//! A namenode whose files are damaged answers correctly, or exits with an error that says how to recover.
+//! Tests that a namenode with damaged files either responds correctly, or exits with an error that explains how to
+//! recover.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -10,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 const NAME: &str = "entry-0150";
 
-/// A stopped namenode with enough entries that most pages of its store are not root pages.
+/// Creates a cluster whose namenode is stopped and has so many entries that most pages of its store are not root pages.
 async fn stopped_namenode(layout: Layout) -> Cluster {
     let mut cluster = Cluster::start_as(layout).await;
     let mut arguments = vec!["mkdir".to_owned()];

@@ -1,4 +1,5 @@
-//! A write below the minimum replication fails and leaves nothing, and any other reports the replicas that it reached.
+//! Tests that a write below the minimum replication fails and leaves no file, and that other writes report how many
+//! replicas they reached.
 
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::write_file;

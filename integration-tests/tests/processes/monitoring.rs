@@ -1,5 +1,5 @@
-//! What is shipped for monitors asks for metrics that the servers have, these say what is so, and their reference names
-//! them all. `DOLDAM_WRITE_DOCS=1` writes that anew.
+//! Tests that the shipped alerts and dashboard use only metrics that the servers export, that the metrics have correct
+//! values, and that `docs/metrics.md` lists them all. `DOLDAM_WRITE_DOCS=1` regenerates that page.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,7 +16,7 @@ use doldam_integration_tests::cluster::port::ReservedPort;
 use doldam_integration_tests::cluster::process::{Server, binary, clean_environment};
 use doldam_runtime::clock::{Clock, SystemClock};
 
-/// Sections of the reference, and how the names of their metrics start.
+/// The sections of `docs/metrics.md`, each with the name prefixes of its metrics.
 const SECTIONS: [(&str, &[&str]); 4] = [
     ("Namenode", &["doldam_namenode_"]),
     ("Datanodes", &["doldam_datanode_"]),
@@ -39,14 +39,14 @@ fn starts_with(name: &str, starts: &[&str]) -> bool {
     starts.iter().any(|start| name.starts_with(start))
 }
 
-/// The names of metrics in a text.
+/// Extracts the metric names that occur in `text`.
 fn names(text: &str) -> BTreeSet<String> {
     let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     let ours = words.filter(|word| SECTIONS.iter().any(|(_, starts)| starts_with(word, starts)));
     ours.map(str::to_owned).collect()
 }
 
-/// The answer to `request`, which is a method and a path.
+/// Sends `request`, an HTTP method and path, and returns the raw response.
 fn ask(port: &ReservedPort, request: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", port.number())).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
@@ -62,7 +62,7 @@ fn page(port: &ReservedPort) -> String {
     ask(port, "GET /metrics", "")
 }
 
-/// What a page says of a metric that has no labels.
+/// Returns the value of an unlabelled metric in a `/metrics` response.
 fn value(page: &str, metric: &str) -> f64 {
     let value = page.lines().find_map(|line| line.strip_prefix(metric)?.strip_prefix(' '));
     value.unwrap_or_else(|| panic!("no {metric} in\n{page}")).parse().unwrap()
@@ -73,14 +73,15 @@ async fn until_shown(cluster: &Cluster, port: &ReservedPort, line: &str) {
     cluster.until(line, is_shown).await;
 }
 
-/// A namenode and a datanode that have their pages at these ports.
+/// Starts a namenode and a datanode that serve HTTP on the given ports.
 async fn start_with_pages(namenode: &ReservedPort, datanode: &ReservedPort) -> Cluster {
     let page = |port: &ReservedPort| format!("http = \"127.0.0.1:{}\"", port.number());
     let layout = Layout::new(1).settings(&page(namenode)).datanode_settings(&page(datanode));
     Cluster::start_as(layout).await
 }
 
-/// Both pages with all metrics: one that has labels is there once it has a series.
+/// Returns the `/metrics` output of both servers with every metric present. It runs some operations first, because a
+/// labelled metric appears only once it has a series.
 async fn whole_pages(
     cluster: &Cluster,
     namenode: &ReservedPort,
@@ -90,7 +91,7 @@ async fn whole_pages(
     fs::write(&file, "bytes").unwrap();
     cluster.doldam_ok(&["put", file.to_str().unwrap(), "/file"]);
     ask(namenode, "GET /files/file", "");
-    // The datanode is ordered to drop its replica.
+    // Deleting the file makes the namenode send the datanode a command to delete its replica.
     cluster.doldam_ok(&["rm", "--skip-trash", "/file"]);
     let last = ["request_seconds_sum", "stored_bytes", "scrub_oldest_seconds", "orders_total"];
     let look = || async {
@@ -119,7 +120,7 @@ fn shipped(file: &str) -> String {
     fs::read_to_string(root().join("deploy/monitoring").join(file)).unwrap()
 }
 
-/// `.ci/run` has Prometheus run them.
+/// Only checks that each alert has a test. `.ci/run` runs those tests with Prometheus.
 #[test]
 fn every_alert_has_a_test_in_which_it_fires() {
     let (rules, tests) = (shipped("alerts.yml"), shipped("alerts_test.yml"));
@@ -129,7 +130,7 @@ fn every_alert_has_a_test_in_which_it_fires() {
     assert!(tested.len() > 10 && untested.is_empty(), "{untested:?}");
 }
 
-/// A row for each metric of `page` whose name starts with one of `starts`.
+/// Formats a Markdown table row for each metric in `page` whose name has one of the prefixes `starts`.
 fn rows(page: &str, starts: &[&str]) -> String {
     let metrics = page.split("\n# HELP ").skip(1).filter(|metric| starts_with(metric, starts));
     let row = |metric: &str| {
@@ -138,14 +139,14 @@ fn rows(page: &str, starts: &[&str]) -> String {
         let (_, kind) = lines.next().unwrap().rsplit_once(' ').unwrap();
         let series = lines.next().unwrap();
         let (name, labels) = series.split_at(series.find(['{', ' ']).unwrap());
-        // Values are in quotes; what stands before each is `{name=` or `,name=`.
+        // Label values are quoted, and each is preceded by `{name=` or `,name=`.
         let labels = labels.split('"').step_by(2).filter_map(|part| part.strip_suffix('='));
         let labels: Vec<&str> = labels.map(|label| &label[1..]).collect();
         let labels = match &labels[..] {
             [] => String::new(),
             labels => format!("{{{}}}", labels.join(",")),
         };
-        // A histogram begins with its sum.
+        // A histogram's first series is `NAME_sum`, so strip that suffix.
         format!("| `{}{labels}` | {kind} | {help} |\n", name.trim_end_matches("_sum"))
     };
     metrics.map(row).collect()
@@ -173,8 +174,8 @@ async fn the_reference_of_metrics_is_what_the_servers_say() {
     assert!(found == text, "docs/metrics.md is not what the servers say: {WRITE_REFERENCE}");
 }
 
-/// Those of Prometheus: `_total` for what is counted, and basic units, at the end. What came of a request or an order
-/// is its `outcome` everywhere.
+/// Checks the Prometheus naming conventions: counters end in `_total`, and base units come at the end of the name. The
+/// label for the result of a request or datanode command is always `outcome`.
 #[test]
 fn metrics_are_named_by_convention() {
     let reference = fs::read_to_string(root().join("docs/metrics.md")).unwrap();

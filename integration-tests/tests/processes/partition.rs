@@ -1,6 +1,6 @@
-//! Wires that are cut, one by one and in one direction, that are slow or lose packets: each server on a host of its own
-//! in a network of its own. Whatever is cut, nothing acknowledged is lost, nobody waits for ever, and all heals. What
-//! goes over a wire can be counted, too.
+//! Tests network faults: links that are cut in one or both directions, are slow, or lose packets. Each server has its
+//! own host in a virtual network. Whichever link is cut, no acknowledged data may be lost, no operation may hang, and
+//! the cluster must recover. Some tests also count the bytes that cross a link.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ fn network(cluster: &Cluster) -> &Network {
     cluster.network.as_ref().unwrap()
 }
 
-/// Puts a file, disturbed by `disturb` when a part of it is there.
+/// Uploads a file and calls `disturb` after a quarter of it. Returns the upload's result and the file's digest.
 async fn put_while(
     cluster: &Cluster,
     client: &Client,
@@ -58,8 +58,8 @@ async fn assert_identical(cluster: &Cluster, client: &Client, path: &str, digest
     assert!(report.verification.bad_replicas.is_empty(), "a cut wire makes no bad replica");
 }
 
-/// A put and a get succeed although `cut` happens in the middle of the put, and after the wires are whole again
-/// everything heals.
+/// Checks that an upload and a download succeed although `cut` is applied during the upload, and that the cluster
+/// recovers once the links are restored.
 async fn cut_is_survived(cut: impl FnOnce(&Network)) {
     let cluster = cluster().await;
     let client = cluster.client().await;
@@ -158,7 +158,7 @@ fn a_client_that_is_cut_off_is_told_so_in_time_and_leaves_nothing_half_written()
 fn cuts_of_any_wires_while_many_clients_work_lose_nothing() {
     sandbox::run(sandbox::NETWORK, || async {
         let cluster = cluster().await;
-        // Small: a block that meets a silent wire may take its writer many seconds.
+        // Keep the files small, because each block that hits a cut link may delay its writer by many seconds.
         let load = Load { writers: 4, readers: 2, bytes_max: 100_000, ..Load::default() };
         let workload = Workload::start(7, load, async || patient_client(&cluster).await).await;
         for round in 0..DATANODES {
@@ -193,7 +193,8 @@ fn a_copy_within_the_cluster_sends_nothing_over_the_wire_of_its_client() {
         cluster.doldam_ok(&["put", "--block-size", "1MiB", source.to_str().unwrap(), "/file"]);
         let stored = network(&cluster).client_bytes();
         assert!(stored - before > FILE_BYTES, "what a client sends is counted");
-        // The same blocks, which datanodes have; and others, for which they fetch from each other.
+        // The first copy keeps the block size, so datanodes reuse their own replicas. The second changes it, so they
+        // fetch data from each other.
         cluster.doldam_ok(&["cp", "/file", "/same"]);
         cluster.doldam_ok(&["cp", "--block-size", "4MiB", "/file", "/other"]);
         let copied = network(&cluster).client_bytes() - stored;
@@ -203,13 +204,14 @@ fn a_copy_within_the_cluster_sends_nothing_over_the_wire_of_its_client() {
     });
 }
 
-/// For how long small operations are looked at after a cut.
+/// How long small reads and writes are measured after a datanode is cut off.
 const WATCHED_FOR: Duration = Duration::from_secs(12);
-/// A read that takes longer is taken to have met it. A write knows whether it did.
+/// A read that takes longer than this is assumed to have hit the unreachable datanode. Writes report that themselves.
 const SLOW: Duration = Duration::from_millis(250);
 const SMALL_FILES: usize = 48;
 
-/// As `doldam bench faults` does it for datanodes that are killed or stopped, whose kernel still answers.
+/// Measures how soon clients avoid a datanode whose host is unreachable. `doldam bench faults` measures the same for
+/// killed or paused datanodes, whose kernel still responds.
 #[test]
 #[ignore = "takes a minute and prints times, which stand in docs/reliability.md"]
 fn how_soon_a_datanode_is_avoided_that_nothing_answers_for() {
@@ -257,12 +259,13 @@ fn cut_off(cluster: &Cluster, one: Host) {
 
 async fn write_small(client: &Client, path: &str) -> Result<WriteReport, ClientError> {
     let mut file = client.create(path).parents(true).overwrite(true).open().await?;
-    // A failure is kept, and told by `close`.
+    // A write error is returned again by `close`, with its cause.
     let _ = file.write_all(&vec![7; 1 << 16]).await;
     file.close().await
 }
 
-/// Does one small operation after another; returns when the last one ended that says it met the cut, counted from that.
+/// Repeats `operation`, which returns whether it hit the unreachable datanode, for `WATCHED_FOR`. Returns the time from
+/// `cut` until the last such operation ended.
 async fn last_met<F: Future<Output = bool>>(
     clock: &SystemClock,
     cut: Uptime,
@@ -278,7 +281,7 @@ async fn last_met<F: Future<Output = bool>>(
     last
 }
 
-/// 200 ms there and back, on every connection.
+/// Every connection has a round trip time of 200 ms.
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_wires_only_slow_things_down() {
     const DELAY: Duration = Duration::from_millis(100);

@@ -1,8 +1,8 @@
-//! The power goes: each machine's file system (ext4 on a disk of its own) forgets what was not synced to it, whatever
-//! the server had written. What was acknowledged with the default durability, every replica synced, is there
-//! afterwards, also if all machines lose power at once.
+//! Tests power failures. Each server has its own ext4 disk, which loses everything that was written but not synced.
+//! Data that was acknowledged with the default durability, which syncs every replica, must survive, even if all
+//! machines lose power at the same time.
 //!
-//! `DOLDAM_STORM_SEED` says what is cut when; the seed is printed.
+//! `DOLDAM_STORM_SEED` determines which machines lose power and when. The seed is printed.
 
 use std::env;
 use std::fs::{self, File};
@@ -23,14 +23,15 @@ use tokio::io::AsyncWriteExt;
 const DATANODES: usize = 4;
 const DISK_BYTES: u64 = 512 << 20;
 const CUTS: usize = 8;
-/// Between two cuts so many things get done by clients, and at the most this many more.
+/// Between two power failures, clients complete at least `STEPS_MIN` operations, plus a random number below
+/// `STEPS_MORE`.
 const STEPS_MIN: u64 = 10;
 const STEPS_MORE: u64 = 60;
 
-/// Machines with a disk each.
+/// A cluster in which each server has its own disk.
 struct Machines {
     cluster: Cluster,
-    /// The namenode's, then each datanode's.
+    /// The namenode's disk, followed by each datanode's.
     disks: Vec<Disk>,
     options: &'static str,
 }
@@ -58,13 +59,14 @@ impl Machines {
         }
     }
 
-    /// The disks first, while the servers go on for a moment: what they do then must not count.
+    /// Cuts the power of `machines`. The disks fail first and the servers are killed a moment later, so nothing that
+    /// they do in between may take effect.
     fn cut_power(&mut self, machines: &[usize]) {
         for machine in machines {
             self.disks[*machine].cut_power();
         }
         for machine in machines {
-            // It may have stopped by itself when its disk failed.
+            // The server may already have exited because its disk failed.
             if self.server(*machine).ended().is_none() {
                 self.server(*machine).kill();
             }
@@ -80,7 +82,7 @@ impl Machines {
     }
 }
 
-/// Waits until clients got something done.
+/// Waits until the clients have completed `steps` more operations.
 async fn let_work(machines: &Machines, workload: &Workload, steps: u64) {
     let done = || workload.changes() + workload.reads();
     let goal = done() + steps;
@@ -106,7 +108,7 @@ async fn cut_again_and_again(options: &'static str) {
     for cut in 0..CUTS {
         let_work(&machines, &workload, STEPS_MIN + random.below(STEPS_MORE)).await;
         let victims: Vec<usize> = match cut % 4 {
-            // All of them, every other time.
+            // In every second round, all machines lose power.
             0 | 2 => (0..=DATANODES).collect(),
             1 => vec![1 + random.below(DATANODES as u64) as usize],
             _ => vec![0],
@@ -119,7 +121,7 @@ async fn cut_again_and_again(options: &'static str) {
     let (acknowledged, unknown) = history.counts();
     eprintln!("{acknowledged} changes acknowledged, {unknown} without an answer");
     check(&machines.cluster, &history, load).await;
-    // The servers before their disks.
+    // Stop the servers before their disks are dropped.
     let Machines { cluster, disks, .. } = machines;
     drop(cluster);
     drop(disks);
@@ -130,8 +132,8 @@ fn a_power_cut_loses_nothing_that_was_acknowledged() {
     sandbox::run(sandbox::DISKS, || cut_again_and_again("defaults"));
 }
 
-/// A file system that keeps its own log for itself as long as it may, and promises no order of data and names: it loses
-/// all that nobody asked it to keep.
+/// Mounts ext4 so that it delays journal commits for a long time and does not order data and metadata writes. It then
+/// loses everything that was not explicitly synced.
 #[test]
 fn a_power_cut_of_a_lazy_file_system_loses_nothing_that_was_acknowledged() {
     sandbox::run(sandbox::DISKS, || {
@@ -139,7 +141,7 @@ fn a_power_cut_of_a_lazy_file_system_loses_nothing_that_was_acknowledged() {
     });
 }
 
-/// Three files whose writers are at work when the power goes: what each may have lost.
+/// Cuts the power while three files are open for writing, and checks how much of each survives.
 async fn cut_flushed_files(options: &'static str) {
     let folder = tempfile::Builder::new().prefix("doldam-test-disks-").tempdir().unwrap();
     let mut machines = Machines::start(&folder, options).await;
@@ -195,13 +197,14 @@ fn a_power_cut_ends_flushed_files_not_before_what_was_synced_or_closed() {
     sandbox::run(sandbox::DISKS, || cut_flushed_files("defaults"));
 }
 
-/// Nothing of what was only flushed reaches a disk here.
+/// With these mount options, data that was flushed but not synced never reaches the disk.
 #[test]
 fn a_power_cut_of_a_lazy_file_system_ends_flushed_files_where_they_were_synced_or_closed() {
     sandbox::run(sandbox::DISKS, || cut_flushed_files("data=writeback,commit=900,noauto_da_alloc"));
 }
 
-/// A closed large file, and an open one whose start was written through the page cache and the rest directly.
+/// Cuts the power with two large files: a closed one, and an open one whose start was written through the page cache
+/// and the rest with direct I/O.
 async fn cut_large_files(options: &'static str) {
     let folder = tempfile::Builder::new().prefix("doldam-test-disks-").tempdir().unwrap();
     let mut machines = Machines::start(&folder, options).await;
@@ -218,7 +221,7 @@ async fn cut_large_files(options: &'static str) {
     };
     let all_have_most = || async { machines.disks[1..].iter().all(has_most).then_some(()) };
     machines.cluster.until("the unflushed bytes arrive", all_have_most).await;
-    // Its syncs also commit the length of the open block to each file system's journal.
+    // The syncs of this second file also commit the open block's length to each file system's journal.
     let mut closed = create("/closed").await.unwrap();
     closed.write_all(&content).await.unwrap();
     closed.close().await.unwrap();
@@ -230,7 +233,7 @@ async fn cut_large_files(options: &'static str) {
     for disk in &machines.disks {
         disk.power_on(options);
     }
-    // Lease recovery would accept whatever these replicas have in common.
+    // Check the replica files directly, because lease recovery would accept whatever bytes they have in common.
     for disk in &machines.disks[1..] {
         let files = files_below(&disk.path().join("data/writing"));
         let stored = files.iter().map(|path| fs::read(path).unwrap()).max_by_key(Vec::len).unwrap();
@@ -263,7 +266,7 @@ fn a_power_cut_of_a_lazy_file_system_keeps_directly_written_files_and_leaves_no_
     sandbox::run(sandbox::DISKS, || cut_large_files("data=writeback,commit=900,noauto_da_alloc"));
 }
 
-/// Cuts the power of a new disk, which must keep what was synced; returns whether all the rest is gone.
+/// Cuts the power of a new disk and asserts that synced data survives. Returns whether all unsynced data was lost.
 fn cut_takes_what_was_not_synced() -> bool {
     let folder = tempfile::tempdir().unwrap();
     let image = folder.path().join("image");
@@ -284,8 +287,9 @@ fn cut_takes_what_was_not_synced() -> bool {
     kept == "synced" && !path("lost").exists()
 }
 
-/// One cut may lose nothing: the kernel writes back when it likes, and so does anybody's `sync` on this machine. A cut
-/// that itself wrote back, and so let the tests above pass for nothing, would never lose anything.
+/// Validates the simulated power failure itself: if it wrote dirty data back, the tests above would pass without
+/// proving anything. It is tried several times, because the kernel or another process's `sync` may write the data back
+/// at any time.
 #[test]
 fn a_power_cut_takes_what_was_not_synced_and_nothing_else() {
     sandbox::run(sandbox::DISKS, || async {

@@ -1,5 +1,5 @@
-//! What the documents show is what the programs take. The quick start itself is run by `.ci/quickstart`, and containers
-//! by `.ci/containers`.
+//! Tests that the commands and settings in the documentation work with the real binary. The quick start is run by
+//! `.ci/quickstart` instead, and the container commands by `.ci/containers`.
 
 mod systemd;
 
@@ -23,7 +23,7 @@ fn document(name: &str) -> String {
     fs::read_to_string(root.join(name)).unwrap()
 }
 
-/// The code blocks of a document in `language`.
+/// Returns the fenced code blocks in `text` whose language is `language`.
 fn code(text: &str, language: &str) -> Vec<String> {
     let mut blocks = Vec::new();
     let mut block: Option<String> = None;
@@ -31,7 +31,7 @@ fn code(text: &str, language: &str) -> Vec<String> {
         match (line.strip_prefix("```"), &mut block) {
             (Some(_), Some(_)) => blocks.extend(block.take()),
             (Some(found), None) => block = (found == language).then(String::new),
-            // What goes on behind a backslash is one command.
+            // Join lines that end with a backslash into one command.
             (None, Some(block)) => match line.strip_suffix('\\') {
                 Some(begun) => *block += begun,
                 None => *block += &format!("{line}\n"),
@@ -73,7 +73,7 @@ fn ci_runs_the_test_command_of_the_readme() {
     }
 }
 
-/// Every `doldam ...` line of the documents: its subcommand and long options are there.
+/// Checks that the subcommand and long options of every `doldam ...` line in the documentation exist.
 #[test]
 fn every_command_shown_is_one_that_the_binary_knows() {
     let mut checked = 0;
@@ -109,7 +109,7 @@ fn every_command_shown_is_one_that_the_binary_knows() {
     assert!(checked > 10, "{checked} commands");
 }
 
-/// What is in the cluster before each command.
+/// The files that exist in the cluster before each documented command runs.
 const REMOTE: &[&str] = &[
     "a.csv",
     "all",
@@ -129,14 +129,14 @@ const REMOTE: &[&str] = &[
     "scratch/x",
 ];
 
-/// The commands in the second column of the tables for switchers.
+/// Extracts the `doldam` commands from the second column of the tables that map HDFS commands to Doldam's.
 fn of_tables(text: &str) -> Vec<String> {
     let cells = text.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").nth(1));
     let code = cells.filter_map(|cell| cell.strip_prefix('`')?.split('`').next());
     code.filter(|code| code.starts_with("doldam ")).map(str::to_owned).collect()
 }
 
-/// The commands for a running cluster in the shell blocks of a document.
+/// Extracts the `doldam` commands that act on a running cluster from a document's shell blocks.
 fn of_blocks(text: &str) -> Vec<String> {
     let blocks = code(text, "sh");
     let lines = blocks.iter().flat_map(|block| block.lines());
@@ -148,7 +148,7 @@ fn of_blocks(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Whether the files of the cluster are as before, once `line` was prepared for and run.
+/// Returns whether preparing and running `line` leaves the cluster's files unchanged.
 fn leaves_files(line: &str) -> bool {
     const VERBS: &str =
         "admin cat checksum count df doctor du find fsck get getmerge head ls stat tail test text";
@@ -162,7 +162,7 @@ struct Stage {
 }
 
 impl Stage {
-    /// Runs `line` in a shell; returns whether it succeeded, and what it printed.
+    /// Runs `line` in a shell, and returns whether it succeeded and its output.
     fn run(&self, line: &str) -> (bool, String) {
         let output = self.shell(line).output().unwrap();
         let text = [output.stdout, output.stderr].concat();
@@ -185,7 +185,7 @@ impl Stage {
         self.cluster.folder().join("here")
     }
 
-    /// Both sides as they were before any command; that of the cluster only if it `was_changed`.
+    /// Resets the local files to their initial state before `line` runs, and the cluster's files too if `was_changed`.
     fn prepare(&self, line: &str, was_changed: bool) {
         _ = fs::remove_dir_all(self.folder());
         for path in REMOTE.iter().map(|path| format!("remote/{path}")) {
@@ -195,7 +195,7 @@ impl Stage {
         self.write("today.log");
         self.run("gzip -c logs/app.log > remote/logs/app.gz");
         if was_changed {
-            // What has a snapshot stays.
+            // This may fail in part, because directories with snapshots cannot be deleted.
             self.run("doldam rm -r --skip-trash '/*'");
             let (is_done, said) = self.run("doldam put -f remote/. /");
             assert!(is_done, "{said}");
@@ -220,7 +220,7 @@ impl Stage {
         fs::write(path, "hello\n".repeat(1000)).unwrap();
     }
 
-    /// Of a command that goes on for ever: that it prints something.
+    /// Starts a command that never exits, and returns whether it prints any output before it is killed.
     fn begins(&self, line: &str) -> bool {
         let mut child = self.shell(&format!("exec {line}")).stdout(Stdio::piped()).spawn().unwrap();
         let read = child.stdout.as_mut().unwrap().read(&mut [0; 1]).unwrap();
@@ -240,7 +240,7 @@ async fn every_command_that_is_shown_for_a_running_cluster_does_what_it_should()
     assert!(commands.len() > 50, "{commands:#?}");
     commands.extend(of_blocks(&document("docs/operations.md")));
     commands.extend(of_blocks(&document("docs/json.md")));
-    // `.ci/run` sees to it that there is one.
+    // Skip the commands that need `jq` if it is missing. `.ci/run` installs it.
     let has_jq = Command::new("jq").arg("--version").output().is_ok();
     commands.retain(|command| has_jq || !command.contains("| jq "));
     let (mut failed, mut was_changed) = (Vec::new(), true);
@@ -258,7 +258,8 @@ async fn every_command_that_is_shown_for_a_running_cluster_does_what_it_should()
                 (stage.begins(endless), String::new())
             }
             line if line.starts_with("doldam doctor") => {
-                // That this machine is slow or full is a finding as well, though no danger.
+                // Accept exit code 1: `doctor` also warns if the test machine is slow or full. It must report no
+                // danger.
                 let (is_done, said) = stage.run(&format!("{line}\ntest $? -le 1"));
                 (is_done && !said.contains("DANGER"), said)
             }
@@ -269,7 +270,7 @@ async fn every_command_that_is_shown_for_a_running_cluster_does_what_it_should()
         }
     }
     assert!(failed.is_empty(), "{}", failed.join("\n"));
-    // The audit log is whole once its writer has ended.
+    // The audit log is complete only after the namenode has stopped.
     assert!(stage.cluster.namenode.stop());
     let blocks = code(&document("docs/operations.md"), "sh");
     let question = blocks.iter().find(|block| block.starts_with("jq ")).unwrap();
@@ -292,7 +293,7 @@ async fn all_fields_that_the_fault_benchmark_prints_are_documented() {
     assert_eq!(fields_not_documented(&stage, [line].into_iter()), Vec::<String>::new());
 }
 
-/// Commands that print records, to be run one after the other.
+/// Commands that print JSON records, in the order in which they must run.
 const PRINTING: &str = "\
 put a /b
 append a /b
@@ -352,7 +353,7 @@ bench load --seconds 1 --rate 10 --files 1
 bench faults --size 16MiB --block-size 1MiB --files 100 --dead-after 5s --runs 1
 ls /missing";
 
-/// What commands print and docs/json.md does not have where it tells of them.
+/// Runs `commands` and returns a message for each output field that `docs/json.md` does not document for that command.
 fn fields_not_documented(
     stage: &Stage,
     commands: impl Iterator<Item = &'static str>,
@@ -374,13 +375,13 @@ fn fields_not_documented(
             if !section.contains(&format!("\n| `{name}` |")) {
                 found.push(format!("docs/json.md lacks `{name}` of `{command}`"));
             }
-            // Users choose the names of attributes.
+            // Skip the keys of `attributes`, which are chosen by users.
             if name != "attributes" {
                 add_names(&mut inner, value);
             }
         }
         for name in inner {
-            // Alone, or behind the names of what it is in.
+            // A nested field is documented either by its own name or as `outer.name`.
             if !["`", "."].iter().any(|start| page.contains(&format!("{start}{name}` |"))) {
                 found.push(format!("docs/json.md lacks `{name}` in what `{command}` prints"));
             }
@@ -389,7 +390,8 @@ fn fields_not_documented(
     found
 }
 
-/// What `page` has of what `command` prints; all of it where that leads to another section.
+/// Returns the section of `page` that documents the output of `command`, or the whole page if that section only refers
+/// to another.
 fn section<'a>(page: &'a str, command: &str) -> &'a str {
     let words: Vec<&str> = command.split(' ').collect();
     let names = [words[..words.len().min(2)].join(" "), words[0].to_owned()];
@@ -401,7 +403,7 @@ fn section<'a>(page: &'a str, command: &str) -> &'a str {
     if found.contains("\n| ") { found } else { page }
 }
 
-/// Adds the names of all fields in `value`, however deep.
+/// Adds the names of all fields in `value` to `names`, recursively.
 fn add_names(names: &mut BTreeSet<String>, value: &Value) {
     for value in value.as_array().into_iter().flatten() {
         add_names(names, value);
@@ -422,7 +424,7 @@ async fn the_commands_that_restore_a_backup_bring_back_the_namespace() {
     assert!(is_moved, "{said}");
     let blocks = code(&document("docs/operations.md"), "sh");
     let block = blocks.iter().find(|block| block.starts_with("systemctl stop")).unwrap();
-    // This cluster is open. The test of the systemd recipe restores a secured one.
+    // Skip the security steps, because this cluster is not secured. The systemd test restores a secured one.
     for line in block.lines().filter(|line| !line.contains("/security")) {
         match line {
             "systemctl stop doldam-namenode" => assert!(stage.cluster.namenode.stop()),
@@ -443,7 +445,8 @@ async fn the_commands_that_restore_a_backup_bring_back_the_namespace() {
     assert!(is_back, "{said}");
 }
 
-/// The addresses of two machines, on this one: nobody else sees them.
+/// Adds `addresses` to the sandbox's loopback interface, so that one machine can stand in for several. They are
+/// invisible outside the sandbox.
 fn take_addresses(addresses: &[&str]) {
     let ip = |arguments: &[&str]| {
         let output = Command::new("ip").args(arguments).output().unwrap();
@@ -455,7 +458,7 @@ fn take_addresses(addresses: &[&str]) {
     }
 }
 
-/// Waits until the namenode answers and knows so many datanodes; returns whether it does in time.
+/// Waits until the namenode responds and knows at least `datanodes` datanodes. Returns false on timeout.
 async fn until_there_are(datanodes: usize, namenode: &str) -> bool {
     let are_there = async || {
         let report = Client::connect(namenode).await?.report().await?;
@@ -469,7 +472,7 @@ async fn until_there_are(datanodes: usize, namenode: &str) -> bool {
     tokio::time::timeout(Duration::from_secs(90), until).await.is_ok()
 }
 
-/// Begins a script that ends with the first command that fails, also if that is a `curl` that gets an error.
+/// A script prefix that makes the script exit at the first failed command, including a `curl` that gets an HTTP error.
 const CURL: &str = "set -e\ncurl() { command curl -sSf \"$@\"; }";
 
 #[test]
@@ -498,7 +501,7 @@ fn the_commands_for_several_machines_make_a_cluster() {
         fs::create_dir(folder.path().join("backup")).unwrap();
         fs::write(folder.path().join("backup/a"), "hello").unwrap();
         fs::write(folder.path().join("report.pdf"), "figures").unwrap();
-        // Its folders are made here, not in the root of this machine.
+        // Create the data directories in the test's directory, not in the machine's root directory.
         let commands = commands.replace("--dir /", "--dir ./");
         let is_server = |line: &&str| {
             line.starts_with("doldam namenode") || line.starts_with("doldam datanode")
@@ -517,7 +520,7 @@ fn the_commands_for_several_machines_make_a_cluster() {
         let output = shell(&rest).output().unwrap();
         assert!(output.status.success(), "{output:?}\n{}\n{}", servers[0].log(), servers[1].log());
         assert!(output.stdout.ends_with(b"\nhello"), "{output:?}");
-        // The same files over HTTP, at the address of this cluster.
+        // Also run the documented HTTP requests against this cluster.
         let requests = code(&document("docs/http.md"), "sh").remove(0);
         let output = shell(&format!("{CURL}\n{requests}")).output().unwrap();
         assert!(output.status.success(), "{output:?}");

@@ -1,4 +1,4 @@
-//! Servers that are short of streams, connections, descriptors, inodes, disks or space for their log.
+//! Tests servers that run short of streams, connections, file descriptors, inodes, disks or space for their log.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ use futures::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Starts `doldam` from a shell script in `dir`. The script names the binary `$0`.
+/// Starts `doldam` from a shell script in `dir`. The script refers to the binary as `$0`.
 fn start(dir: &Path, name: &str, script: &str) -> Server {
     let mut command = Command::new("sh");
     clean_environment(&mut command).current_dir(dir).args(["-c", script]).arg(binary());
@@ -67,7 +67,7 @@ async fn write_concurrently(client: &Client, count: u64, length: usize) {
     join_all((0..count).map(write)).await;
 }
 
-/// A cluster whose datanodes are not declared dead on a loaded machine.
+/// Returns a layout of three datanodes, with timeouts long enough that a loaded machine does not make them appear dead.
 fn three_datanodes(settings: &str) -> Layout {
     let settings = format!("small_log_bytes = \"2MiB\"\n{settings}");
     Layout::new(3).as_shipped().datanode_settings(&settings).settings("suspect_after = \"20s\"")

@@ -1,4 +1,5 @@
-//! Secured clusters. `calls`, `blocks` and `routes` enumerate every entry point, and fail for one that has no rule.
+//! Tests secured clusters. The modules `calls`, `blocks` and `routes` enumerate every entry point, and fail if one has
+//! no access rule in the test.
 
 mod blocks;
 mod calls;
@@ -26,13 +27,13 @@ use doldam_runtime::Seams;
 use doldam_runtime::net::{Net, RealNet};
 use doldam_runtime::security::{Tls, secret_file};
 
-/// A secured cluster whose namenode serves HTTP.
+/// Starts a secured cluster whose namenode serves HTTP.
 async fn start(datanodes: usize, settings: &str) -> Cluster {
     let settings = format!("default_replication = {}\n{settings}", datanodes.max(1));
     Cluster::start_as(Layout::new(datanodes).namenodes(1).secure().settings(&settings)).await
 }
 
-/// The text of a file of this project.
+/// Reads a file of this repository.
 fn source(path: impl AsRef<Path>) -> String {
     fs::read_to_string(project().join(path)).unwrap()
 }
@@ -51,7 +52,7 @@ async fn add_user(cluster: &Cluster, name: &str) -> (Credentials, Client) {
     (credentials.clone(), cluster.client_with(credentials).await.unwrap())
 }
 
-/// Access keys that `cluster` must refuse, by the reason.
+/// Returns access keys that `cluster` must refuse, each with the reason why it is invalid.
 async fn invalid_keys(cluster: &Cluster, foreign: &Cluster) -> Vec<(&'static str, String)> {
     let admin = cluster.client().await;
     let expired = admin.create_access_key("admin", Some(Duration::from_millis(1))).await.unwrap();
@@ -75,14 +76,14 @@ async fn invalid_keys(cluster: &Cluster, foreign: &Cluster) -> Vec<(&'static str
     ]
 }
 
-/// The key and the certificate of the server in `dir`.
+/// Reads the private key and certificate of the server whose data directory is `dir`.
 fn identity_in(dir: &Path) -> IdentityRecord {
     secret_file::read(Seams::system().disk.as_ref(), &dir.join("security/identity"))
         .unwrap()
         .unwrap()
 }
 
-/// Trusts `cluster`, and presents the certificate of `identity`.
+/// Returns a TLS configuration that trusts `cluster` and presents the certificate of `identity`.
 fn tls_with(cluster: &Cluster, identity: &IdentityRecord) -> Tls {
     let (own, tls) = (cluster.own_credentials().unwrap(), Tls::default());
     let chain = &identity.certificate.as_ref().unwrap().chain;
@@ -107,7 +108,7 @@ async fn wait_for_log(cluster: &Cluster, server: &Server, text: &str) -> String 
     cluster.until(&format!("the log says {text:?}"), find).await
 }
 
-/// Starts `doldam web` with the directory `name`. Returns it and its address.
+/// Starts `doldam web` with the directory `name`. Returns its process and its address.
 async fn start_gateway(cluster: &Cluster, name: &str, options: &[&str]) -> (Server, String) {
     let arguments =
         ["web", "--listen", "127.0.0.1:0", "--namenode", cluster.address(), "--dir", name];
@@ -118,7 +119,7 @@ async fn start_gateway(cluster: &Cluster, name: &str, options: &[&str]) -> (Serv
     (server, address.to_owned())
 }
 
-/// Runs `curl`, which trusts the CA of `cluster`. Returns the status and what it printed.
+/// Runs `curl` so that it trusts the CA of `cluster`. Returns the HTTP status and the output.
 fn curl(cluster: &Cluster, arguments: &[&str]) -> (u16, String) {
     let mut command = Command::new("curl");
     command.args(["--silent", "--show-error", "--noproxy", "*", "--write-out", "%{http_code}"]);

@@ -1,5 +1,5 @@
-//! Things that arrive late or come back: nodes after a long absence, duplicates of old requests. Nothing is lost by
-//! them, and nothing that is gone is revived.
+//! Tests late arrivals: datanodes that return after a long absence, and duplicates of old requests. They must neither
+//! lose data nor bring deleted data back.
 
 use doldam_client::{BlockId, Client, FsckBlock};
 use doldam_integration_tests::cluster::content::bytes;
@@ -45,7 +45,8 @@ async fn a_datanode_back_from_a_long_absence_loses_nothing_and_revives_nothing()
     cluster.datanodes[0].server.kill();
     cluster.wait_until_live(3).await;
     cluster.wait_until_healed("/").await;
-    // While it is away: deleted, replaced, moved, and new. The namenode forgets what it had in memory, too.
+    // While the datanode is offline, delete, replace, rename and create files. Also restart the namenode, so that it
+    // loses its in-memory state.
     client.delete("/d/0", false).await.unwrap();
     client.delete("/d/1", false).await.unwrap();
     put(&client, "/d/2", &bytes(102, MIB + 1)).await;
@@ -79,10 +80,10 @@ async fn a_datanode_back_from_a_long_absence_loses_nothing_and_revives_nothing()
     }
 }
 
-/// The generation under which a datanode has a block on its disk; the oldest, if there are several.
+/// Returns the generation stamp of the replica of `block` on a datanode's disk, or the oldest if there are several.
 fn generation_on(node: &Datanode, block: BlockId) -> Option<u64> {
     let file = replica_file(&node.dir, block, ReplicaFile::Data)?;
-    // BLOCK_GENERATION_LENGTH.data
+    // File names have the form `BLOCK_GENERATION_LENGTH.data`.
     file.file_stem()?.to_str()?.split('_').nth(1)?.parse().ok()
 }
 
@@ -97,7 +98,7 @@ async fn a_datanode_back_with_older_generations_of_blocks_revives_none_of_their_
     cluster.wait_until_healed("/").await;
     cluster.datanodes[0].server.kill();
     cluster.wait_until_live(2).await;
-    // What is written on or cut has a newer generation from then on.
+    // Appending and truncating give each block a newer generation stamp.
     let mut longer = client.append("/longer").open().await.unwrap();
     longer.write_all(b"more").await.unwrap();
     longer.close().await.unwrap();
@@ -112,7 +113,7 @@ async fn a_datanode_back_with_older_generations_of_blocks_revives_none_of_their_
         assert!(old < block.generation.0, "{old}: {block:?}");
     }
 
-    // It comes back alone, with what readers saw once.
+    // Make the datanode with the stale replicas the only live one.
     cluster.datanodes[1].server.kill();
     cluster.datanodes[2].server.kill();
     cluster.datanodes[0].server.restart();
@@ -140,7 +141,7 @@ async fn a_datanode_back_with_older_generations_of_blocks_revives_none_of_their_
     }
 }
 
-/// A client that numbers its requests itself, as a network that delays and repeats them does.
+/// A gRPC client that chooses its own request ids, to simulate a network that delays and duplicates requests.
 struct Raw {
     service: ClientServiceClient<Channel>,
 }
@@ -202,13 +203,13 @@ async fn a_delayed_duplicate_of_a_request_never_takes_effect_again() {
             cluster.namenode.restart();
             raw = Raw::connect(&cluster).await;
         }
-        // Each gets its first answer once more, and changes nothing.
+        // Each duplicate must get its original response again, and change nothing.
         assert_eq!(raw.delete("/b", 3).await, Ok(()));
         assert_eq!(raw.mkdir("/a", 1, 1).await, Ok(true));
         assert_eq!(raw.rename("/a", "/b", 2).await, Ok(()));
         assert_eq!(names(&client, "/").await, Vec::<String>::new(), "restarted: {restarted}");
     }
-    // What its client gave up on before it went on does nothing either when it arrives at last.
+    // A request that the client abandoned before sending later ones must have no effect when it finally arrives.
     let given_up = 4;
     assert_eq!(raw.mkdir("/newer", 5, 5).await, Ok(true));
     for restarted in [false, true] {

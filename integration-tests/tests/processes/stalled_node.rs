@@ -1,5 +1,5 @@
-//! Datanodes that hold others up: stopped, so that their connections stay open and nothing comes, or far slower than
-//! the rest. Reads and writes go on without them.
+//! Tests that reads and writes bypass datanodes that would stall them: paused ones, whose connections stay open but
+//! deliver nothing, and ones that are far slower than the rest.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use doldam_integration_tests::cluster::relay::Relay;
 use tokio::io::AsyncWriteExt;
 
 const FILE_BYTES: usize = 24 << 20;
-/// Longer than any test runs: whoever waits for a silent node fails.
+/// A timeout that is longer than any test, so that waiting for an unresponsive datanode fails the test.
 const FOR_EVER: Duration = Duration::from_hours(1);
 
-/// A client that has no way past a silent node but a hedge.
+/// Connects a client that can get past an unresponsive datanode only with a hedged read.
 async fn client(cluster: &Cluster) -> Client {
     let config = ClientConfig {
         read_timeout: FOR_EVER,
@@ -37,7 +37,8 @@ async fn reads_go_on_though_two_of_three_datanodes_are_stopped_in_mid_file() {
     let (mut found, mut frozen) = (Vec::new(), false);
     while let Some(piece) = file.read_chunk().await.unwrap() {
         found.extend_from_slice(&piece);
-        // In the middle of a block, with nine more to come, whose replicas are on all three.
+        // Freeze two datanodes in the middle of a block. Nine more blocks follow, each with replicas on all three
+        // datanodes.
         if found.len() >= 5 << 20 && !frozen {
             cluster.datanodes[0].server.freeze();
             cluster.datanodes[1].server.freeze();
@@ -53,14 +54,15 @@ async fn reads_go_on_though_two_of_three_datanodes_are_stopped_in_mid_file() {
     }
 }
 
-/// What it gets comes over a narrow wire. Nobody is told so: it shows in what all nodes of the pipeline say of their
-/// work.
+/// One datanode receives its data over a bandwidth-limited link. The writer is not told so, and must detect it from the
+/// timings that the pipeline's datanodes report.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_datanode_far_slower_than_the_others_of_its_pipeline_is_left_out_of_a_write() {
     let mut cluster = Cluster::start(2).await;
     let namenode = cluster.address().to_owned();
     let mut wire = None;
-    // A writer's first replica is on its own host, which seems to be that of the other two.
+    // The relay makes this datanode appear on another host. The first replica goes to the writer's own host, so the
+    // slow datanode is never first in the pipeline.
     let mut advertise =
         |listen: &str| wire.insert(Relay::start_narrow(listen, 1 << 20)).address().to_owned();
     cluster.add_datanode_with("/r1", &namenode, Some(&mut advertise));

@@ -1,5 +1,5 @@
-//! A server that stops doing anything, without dying (`kill -STOP`), in the middle of a transfer: nobody waits for a
-//! datanode for ever, and when it goes on, late, it does no harm.
+//! Tests servers that are paused with SIGSTOP during a transfer. No operation may wait forever for a paused datanode,
+//! and the datanode must cause no damage when it resumes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ async fn cluster(datanodes: usize) -> Cluster {
     Cluster::start_as(Layout::new(datanodes).settings(SHORT_LEASES)).await
 }
 
-/// A datanode that has a part of a block that is being written.
+/// Returns the index of a datanode that holds part of a block that is being written.
 fn a_busy_datanode(cluster: &Cluster) -> usize {
     let is_busy = |dir: &Path| !files_below(&dir.join("writing")).is_empty();
     cluster.datanodes.iter().position(|node| is_busy(&node.dir)).unwrap()
@@ -35,8 +35,8 @@ async fn assert_identical(cluster: &Cluster, client: &Client, path: &str, digest
     assert_eq!(report.status.digest.unwrap().to_string(), digest, "{path}");
 }
 
-/// Writes a file, with `disturb` begun in the middle of a block, and holds the answer to what was written. Says what
-/// `disturb` did, and the digest.
+/// Writes a file, starts `disturb` in the middle of a block, and checks the digest that the write reports. Returns the
+/// result of `disturb` and the digest.
 async fn write_while<T>(
     client: &Client,
     seed: u64,
@@ -47,7 +47,7 @@ async fn write_while<T>(
     let (first, rest) = content.split_at(FILE_BYTES as usize / 4 + 100_000);
     let mut file = client.create("/file").block_bytes(BLOCK_BYTES).open().await.unwrap();
     file.write_all(first).await.unwrap();
-    // From here on all of a pipeline has a part of a block, and more is to come.
+    // After the flush, every datanode in the pipeline holds part of a block, and more data follows.
     file.flush().await.unwrap();
     let writing = async {
         file.write_all(rest).await.unwrap();
@@ -71,7 +71,7 @@ async fn a_datanode_stopped_in_the_middle_of_a_put_is_left_behind_and_harmless_w
     assert_identical(&cluster, &client, "/file", &digest).await;
     cluster.wait_until_healed("/").await;
 
-    // It goes on in the middle of what it was doing: an old writer's block, minutes late as it thinks.
+    // The datanode resumes in the middle of its write, on a block that was recovered without it long ago.
     cluster.datanodes[victim].server.thaw();
     cluster.wait_until_live(4).await;
     cluster.wait_until_healed("/").await;
@@ -86,7 +86,7 @@ async fn a_datanode_that_only_pauses_in_a_put_loses_and_spoils_nothing() {
     let pause = async || {
         for victim in 0..3 {
             cluster.datanodes[victim].server.freeze();
-            // Long enough to be noticed: it is the namenode that says so.
+            // Keep the datanode paused until the namenode has noticed it.
             cluster.wait_until_live(2).await;
             cluster.datanodes[victim].server.thaw();
             cluster.wait_until_live(3).await;
@@ -112,7 +112,7 @@ async fn datanodes_stopped_in_the_middle_of_a_get_are_read_around() {
     let get = client.get_file("/file", &target, GetOptions { progress, ..GetOptions::default() });
     let stop = async {
         midway.reached().await;
-        // Two of four: whatever is read next, some of it is on one of them.
+        // Pause two of the four datanodes, so that every remaining block has a replica on a paused one.
         cluster.datanodes[0].server.freeze();
         cluster.datanodes[1].server.freeze();
     };
@@ -127,7 +127,7 @@ async fn datanodes_stopped_in_the_middle_of_a_get_are_read_around() {
     cluster.wait_until_healed("/").await;
 }
 
-/// Stops the namenode until somebody has waited for it for so long.
+/// Pauses the namenode until a client's request has timed out after `operation_timeout`, and then resumes it.
 async fn pause_namenode(cluster: &Cluster, operation_timeout: Duration) {
     let config = ClientConfig { operation_timeout, ..ClientConfig::default() };
     let hasty = Client::builder().namenodes([cluster.address()]).config(config);
@@ -143,7 +143,8 @@ async fn a_namenode_that_pauses_delays_a_put_and_spoils_nothing() {
     let cluster = cluster(3).await;
     let client = cluster.client().await;
     let pause = async || {
-        // Longer than datanodes may be silent: when it wakes it must not take all of them for gone.
+        // The pause exceeds the heartbeat timeout. After resuming, the namenode must not conclude that all datanodes
+        // are gone.
         pause_namenode(&cluster, Duration::from_secs(3)).await;
     };
     let ((), digest) = write_while(&client, 4, pause).await;
@@ -157,7 +158,8 @@ async fn a_namenode_that_pauses_for_longer_than_leases_last_takes_no_file_from_i
     let leases = "lease_soft = \"3s\"\nlease_hard = \"6s\"";
     let cluster = Cluster::start_as(Layout::new(3).as_shipped().settings(leases)).await;
     let mut files = Vec::new();
-    // Many, each with a lease of its own: some may be renewed before the namenode looks at them.
+    // Use several clients, each with its own lease, because some may renew before the resumed namenode checks their
+    // leases.
     for index in 0..8 {
         let client = cluster.client().await;
         files.push(client.create(format!("/{index}")).open().await.unwrap());

@@ -1,4 +1,4 @@
-//! A tree of many small files is uploaded and downloaded unchanged by the CLI.
+//! Tests that the CLI uploads and downloads a tree of many small files unchanged.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,7 +9,8 @@ use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::disk_fault::files_below;
 use doldam_integration_tests::test_size;
 
-/// Directories, some nested, with a hundred files each: empty ones, odd names, up to 3 KiB.
+/// Creates local directories, some nested, with a hundred files each. The files have up to 3 KiB, and some are empty or
+/// have unusual names.
 fn make_tree(root: &Path, files: usize) {
     for folder in 0..files / 100 {
         let dir = match folder % 3 {
@@ -28,7 +29,7 @@ fn make_tree(root: &Path, files: usize) {
     fs::create_dir_all(root.join("empty/one")).unwrap();
 }
 
-/// Every file below `root` with its content's digest, by relative path.
+/// Returns the digest of every file under `root`, by relative path.
 fn tree(root: &Path) -> BTreeMap<String, String> {
     let relative = |path: &Path| path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
     let digest = |path: &Path| blake3::hash(&fs::read(path).unwrap()).to_string();

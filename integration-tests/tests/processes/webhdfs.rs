@@ -1,4 +1,4 @@
-//! WebHDFS at a namenode's HTTP address.
+//! Tests WebHDFS at a namenode's HTTP address.
 
 mod data;
 mod namespace;
@@ -17,7 +17,7 @@ struct Server {
     _port: ReservedPort,
 }
 
-/// A response, read to the end of its connection.
+/// An HTTP response, read until the connection closed.
 struct Response {
     status: u16,
     head: String,
@@ -33,7 +33,8 @@ impl Server {
         Self { cluster, address, _port: port }
     }
 
-    /// Sends the head of `request`, such as `GET /a?op=OPEN`. HTTP/1.0 keeps the response free of chunks.
+    /// Sends the request line and headers of `request`, such as `GET /a?op=OPEN`. It uses HTTP/1.0 so that the response
+    /// is not chunked.
     async fn begin(&self, request: &str, headers: &str, length: usize) -> TcpStream {
         let (method, target) = request.split_once(' ').unwrap();
         let host =
@@ -52,7 +53,7 @@ impl Server {
         Response::read(stream).await
     }
 
-    /// Makes both steps of `request`, or only the first if that is not redirected.
+    /// Sends `request` and, if it is redirected, sends `body` to the redirect target, as WebHDFS clients do.
     async fn call(&self, request: &str, body: &[u8]) -> Response {
         let first = self.send(request, b"").await;
         let Some(location) = first.header("location") else { return first };
@@ -61,7 +62,7 @@ impl Server {
         self.send(&format!("{} {target}", request.split(' ').next().unwrap()), body).await
     }
 
-    /// The JSON of a successful `request`; null if the response is empty.
+    /// Sends `request`, asserts that it succeeds, and returns its JSON, or null if the response is empty.
     async fn ok(&self, request: &str) -> Value {
         let response = self.call(request, b"").await;
         assert!(response.status < 300, "{request}: {}", response.json());
@@ -76,7 +77,7 @@ impl Server {
 impl Response {
     async fn read(mut stream: TcpStream) -> Self {
         let mut bytes = Vec::new();
-        // An interrupted response may end with an error. The bytes before it count.
+        // An interrupted response may end with an error. Keep the bytes received before it.
         let _ = stream.read_to_end(&mut bytes).await;
         let end = bytes.windows(4).position(|part| part == b"\r\n\r\n").unwrap();
         let body = bytes.split_off(end + 4);
@@ -92,7 +93,7 @@ impl Response {
         if self.body.is_empty() { Value::Null } else { serde_json::from_slice(&self.body).unwrap() }
     }
 
-    /// The status and the exception, such as `404 FileNotFoundException`.
+    /// Returns the status and the exception name, such as `404 FileNotFoundException`.
     fn failure(&self) -> String {
         let exception = &self.json()["RemoteException"]["exception"];
         format!("{} {}", self.status, exception.as_str().unwrap_or("without an exception"))

@@ -1,4 +1,4 @@
-//! The checkers of a simulation reject hand-made violations, and accept their legal neighbours.
+//! Tests that the simulator's checkers reject constructed violations, and accept similar histories that are valid.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use doldam_integration_tests::simulation::oracle::linearizability::{
 };
 use doldam_namenode::member::probe::Event;
 
-/// A history in which each operation returns before the next begins, unless it has no response.
+/// Builds a history in which each operation returns before the next begins, unless it has no response.
 fn history(operations: &[(Request, Option<Response>)]) -> SharedHistory {
     let mut history = SharedHistory::default();
     for (client, (request, response)) in (0..).zip(operations) {
@@ -77,7 +77,7 @@ fn a_retry_that_is_applied_again_is_rejected() {
 
 #[test]
 fn a_check_that_times_out_does_not_pass() {
-    // Rejecting the last read takes a search through every subset of the open changes.
+    // Rejecting the last read requires a search through every subset of the changes with unknown outcomes.
     let mut operations = vec![done(Request::Mkdir(0))];
     operations.extend((1..60).map(|value| (Request::Set(0, value), None)));
     operations.push(read(0, 99));
@@ -85,7 +85,7 @@ fn a_check_that_times_out_does_not_pass() {
     assert_eq!(broken.promise, CHECKED);
 }
 
-/// The promise that the last event breaks. All earlier ones must be accepted.
+/// Returns the invariant that the last event violates, if any. All earlier events must be accepted.
 fn broken_by(events: &[Event]) -> Option<&'static str> {
     let mut observed = Observed::default();
     let [earlier @ .., last] = events else { panic!("no events") };

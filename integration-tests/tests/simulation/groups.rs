@@ -13,9 +13,9 @@ use doldam_runtime::planted::Bug;
 
 use super::{assert_keeps_promises, assert_replays};
 
-/// Seeds within which a pattern must have its effect, or expose a planted bug.
+/// The seeds within which a fault pattern must cause its expected faults, or expose a planted bug.
 const PATTERN_SEEDS: Range<u64> = 1..13;
-/// Seeds that failed once, with their number of namenodes and what they found.
+/// Seeds that once failed, each with its number of namenodes and the bug that it found.
 const REGRESSIONS: &[(u64, usize, &str)] = &[(
     26025,
     3,
@@ -60,7 +60,7 @@ fn group_seeds_that_failed_once_keep_every_promise() {
     }
 }
 
-/// Runs `pattern` until it has caused all of `faults`. Without them a clean run would prove little.
+/// Runs seeds with `pattern` until all of `faults` have occurred. A successful run without them would prove little.
 fn assert_survives(pattern: Pattern, faults: &[Fault]) {
     let mut missing: BTreeSet<Fault> = faults.iter().copied().collect();
     for seed in PATTERN_SEEDS {

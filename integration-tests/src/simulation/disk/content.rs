@@ -1,4 +1,5 @@
-//! The bytes of a file: as programs see them, and as a power loss would leave them.
+//! The bytes of a simulated file: both the current bytes that programs read, and the durable bytes that survive a power
+//! failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -7,38 +8,43 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use doldam_runtime::random::{Random, SeededRandom};
 
-/// What the page cache and the disk exchange.
+/// The unit in which the page cache is written to the disk.
 pub(super) const PAGE_BYTES: usize = 4096;
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
 type Page = [u8; PAGE_BYTES];
 
 static ZERO_PAGE: Page = [0; PAGE_BYTES];
 
-/// A file's content. Pages of zeros are not kept, so that a preallocated file costs nothing.
+/// A file's content. Pages of zeros are not stored, so a preallocated file uses no memory.
 #[derive(Debug, Clone)]
 pub(super) struct Content {
-    /// Unlike any other's of this process; for caches, never for anything that is seen.
+    /// A file id that is unique in the test process. Use it only as a cache key, never for anything that affects the
+    /// trace.
     pub(super) id: u64,
     pages: BTreeMap<u64, Arc<Page>>,
     bytes: u64,
     durable_pages: BTreeMap<u64, Arc<Page>>,
     durable_bytes: u64,
-    /// The lengths that a power loss may leave: none but what it had, or grew over, since it was durable.
+    /// The lengths that the file may have after a power failure: every length that it had or grew through since the
+    /// last sync.
     lengths: Vec<RangeInclusive<u64>>,
     dirty: BTreeSet<u64>,
-    /// The dirty pages that were written directly: they are on the disk, but perhaps only in its cache.
+    /// The dirty pages that were written with direct I/O. They have reached the disk, but perhaps only its volatile
+    /// cache.
     direct: BTreeSet<u64>,
     /// Whether a direct write left a part of the file out of the page cache.
     pub(super) is_uncached: bool,
-    /// Where the preallocated space ends. It survives a power loss.
+    /// The end offset of the preallocated space. It survives a power failure.
     pub(super) preallocated_to: u64,
-    /// A sync failed: what is read may not be what a power loss leaves, whatever was synced since.
+    /// Whether a failed sync has dropped dirty pages. Reads may then return bytes that are not durable, even after
+    /// later syncs succeed.
     has_dropped: bool,
-    /// Bits that read as flipped, by offset, until the byte is overwritten or the rot is undone.
+    /// Masks of the bits that read as flipped, by byte offset. Each lasts until the byte is overwritten or `undo_rot`
+    /// is called.
     rot: BTreeMap<u64, u8>,
-    /// Counts the changes of the current bytes.
+    /// A counter that increases whenever the current bytes change.
     pub(super) version: u64,
 }
 
@@ -68,17 +74,17 @@ impl Content {
         self.bytes
     }
 
-    /// Bytes on the medium.
+    /// Returns the size of the stored pages, which exclude pages of zeros.
     pub(super) fn stored_bytes(&self) -> u64 {
         (self.pages.len() * PAGE_BYTES) as u64
     }
 
-    /// Whether all of it was synced, and no sync failed: a power loss then changes nothing.
+    /// Returns whether all data was synced and no sync failed, so that a power failure would change nothing.
     pub(super) fn is_durable(&self) -> bool {
         !self.has_dropped && self.dirty.is_empty() && self.bytes == self.durable_bytes
     }
 
-    /// Whether a power loss would change nothing of its first `length` bytes.
+    /// Returns whether the first `length` bytes would survive a power failure unchanged.
     pub(super) fn is_durable_to(&self, length: u64) -> bool {
         let page_of = |pages: &BTreeMap<u64, Arc<Page>>, page| {
             pages.get(&page).map_or(ZERO_PAGE, |bytes| **bytes)
@@ -106,7 +112,7 @@ impl Content {
         count
     }
 
-    /// Makes a random bit of a page that is not all zeros read as flipped, and returns its offset.
+    /// Makes a random bit in a nonzero page read as flipped, and returns the offset of its byte.
     pub(super) fn rot(&mut self, chance: &SeededRandom) -> Option<u64> {
         let place = chance.below(self.pages.len().max(1) as u64) as usize;
         let (number, page) = self.pages.iter().nth(place)?;
@@ -117,12 +123,12 @@ impl Content {
         Some(offset)
     }
 
-    /// Whether any of `count` bytes at `offset` is rotten.
+    /// Returns whether any of the `count` bytes at `offset` has bit rot.
     pub(super) fn has_rot(&self, offset: u64, count: usize) -> bool {
         self.rot.range(offset..offset + count as u64).next().is_some()
     }
 
-    /// Restores the rotten bytes, as a copy from a perfect backup would.
+    /// Undoes all bit rot, as restoring from a perfect backup would.
     pub(super) fn undo_rot(&mut self) {
         self.rot.clear();
         self.version += 1;
@@ -144,7 +150,7 @@ impl Content {
         let end = offset + bytes.len() as u64;
         self.rot.retain(|at, _| !(offset..end).contains(at));
         if end > self.bytes {
-            // Written in steps, so it grows in steps.
+            // A write extends the file gradually, so a power failure may leave any length in between.
             match self.lengths.last_mut() {
                 Some(last) if *last.end() == self.bytes => *last = *last.start()..=end,
                 Some(_) | None => self.lengths.push(self.bytes..=end),
@@ -153,13 +159,13 @@ impl Content {
         }
     }
 
-    /// Notes that the write of `count` bytes at `offset` bypassed the page cache.
+    /// Records that the write of `count` bytes at `offset` bypassed the page cache.
     pub(super) fn written_directly(&mut self, offset: u64, count: usize) {
         self.direct.extend(spans(offset, count).map(|(page, ..)| page));
         self.is_uncached = true;
     }
 
-    /// Where its space on the disk ends.
+    /// Returns the end offset of the file's allocated space, including preallocation.
     pub(super) fn allocated_to(&self) -> u64 {
         self.bytes.max(self.preallocated_to)
     }
@@ -184,11 +190,11 @@ impl Content {
             }
         }
         self.bytes = bytes;
-        // Metadata, which changes in one step.
+        // Setting the length is an atomic metadata change, so no length in between is possible.
         self.lengths.push(bytes..=bytes);
     }
 
-    /// Makes all of it durable.
+    /// Makes the file's data and length durable.
     pub(super) fn sync(&mut self) {
         for page in std::mem::take(&mut self.dirty) {
             match self.pages.get(&page) {
@@ -201,13 +207,13 @@ impl Content {
         self.lengths = vec![self.bytes..=self.bytes];
     }
 
-    /// A sync that fails: what was not durable can still be read and will never be.
+    /// Simulates a failed sync: the dirty pages stay readable, but never become durable.
     pub(super) fn fail_sync(&mut self) {
         self.has_dropped |= !self.dirty.is_empty();
         self.dirty.clear();
     }
 
-    /// Changes one bit, durably, as a failing medium does.
+    /// Flips one bit in both the cached and the durable bytes, like a failing disk.
     pub(super) fn flip(&mut self, offset: u64, bit: u8) {
         let (page, within) = (offset / PAGE_BYTES as u64, (offset % PAGE_BYTES as u64) as usize);
         for pages in [&mut self.pages, &mut self.durable_pages] {
@@ -217,12 +223,12 @@ impl Content {
         self.version += 1;
     }
 
-    /// Loses power: of what was not durable each sector is lost or kept by itself, and so is the length. Or
-    /// exactly the direct writes are kept, with the length.
+    /// Simulates a power failure. Each unsynced sector, and the unsynced length, is kept or lost independently.
+    /// Alternatively, exactly the direct writes and the current length are kept.
     pub(super) fn lose_power(&mut self, chance: &SeededRandom) {
         self.version += 1;
         let mut pages = std::mem::take(&mut self.durable_pages);
-        let fate = chance.below(4); // Nothing, everything, or each sector by itself.
+        let fate = chance.below(4); // 0: keep nothing, 1: keep everything, otherwise decide per sector.
         let direct = std::mem::take(&mut self.direct);
         let fate = if fate > 1 && !direct.is_empty() && chance.below(2) == 0 {
             self.dirty.retain(|page| direct.contains(page));
@@ -258,7 +264,8 @@ impl Content {
     }
 }
 
-/// The pages that `count` bytes at `offset` touch: number, offset within it, and which of the bytes.
+/// Splits `count` bytes at `offset` into pages. Yields each page's number, the start offset within that page, and the
+/// matching range of the caller's buffer.
 fn spans(offset: u64, count: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {

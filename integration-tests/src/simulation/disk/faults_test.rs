@@ -1,4 +1,4 @@
-//! Each fault of a disk does what it says, to the process that uses it then.
+//! Tests that each simulated disk fault has its documented effect on the process that uses the disk.
 
 use std::rc::Rc;
 
@@ -9,7 +9,7 @@ use super::*;
 
 const FILE: &str = "/file";
 
-/// A machine, its disk as one process sees it, and an empty file there whose name is durable.
+/// Creates a machine, one process's handle to its disk, and an empty file whose directory entry is durable.
 fn machine_with_file() -> (Arc<Machine>, SimDisk, Box<dyn DiskFile>) {
     let machine = Machine::new("test", 1, Trace::new(false));
     let disk = machine.disk_of(&Incarnation::new("test", 1));

@@ -1,4 +1,4 @@
-//! The names on a disk: as programs see them, and which of their changes a power loss may undo.
+//! The directory entries of a simulated disk: their current state, and the changes that a power failure may undo.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,33 +11,34 @@ use parking_lot::Mutex;
 
 use super::content::Content;
 
-/// A file, whatever it is called.
+/// A file's content, shared by all hard links to it.
 pub(super) type Inode = Arc<Mutex<Content>>;
 
-/// What a name stands for.
+/// The target of a directory entry.
 #[derive(Debug, Clone)]
 pub(super) enum Entry {
     /// A file.
     File(Inode),
-    /// A folder.
+    /// A directory.
     Folder,
 }
 
-/// A folder's names.
+/// A directory's entries, by name.
 pub(super) type Folder = BTreeMap<String, Entry>;
 
-/// A change of a name that is not durable yet.
+/// A change to a directory entry that is not durable yet.
 #[derive(Debug)]
 struct Change {
     folder: PathBuf,
     name: String,
-    /// `None`: removed.
+    /// The new entry, or `None` if the name was removed.
     entry: Option<Entry>,
-    /// The new name that a removal belongs to: a rename may leave both names, and never neither.
+    /// If this removal is half of a rename, the destination directory and name. After a power failure both names may
+    /// exist, but at least one does.
     renamed_to: Option<(PathBuf, String)>,
 }
 
-/// The folders of a disk.
+/// The directory tree of a disk.
 #[derive(Debug, Default)]
 pub(super) struct Names {
     folders: BTreeMap<PathBuf, Folder>,
@@ -46,12 +47,12 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// The names in the folder at `path`.
+    /// Returns the entries of the directory at `path`.
     pub(super) fn folder(&self, path: &Path) -> io::Result<&Folder> {
         self.folders.get(path).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// Every folder.
+    /// Returns every directory with its path.
     pub(super) fn folders(&self) -> impl Iterator<Item = (&PathBuf, &Folder)> {
         self.folders.iter()
     }
@@ -60,7 +61,7 @@ impl Names {
         self.folders.get(path.parent()?)?.get(&*path.file_name()?.to_string_lossy())
     }
 
-    /// Gives `entry` the name `path`; its folder exists.
+    /// Stores `entry` at `path`. The parent directory must exist.
     pub(super) fn set(&mut self, path: &Path, entry: Entry) -> io::Result<()> {
         let (folder, name) = split(path).ok_or(io::ErrorKind::InvalidInput)?;
         let names = self.folders.get_mut(&folder).ok_or(io::ErrorKind::NotFound)?;
@@ -69,12 +70,12 @@ impl Names {
         Ok(())
     }
 
-    /// Takes the name `path` away.
+    /// Removes the directory entry at `path`.
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
         self.take(path, None).map(drop)
     }
 
-    /// Moves a name.
+    /// Renames a file. Renaming a directory is not supported.
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let target = split(to).ok_or(io::ErrorKind::InvalidInput)?;
         self.folder(&target.0)?;
@@ -84,14 +85,14 @@ impl Names {
             None => return Err(io::ErrorKind::NotFound.into()),
         }
         let entry = self.take(from, Some(target))?;
-        // The new name first: a power loss between the two must find one of them.
+        // Queue the new name before the removal, so that a power failure between the two leaves at least one name.
         let removal = self.pending.pop();
         self.set(to, entry)?;
         self.pending.extend(removal);
         Ok(())
     }
 
-    /// Gives a file a second name.
+    /// Creates a hard link to a file.
     pub(super) fn link(&mut self, original: &Path, link: &Path) -> io::Result<()> {
         let entry = match self.get(original) {
             Some(entry @ Entry::File(_)) => entry.clone(),
@@ -112,7 +113,7 @@ impl Names {
         Ok(entry)
     }
 
-    /// Makes a folder and those above it.
+    /// Creates a directory and its missing ancestors.
     pub(super) fn create_folders(&mut self, path: &Path) -> io::Result<()> {
         for folder in path.ancestors().collect::<Vec<_>>().into_iter().rev() {
             if !self.folders.contains_key(folder) {
@@ -129,7 +130,7 @@ impl Names {
         Ok(())
     }
 
-    /// Removes a folder with all below it.
+    /// Removes a directory recursively.
     pub(super) fn remove_folders(&mut self, path: &Path) -> io::Result<()> {
         self.folder(path)?;
         self.remove(path)?;
@@ -137,7 +138,7 @@ impl Names {
         Ok(())
     }
 
-    /// Makes the names in a folder durable. A rename out of it takes its new name along.
+    /// Makes a directory's entries durable. For a file that was renamed out of it, the new name becomes durable too.
     pub(super) fn sync(&mut self, path: &Path) -> io::Result<()> {
         self.folder(path)?;
         let renamed: Vec<_> = self.pending.iter().filter(|change| change.folder == path).collect();
@@ -145,7 +146,7 @@ impl Names {
             renamed.iter().filter_map(|change| change.renamed_to.clone()).collect();
         let mut left = Vec::new();
         for change in std::mem::take(&mut self.pending) {
-            // That name may have been given up again since, which is a change of its own.
+            // Commit only the creation of the new name. A later removal of that name is a separate change.
             let moved = change.entry.is_some()
                 && renamed.iter().any(|(to, name)| *to == change.folder && *name == change.name);
             if change.folder == path || moved {
@@ -158,15 +159,16 @@ impl Names {
         Ok(())
     }
 
-    /// Loses power: of the changes that are not durable some are undone.
+    /// Simulates a power failure, which undoes a random subset of the changes that are not durable.
     pub(super) fn lose_power(&mut self, chance: &SeededRandom) {
         let mut kept_names = Vec::new();
-        let fate = chance.below(3); // Nothing, everything, or each by itself.
+        let fate = chance.below(3); // 0: keep nothing, 1: keep everything, 2: decide per change.
         for change in std::mem::take(&mut self.pending) {
             let key = (change.folder.clone(), change.name.clone());
             let is_drawn = fate == 1 || (fate == 2 && chance.below(2) == 0);
             let stays = match &change.renamed_to {
-                // Within a folder a rename is one change; across two, its new name is never the one that is lost.
+                // A rename within one directory is atomic. Across directories, the removal of the old name survives
+                // only if the new name does.
                 Some(to) if to.0 == change.folder => kept_names.contains(to),
                 Some(to) => kept_names.contains(to) && is_drawn,
                 None => is_drawn,
@@ -177,7 +179,7 @@ impl Names {
             }
         }
         self.folders = self.durable.clone();
-        // A folder whose own name was lost is gone with all that is below it.
+        // If a directory's own entry was lost, its whole subtree is lost.
         let named: Vec<PathBuf> = self.folders.keys().cloned().collect();
         for folder in named {
             let is_there = |folder: &Path| {
@@ -200,7 +202,7 @@ fn commit(durable: &mut BTreeMap<PathBuf, Folder>, change: Change) {
         durable.entry(change.folder).or_default().insert(change.name, entry);
     } else {
         durable.entry(change.folder).or_default().remove(&change.name);
-        // Paths are ordered by their components: what is below it comes right behind it.
+        // Paths sort by component, so a directory's descendants directly follow it.
         let folders = durable
             .range::<Path, _>((Bound::Included(path.as_path()), Bound::Unbounded))
             .map(|(folder, _)| folder);
@@ -211,7 +213,7 @@ fn commit(durable: &mut BTreeMap<PathBuf, Folder>, change: Change) {
     }
 }
 
-/// A path's folder and name; `None` for the root.
+/// Splits `path` into its parent directory and its name. Returns `None` for the root.
 pub(super) fn split(path: &Path) -> Option<(PathBuf, String)> {
     let name = path.file_name()?.to_string_lossy().into_owned();
     Some((path.parent()?.to_owned(), name))

@@ -1,37 +1,37 @@
-//! A file as the simulator looks at it from outside, in place.
+//! A read-only view through which the simulator inspects a file without copying it.
 
 use std::path::{Path, PathBuf};
 
 use super::content::Content;
 
-/// One name of a file, and its bytes.
+/// A view of one directory entry and the content of its file.
 #[derive(Debug)]
 pub struct Seen<'a> {
-    /// Within its folder.
+    /// The file's name within its directory.
     pub name: &'a str,
     pub(super) folder: &'a Path,
     pub(super) content: &'a Content,
 }
 
 impl Seen<'_> {
-    /// Where it is.
+    /// Returns the file's full path.
     pub fn path(&self) -> PathBuf {
         self.folder.join(self.name)
     }
 
-    /// What all names of the file have in common, and what changes with its bytes.
+    /// Returns the file's id, which all hard links to it share, and a version that changes whenever its bytes do.
     pub fn version(&self) -> (u64, u64) {
         (self.content.id, self.content.version)
     }
 
-    /// Its first `length` bytes, or all if it is shorter.
+    /// Returns the first `length` bytes, or the whole file if it is shorter.
     pub fn bytes(&self, length: u64) -> Vec<u8> {
         let mut bytes = vec![0; length.min(self.content.len()) as usize];
         self.content.read(&mut bytes, 0);
         bytes
     }
 
-    /// Whether a power loss would change nothing of its first `length` bytes.
+    /// Returns whether the first `length` bytes would survive a power failure unchanged.
     pub fn is_durable(&self, length: u64) -> bool {
         self.content.is_durable_to(length)
     }

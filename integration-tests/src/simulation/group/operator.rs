@@ -1,7 +1,7 @@
-//! An administrator who changes the group's membership while faults are injected and clients work.
+//! Simulates an administrator who changes the group's membership while faults are injected and clients work.
 //!
-//! A group survives the loss of one member's metadata at a time. Wipes and rot therefore happen here, and only while
-//! all members vote and no earlier damage remains.
+//! A group survives the loss of only one member's metadata at a time. Disk wipes and bit rot are therefore injected
+//! here, and only while all members are voters and no earlier damage remains.
 
 use std::time::Duration;
 
@@ -19,13 +19,14 @@ use crate::simulation::{Violation, metadata_rot};
 
 /// The machine from which the operator works.
 pub const MACHINE: &str = "op";
-/// Most bits that rot at once. Much of a small store is free pages, where rot has no effect.
+/// The maximum number of bits flipped in one injection. Much of a small store is free pages, where a flip has no
+/// effect.
 const ROT_BITS_MAX: u64 = 24;
 
-/// Operates the group until the faults end, and finishes the change that is in progress then.
+/// Makes random administrative changes to the group until the faults end, and then finishes the change in progress.
 ///
 /// # Errors
-/// If a member cannot be removed even after the faults have ended.
+/// Fails if a member cannot be removed even after the faults have ended.
 pub async fn run(world: &World) -> Result<(), Violation> {
     let Some(group) = world.settings.group else { return Ok(()) };
     let deadline = world.now() + world.settings.trouble + HEALING_MAX;
@@ -46,7 +47,8 @@ pub async fn run(world: &World) -> Result<(), Violation> {
         }
         operator.perform(pick(&operator.chance, &mix)).await?;
     }
-    // The rot stays. A restart lets the member find it now, and not while the cluster is verified.
+    // The bit rot is never undone. Restart the member so that it detects the damage now, and not during the final
+    // verification.
     if let Some(number) = world.group.damaged.get() {
         world.kill(world.settings.server_of(number), false, Duration::ZERO);
     }
@@ -140,7 +142,8 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Removes a member and wipes its machine. Either its disk is lost first, or it runs on for a while afterwards.
+    /// Removes a member and wipes its disk. At random, the disk is wiped before the removal, or the namenode keeps
+    /// running for a while after it.
     async fn remove(&mut self, number: usize) -> Result<(), Violation> {
         let is_lost = self.chance.below(3) == 0;
         if is_lost {
@@ -174,7 +177,7 @@ impl Operator<'_> {
         self.world.wipe(self.world.settings.server_of(number));
     }
 
-    /// Flips bits in a member's store or log. Nobody repairs them.
+    /// Flips bits in a member's store or log. The simulator never undoes this damage.
     fn damage(&self, number: usize) {
         let (world, chance) = (self.world, &self.chance);
         let server = world.settings.server_of(number);
@@ -185,7 +188,8 @@ impl Operator<'_> {
         for _ in 0..=chance.below(ROT_BITS_MAX) {
             world.servers.borrow()[server].machine.rot(path, chance);
         }
-        // A running namenode has so small a store in its cache, where only the scrub meets the rot.
+        // The store is so small that a running namenode caches all of it, and only the scrubber would read the flipped
+        // bits. So usually force a restart.
         if chance.below(3) > 0 {
             world.kill(server, false, Duration::ZERO);
         }

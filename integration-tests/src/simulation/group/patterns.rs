@@ -1,6 +1,7 @@
-//! Faults that are aimed at a group's weak moments, which independent random faults rarely hit.
+//! Fault patterns that target the critical moments of a namenode group, which independent random faults rarely hit.
 //!
-//! One pattern runs at a time, on top of the general [`schedule`](crate::simulation::schedule), and then undoes itself.
+//! One pattern runs at a time, in addition to the general [`schedule`](crate::simulation::schedule), and then reverts
+//! its faults.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -52,7 +53,7 @@ pub enum Pattern {
 }
 
 impl Pattern {
-    /// All patterns.
+    /// All fault patterns.
     pub const ALL: [Self; 14] = [
         Self::LoseLeader,
         Self::PowerOfMembers,
@@ -70,12 +71,13 @@ impl Pattern {
         Self::Damage,
     ];
 
-    /// Whether the [`operator`](super::operator) performs it, concurrently with the other patterns.
+    /// Returns whether the [`operator`](super::operator) performs this pattern. Such patterns run concurrently with the
+    /// others.
     pub(super) fn is_operators(self) -> bool {
         matches!(self, Self::Handover | Self::Replace | Self::Resize | Self::Damage)
     }
 
-    /// The patterns of a run: the forced one, or a random subset.
+    /// Returns the patterns of a run: the one that the options force, or else a random subset.
     pub(super) fn mix(world: &World) -> Vec<Self> {
         let chance = world.chance("pattern mix");
         match world.settings.group.map(|group| group.pattern) {
@@ -86,7 +88,7 @@ impl Pattern {
     }
 }
 
-/// Injects patterns for as long as the settings say.
+/// Injects fault patterns until the run's fault phase ends.
 pub async fn run(world: &World) {
     let mut mix = Pattern::mix(world);
     mix.retain(|pattern| !pattern.is_operators());
@@ -140,7 +142,8 @@ impl Injector<'_> {
                     self.freeze(leader, self.between(3000, 5000)).await;
                     sleep(self.between(0, 2000)).await;
                 };
-                // After an uncommitted change, all responses wait for a commit, even without a quorum check.
+                // Usually keep writers away from the stale leader. After an uncommitted change, all of its responses
+                // wait for a commit, which would hide a missing quorum check.
                 let has_writers = chance.below(4) == 0;
                 self.partition(self.around_leader(leader, has_writers), stale).await;
             }
@@ -177,21 +180,22 @@ impl Injector<'_> {
         self.world.kill(self.world.settings.server_of(number), loses_power, down);
     }
 
-    /// The voters return while their term may still be contested.
+    /// Kills the leader, and then cuts the power of members right after they vote. They restart while the election may
+    /// still be undecided.
     async fn cut_power_after_votes(&self, leader: usize) {
         self.kill(leader, false, self.between(500, 2500));
         for _ in 0..=self.chance.below(3) {
             let next = timeout(ELECTION_WAIT, self.world.group.next_voter()).await;
             let Ok(voter) = next else { return };
             if self.chance.below(2) == 0 {
-                sleep(self.between(1, 3)).await; // The vote arrives.
+                sleep(self.between(1, 3)).await; // Give the vote time to arrive.
             }
             self.world.trace.met(Fault::PowerLossAfterVote);
             self.kill(voter, true, Duration::ZERO);
         }
     }
 
-    /// Pauses a process like `SIGSTOP`: its threads and its connections stand still, and its clock goes on.
+    /// Pauses a namenode like `SIGSTOP`: its threads and connections stop, while its clock keeps running.
     async fn freeze(&self, number: usize, time: Duration) {
         let name = namenode_name(number);
         self.world.trace.line(&name, format_args!("is frozen for {time:?}"));
@@ -220,8 +224,8 @@ impl Injector<'_> {
         world.servers.borrow()[server].machine.set_faults(Faults::default());
     }
 
-    /// The links between the leader's side and the majority. The leader keeps a reading client. If it `has_writers`,
-    /// the other clients and the datanodes are on either side or reach both.
+    /// Returns the links to cut to separate the leader from the majority. One reading client stays on the leader's
+    /// side. With `has_writers`, each other client and datanode is on a random side or reaches both.
     fn around_leader(&self, leader: usize, has_writers: bool) -> Links {
         let mut majority = self.world.enabled_namenodes();
         majority.retain(|number| *number != leader);

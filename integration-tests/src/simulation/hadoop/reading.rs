@@ -15,10 +15,10 @@ use crate::simulation::{Violation, streaming};
 const VISIBLE: &str = "what is flushed is seen";
 const WRITTEN: &str = "what is read was written";
 
-/// What a reader found. It agrees with the oracle.
+/// The result of a read, after it has passed the oracle's check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Found {
-    /// A file, of which every byte was read.
+    /// The file exists, and every byte of it was read.
     File(Seen),
     Absent,
     /// The file could not be opened or read.
@@ -26,7 +26,7 @@ pub(super) enum Found {
 }
 
 impl Actor<'_> {
-    /// Reads one of the latest Hadoop files, a native stream, or a file in a home.
+    /// Reads one of the latest Hadoop files, a natively streamed file, or a file in a client's home directory.
     pub(super) async fn read_any(&self, client: &Client) -> Result<(), Violation> {
         let files = self.world.hadoop.files.borrow().len();
         match self.chance.below(4) {
@@ -43,7 +43,7 @@ impl Actor<'_> {
         }
     }
 
-    /// Reads a Hadoop file over either protocol.
+    /// Reads a Hadoop file, randomly with the native client or the Hadoop client.
     pub(super) async fn read(&self, client: &Client, file: usize) -> Result<Found, Violation> {
         if self.one_in(2) {
             return self.read_natively(file).await;
@@ -102,7 +102,8 @@ impl Actor<'_> {
         let expected = expected.map_err(|what| broken(VISIBLE, &path, what))?;
         let (Some(reader), Some(seen)) = (reader, seen) else { return Ok(Found::Absent) };
         if seen.is_closed {
-            // Known blocks may rot. A partial one must not while an append could leave it with a single replica.
+            // Register the blocks with the oracle, which makes them eligible for bit flips. Exclude a partial last
+            // block during the faults, because an append could leave it with a single replica.
             let block_bytes = reader.status().block_bytes;
             let partial =
                 if self.world.is_troubled.get() { seen.length % block_bytes as usize } else { 0 };
@@ -125,7 +126,7 @@ impl Actor<'_> {
         self.native.borrow().clone()
     }
 
-    /// Native files in homes have exactly one of the contents that were written.
+    /// Reads a native file from a home directory, and checks that it equals one of the contents that were written.
     async fn read_home(&self, client: &Client) -> Result<(), Violation> {
         let owner = self.chance.below(self.world.settings.clients as u64) as usize;
         let path = format!("{}/f{}", home(owner), self.chance.below(4));

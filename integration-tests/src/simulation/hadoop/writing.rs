@@ -1,4 +1,4 @@
-//! Hadoop writers. Each file has one of them, which stops using it once the outcome of an open is unknown.
+//! Hadoop writers. Each file has one writer, which stops using the file if an open has an unknown outcome.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -16,15 +16,15 @@ use crate::simulation::Violation;
 use crate::simulation::oracle::content::{ContentId, bytes_of};
 use crate::simulation::settings::pick;
 
-/// Sizes at the boundaries of chunks, packets, groups and blocks.
+/// Write sizes around the boundaries of Hadoop checksum chunks, packets, 64 KiB hash groups and blocks.
 const SIZES: [u64; 10] = [0, 1, 511, 512, 513, 64_512, 65_535, 65_536, 65_537, 131_072];
-/// Longer than the timeouts of datanodes and the hard limit of leases.
+/// A writer's pause that exceeds both the datanode timeouts and the hard lease limit.
 const LONG_PAUSE: Duration = Duration::from_secs(22);
 const APPLIES_ONCE: &str = "a retried call applies once";
 const ONE_WRITER: &str = "one writer";
 const HEALTHY: &str = "a healthy cluster takes files";
 
-/// A file that is being written, with its writer's view for the oracle.
+/// A file that is being written, together with its write session in the oracle.
 struct OpenFile<'a> {
     file: usize,
     path: String,
@@ -77,7 +77,7 @@ impl Actor<'_> {
         Ok(Some(OpenFile { file, path, writer, session }))
     }
 
-    /// Opens a file that this actor knows to be closed.
+    /// Opens a file for appending. The caller must know that the file is closed.
     async fn append<'a>(
         &self,
         client: &'a Client,
@@ -123,7 +123,8 @@ impl Actor<'_> {
         Ok(self.expect_closed(client, file).await?.map(|(seen, _)| seen))
     }
 
-    /// Writes and flushes, and then closes the file, leaves it or loses it. Returns whether it is known to be closed.
+    /// Writes and flushes, and then closes the file, abandons it, or has its lease taken away. Returns whether the file
+    /// is known to be closed.
     async fn write_and_end(
         &self,
         client: &Client,
@@ -169,7 +170,7 @@ impl Actor<'_> {
                 self.flush(open, roll < 2).await?;
             }
             if roll == 2 {
-                // A sync without new data.
+                // Also test a sync that has no new data.
                 self.flush(open, true).await?;
             }
             let pause_ms = pick(&self.chance, &[0, 0, 0, 0, 100, 700, 1500, 5000]);
@@ -214,14 +215,16 @@ impl Actor<'_> {
         Ok(())
     }
 
-    /// A failed sync of a disk drops flushed bytes, like a power failure.
+    /// Tells the oracles that flushed data may be lost if a disk sync may have failed. Such a failure drops unsynced
+    /// bytes, like a power failure.
     fn may_flush(&self) {
         if self.world.drops_memory.get() {
             self.world.lose_memory();
         }
     }
 
-    /// Takes the lease from a writer that is still alive. It must not be able to flush anything new.
+    /// Recovers the lease of a writer that is still alive, and checks that the writer cannot flush any new data
+    /// afterwards.
     async fn fence(&self, client: &Client, open: OpenFile<'_>) -> Result<bool, Violation> {
         let OpenFile { file, path, mut writer, .. } = open;
         let (recovered, idled) = while_idle(&mut writer, self.recover(client, file)).await;
@@ -238,7 +241,7 @@ impl Actor<'_> {
         }
     }
 
-    /// Tolerates the errors of a step, except those that a second execution of it would cause.
+    /// Tolerates the errors of a step, except those that indicate that a retry executed the step twice.
     fn once<T>(
         &self,
         path: &str,
@@ -254,7 +257,8 @@ impl Actor<'_> {
         }
     }
 
-    /// Creates a file, renames it twice and deletes it. Each call succeeds only the first time that it is executed.
+    /// Creates a file, renames it twice and deletes it. Each call would fail if it were executed twice, so this tests
+    /// the retry cache.
     pub(super) async fn change_names(&self, client: &Client) -> Result<(), Violation> {
         let number = self.world.hadoop.next_number();
         let [first, second, third] = ["a", "b", "c"].map(|name| format!("/hadoop/{name}{number}"));

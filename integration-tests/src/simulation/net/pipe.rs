@@ -1,4 +1,4 @@
-//! One direction of a connection.
+//! One direction of a simulated connection.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -13,10 +13,10 @@ use tokio::time::Instant;
 use super::Network;
 use crate::simulation::process::Incarnation;
 
-/// Bytes under way; beyond that a writer waits, as for a socket's buffers.
+/// The maximum number of bytes in transit. Beyond this a writer blocks, as with a full socket buffer.
 const ROOM_BYTES: usize = 256 << 10;
 
-/// See the module.
+/// Carries the bytes of one direction of a connection, with simulated latency.
 #[derive(Debug)]
 pub(super) struct Pipe {
     network: Arc<Network>,
@@ -32,7 +32,7 @@ struct State {
     bytes: usize,
     closed: bool,
     reset: bool,
-    /// One end has lost power: nothing arrives, and nobody says so.
+    /// Whether one end has lost power. Nothing is delivered then, and neither end gets an error.
     silent: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -44,13 +44,13 @@ struct Piece {
     bytes: Bytes,
 }
 
-/// What a reader is to do.
+/// The result of polling a pipe for data.
 pub(super) enum Next {
-    /// It has read something, or the end, or an error.
+    /// The read has finished with data, the end of the stream, or an error.
     Done(io::Result<()>),
-    /// Wait until then.
+    /// The next data arrives at this time.
     Until(Instant),
-    /// Wait to be woken.
+    /// No data is due. The reader must wait until it is woken.
     Wait,
 }
 
@@ -64,7 +64,7 @@ impl Pipe {
         Arc::new(Self { network, from, to, label, state: Mutex::default() })
     }
 
-    /// Breaks the connection off: both ends get an error.
+    /// Resets the pipe: data in transit is discarded, and both ends get an error.
     pub(super) fn reset(&self) {
         let mut state = self.state.lock();
         state.reset = true;
@@ -74,12 +74,12 @@ impl Pipe {
         self.wake();
     }
 
-    /// One end has lost power.
+    /// Stops all delivery without an error, because one end has lost power.
     pub(super) fn silence(&self) {
         self.state.lock().silent = true;
     }
 
-    /// Lets both ends look again.
+    /// Wakes the waiting reader and writer.
     pub(super) fn wake(&self) {
         let (reader, writer) = {
             let mut state = self.state.lock();
@@ -88,13 +88,13 @@ impl Pipe {
         [reader, writer].into_iter().flatten().for_each(Waker::wake);
     }
 
-    /// The sender sends no more.
+    /// Closes the sending side. The reader gets the end of the stream after the remaining data.
     pub(super) fn close(&self) {
         self.state.lock().closed = true;
         self.wake();
     }
 
-    /// The receiver has gone: whoever sends gets an error.
+    /// Closes the receiving side, so that further writes fail.
     pub(super) fn abandon(&self) {
         let is_over = {
             let state = self.state.lock();
@@ -105,7 +105,7 @@ impl Pipe {
         }
     }
 
-    /// Copies what has arrived into `buffer`. With `peeks`, the next read gets the same bytes.
+    /// Copies the data that has arrived into `buffer`. With `peeks`, the data is not consumed.
     pub(super) fn read(
         &self,
         context: &mut Context<'_>,
@@ -156,7 +156,7 @@ impl Pipe {
             self.network.trace.line("net", format_args!("resets {}", self.label));
             self.reset();
         }
-        // A blocked link delays what is sent too, by what it takes once it heals.
+        // On a blocked link, queue the data with no latency. It is held back until the link heals.
         let latency = self.network.latency(self.from.name(), self.to.name()).unwrap_or_default();
         let mut state = self.state.lock();
         if state.reset || state.closed {
@@ -167,7 +167,7 @@ impl Pipe {
             state.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
-        // In order, however long each takes.
+        // Preserve the order: data never arrives before the previous write, whatever its own latency.
         let before = state.pieces.back().map(|piece| piece.arrives);
         let arrives = (Instant::now() + latency).max(before.unwrap_or_else(Instant::now));
         let bytes = Bytes::copy_from_slice(&bytes[..count]);

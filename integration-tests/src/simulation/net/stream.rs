@@ -1,4 +1,4 @@
-//! A connection as a program has it.
+//! The byte stream through which a process uses a simulated connection.
 
 use std::future::poll_fn;
 use std::io;
@@ -12,7 +12,7 @@ use tokio::time::{Sleep, sleep_until};
 
 use super::pipe::{Next, Pipe};
 
-/// See the module.
+/// One end of a simulated connection, made of an incoming and an outgoing pipe.
 #[derive(Debug)]
 pub(super) struct SimStream {
     read: ReadHalf,

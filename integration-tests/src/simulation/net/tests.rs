@@ -1,4 +1,4 @@
-//! Each fault of the network does what it says, to the connections that it says.
+//! Tests that each simulated network fault has its documented effect, on the right connections.
 
 use doldam_runtime::net::{BoxReadHalf, BoxWriteHalf};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -6,16 +6,16 @@ use tokio::time::{Instant, timeout};
 
 use super::*;
 
-/// Longer than anything takes that is not held up.
+/// A timeout that expires only if the traffic is blocked.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// A connection from machine `a` to machine `b`.
+/// Both ends of a test connection from machine `a` to machine `b`.
 struct Link {
     near_in: BoxReadHalf,
     near_out: BoxWriteHalf,
     far_in: BoxReadHalf,
     far_out: BoxWriteHalf,
-    /// The process on `b`.
+    /// The process on machine `b`.
     far: Arc<Incarnation>,
 }
 
@@ -33,7 +33,7 @@ async fn connect(network: &Arc<Network>) -> Link {
     Link { near_in, near_out, far_in, far_out, far }
 }
 
-/// The next byte, or what comes in its place.
+/// Reads the next byte, or returns the kind of the error or timeout.
 async fn read(half: &mut BoxReadHalf) -> Result<u8, ErrorKind> {
     let read = timeout(TIMEOUT, half.read_u8()).await;
     read.unwrap_or(Err(ErrorKind::TimedOut.into())).map_err(|error| error.kind())
@@ -96,7 +96,7 @@ async fn a_slow_machine_is_late_with_what_it_sends_and_what_it_gets_until_all_he
     }
 }
 
-/// When the next byte arrives at `b`.
+/// Waits for the next byte to arrive at machine `b`, and returns the time of arrival.
 async fn arrival(link: &mut Link) -> Instant {
     assert_eq!(read(&mut link.far_in).await, Ok(b'x'));
     Instant::now()

@@ -1,34 +1,36 @@
-//! Contents of files, made from a number: whoever reads them again can check every byte.
+//! File contents that are generated from an id, so that a reader can verify every byte.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Names a content that was written at most once.
+/// Identifies a file content. Each write uses a new id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ContentId(pub u64);
 
-/// What is known of a content.
+/// The oracle's record of one file content.
 #[derive(Debug, Clone)]
 pub struct Facts {
-    /// In bytes.
+    /// The length in bytes.
     pub length: u64,
-    /// What `b3sum` prints.
+    /// The BLAKE3 hash of the whole content, as `b3sum` prints it.
     pub digest: blake3::Hash,
-    /// Bytes of each block but the last.
+    /// The block size. Only the last block may be shorter.
     pub block_bytes: u64,
-    /// Of the bytes of each block.
+    /// The hash of each block's bytes.
     pub blocks: Vec<blake3::Hash>,
-    /// When the close of its file was acknowledged, if it was.
+    /// The simulated time at which closing the file was acknowledged, if it was.
     pub acknowledged: Option<Duration>,
-    /// Whether its writer asked for a promise that a power loss may break for a while.
+    /// Whether the file was written with a weak durability level, so that a power failure shortly afterwards may lose
+    /// it.
     pub volatile: bool,
-    /// A power loss came in that while: its blocks may be gone.
+    /// Whether a power failure occurred before the content was guaranteed to be durable, so that its blocks may be
+    /// lost.
     pub may_be_lost: bool,
-    /// What it was joined of; nothing if it was written.
+    /// The contents that were concatenated to form this one. Empty if it was written directly.
     parts: Vec<ContentId>,
 }
 
-/// Every content there ever was.
+/// All file contents that were generated in a run.
 #[derive(Debug, Default)]
 pub struct Contents {
     facts: BTreeMap<ContentId, Facts>,
@@ -36,7 +38,7 @@ pub struct Contents {
     block_hashes: BTreeSet<[u8; 32]>,
 }
 
-/// The bytes of a content that was written.
+/// Generates the bytes of a directly written content from its id.
 pub fn bytes_of(id: ContentId, length: u64) -> Vec<u8> {
     let mut bytes = vec![0; length as usize];
     blake3::Hasher::new().update(&id.0.to_le_bytes()).finalize_xof().fill(&mut bytes);
@@ -44,20 +46,20 @@ pub fn bytes_of(id: ContentId, length: u64) -> Vec<u8> {
 }
 
 impl Contents {
-    /// A new content; its bytes are [`bytes_of`] it.
+    /// Registers a new content and returns its id. [`bytes_of`] generates its bytes.
     pub fn add(&mut self, length: u64, block_bytes: u64, volatile: bool) -> ContentId {
         let id = self.next_id();
         self.insert(id, &bytes_of(id, length), (block_bytes, volatile), Vec::new())
     }
 
-    /// The content of `target` with that of `source` behind it, cut into blocks and kept as `target` was.
+    /// Registers the concatenation of `target` and `source`, with the block size and durability of `target`.
     pub fn join(&mut self, target: ContentId, source: ContentId) -> ContentId {
         let bytes = [self.bytes(target), self.bytes(source)].concat();
         let Facts { block_bytes, volatile, may_be_lost, .. } = *self.get(target);
         let parts = vec![target, source];
         let joined = self.insert(self.next_id(), &bytes, (block_bytes, volatile), parts);
         if let Some(facts) = self.facts.get_mut(&joined) {
-            // Its full blocks stay, and are not looked at.
+            // Concatenation keeps the target's full blocks without reading them, so they may already be lost.
             facts.may_be_lost |= may_be_lost;
         }
         joined
@@ -76,7 +78,7 @@ impl Contents {
     ) -> ContentId {
         let digest = blake3::hash(bytes);
         if let Some(same) = self.by_digest.get(digest.as_bytes()) {
-            return *same; // Of no bytes there is only one.
+            return *same; // Identical contents, such as all empty files, share one id.
         }
         let blocks: Vec<_> = bytes.chunks(block_bytes as usize).map(blake3::hash).collect();
         self.block_hashes.extend(blocks.iter().map(|hash| *hash.as_bytes()));
@@ -95,15 +97,15 @@ impl Contents {
         id
     }
 
-    /// What is known of `id`.
+    /// Returns the record of content `id`.
     ///
     /// # Panics
-    /// If there is none.
+    /// Panics if `id` is not registered.
     pub fn get(&self, id: ContentId) -> &Facts {
         &self.facts[&id]
     }
 
-    /// All bytes of `id`.
+    /// Returns all bytes of content `id`.
     pub fn bytes(&self, id: ContentId) -> Vec<u8> {
         let facts = self.get(id);
         match &facts.parts[..] {
@@ -112,39 +114,42 @@ impl Contents {
         }
     }
 
-    /// Its bytes are being written once more: until that is acknowledged a power loss may take them.
+    /// Records that content `id` is being copied. If it has a weak durability level, a power failure may lose it until
+    /// the copy is acknowledged.
     pub fn copies(&mut self, id: ContentId) {
         if let Some(facts) = self.facts.get_mut(&id).filter(|facts| facts.volatile) {
             facts.acknowledged = None;
         }
     }
 
-    /// The close of its file was acknowledged.
+    /// Records that closing the file with content `id` was acknowledged at time `now`.
     pub fn acknowledge(&mut self, id: ContentId, now: Duration) {
         if let Some(facts) = self.facts.get_mut(&id) {
             facts.acknowledged = Some(now);
         }
     }
 
-    /// Some nodes lost power: what was promised for later than `window` after its acknowledgement may be lost.
+    /// Records a power failure. Contents with a weak durability level may be lost, unless they were acknowledged at
+    /// least `window` ago.
     pub fn power_lost(&mut self, now: Duration, window: Duration) {
         for facts in self.facts.values_mut().filter(|facts| facts.volatile) {
             facts.may_be_lost |= facts.acknowledged.is_none_or(|at| now < at + window);
         }
     }
 
-    /// The bytes of a file were written, block by block.
+    /// Registers the blocks of a file that holds `bytes` as written by a client, so that their replicas count as
+    /// intact.
     pub fn knows(&mut self, bytes: &[u8], block_bytes: u64) {
         let blocks = bytes.chunks(block_bytes as usize).map(blake3::hash);
         self.block_hashes.extend(blocks.map(|hash| *hash.as_bytes()));
     }
 
-    /// Whether a block was written with this hash.
+    /// Returns whether a client wrote a block with this hash.
     pub fn is_block(&self, hash: &blake3::Hash) -> bool {
         self.block_hashes.contains(hash.as_bytes())
     }
 
-    /// The content with this digest.
+    /// Returns the id of the content with this digest.
     pub fn find(&self, digest: &[u8; 32]) -> Option<ContentId> {
         self.by_digest.get(digest).copied()
     }

@@ -1,53 +1,55 @@
-//! Every state of a home that the answers so far allow.
+//! Tracks every state of a client's home directory that is consistent with the responses so far.
 //!
-//! A home has one client that changes it, one operation at a time. An answer narrows the states down; an operation
-//! whose outcome is unknown (the client died, or gave up waiting) may have happened or not, never in part, and never
-//! later: each state splits in two. When no state is left, a promise was broken.
+//! Only one client changes each home directory, one operation at a time. Each response narrows down the possible
+//! states. If the outcome of an operation is unknown, because the client died or timed out, each state splits in two:
+//! the operation was applied completely or not at all, and cannot take effect later. If no state is left, a guarantee
+//! was violated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::tree::{Change, Node, Tree, apply, children, is_folder, parent};
 
-/// States that are told apart; more are looked at before anything else is changed.
+/// The limit on possible states. Above it, the client only reads, which narrows them down, before it makes more
+/// changes.
 pub const STATES_MAX: usize = 32;
 
-/// What a client was told.
+/// The outcome of a change, as the client saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
-    /// It was done.
+    /// The change was applied.
     Done,
-    /// It was refused, for a reason that lies in the tree.
+    /// The change was refused because of the state of the namespace, such as a missing path.
     Refused,
-    /// It was not done, whatever the tree is.
+    /// The change was not applied, for a reason that is unrelated to the modelled namespace.
     Failed,
-    /// Nobody knows.
+    /// The change may or may not have been applied.
     Unknown,
 }
 
-/// See the module.
+/// The set of possible states of one client's home directory.
 #[derive(Debug, Clone)]
 pub struct History {
     states: Vec<Tree>,
-    /// What the client asked for and has no answer to.
+    /// The change that the client has requested and that has no response yet.
     asked: Option<Change>,
-    /// Where a write may be under way that nobody sees, since its client died: until its lease ends its directory
-    /// counts as one that is not empty.
+    /// Paths that may have an invisible, unfinished write, for example because the client died. Until the lease
+    /// expires, the parent directory counts as not empty.
     unfinished: BTreeSet<String>,
 }
 
 impl History {
-    /// An empty home.
+    /// Creates the history of an empty home directory.
     pub fn new(home: &str) -> Self {
         let states = vec![Tree::from([(home.to_owned(), Node::folder())])];
         Self { states, asked: None, unfinished: BTreeSet::new() }
     }
 
-    /// Every state that was possible at the last answer.
+    /// Returns every state that was possible after the last response.
     pub fn states(&self) -> &[Tree] {
         &self.states
     }
 
-    /// Every state that is possible now: what the client asked for may be done already.
+    /// Returns every state that is currently possible, including those in which the pending change has been applied.
     pub fn possible(&self) -> Vec<Tree> {
         let done = self.asked.iter().flat_map(|change| {
             self.states.iter().filter_map(move |state| apply(state, change).ok())
@@ -55,12 +57,12 @@ impl History {
         self.states.iter().cloned().chain(done).collect()
     }
 
-    /// The client asks for `change`.
+    /// Records that the client is requesting `change`.
     pub fn asks(&mut self, change: &Change) {
         self.asked = Some(change.clone());
     }
 
-    /// The state, if only one is possible.
+    /// Returns the state, if only one is possible.
     pub fn state(&self) -> Option<&Tree> {
         match &self.states[..] {
             [state] => Some(state),
@@ -68,10 +70,10 @@ impl History {
         }
     }
 
-    /// The client asked for `change` and got `answer`.
+    /// Updates the possible states after `change` ended with `answer`.
     ///
     /// # Errors
-    /// If no state allows that; says what was possible.
+    /// Fails if no state is consistent with that outcome. The message lists the states that were possible.
     pub fn changed(&mut self, change: &Change, answer: Answer) -> Result<(), String> {
         self.asked = None;
         self.note_unfinished(change, answer);
@@ -117,7 +119,7 @@ impl History {
         }
     }
 
-    /// Whether `change` may be refused because of a write that nobody sees.
+    /// Returns whether an unfinished write may cause `change` to be refused, by keeping a directory from being empty.
     fn refuses_unfinished(&self, change: &Change) -> bool {
         let directory = match change {
             Change::Delete { path, recursive: false }
@@ -128,20 +130,21 @@ impl History {
         self.unfinished.iter().any(|path| parent(path) == directory)
     }
 
-    /// The client saw `node` at `path`.
+    /// Keeps only the states in which `path` holds `node`, as the client observed.
     ///
     /// # Errors
-    /// If no state has it there.
+    /// Fails if no state matches.
     pub fn saw(&mut self, path: &str, node: Option<&Node>) -> Result<(), String> {
         let fits = |state: &&Tree| state.get(path) == node;
         let next = self.states.iter().filter(fits).cloned().collect();
         self.narrow(next, || format!("{path} was seen as {node:?}"))
     }
 
-    /// The client saw `names` in the directory at `path`; `None` if there was no directory.
+    /// Keeps only the states in which the directory `path` has exactly the entries `names`. `None` means that the
+    /// directory did not exist.
     ///
     /// # Errors
-    /// If no state has just these.
+    /// Fails if no state matches.
     pub fn listed(
         &mut self,
         path: &str,

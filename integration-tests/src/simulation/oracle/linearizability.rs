@@ -11,16 +11,16 @@ use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 
 use crate::simulation::Violation;
 
-/// The promise that the history is linearizable.
+/// The invariant that the history is linearizable.
 pub const LINEARIZABLE: &str = "operations on shared paths are linearizable";
-/// The promise that the checker reaches a verdict.
+/// The invariant that the checker finishes before its timeout.
 pub const CHECKED: &str = "the linearizability check finishes";
-/// The number of shared names.
+/// The number of subdirectory names that the clients share.
 pub const NAMES: usize = 3;
-/// Real time for the checker, which normally takes milliseconds.
+/// The checker's timeout, in real time. A check normally takes milliseconds.
 const CHECK_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// An operation on names, which are numbers below [`NAMES`].
+/// An operation on the shared subdirectories. Each is identified by a number below [`NAMES`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Request {
     /// Creates a directory.
@@ -33,20 +33,20 @@ pub enum Request {
     Set(usize, u64),
     /// Reads the attribute.
     Get(usize),
-    /// Looks whether a directory exists.
+    /// Checks whether a directory exists.
     Stat(usize),
     /// Lists the shared directory.
     List,
 }
 
 impl Request {
-    /// Whether it can change the state.
+    /// Returns whether the request can change the state.
     pub fn is_change(self) -> bool {
         !matches!(self, Self::Get(_) | Self::Stat(_) | Self::List)
     }
 }
 
-/// A definite outcome.
+/// The known outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Response {
     /// The change was made, or the directory exists.
@@ -57,11 +57,11 @@ pub enum Response {
     AlreadyExists,
     /// The attribute's value, or 0 if it is not set.
     Value(u64),
-    /// Which names exist.
+    /// For each name, whether the directory exists.
     Names([bool; NAMES]),
 }
 
-/// The attribute of each directory that exists.
+/// For each name, the directory's attribute value, or `None` if the directory does not exist.
 type State = [Option<u64>; NAMES];
 
 #[derive(Debug, Clone)]
@@ -135,12 +135,12 @@ impl SharedHistory {
         self.operations[number].op.1 = Some(response);
     }
 
-    /// The number of operations with a definite outcome.
+    /// Returns the number of operations with a known outcome.
     pub fn operations(&self) -> usize {
         self.operations.iter().filter(|operation| operation.op.1.is_some()).count()
     }
 
-    /// The number of changes without one. Each can double the checker's work.
+    /// Returns the number of changes with an unknown outcome. Each can double the checker's work.
     pub fn open_changes(&self) -> usize {
         self.operations.iter().filter(|it| it.op.1.is_none() && it.op.0.is_change()).count()
     }
@@ -148,15 +148,15 @@ impl SharedHistory {
     /// Checks the history. This starts threads, so it must not be called inside a simulation.
     ///
     /// # Errors
-    /// If the history is not linearizable, or the checker times out.
+    /// Fails if the history is not linearizable or the checker times out.
     pub fn check(&self) -> Result<(), Violation> {
         self.check_within(CHECK_TIMEOUT)
     }
 
-    /// Like [`check`](Self::check), with another timeout.
+    /// Like [`check`](Self::check), with a custom timeout.
     ///
     /// # Errors
-    /// If the history is not linearizable, or the checker times out.
+    /// Fails if the history is not linearizable or the checker times out.
     pub fn check_within(&self, timeout: Duration) -> Result<(), Violation> {
         match self.check_until(self.events, timeout) {
             CheckResult::Ok => Ok(()),
@@ -168,7 +168,7 @@ impl SharedHistory {
         }
     }
 
-    /// Checks the history as it was after `event`.
+    /// Checks the prefix of the history up to and including event number `event`.
     fn check_until(&self, event: i64, timeout: Duration) -> CheckResult {
         let mut prefix = self.operations.clone();
         for operation in prefix.iter_mut().filter(|operation| operation.return_time > event) {
@@ -179,7 +179,8 @@ impl SharedHistory {
         check_operations_timeout(&prefix, timeout)
     }
 
-    /// Names the first response that no order of the operations allows. The trace has each operation by its number.
+    /// Describes the first response that no order of the operations allows. Its operation number can be looked up in
+    /// the trace.
     fn explain(&self, timeout: Duration) -> String {
         let events: Vec<i64> = (0..=self.events).collect();
         let is_legal = |event: &i64| self.check_until(*event, timeout) != CheckResult::Illegal;

@@ -1,4 +1,4 @@
-//! What an operation does to the names below a client's home, as its documentation says.
+//! A reference model of the documented effect of each operation on a client's home directory.
 
 use std::collections::BTreeMap;
 
@@ -6,152 +6,152 @@ use doldam_client::DirectoryPolicy;
 
 use super::content::ContentId;
 
-/// Replicas of a new file for which neither its creator nor a directory chooses.
+/// The replication factor of a new file if neither its creator nor a directory default sets one.
 pub const REPLICATION: u32 = 3;
-/// Likewise its block size.
+/// The block size of a new file if neither its creator nor a directory default sets one.
 pub const BLOCK_BYTES: u64 = 64 << 10;
 
-/// What is at a path.
+/// A file or directory in the model.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Node {
-    /// A directory, with what is set for it.
+    /// A directory, with its policy, such as the defaults for new files.
     Folder(DirectoryPolicy),
     /// A file.
     File {
-        /// Its bytes.
+        /// The id of the file's content.
         content: ContentId,
-        /// Its wanted replicas.
+        /// The file's replication factor.
         replication: u32,
-        /// The time of its last change, if a client has set that since.
+        /// The modification time, if a client has set it explicitly since the last write.
         modified_ms: Option<u64>,
     },
 }
 
 impl Node {
-    /// A directory for which nothing is set.
+    /// Returns a directory with the default policy.
     pub fn folder() -> Self {
         Self::Folder(DirectoryPolicy::default())
     }
 
-    /// Whether it is a directory.
+    /// Returns whether this is a directory.
     pub fn is_dir(&self) -> bool {
         matches!(self, Self::Folder(_))
     }
 }
 
-/// Where the snapshots of a directory are read.
+/// The suffix that turns a directory's path into the path of its snapshot directory.
 pub const SNAPSHOT_DIR: &str = "/.snapshot";
 
-/// The names below a home, the home included, by path. A snapshot stands in it as what it shows, at the path where that
-/// is read; what is in the trash, below a name that [`Change::Trash`] gives it.
+/// A client's home directory and everything under it, by path. A snapshot's contents appear under its `.snapshot` path.
+/// An item in the trash appears under the name that [`Change::Trash`] gives it.
 pub type Tree = BTreeMap<String, Node>;
 
-/// A change that a client asks for.
+/// A namespace change that a client requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Makes a directory.
+    /// Creates a directory.
     Mkdir {
-        /// Where.
+        /// The path of the new directory.
         path: String,
     },
     /// Writes a file.
     Put {
-        /// Where.
+        /// The path of the file.
         path: String,
-        /// Its bytes.
+        /// The id of the content to write.
         content: ContentId,
-        /// Its wanted replicas; `None`: as its directory says.
+        /// The replication factor, or `None` to use the directory's default.
         replication: Option<u32>,
-        /// Whether a file there is replaced.
+        /// Whether to replace an existing file.
         overwrite: bool,
     },
-    /// Deletes.
+    /// Deletes a file or directory.
     Delete {
-        /// What.
+        /// The path to delete.
         path: String,
-        /// With all that is below.
+        /// Whether to delete a directory that is not empty.
         recursive: bool,
     },
-    /// Renames.
+    /// Renames a file or directory.
     Rename {
-        /// What.
+        /// The source path.
         from: String,
-        /// To what.
+        /// The destination path.
         to: String,
-        /// Whether what is there may be replaced.
+        /// Whether to replace an existing destination.
         replace: bool,
     },
-    /// Asks for another number of replicas.
+    /// Changes a file's replication factor.
     Replicate {
-        /// Of which file.
+        /// The path of the file.
         path: String,
-        /// How many.
+        /// The new replication factor.
         replication: u32,
     },
-    /// Says what new files below a directory are like.
+    /// Sets the defaults for new files under a directory.
     SetDefaults {
-        /// Which directory.
+        /// The path of the directory.
         path: String,
-        /// All that is set for it from then on.
+        /// The new policy, which replaces the directory's previous one entirely.
         defaults: DirectoryPolicy,
     },
-    /// Sets the time of the last change.
+    /// Sets the modification time.
     SetModified {
-        /// Of what.
+        /// The path of the file or directory.
         path: String,
-        /// To what.
+        /// The new modification time, in milliseconds since 1970.
         modified_ms: u64,
     },
-    /// Makes a snapshot.
+    /// Creates a snapshot.
     Snapshot {
-        /// Of which directory.
+        /// The directory to snapshot.
         path: String,
-        /// Under which name.
+        /// The snapshot's name.
         name: String,
     },
     /// Deletes a snapshot.
     DeleteSnapshot {
-        /// Of which directory.
+        /// The directory that has the snapshot.
         path: String,
-        /// Its name.
+        /// The snapshot's name.
         name: String,
     },
     /// Copies a file.
     Copy {
-        /// Which.
+        /// The source path.
         from: String,
-        /// To where.
+        /// The destination path.
         to: String,
-        /// Whether a file there is replaced.
+        /// Whether to replace an existing file.
         overwrite: bool,
     },
-    /// Appends one file to another, and deletes it.
+    /// Appends the source file to the target file, and deletes the source.
     Concat {
-        /// What grows.
+        /// The file to append to.
         target: String,
-        /// What goes.
+        /// The file that is appended and then deleted.
         source: String,
-        /// The bytes of both.
+        /// The id of the concatenated content.
         joined: ContentId,
     },
-    /// Moves something to the trash.
+    /// Moves a file or directory to the trash.
     Trash {
-        /// What.
+        /// The path to move to the trash.
         path: String,
-        /// With all that is below.
+        /// Whether to move a directory that is not empty.
         recursive: bool,
-        /// Its path in the tree from then on.
+        /// The name under which the model tracks the item in the trash.
         to: String,
     },
-    /// Notes something about a file or directory that names and bytes do not show.
+    /// Changes an extended attribute or the permissions of a path. The tree does not model either.
     Note {
-        /// Which.
+        /// The path of the file or directory.
         path: String,
     },
 }
 
 impl Change {
-    /// What it would change: nothing of that can be in a snapshot.
+    /// Returns the paths that this change modifies. None of them may be inside a snapshot.
     fn paths(&self) -> Vec<&str> {
         match self {
             Self::Rename { from, to, .. } => vec![from, to],
@@ -171,14 +171,14 @@ impl Change {
     }
 }
 
-/// The documentation says that this is refused.
+/// The error for a change that the documentation says must be refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Refused;
 
-/// The tree after `change`.
+/// Returns the tree that results from applying `change`.
 ///
 /// # Errors
-/// If it is refused; nothing has changed then.
+/// Fails if the namenode must refuse the change.
 pub fn apply(tree: &Tree, change: &Change) -> Result<Tree, Refused> {
     if change.paths().into_iter().any(is_in_snapshot) {
         return Err(Refused);
@@ -229,7 +229,7 @@ pub fn apply(tree: &Tree, change: &Change) -> Result<Tree, Refused> {
         },
         Change::SetModified { path, modified_ms: time } => match tree.get_mut(path) {
             Some(Node::File { modified_ms, .. }) => *modified_ms = Some(*time),
-            Some(Node::Folder(_)) => {} // It changes with every name that comes or goes.
+            Some(Node::Folder(_)) => {} // Not modelled: it changes whenever an entry is added or removed.
             None => return Err(Refused),
         },
         Change::Snapshot { path, name } => snapshot(&mut tree, path, name)?,
@@ -243,8 +243,8 @@ pub fn apply(tree: &Tree, change: &Change) -> Result<Tree, Refused> {
     Ok(tree)
 }
 
-/// Replicas and block size of a new file at `path` whose creator does not choose. Of the directories above that say
-/// something of either, the nearest counts.
+/// Returns the default replication factor and block size for a new file at `path`. Each comes from the nearest ancestor
+/// directory that sets it.
 pub fn chosen_for(tree: &Tree, path: &str) -> (u32, u64) {
     let (mut replication, mut block_bytes) = (None, None);
     let mut at = parent(path);
@@ -256,7 +256,8 @@ pub fn chosen_for(tree: &Tree, path: &str) -> (u32, u64) {
     (replication.unwrap_or(REPLICATION), block_bytes.unwrap_or(BLOCK_BYTES))
 }
 
-/// Puts a file where nothing is, or a file that may be replaced.
+/// Inserts `file` at `path`. The parent must be a directory, and the path must be free or, with `overwrite`, hold a
+/// file.
 fn place(tree: &mut Tree, path: &str, file: Node, overwrite: bool) -> Result<(), Refused> {
     let is_free = match tree.get(path) {
         None => true,
@@ -278,7 +279,7 @@ fn check_deletion(tree: &Tree, path: &str, recursive: bool) -> Result<(), Refuse
     Ok(())
 }
 
-/// Copies what is below `path`, without the snapshots there.
+/// Creates a snapshot by copying the subtree at `path`, excluding the snapshots in it.
 fn snapshot(tree: &mut Tree, path: &str, name: &str) -> Result<(), Refused> {
     let at = snapshot_path(path, name);
     if !is_folder(tree, path) || tree.contains_key(&at) {
@@ -292,12 +293,12 @@ fn snapshot(tree: &mut Tree, path: &str, name: &str) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Where a snapshot of the directory `path` is read.
+/// Returns the path of the snapshot `name` of the directory `path`.
 pub fn snapshot_path(path: &str, name: &str) -> String {
     format!("{path}{SNAPSHOT_DIR}/{name}")
 }
 
-/// The directory and the name of the snapshot that `path` leads into.
+/// If `path` is a snapshot or is inside one, returns the snapshotted directory and the snapshot's name.
 pub fn snapshot_of(path: &str) -> Option<(String, String)> {
     let (directory, rest) = path.split_once(SNAPSHOT_DIR)?;
     let name = rest.strip_prefix('/')?.split('/').next()?;
@@ -308,7 +309,7 @@ fn is_in_snapshot(path: &str) -> bool {
     snapshot_of(path).is_some()
 }
 
-/// Whether a directory or one below it has snapshots.
+/// Returns whether the directory `path` or any of its descendants has a snapshot.
 fn has_snapshots(tree: &Tree, path: &str) -> bool {
     tree.keys().any(|other| is_at_or_below(other, path) && is_in_snapshot(&other[path.len()..]))
 }
@@ -334,7 +335,7 @@ fn rename(tree: &mut Tree, from: &str, to: &str, replace: bool) -> Result<(), Re
     Ok(())
 }
 
-/// Moves something with all that is below it.
+/// Moves the subtree at `from` to `to`.
 fn relink(tree: &mut Tree, from: &str, to: &str) {
     let below: Vec<String> =
         tree.keys().filter(|path| is_at_or_below(path, from)).cloned().collect();
@@ -345,7 +346,7 @@ fn relink(tree: &mut Tree, from: &str, to: &str) {
     }
 }
 
-/// The names directly in the directory `path`.
+/// Returns the direct children of the directory `path`, with their names.
 pub fn children<'a>(tree: &'a Tree, path: &'a str) -> impl Iterator<Item = (&'a str, &'a Node)> {
     tree.iter()
         .filter(move |(other, _)| parent(other) == path)
@@ -356,7 +357,7 @@ fn is_empty(tree: &Tree, path: &str) -> bool {
     children(tree, path).next().is_none()
 }
 
-/// Whether a directory is at `path`. The list of snapshots of one is one too.
+/// Returns whether `path` is a directory. A directory's `.snapshot` path also counts as one.
 pub(super) fn is_folder(tree: &Tree, path: &str) -> bool {
     tree.get(path.strip_suffix(SNAPSHOT_DIR).unwrap_or(path)).is_some_and(Node::is_dir)
 }
@@ -365,7 +366,7 @@ fn is_at_or_below(path: &str, above: &str) -> bool {
     path.strip_prefix(above).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// The directory that `path` is in.
+/// Returns the parent directory of `path`.
 pub(super) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }

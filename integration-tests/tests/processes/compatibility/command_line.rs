@@ -26,13 +26,13 @@ fn command(line: &str, namenode: &str, directory: &Path) -> Command {
     command
 }
 
-/// Returns a function that runs a line without a cluster.
+/// Returns a function that runs a command line against an address where no namenode listens.
 fn offline(directory: &Path) -> impl Fn(&str) -> Output {
     let port = ReservedPort::take();
     move |line| command(line, &format!("127.0.0.1:{}", port.number()), directory).output().unwrap()
 }
 
-/// The flags that `help` defines, and its environment variables as `$NAME`.
+/// Returns the flags that the help text defines, and its environment variables as `$NAME`.
 fn names_in_help(help: &str) -> Names {
     // Descriptions are indented further than the flags that they describe.
     let definitions = help.lines().filter(|line| !line.starts_with("       "));
@@ -62,7 +62,7 @@ fn released_commands_flags_and_their_variables_exist() {
         }
         let help = String::from_utf8(output.stdout).unwrap();
         let listed = names_in_help(&help);
-        // The help omits hidden flags and aliases, so the parser is asked for those.
+        // The help omits hidden flags and aliases, so test those by passing them to the command.
         let is_parsed = |flag: &str| {
             let output = run(&format!("{command} {flag} --help"));
             let error = String::from_utf8_lossy(&output.stderr);

@@ -13,21 +13,21 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 
-/// Its writer had flushed two blocks and a part of a third when it was killed.
+/// A file whose writer had flushed two blocks and part of a third when it was killed.
 const FLUSHED: &str = "/work/flushed";
-/// Its writer never flushed, so it is invisible and only holds a lease.
+/// A file whose writer never flushed, so it is invisible and only has a lease.
 const UNFLUSHED: &str = "/work/unflushed";
-/// Its replicas are hard links to those of a file in `/data`.
+/// A copied file whose replicas are hard links to those of a file in `/data`.
 const COPY: &str = "/work/copy";
-/// Has four as its replication factor.
+/// A file with a replication factor of four, on a cluster of three datanodes.
 const UNDER_REPLICATED: &str = "/work/under-replicated";
 
-/// What a release printed for its fixture.
+/// The command output that a release printed for its fixture.
 #[derive(Deserialize)]
 pub(crate) struct Expectations {
     /// Checks that hold until `/` or `/work` is changed.
     pub(crate) before_writes: Vec<Check>,
-    /// Checks of all other directories.
+    /// Checks of all other directories, which the test's writes do not affect.
     pub(crate) always: Vec<Check>,
 }
 
@@ -44,12 +44,12 @@ impl Expectations {
     }
 }
 
-/// Whether `actual` equals `expected`, apart from keys that were added to objects.
+/// Returns whether `actual` equals `expected`, ignoring keys that were added to objects.
 fn matches(expected: &Value, actual: &Value) -> bool {
     match (expected, actual) {
         (Value::Object(expected), Value::Object(actual)) => {
             expected.iter().all(|(key, value)| match actual.get(key) {
-                // The keys of this object are data: the names of extended attributes.
+                // The keys of this object are names of extended attributes, so it must match exactly.
                 Some(found) if key == "attributes" => value == found,
                 Some(found) => matches(value, found),
                 None => false,
@@ -71,7 +71,7 @@ pub(crate) async fn verify(cluster: &Cluster, checks: &[Check]) {
         let arguments: Vec<&str> = command.split(' ').chain(["--json"]).collect();
         let output = cluster.doldam(&arguments);
         let errors = String::from_utf8_lossy(&output.stderr);
-        // The health of blocks, for which fsck exits with 1, is checked separately.
+        // Accept exit code 1 from `fsck`. It reports block health, which is checked separately.
         let has_findings = command.starts_with("fsck") && output.status.code() == Some(1);
         assert!(output.status.success() || has_findings, "{command}: {errors}");
         let printed = String::from_utf8(output.stdout).unwrap();

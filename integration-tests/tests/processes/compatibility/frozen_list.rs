@@ -7,7 +7,7 @@ use std::fs;
 
 use doldam_integration_tests::cluster::fixture;
 
-/// Names that the product has in one scope.
+/// The names that the current build provides in one scope, such as the flags of one command.
 pub(super) type Names = BTreeSet<String>;
 
 /// Asserts that the product has every name of the list `file`. `find` gets the scope and the names of a line, and

@@ -1,4 +1,5 @@
-//! Compiles the library examples and the public names of c489dad. The included files must never change.
+//! Checks that the client library examples and public names of release c489dad still compile. The included files must
+//! never change.
 
 #![allow(dead_code, deprecated, unused_imports, reason = "frozen code that only has to compile")]
 

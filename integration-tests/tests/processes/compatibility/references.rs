@@ -11,7 +11,7 @@ fn page(name: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name)).unwrap()
 }
 
-/// The first two cells of each table row that starts with a name in backticks.
+/// Returns the first two cells of each table row that starts with a name in backticks.
 fn rows(text: &str) -> impl Iterator<Item = (&str, &str)> {
     text.lines().filter_map(|line| {
         let (name, rest) = line.strip_prefix("| `")?.split_once("` | ")?;
@@ -19,7 +19,7 @@ fn rows(text: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// The body of the section that the first `[title](#anchor)` in `text` links to.
+/// Returns the body of the section that the first `[title](#anchor)` in `text` links to.
 fn linked<'a>(sections: &[(&str, &'a str)], text: &str) -> Option<&'a str> {
     let (_, title) = text.split_once("](#")?.0.rsplit_once('[')?;
     sections.iter().find(|(heading, _)| *heading == title).map(|(_, body)| *body)

@@ -37,7 +37,7 @@ fn send(port: &ReservedPort, request: &str) -> Names {
     let mut stream = TcpStream::connect(("127.0.0.1", port.number())).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
     let body = if request.starts_with("PUT") { "bytes" } else { "" };
-    // HTTP/1.0 has no chunked encoding.
+    // Use HTTP/1.0 so that the response is not chunked.
     let head = format!("{request} HTTP/1.0\r\nHost: localhost\r\nContent-Length: {}", body.len());
     stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).unwrap();
     let mut response = String::new();

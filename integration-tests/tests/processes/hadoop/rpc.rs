@@ -1,4 +1,4 @@
-//! Hadoop RPC: invalid frames and requests, retries and followers.
+//! Tests Hadoop RPC with invalid frames, invalid requests, retries, and calls to standby namenodes.
 
 use bytes::Bytes;
 use doldam_hadoop::exception::class;
@@ -28,7 +28,7 @@ async fn log_in(address: &str) -> Connection {
     connection
 }
 
-/// Calls once. Returns the response, or the class of the exception.
+/// Sends one RPC without retries. Returns the response, or the class of the exception.
 async fn call(
     connection: &mut Connection,
     number: i32,
@@ -91,7 +91,7 @@ async fn invalid_frames_end_their_connection_and_have_no_effect() {
     assert_working(&mut cluster).await;
 }
 
-/// Requests that no state of the namespace makes valid, for the closed file `/kept`.
+/// Returns requests that are invalid whatever the namespace holds. They use the closed file `/kept`.
 fn invalid_changes(client: &Client) -> Vec<Request> {
     let path = || "/kept".to_owned();
     let create = || client.create_request("/never", OPTIONS);
@@ -126,7 +126,7 @@ fn invalid_changes(client: &Client) -> Vec<Request> {
     ]
 }
 
-/// Requests for the open, empty file `/open` that contradict its state. `foreign` is a block of `/kept`.
+/// Returns requests that contradict the state of the open, empty file `/open`. `foreign` is a block of `/kept`.
 fn invalid_writes(client: &Client, foreign: &wire::Block) -> Vec<Request> {
     let (path, client) = (|| "/open".to_owned(), || client.name().to_owned());
     let add = || wire::AddBlockRequest { path: path(), client: client(), ..Default::default() };
@@ -179,7 +179,7 @@ async fn invalid_requests_and_unknown_methods_are_refused_and_keep_the_connectio
     }
     assert_eq!(accepted, []);
 
-    // These may succeed, but must not harm the block.
+    // These requests may succeed, but must not damage the block of `/kept`.
     let (path, client_name) = ("/open".to_owned(), client.name().to_owned());
     let abandon = wire::AbandonBlockRequest {
         block: kept.block.clone(),

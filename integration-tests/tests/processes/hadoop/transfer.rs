@@ -1,4 +1,4 @@
-//! The data transfer protocol: invalid operations, tokens and packets, stalled readers and corrupt replicas.
+//! Tests the data transfer protocol with invalid operations, tokens and packets, stalled readers and corrupt replicas.
 
 use doldam_client::BlockId;
 use doldam_hadoop::convert;
@@ -15,7 +15,7 @@ use futures::future::join_all;
 
 use super::{BLOCK_BYTES, OPTIONS, assert_stored, assert_working, connect, hadoop_client, put};
 
-/// The name of a case, and its change to a valid message.
+/// A test case: its name, and a function that makes a valid message invalid.
 type Case<T> = (&'static str, fn(&mut T));
 
 /// Creates a file with one block. Returns the address of its first datanode, and the request to write it.
@@ -93,7 +93,8 @@ async fn invalid_operations_are_refused_and_store_nothing() {
         let path = format!("/{what}");
         let (address, mut write) = new_block(&client, &path).await;
         change(&mut write);
-        // Only the namenode can detect some of these, when the block is flushed.
+        // The datanode may accept the request: some of these errors are detected only by the namenode, when the block
+        // is flushed.
         if let Some(mut connection) = start_write(&address, &write).await {
             let packet = encode::packet(PacketHead { sync: true, ..head(0, 0) }, b"never");
             assert!(!is_acknowledged(&mut connection, &packet).await, "{what}");
@@ -131,7 +132,8 @@ async fn invalid_operations_are_refused_and_store_nothing() {
     assert_working(&mut cluster).await;
 }
 
-/// Packets that must not follow the first 1,000 bytes of a block, of which the last chunk is `tail`.
+/// Returns packets that are invalid after the first 1,000 bytes of a block. `tail` is the last, partial chunk of those
+/// bytes.
 fn invalid_packets(tail: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
     let longer = |bytes: usize| [tail, &vec![0xee; bytes]].concat();
     let valid = encode::packet(head(512, 1), &longer(100));
@@ -235,14 +237,15 @@ async fn a_writer_replaces_its_first_datanode_after_a_flush_at_any_boundary() {
         assert_eq!(finish.await, Ok(()), "{path}");
         assert_stored(&cluster, &path, &content[..end]).await;
     };
-    // Within a chunk, and at the end of a chunk, a packet, a group and a block. Without more data, the close recovers.
+    // Flush within a chunk, and at the end of a chunk, a packet, a 64 KiB hash group and a block. If no data follows
+    // the flush, `close` has to recover the pipeline.
     let cases = [1, 512, 64_512, 65_536, 131_072, 196_608].map(|at| [(at, at), (at, 200_000)]);
     join_all(cases.into_iter().flatten().map(|(flushed, end)| survive(flushed, end))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_readers_release_their_streams_and_continue_later() {
-    // More than the socket buffers of a connection hold.
+    // The file must be larger than a connection's socket buffers, so that the datanode blocks on a stalled reader.
     const LENGTH: u64 = 16 << 20;
     let mut cluster = Cluster::start_as(Layout::new(1).datanode_settings("streams_max = 2")).await;
     let (native, content) = (cluster.client().await, bytes(1, LENGTH as usize));
@@ -264,7 +267,7 @@ async fn stalled_readers_release_their_streams_and_continue_later() {
         stalled.push((connection, first.to_vec()));
     }
     assert_working(&mut cluster).await;
-    // A heartbeat that counts the bytes of the last write is newer than the reads.
+    // Wait for a heartbeat that counts the bytes of the last write, because it was sent after the reads.
     let is_idle = || async {
         let node = cluster.report().await?.datanodes.pop()?;
         (node.received_bytes > LENGTH && node.active_streams == 0).then_some(())

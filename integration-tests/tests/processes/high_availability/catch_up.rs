@@ -1,4 +1,4 @@
-//! A member that is behind, damaged or restored from an old copy gets the group's state by itself.
+//! Tests that a member that is behind, damaged or restored from an old copy catches up with the group automatically.
 
 use std::fs;
 
@@ -15,7 +15,7 @@ use super::{
 
 const ONE_REPLICA: &str = "default_replication = 1";
 
-/// Waits until `member` is a voter again under another id than `old`.
+/// Waits until `member` is a voter again, with a member id other than `old`.
 async fn wait_until_rebuilt(cluster: &Cluster, member: usize, old: &str) {
     let namenode = &cluster.namenodes[member];
     let has_new_id = || async {
@@ -37,7 +37,7 @@ async fn a_member_catches_up_by_log_or_by_snapshot_under_load() {
     let mut cluster = Cluster::start_as(layout(3).settings(settings)).await;
     let (client, mut files) = (cluster.client().await, Files::default());
     let (before, writers) = (members(&cluster), Writers::start(&cluster).await);
-    // The first namenode has never installed a snapshot.
+    // Use the first namenode, because it is the only one that has never installed a snapshot.
     let member = 0;
     hand_over(&cluster, 1).await;
 
@@ -56,7 +56,7 @@ async fn a_member_catches_up_by_log_or_by_snapshot_under_load() {
             segments.retain(|path| path.extension().is_some_and(|end| end == "journal"));
             segments.pop().unwrap()
         });
-        // Fills the log until both others have deleted entries that the member lacks.
+        // Grow the Raft log until both other members have purged entries that this member lacks.
         for number in (0..).take_while(|_| newest_segments.iter().any(|path| path.exists())) {
             assert!(number < 2000, "the log is never trimmed");
             let (name, value) = (format!("user.{}", number % 20), bytes(number, 60_000));
@@ -64,7 +64,7 @@ async fn a_member_catches_up_by_log_or_by_snapshot_under_load() {
         }
         let attributes = client.xattrs("/by-log-0").await.unwrap();
         if round % 2 == 1 {
-            // Nothing can be committed until the member has its snapshot.
+            // With another member down, nothing can be committed until this member has installed its snapshot.
             cluster.server(2).kill();
             cluster.server(member).restart();
             files.add(&client, &format!("by-two-{round}"), 1).await;
@@ -149,7 +149,8 @@ async fn a_member_restored_from_an_old_copy_does_no_harm() {
     fs::rename(&copy, &dir).unwrap();
     cluster.server(2).restart();
     files.add(&client, "newer", 3).await;
-    // It rejoins under a new id, or catches up under its old one if a new leader knows nothing of its past.
+    // The member rejoins under a new id, or catches up under its old one if a new leader does not know its earlier
+    // progress.
     cluster.wait_for_group(&ALL).await;
     files.verify_on(&cluster, 2).await;
     cluster.wait_until_healed("/").await;

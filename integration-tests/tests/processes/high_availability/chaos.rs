@@ -1,7 +1,8 @@
-//! Kills, freezes, network partitions and member replacement in a group of three, while clients work.
+//! A chaos test for a group of three namenodes: kills, freezes, network partitions and member replacement while clients
+//! work.
 //!
 //! Every server has its own network namespace. `DOLDAM_CHAOS_ROUNDS` sets how often each fault occurs, and
-//! `DOLDAM_CHAOS_SEED` their order and victims. The seed is printed.
+//! `DOLDAM_CHAOS_SEED` determines their order and targets. The seed is printed.
 
 use std::{env, fs};
 
@@ -23,17 +24,17 @@ enum Fault {
     KillLeaderAndDatanode,
     KillAllNamenodes,
     FreezeLeader,
-    /// The leader reaches nothing.
+    /// The leader is cut off from all other hosts.
     IsolateLeader,
-    /// The leader reaches clients and datanodes, but no member.
+    /// The leader reaches clients and datanodes, but no other member.
     SplitGroup,
     /// The leader's packets to the other members are lost.
     MuteLeader,
     /// The other members' packets to the leader are lost.
     DeafenLeader,
-    /// One follower loses the leader, but still reaches the other follower.
+    /// One follower is cut off from the leader, but still reaches the other follower.
     CutOneFollower,
-    /// Any member loses its disk, is removed, and joins again.
+    /// A random member loses its disk, is removed, and joins again.
     ReplaceMember,
 }
 
@@ -73,7 +74,7 @@ impl Chaos {
                 for member in ALL {
                     self.cluster.server(member).kill();
                 }
-                // The followers alone must have every acknowledged change.
+                // Restart only the followers. They must have every acknowledged change without the old leader.
                 for member in others(leader) {
                     self.cluster.server(member).restart();
                 }
@@ -128,7 +129,8 @@ impl Chaos {
         self.cluster.restart_joining(member);
     }
 
-    /// Each writer may have had one response in flight when the fault began.
+    /// Waits until the writers make progress during the fault. It awaits more changes than there are writers, because
+    /// each may have had one response in flight when the fault began.
     async fn wait_for_progress(&self) {
         self.workload.wait_for_changes(&self.cluster, WRITERS + 5 + self.random.below(10)).await;
     }

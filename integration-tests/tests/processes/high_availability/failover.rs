@@ -1,4 +1,5 @@
-//! Clients and datanodes follow the leader, and a namenode without a quorum serves nothing.
+//! Tests that clients and datanodes follow the leader after a failover, and that a namenode without a quorum serves no
+//! requests.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -33,7 +34,7 @@ async fn a_lone_namenode_grows_under_load_and_those_who_know_only_its_address_ou
     writers.assert_progress(&cluster).await;
     files.add(&idle, "after", 1).await;
     files.verify(&idle).await;
-    // The web UI of a member was not given any address.
+    // A member's web UI must find the new leader too, although it was given no namenode addresses.
     assert_eq!(http(&cluster, 1, "GET /files/after-0?show=status", "").await.unwrap().0, 200);
     writers.finish(&cluster).await;
 }
@@ -45,7 +46,7 @@ enum Signal {
     Term,
 }
 
-/// Runs `transfer` until `midway`. It cannot finish until it is polled again.
+/// Polls `transfer` until it reaches `midway`. The transfer cannot finish until the caller polls it again.
 async fn run_until(midway: &Midway, transfer: Pin<&mut impl Future<Output: std::fmt::Debug>>) {
     tokio::select! {
         biased;
@@ -143,7 +144,7 @@ async fn a_thawed_leader_serves_no_stale_read() {
     cluster.server(leader).freeze();
     client.rename("/old", "/new", false).await.unwrap();
 
-    // With the others frozen, nothing tells it that it was deposed. The reads wait in its socket.
+    // Freeze the other members, so that the old leader cannot learn that it was deposed. The reads queue in its socket.
     for member in others(leader) {
         cluster.server(member).freeze();
     }
@@ -174,7 +175,7 @@ async fn a_minority_refuses_reads_and_writes_and_says_so() {
     for member in others(leader) {
         cluster.server(member).kill();
     }
-    // It has not noticed yet.
+    // The leader has not yet noticed that it lost its quorum, but must still refuse the read.
     let refusal = stat(&channel, "/kept").await.unwrap_err().unwrap();
     assert_eq!(refusal.kind(), ErrorKind::Unavailable, "{refusal}");
 
@@ -183,7 +184,7 @@ async fn a_minority_refuses_reads_and_writes_and_says_so() {
     let (_, health) = cluster.until("the health check fails", is_unhealthy).await;
     assert_contains(&health, &["no leader"]);
     for command in [["stat", "/kept"], ["mkdir", "/refused"]] {
-        // Longer than a member without a leader holds a call.
+        // The timeout exceeds the time for which a member without a leader holds a call before refusing it.
         expect(&cluster, &[&["--timeout", "3s"], &command[..]].concat(), 3, &["quorum"]);
     }
     let listed = cluster.doldam(&["--json", "admin", "members"]);

@@ -1,4 +1,5 @@
-//! Released data grows into a group, and the directories of a released group still open. See `docs/compatibility.md`.
+//! Tests that a single namenode's data from a release can grow into a group, and that a released group's data
+//! directories still open. See `docs/compatibility.md`.
 
 use std::fs;
 
@@ -45,7 +46,8 @@ fn groups_of_all_releases_open_and_each_member_has_every_file() {
                 hand_over(&cluster, member).await;
                 verify(&cluster, &Expectations::of(&fixture).always).await;
                 files.verify(&cluster.client().await).await;
-                // It could have hidden a misread directory by copying the state of the others.
+                // A member that misread its directory could hide that by copying the group's state, so check that it
+                // did not.
                 for counter in ["rebuilds_total", "snapshots_installed_total"] {
                     super::wait_for_metric(&cluster, member, counter, |count| count == 0).await;
                 }
@@ -55,13 +57,14 @@ fn groups_of_all_releases_open_and_each_member_has_every_file() {
     });
 }
 
-/// A recovered namenode contacts the addresses of its former members, so this also needs its own network.
+/// A recovered namenode contacts the addresses of its former members, so this test also needs its own network.
 #[test]
 fn members_of_all_releases_can_be_recovered() {
     sandbox::run(sandbox::NETWORK, || async {
         let mut network = Network::with_namenodes(ALL.len(), 3);
         for fixture in Fixture::all("group") {
-            // A converted lone namenode, and a member that began with a snapshot.
+            // Recover both a member that was converted from a single namenode and one that joined by installing a
+            // snapshot.
             for name in ["namenode", "namenode-1"] {
                 println!("recovering {name} of {}", fixture.archive.display());
                 let directory = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! An operator's mistakes get a clear error, and change neither a directory nor the group.
+//! Tests that operator mistakes cause a clear error, and change neither the data directory nor the group.
 
 use std::fs;
 use std::path::Path;
@@ -42,7 +42,7 @@ async fn a_lone_namenode_is_not_converted_by_a_join_that_fails() {
     other.namenode.restart();
     other.client().await.stat("/other").await.unwrap();
 
-    // A namenode that was killed when it had just begun to join the other cluster.
+    // Build the directory of a namenode that was killed just after it began to join the other cluster.
     let dir = cluster.folder().join("unfinished");
     let lines = format!(
         "doldam namenode\nformat 3\ncluster {foreign}\ngroup {:032}\nmember {:016}\naddress {listen}\nstate joining\n",
@@ -76,7 +76,7 @@ async fn a_member_cannot_be_moved_wiped_or_recovered_by_mistake() {
     let words = ["cannot change its address", &address, &elsewhere];
     expect_refusal(&cluster, &dir, &["--listen", &elsewhere], &words).await;
 
-    // Its disk is not mounted.
+    // Simulate starting the member while its disk is not mounted.
     let disk = cluster.folder().join("disk");
     fs::rename(&dir, &disk).unwrap();
     let joining = ["--listen", &address, "--join", &cluster.namenodes[0].address];
@@ -86,11 +86,11 @@ async fn a_member_cannot_be_moved_wiped_or_recovered_by_mistake() {
     expect_exit(&mut cluster, 2, &["new, empty cluster", "doldam admin remove-member"]).await;
     fs::remove_dir_all(&dir).unwrap();
 
-    // A copy of it is recovered although the group has a quorum.
+    // Run `namenode recover` on a copy of the member's directory, although the group still has a quorum.
     super::copy_directory(&disk, &dir);
     assert_eq!(recover(&dir).0, Some(0));
     cluster.wait_for_leader(&[0, 1]).await;
-    // The first refusal must not use up the check.
+    // Try twice: the check must still apply after the first refusal.
     for _ in 0..2 {
         cluster.restart_alone(2);
         expect_exit(&mut cluster, 2, &["still has a quorum"]).await;

@@ -1,4 +1,4 @@
-//! Planned work on a healthy group: handover, rolling restart, replacing a member, and the web UI.
+//! Tests planned work on a healthy group: handover, rolling restart, replacing a member, and the web UI.
 
 use std::fs;
 
@@ -39,7 +39,7 @@ async fn every_member_is_replaced_under_load() {
     let (before, writers) = (members(&cluster), Writers::start(&cluster).await);
     let address = |cluster: &Cluster, member: usize| cluster.namenodes[member].address.clone();
 
-    // A member whose disk is lost returns at the same address.
+    // A member loses its disk, is removed, and rejoins at the same address.
     cluster.server(2).kill();
     fs::remove_dir_all(&cluster.namenodes[2].dir).unwrap();
     cluster.doldam_ok(&["admin", "remove-member", &address(&cluster, 2)]);
@@ -70,7 +70,7 @@ async fn every_member_is_replaced_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_web_ui_and_the_http_api_work_on_followers() {
     let cluster = Cluster::start_as(layout(1).settings("default_replication = 1")).await;
-    // One follower is the converted lone namenode, and the other has joined.
+    // Choose the leader so that one follower is the original single namenode, and the other joined later.
     let leader = 1;
     hand_over(&cluster, leader).await;
     let [first, second] = others(leader);
@@ -87,7 +87,7 @@ async fn the_web_ui_and_the_http_api_work_on_followers() {
         assert_contains(&report, &ALL.map(|member| cluster.namenodes[member].address.as_str()));
     }
 
-    // On a busy machine, the leader can change at any time.
+    // Retry the comparison, because on a busy machine the leader can change at any time.
     let roles_agree = || async {
         let leader = cluster.wait_for_group(&ALL).await;
         let listed = records(&cluster, &["admin", "members"]);

@@ -1,4 +1,5 @@
-//! A cluster that has lost its quorum continues from one survivor or from a backup, and shuts out the old members.
+//! Tests that a cluster that has lost its quorum can be recovered from one surviving member or from a backup, and that
+//! the old members are then fenced.
 
 use std::fs;
 
@@ -49,7 +50,7 @@ async fn a_survivor_is_recovered_and_grows_into_a_new_group() {
     assert_eq!(code, Some(2), "{printed}");
     assert_eq!(digests(&dir), recovered, "a second recovery changed the directory");
 
-    // The datanodes and the client have been running all the time.
+    // The datanodes and the client were never restarted, and must work with the recovered namenode.
     cluster.restart_alone(survivor);
     cluster.wait_until_live(3).await;
     files.add(&client, "alone", 2).await;
@@ -75,7 +76,7 @@ async fn an_online_backup_of_a_group_restores_as_a_lone_namenode() {
     let (backup, dir) = (cluster.folder().join("backup"), cluster.namenodes[1].dir.clone());
     let (backup, dir) = (backup.to_str().unwrap(), dir.to_str().unwrap());
     files.add(&client, "saved", 5).await;
-    // The first address that the command tries is a follower's.
+    // Move the leadership, so that the backup command tries a follower's address first.
     super::hand_over(&cluster, 2).await;
     expect(&cluster, &["admin", "backup", backup], 0, &["saved"]);
     expect(&cluster, &["admin", "verify", backup], 0, &["verified"]);

@@ -1,4 +1,4 @@
-//! Uploads that state their digest.
+//! Tests uploads that declare their digest in a header.
 
 use doldam_integration_tests::cluster::Cluster;
 use serde_json::json;
@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 
 use super::{Answer, Server};
 
-/// The example of RFC 9530, and its digests.
+/// The example body from RFC 9530, followed by its digests.
 const BODY: &[u8] = b"{\"hello\": \"world\"}\n";
 const SHA_256: &str = "RK/0qy18MlBSVnWgjwz6lZEWjP/lF5HF9bvEF8FabDg=";
 const SHA_512: &str =

@@ -1,4 +1,4 @@
-//! Persistent HTTP connections and their bounds, in virtual time.
+//! Tests persistent HTTP connections and their limits, in virtual time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 const ADDRESS: &str = "server:1";
 const PROBE: &str = "GET /livez HTTP/1.1\r\nHost: server\r\n\r\n";
-/// Less than the server's idle timeout.
+/// A delay that is shorter than the server's idle timeout.
 const SOON: Duration = Duration::from_secs(2);
 
 async fn start() -> (MemoryNet, BackgroundTasks) {
@@ -78,7 +78,7 @@ async fn busy_connections_make_way_for_a_monitor() {
     for _ in 0..CONNECTIONS_MAX {
         streams.push(net.connect(ADDRESS).await.unwrap());
     }
-    // They are never idle for long enough to be evicted.
+    // Keep all connections busy, so that none is idle long enough to be evicted.
     let busy = join_all(streams.into_iter().map(async |mut stream| {
         for _ in 0..100 {
             if exchange(&mut stream, PROBE).await.is_none() {

@@ -1,4 +1,4 @@
-//! The metrics-only listener, read-only mode and the audit log, with the real servers.
+//! Tests the metrics-only listener, read-only mode and the audit log with real servers.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Sorted listings, renames, copies, the trash and snapshots over HTTP.
+//! Tests sorted listings, renames, copies, the trash and snapshots over HTTP.
 
 use doldam_client::{ClientConfig, Permissions};
 use doldam_integration_tests::cluster::Cluster;
@@ -11,7 +11,7 @@ impl Server {
         self.ask(line, headers, b"").await.status
     }
 
-    /// The `key` of every entry of a listing, in pages of two.
+    /// Fetches a listing in pages of two entries, and returns the field `key` of every entry.
     async fn listed(&self, request: &str, key: &str) -> Vec<String> {
         let (mut values, mut after) = (Vec::new(), String::new());
         loop {

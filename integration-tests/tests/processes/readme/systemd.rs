@@ -1,4 +1,4 @@
-//! The shipped units and configuration, and the systemd recipe of `docs/operations.md`.
+//! Tests the shipped systemd units and configuration, and the systemd instructions in `docs/operations.md`.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -39,7 +39,7 @@ fn the_commented_settings_of_the_shipped_configuration_are_accepted() {
     assert!(!namenode.auto_format && !datanode.auto_format);
 }
 
-/// A package upgrade replaces the units and an unedited configuration file.
+/// This matters because a package upgrade replaces the units and an unedited configuration file.
 #[test]
 fn the_shipped_files_do_not_secure_an_existing_cluster() {
     for name in
@@ -52,7 +52,7 @@ fn the_shipped_files_do_not_secure_an_existing_cluster() {
     }
 }
 
-/// A shell in the system that `system.sh` makes, in the clone there.
+/// Runs `script` in the disposable copy of the system that `system.sh` creates, in its clone of the repository.
 fn in_other_system(script: &str) -> Output {
     let path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     let script = format!("cd /clone\n{script}");
@@ -94,7 +94,8 @@ fn the_commands_for_systemd_install_servers_that_work() {
 
         run(&format!("{install}{namenode}"));
         wait_until("doldam ls /");
-        // Both servers share this machine's file, so the datanode's settings replace the namenode's.
+        // Both servers share one configuration file here, and the datanode's settings will overwrite it. Save the
+        // namenode's first.
         run("cp /etc/doldam/config.toml namenode.toml");
         as_admin(token);
         assert_eq!(run("stat -c %a datanode.token"), "600\n");

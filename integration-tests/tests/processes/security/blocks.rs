@@ -1,4 +1,4 @@
-//! Every block operation against every kind of invalid block token.
+//! Tests every block operation with every kind of invalid block token.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ fn channel(cluster: &Cluster, credentials: &Credentials) -> grpc::Channel {
     grpc::channel(client_net(credentials), cluster.address(), DEADLINE).unwrap()
 }
 
-/// A new block for `operation`: a stored one to read, and otherwise one that is allocated.
+/// Prepares a new block for `operation`: a stored block for a read, or else a newly allocated one.
 async fn target(cluster: &Cluster, operation: &str) -> Target {
     let (own, id) =
         (cluster.own_credentials().unwrap(), doldam_runtime::Seams::system().random.next_id());
@@ -95,7 +95,7 @@ fn request(operation: &str, block_id: u64) -> Operation {
     }
 }
 
-/// Composes a block from the block `source`, for which the caller has `token`.
+/// Builds an operation that composes a new block from the block `source`, for which the caller has `token`.
 fn compose(block_id: u64, source: u64, token: Bytes) -> Operation {
     let replica = wire::NodeAddress {
         node_id: 1,
@@ -126,7 +126,8 @@ fn compose(block_id: u64, source: u64, token: Bytes) -> Operation {
 struct Caller(Arc<dyn Net>, ClusterId);
 
 impl Caller {
-    /// Why the datanode refuses the request as unauthorized, or `None` if it starts to send the block.
+    /// Returns the reason why the datanode refuses the request as unauthorized, or `None` if it starts to send the
+    /// block.
     async fn refusal(&self, target: &Target, operation: Operation) -> Option<String> {
         let connection =
             BlockConnection::connect(&*self.0, &target.node, self.1, Deadlines::default());
@@ -215,7 +216,7 @@ async fn every_block_operation_needs_its_own_token() {
     )
     .await;
 
-    // The previous key stays valid for its tokens' lifetime, but the one before it does not.
+    // Rotate twice: the previous key stays valid for its tokens' lifetime, but the key before it does not.
     for _ in 0..2 {
         cluster.client().await.change_security(SecurityAction::RotateBlockKey).await.unwrap();
     }

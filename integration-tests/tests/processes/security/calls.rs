@@ -1,4 +1,4 @@
-//! Every RPC against every kind of credential.
+//! Tests every RPC with every kind of credential.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,7 +18,7 @@ use super::{add_user, identity_in, invalid_keys, net_with, project, source, star
 
 const USERS: &[&str] = &["user", "superuser"];
 
-/// Who may make each call. All other callers must be refused.
+/// The callers that are allowed to make each RPC. All other callers must be refused.
 const RULES: &[(&str, &str, &[&str])] = &[
     (
         "ClientService",
@@ -47,7 +47,7 @@ const RULES: &[(&str, &str, &[&str])] = &[
     ("SecurityService", "Sync", &["namenode", "datanode", "gateway", "expired certificate"]),
 ];
 
-/// The paths of all RPCs in the protocol's definition.
+/// Returns the paths of all RPCs that the protobuf files declare.
 fn declared() -> BTreeSet<String> {
     let (mut paths, mut service) = (BTreeSet::new(), String::new());
     for file in fs::read_dir(project().join("proto/wire/doldam/v1")).unwrap() {
@@ -65,13 +65,13 @@ fn declared() -> BTreeSet<String> {
     paths
 }
 
-/// Makes every call with an empty message, and returns those that got past the check of the caller.
+/// Sends every RPC with an empty message, and returns the paths of those that passed authorization.
 async fn admitted(cluster: &Cluster, net: &Arc<dyn Net>, secret: Option<&str>) -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
     for path in declared() {
         let channel = grpc::channel(Arc::clone(net), cluster.address(), DEADLINE).unwrap();
         let mut request = secret.map_or_else(|| Request::new(()), |secret| with_bearer((), secret));
-        // Neither claim may count.
+        // Claim to be `admin` in the request headers. Neither header may grant any access.
         request.metadata_mut().insert("doldam-user", "admin".parse().unwrap());
         if secret.is_some() {
             request.metadata_mut().insert("doldam-acting-as", "admin".parse().unwrap());
@@ -152,7 +152,7 @@ async fn every_call_admits_exactly_the_callers_of_its_rule() {
     let is_over = || async { (SystemTime::UNIX_EPOCH.elapsed().unwrap() > end).then_some(()) };
     cluster.until("the datanode's first certificate has expired", is_over).await;
     check(&cluster, "expired certificate", &net_with(&cluster, &expired), None).await;
-    // All servers have renewed theirs without a restart.
+    // The write succeeds only if all servers have renewed their certificates without a restart.
     cluster.client().await.write("/renewed", b"data").await.unwrap();
     check(&cluster, "superuser", &tls, Some(&own.key.expose())).await;
 

@@ -1,4 +1,4 @@
-//! Converts running clusters, rotates their keys and fails over, while no operation may fail.
+//! Tests securing a running cluster, rotating its keys and failing over, all without any failed operation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -77,7 +77,8 @@ fn restart_with(server: &mut Server, variable: &str, value: &str) {
     server.restart();
 }
 
-/// Enrolls the datanodes, moves the load to a client with credentials, and ends permissive mode.
+/// Enrolls the datanodes, moves the workload to a client with credentials, and ends the mode that still permits
+/// unauthenticated access.
 async fn enroll_and_require(cluster: &mut Cluster, plain: Load) -> Load {
     let refused = cluster.doldam(&["admin", "security", "require"]);
     assert_contains(&String::from_utf8_lossy(&refused.stderr), &cluster.datanodes[0].address);
@@ -111,7 +112,7 @@ async fn rotate_and_fail_over(cluster: &mut Cluster, load: Load) {
     cluster.server(leader).kill();
     cluster.wait_for_leader(&[(leader + 1) % 3, (leader + 2) % 3]).await;
     load.assert_progress(cluster).await;
-    // The new leader has the keys to issue certificates and credentials.
+    // Adding a datanode shows that the new leader has the keys to issue certificates and credentials.
     cluster.add_datanode("/r2");
     cluster.server(leader).restart();
     cluster.wait_for_group(&[0, 1, 2]).await;
@@ -133,7 +134,7 @@ async fn the_first_release_is_converted_under_load_rotates_its_keys_and_fails_ov
     cluster.wait_for_group(&[0, 1, 2]).await;
     rotate_and_fail_over(&mut cluster, load).await;
     let mut checks = Expectations::of(&fixture).always;
-    // Claiming a name no longer works.
+    // Skip the checks that use `--user`, because a secured cluster does not accept a claimed user name.
     checks.retain(|check| !check.command.starts_with("--user"));
     verify(&cluster, &checks).await;
 }

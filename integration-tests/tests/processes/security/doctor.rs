@@ -1,4 +1,4 @@
-//! What `doctor` says about security.
+//! Tests the security findings of `doldam doctor`.
 
 use doldam_integration_tests::cluster::layout::Layout;
 use doldam_integration_tests::cluster::network::Network;

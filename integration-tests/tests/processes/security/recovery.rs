@@ -1,4 +1,4 @@
-//! Lost keys, backups, and the stored format of a secured cluster.
+//! Tests lost keys, backups, and the on-disk format of a secured cluster.
 
 use std::fs;
 use std::process::Command;
@@ -52,7 +52,7 @@ async fn a_backup_restores_with_the_cluster_key_and_without_it() {
             "--dir",
             dir.to_str().unwrap(),
         ]);
-        // Even without --secure, it must not come back open.
+        // Even without `--secure`, the restored namenode must not start unsecured.
         cluster.restart_alone(0);
         assert_ne!(cluster.namenode.wait_for_exit().await, 0);
         assert_contains(&cluster.namenode.log_since_start(), "cluster key is not in");
@@ -83,7 +83,7 @@ async fn a_backup_restores_with_the_cluster_key_and_without_it() {
     assert!(cluster.client_with(ann).await.unwrap().read("/ann/file").await.unwrap() == contents);
 }
 
-/// Its certificates have expired, so this also starts a cluster after a long downtime.
+/// The fixtures' certificates have expired, so this also tests starting a cluster after a long downtime.
 #[tokio::test(flavor = "multi_thread")]
 async fn secured_clusters_of_all_releases_open() {
     for fixture in Fixture::all("secured") {
@@ -101,7 +101,8 @@ async fn secured_clusters_of_all_releases_open() {
     }
 }
 
-/// `FIXTURE=RELEASE cargo test --workspace write_the_secured_fixture -- --ignored`
+/// Generates the fixture of a secured cluster. Run it with `FIXTURE=RELEASE cargo test --workspace
+/// write_the_secured_fixture -- --ignored`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "writes to the source tree"]
 async fn write_the_secured_fixture() {
@@ -115,7 +116,7 @@ async fn write_the_secured_fixture() {
     fs::write(dir.join("ann.credentials"), ann.expose()).unwrap();
     fs::write(dir.join("revoked.credentials"), add_user(&cluster, "bob").await.0.expose()).unwrap();
     client.write("/ann/before", bytes(1, 3000)).await.unwrap();
-    // What follows is only in the journal.
+    // The restart writes a checkpoint, so the changes that follow exist only in the journal.
     assert!(cluster.namenode.stop());
     cluster.namenode.restart();
     cluster.wait_until_live(3).await;

@@ -1,4 +1,4 @@
-//! Every HTTP route against every kind of credential, on a namenode and on a gateway.
+//! Tests every HTTP route with every kind of credential, on a namenode and on a gateway.
 
 use std::collections::BTreeSet;
 
@@ -9,15 +9,15 @@ use super::{add_user, bearer, curl, invalid_keys, project, source, start, start_
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rule {
-    /// Also over plain HTTP.
+    /// The route needs no key, and is also served over plain HTTP.
     Monitoring,
-    /// Needs no key, and shows nothing of the cluster.
+    /// The route needs no key, and reveals nothing about the cluster.
     Public,
     User,
     Superuser,
 }
 
-/// Each route as the source names it, its requests, and who may make them.
+/// For each route: its pattern in the source code, the methods and path to request, and the access rule.
 const RULES: &[(&str, &str, &str, Rule)] = &[
     ("\"/health\"", "GET", "/health", Rule::Monitoring),
     ("\"/healthz\"", "GET", "/healthz", Rule::Monitoring),
@@ -45,7 +45,7 @@ const RULES: &[(&str, &str, &str, Rule)] = &[
     ),
 ];
 
-/// The first argument of every `.route(` of the HTTP servers.
+/// Returns the first argument of every `.route(` call in the HTTP servers' source code.
 fn declared() -> BTreeSet<String> {
     let directories = ["gateway/web/src", "gateway/webhdfs/src", "namenode/src", "cli/src"];
     let files = directories.iter().flat_map(|directory| files_below(&project().join(directory)));
@@ -60,7 +60,7 @@ fn declared() -> BTreeSet<String> {
     routes
 }
 
-/// Whether the request got past the check of the caller.
+/// Sends a request and returns whether it passed authorization.
 fn is_admitted(cluster: &Cluster, method: &str, url: &str, key: Option<&str>) -> bool {
     let header = key.map_or_else(|| "X-None: 1".to_owned(), bearer);
     let (status, printed) = curl(cluster, &["--request", method, "--header", &header, url]);
@@ -111,7 +111,8 @@ async fn every_route_admits_exactly_the_callers_of_its_rule() {
     };
     let names: BTreeSet<&str> = operations.split('"').filter(is_name).collect();
     assert!(names.contains("OPEN") && names.contains("SETOWNER"));
-    // One process of `curl` expands the braces, and prints the status after each response.
+    // A single `curl` process expands the braces into one request per operation, and prints the status after each
+    // response.
     let list = names.iter().copied().collect::<Vec<_>>().join(",");
     let url =
         format!("https://{gateway_address}/webhdfs/v1/?op={{{list}}}&user.name=admin&data=true");

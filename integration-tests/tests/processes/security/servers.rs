@@ -1,4 +1,4 @@
-//! False, revoked and unauthenticated peers.
+//! Tests that impostors, revoked servers and unauthenticated peers are refused.
 
 use std::fs;
 
@@ -81,7 +81,7 @@ async fn a_false_namenode_gets_no_secret_and_a_datanode_cannot_pass_as_another()
         [identity_in(&foreign.namenodes[0].dir), identity_in(&cluster.datanodes[0].dir)];
     for identity in impostors {
         let tls = tls_with(&cluster, &identity);
-        // The datanodes keep calling. None of them completes a handshake, or tries without TLS afterwards.
+        // The datanodes keep connecting to the impostor. None may complete a handshake or fall back to plaintext.
         let pretend = async {
             for _ in 0..8 {
                 let mut incoming = listener.accept().await.unwrap();
@@ -164,7 +164,8 @@ async fn strangers_are_disconnected_and_cost_little_memory() {
     let (own, processes) =
         (cluster.own_credentials().unwrap(), [cluster.namenode.id(), datanode.server.id()]);
     let (before, tls) = (processes.map(resident_bytes), client_net(&own));
-    // Silence, a TLS record that never ends, and the start of HTTP/2 or of a block stream.
+    // The first bytes that each connection sends: nothing, an unfinished TLS record, or the start of HTTP/2 or of a
+    // block stream.
     let openings: [&[u8]; 4] = [b"", b"\x16\x03\x01\x3f\xff\x01", b"PRI * HTTP/2.0\r\n", b"DLDM"];
     let (mut streams, mut talkers) = (Vec::new(), Vec::new());
     for address in [&namenode.address, &datanode.address, namenode.http.as_ref().unwrap()] {
@@ -175,7 +176,8 @@ async fn strangers_are_disconnected_and_cost_little_memory() {
         }
     }
     for _ in 0..STRANGERS {
-        // It completes both handshakes, with the preface of HTTP/2, empty settings and their acknowledgement.
+        // Complete both the TLS and the HTTP/2 handshake. The latter is the preface, empty settings and a settings
+        // acknowledgement.
         let mut stream = tls.connect(&namenode.address).await.unwrap();
         stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
         stream

@@ -1,4 +1,4 @@
-//! What one user can do to the files of another, and what the logs say about it.
+//! Tests which operations one user can perform on another's files, and how they are logged.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -49,7 +49,7 @@ async fn a_key_gives_no_access_to_the_private_files_of_others() {
         assert_denied(pretender.read("/ann/private").await);
     }
 
-    // A group applies to the next call.
+    // A new group membership takes effect at the next call.
     cluster.doldam_ok(&["admin", "group", "add", "team", "bob"]);
     cluster.doldam_ok(&["chgrp", "team", "/ann/private"]);
     ann.set_permissions("/ann/private", mode(0o640)).await.unwrap();
@@ -85,7 +85,7 @@ async fn a_client_id_gives_no_access_to_the_leases_and_outcomes_of_another_user(
     service.complete(with_bearer(complete, &ann)).await.unwrap();
 }
 
-/// All forms in which a secret could be stored or printed.
+/// Returns the encodings in which a secret could be stored or printed.
 fn forms(secret: &[u8]) -> [Vec<u8>; 3] {
     let hex = secret.iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
     let list = format!("{:?}", &secret[secret.len() - 16..]);
@@ -149,7 +149,7 @@ async fn the_audit_log_names_users_and_refusals_and_no_file_reveals_a_secret() {
     {
         secrets.extend(forms(secret));
     }
-    // The header of a PKCS #8 key on P-256, which the CA's key has too.
+    // Also search for the header of a PKCS #8 key on P-256, which would reveal a leak of the CA's key too.
     secrets.push(identity_in(dir).private_key[..30].to_vec());
     for file in [cluster.folder(), directory.path()].into_iter().flat_map(files_below) {
         if file.ends_with("admin.credentials") || file.parent().unwrap().ends_with("security") {

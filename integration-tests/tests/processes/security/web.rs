@@ -1,4 +1,5 @@
-//! HTTP requests act as their user, whether the key comes in a header, a session or a Hadoop token.
+//! Tests that HTTP requests run as the authenticated user, whether the key comes in a header, a session or a Hadoop
+//! token.
 
 use std::fs;
 
@@ -26,7 +27,7 @@ async fn uploads_and_downloads_act_as_the_owner_of_the_key() {
         )
     };
 
-    // Alternately, because the server reuses its writers.
+    // Alternate between the users, because the server reuses its writers across requests.
     for (index, name) in ["ann", "bob", "ann"].into_iter().enumerate() {
         let (plain, hadoop) = (format!("/{name}/plain-{index}"), format!("/{name}/hadoop-{index}"));
         assert_eq!(send(index % 2, "PUT", &format!("/files{plain}")).0, 201);

@@ -1,4 +1,4 @@
-//! Uploads, downloads and checksums.
+//! Tests WebHDFS uploads, downloads and checksums.
 
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::disk_fault::{ReplicaFile, flip_bit, replica_file};
@@ -24,7 +24,7 @@ async fn files_round_trip_under_any_name_with_the_checksums_of_hdfs() {
 
     server.ok("PUT /empty?op=CREATE").await;
     server.call("PUT /small?op=CREATE", b"hello").await;
-    // HDFS 2.7.3 returns these for the same contents, with blocks of 1 MiB for the first.
+    // HDFS 2.7.3 returns these checksums for the same contents, with a block size of 1 MiB for the first file.
     for (path, algorithm, expected) in [
         (path, "2048MD5-of-512CRC32C", "000002000000000000000800a0f13278541f1c8a45ab8065e9ec6a5e"),
         ("/small", "0MD5-of-512CRC32C", "0000020000000000000000002ebac5fafc444475c9720587791d7412"),
@@ -94,7 +94,7 @@ async fn a_second_upload_to_a_path_is_refused_and_leaves_the_first_intact() {
     let (client, content) = (server.cluster.client().await, bytes(2, 2 * MIB));
     let mut first = server.begin("PUT /d/f?op=CREATE&data=true", "", content.len()).await;
     first.write_all(&content[..content.len() - 1]).await.unwrap();
-    // The parent appears in the same step that reserves the path.
+    // The parent directory is created atomically with the file's lease, so it shows that the upload has begun.
     server.cluster.until("the upload has begun", || async { client.stat("/d").await.ok() }).await;
     let second = server.failure("PUT /d/f?op=CREATE&overwrite=true").await;
     assert_eq!(second, "403 AlreadyBeingCreatedException");

@@ -1,4 +1,4 @@
-//! Metadata operations and their JSON.
+//! Tests WebHDFS metadata operations and their JSON responses.
 
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
