@@ -1,7 +1,7 @@
-//! The audit log: who asked what of the namespace, and what came of it; one JSON object on a line.
+//! The audit log: records each namespace call with its user and result, as one JSON object per line.
 //!
-//! No call ever waits for it. Lines are handed to a task that writes them in batches; what comes while too many wait,
-//! or cannot be written, is dropped and counted. Nothing is synced: a power loss may take the last lines.
+//! No call waits for the log. Lines go to a background task that writes them in batches. A line is dropped and counted
+//! if the queue is full or the write fails. The file is never synced, so a power loss may lose the last lines.
 
 use std::borrow::Cow;
 use std::io;
@@ -31,40 +31,40 @@ use crate::config::NamenodeConfig;
 use crate::metrics::Method;
 use crate::rpc::User;
 
-/// Lines that may wait to be written.
+/// Maximum number of lines queued for writing.
 const LINES_WAITING_MAX: usize = 4096;
-/// Lines written at once.
+/// Maximum number of lines in one write.
 const LINES_AT_ONCE: usize = 512;
-/// Paths of one call that are named; the others are counted.
+/// Maximum number of paths logged per call. Further paths are only counted.
 const PATHS_NAMED_MAX: usize = 4;
 
-/// One call. The fields are never renamed.
+/// The log entry for one call. The field names are part of the log format and must not change.
 #[derive(Debug, Serialize)]
 struct Line {
-    /// When it came, in milliseconds since the Unix epoch.
+    /// The call's arrival time, in milliseconds since the Unix epoch.
     time_ms: u64,
-    /// On whose behalf.
+    /// The user who made the call.
     user: String,
-    /// Whether the user has proved that name. Absent if not.
+    /// Whether the user is authenticated. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     authenticated: bool,
-    /// From which address.
+    /// The client's network address.
     client: String,
     /// The address of the HTTP caller, as reported by the gateway at `client`. The namenode cannot verify it.
     #[serde(skip_serializing_if = "Option::is_none")]
     forwarded_for: Option<SocketAddr>,
-    /// Which, as in the `.proto` files.
+    /// The RPC method name, as in the `.proto` files.
     call: Cow<'static, str>,
-    /// What it is about: paths, or the inode of a write.
+    /// The paths that the call refers to, or the inode id of a file being written.
     paths: Vec<String>,
-    /// How many more.
+    /// The number of paths omitted from `paths`.
     #[serde(skip_serializing_if = "is_zero")]
     more_paths: usize,
-    /// `ok`, or the reason of the refusal, such as `NOT_FOUND`.
+    /// `ok`, or the error reason, such as `NOT_FOUND`.
     result: String,
-    /// Until it was answered.
+    /// The time until the response, in microseconds.
     took_us: u64,
-    /// By which it is found in the logs of all nodes.
+    /// The trace id, which identifies the call in the logs of all nodes.
     trace: String,
 }
 
@@ -73,9 +73,9 @@ fn is_zero(number: &usize) -> bool {
     *number == 0
 }
 
-/// What a call names.
+/// A request field that holds paths or an inode id for the audit log.
 pub(crate) trait Named {
-    /// Adds it.
+    /// Appends this field's paths to `paths`.
     fn name_to(&self, paths: &mut Vec<String>);
 }
 
@@ -109,7 +109,7 @@ impl Named for Vec<ConcatFile> {
     }
 }
 
-/// Where a call comes from, with the fields of a [`Line`].
+/// The user and address that a call comes from. The fields match those of a [`Line`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Origin {
     pub(crate) user: String,
@@ -127,7 +127,7 @@ impl Origin {
         let user = user.ok().filter(|user| check_account(user).is_ok()).unwrap_or_default();
         let forwarded = metadata.get(FORWARDED_FOR_KEY);
         let caller = extensions.get::<User>().map(|user| user.caller.clone());
-        // Over TLS, only a proven name counts.
+        // Over TLS, only an authenticated user name is logged.
         let claimed = if extensions.get::<Arc<Session>>().is_some() { "" } else { user };
         Self {
             user: caller.as_ref().map_or(claimed, |caller| &caller.user).to_owned(),
@@ -145,14 +145,14 @@ impl Named for Option<String> {
     }
 }
 
-/// The way to the log.
+/// A handle that queues lines for the audit log's writer task.
 pub(crate) struct AuditLog {
     lines: mpsc::Sender<Line>,
     dropped: Counter,
     clock: Arc<dyn Clock>,
 }
 
-/// A call that is under way.
+/// A call in progress, with its unfinished log line.
 #[derive(Debug)]
 pub(crate) struct Begun {
     line: Line,
@@ -160,7 +160,7 @@ pub(crate) struct Begun {
 }
 
 impl AuditLog {
-    /// Starts to write, if the configuration names a file.
+    /// Starts the writer task. Returns `None` if no audit log file is configured.
     pub(crate) fn start(
         config: &NamenodeConfig,
         seams: &Seams,
@@ -180,7 +180,7 @@ impl AuditLog {
         Some(Self { lines: sender, dropped, clock })
     }
 
-    /// Notes a call that came, about `named`.
+    /// Starts the log line for a gRPC call. `named` holds the request fields that contain its paths.
     pub(crate) fn begin(
         &self,
         method: Method,
@@ -195,12 +195,12 @@ impl AuditLog {
         self.begin_for(method, Origin::of_call(metadata, extensions), paths)
     }
 
-    /// Notes a call that came from `origin`, about `paths`.
+    /// Starts the log line for a call from `origin` that refers to `paths`.
     pub(crate) fn begin_for(&self, method: Method, origin: Origin, paths: Vec<String>) -> Begun {
         self.begin_named(method.name().into(), origin, paths)
     }
 
-    /// As [`begin_for`](Self::begin_for), for any call.
+    /// Like [`begin_for`](Self::begin_for), but takes the call's name as a string.
     pub(crate) fn begin_named(
         &self,
         call: Cow<'static, str>,
@@ -210,7 +210,7 @@ impl AuditLog {
         let more_paths = paths.len().saturating_sub(PATHS_NAMED_MAX);
         paths.truncate(PATHS_NAMED_MAX);
         for path in &mut paths {
-            // None is checked yet, and a wrong one may be as long as a message.
+            // Paths are not validated yet, and an invalid one may be as long as a whole message.
             path.truncate(path.floor_char_boundary(PATH_BYTES_MAX));
         }
         let Origin { user, caller, client, forwarded_for, trace } = origin;
@@ -230,7 +230,7 @@ impl AuditLog {
         Begun { line, started: self.clock.now() }
     }
 
-    /// Hands the line over, with what came of the call. Never waits.
+    /// Adds the call's result and duration to its line, and queues the line. Never blocks.
     pub(crate) fn end(&self, begun: Begun, refusal: Option<&Status>) {
         let result = match refusal {
             None => "ok".to_owned(),
@@ -247,7 +247,7 @@ impl AuditLog {
     }
 }
 
-/// Writes what comes until nobody can send any more.
+/// Writes queued lines in batches until all senders are dropped.
 async fn write_all(mut file: LogFile, mut lines: mpsc::Receiver<Line>, dropped: Counter) {
     let mut is_failing = false;
     loop {
@@ -260,7 +260,7 @@ async fn write_all(mut file: LogFile, mut lines: mpsc::Receiver<Line>, dropped: 
             let result = file.append(&text_of(&batch));
             (file, result)
         });
-        // Only a panic leaves no file, and that is logged.
+        // This fails only if the closure panicked, and the panic is already logged.
         let Ok((same, result)) = written.await else { return };
         file = same;
         if let Err(cause) = &result {
@@ -277,7 +277,7 @@ async fn write_all(mut file: LogFile, mut lines: mpsc::Receiver<Line>, dropped: 
 fn text_of(lines: &[Line]) -> Vec<u8> {
     let mut text = Vec::new();
     for line in lines {
-        // Strings and numbers always serialise.
+        // Serializing strings and numbers cannot fail.
         if serde_json::to_writer(&mut text, line).is_ok() {
             text.push(b'\n');
         }
@@ -285,12 +285,12 @@ fn text_of(lines: &[Line]) -> Vec<u8> {
     text
 }
 
-/// The file that is written to, and older ones beside it: `FILE.1` is the youngest of them.
+/// The current log file and its rotated predecessors, of which `FILE.1` is the newest.
 struct LogFile {
     path: PathBuf,
     bytes_max: u64,
     files_max: usize,
-    /// With its length.
+    /// The open file and its length.
     open: Option<(Box<dyn DiskFile>, u64)>,
     disk: Arc<dyn Disk>,
 }
@@ -322,7 +322,7 @@ impl LogFile {
         Ok((file, end))
     }
 
-    /// Gives every file the next number, the last of them that of none.
+    /// Rotates the log: renames each file to the next number, which overwrites the oldest.
     fn make_room(&self) -> io::Result<()> {
         for number in (0..self.files_max).rev() {
             match self.disk.rename(&self.numbered(number), &self.numbered(number + 1)) {
@@ -364,7 +364,7 @@ mod tests {
         for text in ["one\n", "two\n", "three\n", "a line longer than a file\n"] {
             file.append(text.as_bytes()).unwrap();
         }
-        // A restart goes on behind what is there.
+        // After a restart, the existing files are kept and the rotation continues.
         new().append(b"four\n").unwrap();
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
         assert_eq!(read("audit.log"), "four\n");

@@ -28,7 +28,7 @@ pub enum BackupError {
     Io {
         /// The operation, as a verb.
         action: &'static str,
-        /// Its object.
+        /// The file or directory.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,
@@ -36,33 +36,33 @@ pub enum BackupError {
     /// The file does not start like a backup.
     #[error("{} is not a Doldam metadata backup", path.display())]
     NotABackup {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
     },
     /// A newer release wrote the file.
     #[error("{} has backup format {found}, but this release reads format {}", path.display(), format::VERSION)]
     UnknownVersion {
-        /// The file.
+        /// The path of the backup.
         path: PathBuf,
-        /// Its format version.
+        /// The format version in the file's header.
         found: u32,
     },
     /// The file is damaged or incomplete.
     #[error("{} is damaged at offset {offset}: {what}", path.display())]
     Damaged {
-        /// The file.
+        /// The path of the backup.
         path: PathBuf,
         /// The start of the first damaged part.
         offset: u64,
-        /// What is wrong.
+        /// A description of the damage.
         what: &'static str,
     },
     /// The target of a restore is not empty.
     #[error("{} is not empty: it contains {found:?}", dir.display())]
     NotEmpty {
-        /// The directory.
+        /// The target directory.
         dir: PathBuf,
-        /// One of its entries.
+        /// The name of one entry in the directory.
         found: String,
     },
     /// The namenode directory cannot be created or opened.

@@ -1,6 +1,7 @@
-//! Decides who makes a call: the authenticated user, or else the name that the call claims.
+//! Identifies the user of a call: the authenticated user, or else the name that the call claims.
 //!
-//! Only an open or a permissive cluster lets a call without credentials get here. Its groups are the configured ones.
+//! Calls without credentials get this far only on an open or permissive cluster. Their user's groups come from the
+//! configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,17 +18,17 @@ use crate::rpc::User;
 /// The users and groups that the configuration names.
 #[derive(Debug)]
 pub(crate) struct Callers {
-    /// Whose the root directory of a new namespace is.
+    /// The owner of the root directory of a new namespace.
     founder: Caller,
-    /// Whether anything is refused for want of rights.
+    /// Whether permissions are enforced.
     are_checked: bool,
     superusers: BTreeSet<String>,
-    /// The groups of each user, in order of their names.
+    /// The groups of each user, sorted by name.
     groups: BTreeMap<String, Vec<String>>,
 }
 
 impl Callers {
-    /// As configured; `own_user`, who runs the namenode, is a superuser too.
+    /// Reads the users and groups from `config`. `own_user`, who runs the namenode, is also a superuser.
     pub(crate) fn new(config: &NamenodeConfig, own_user: &str) -> Self {
         let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (group, users) in &config.groups {
@@ -48,10 +49,10 @@ impl Callers {
         Self { founder, are_checked: config.permissions, superusers, groups }
     }
 
-    /// Who makes the call that came with `metadata`; `nobody` if it does not say.
+    /// Returns the caller of the request with `metadata`, or the user `nobody` if the request names no user.
     ///
     /// # Errors
-    /// If the name is none.
+    /// If the user name is invalid.
     pub(crate) fn of_call(
         &self,
         metadata: &MetadataMap,
@@ -67,7 +68,7 @@ impl Callers {
         Ok(self.named(user))
     }
 
-    /// The caller with the name `user`.
+    /// Returns an unauthenticated caller named `user`, with the configured groups.
     pub(crate) fn named(&self, user: &str) -> Caller {
         Caller {
             user: user.to_owned(),
@@ -77,15 +78,15 @@ impl Callers {
         }
     }
 
-    /// Who runs the namenode, as the first member of the superusers' group.
+    /// Returns the user who runs the namenode, with the superuser group as primary group.
     pub(crate) fn founder(&self) -> &Caller {
         &self.founder
     }
 
-    /// Lets only a superuser do `what`.
+    /// Checks that the caller is a superuser. `what` describes the operation for the error message.
     ///
     /// # Errors
-    /// `SuperuserOnly`, or the name is none.
+    /// `SuperuserOnly` for any other user, or `InvalidArgument` if the user name is invalid.
     pub(crate) fn check_superuser<Q>(
         &self,
         request: &Request<Q>,
@@ -99,10 +100,10 @@ impl Callers {
     }
 }
 
-/// The id under which the namenode knows a client of `caller`.
+/// Returns the internal id for a client of `caller` that chose the id `chosen`.
 ///
-/// That of an authenticated user's client is derived from the user's name. No other user can therefore use its leases
-/// or read its stored outcomes.
+/// For an authenticated user, the id is hashed with the user's name. So no other user can use the client's leases or
+/// read its entries in the retry cache.
 pub(crate) fn own_client_id(caller: &Caller, chosen: &Bytes) -> Bytes {
     if !caller.authenticated || chosen.len() != 16 {
         return chosen.clone();

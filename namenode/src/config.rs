@@ -1,4 +1,4 @@
-//! Settings of the namenode: read from file, environment and flags, checked once.
+//! The namenode's settings. They are read from a file, the environment and flags, and validated once.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -25,8 +25,8 @@ use crate::engine::repair::policy::pause::PauseLimits;
 use crate::journal::JournalOptions;
 use crate::member::address::is_connectable;
 
-/// Lengths of a segment of the journal. The shortest holds the largest record. A simulation has only small records, and
-/// must fill segments within seconds.
+/// The allowed sizes of a journal segment. The minimum must hold the largest record. Simulations use a lower minimum,
+/// because they have only small records and must fill segments within seconds.
 const JOURNAL_SEGMENT_BYTES: RangeInclusive<u64> =
     (if cfg!(feature = "simulation") { 16 << 10 } else { 5 << 20 })..=1 << 30;
 
@@ -178,9 +178,9 @@ pub struct NamenodeConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SecureMode {
-    /// It does, so nothing is protected yet.
+    /// Plain connections are accepted, so nothing is protected yet.
     Permissive,
-    /// It does not.
+    /// Plain connections are rejected.
     Required,
 }
 
@@ -250,24 +250,24 @@ impl Default for NamenodeConfig {
     }
 }
 
-/// Blocks that the repair planner tracks at the most; about 100 bytes of memory each.
+/// Maximum number of blocks that the repair planner tracks. Each takes about 100 bytes of memory.
 const REPAIR_TRACKED_MAX: usize = 200_000;
 
-/// A setting that makes no sense.
+/// The error for an invalid setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{setting}: {why}")]
 pub struct BadSetting {
-    /// Which.
+    /// The name of the setting.
     pub setting: &'static str,
-    /// What is wrong, with both numbers.
+    /// Why the setting is invalid, including its value and the limit that it violates.
     pub why: String,
 }
 
 impl NamenodeConfig {
-    /// Checks each setting and how they fit together.
+    /// Validates each setting and the constraints between settings.
     ///
     /// # Errors
-    /// The first setting that makes no sense.
+    /// Returns the first invalid setting.
     pub fn check(&self) -> Result<(), BadSetting> {
         let refuse = |setting, why| Err(BadSetting { setting, why });
         if self.heartbeat.0.is_zero() {
@@ -408,12 +408,12 @@ impl NamenodeConfig {
         Ok(())
     }
 
-    /// What the journal needs of it.
+    /// Returns the journal's settings.
     pub(crate) fn journal(&self) -> JournalOptions {
         JournalOptions { segment_bytes: self.journal_segment_bytes.0, ..JournalOptions::default() }
     }
 
-    /// The settings of the store's scrub.
+    /// Returns the settings of the metadata store's scrub.
     pub(crate) fn scrub(&self) -> ScrubOptions {
         ScrubOptions {
             interval: self.scrub_interval.0,
@@ -421,12 +421,12 @@ impl NamenodeConfig {
         }
     }
 
-    /// What liveness needs of it.
+    /// Returns the timeouts after which a datanode is suspect (stale) or dead.
     pub(crate) fn liveness(&self) -> LivenessLimits {
         LivenessLimits { suspect_after: self.suspect_after.0, dead_after: self.dead_after.0 }
     }
 
-    /// What repair needs of it.
+    /// Returns the re-replication limits.
     pub(crate) fn repair(&self) -> RepairLimits {
         RepairLimits {
             budget: BudgetLimits {

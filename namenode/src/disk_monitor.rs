@@ -11,11 +11,11 @@ use tracing::warn;
 
 use crate::metrics::Metrics;
 
-/// From one look to the next.
+/// The interval between free space checks.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// Looks again and again until it is dropped, each time in a thread that may wait: if the disk hangs, nobody else does,
-/// and what was seen last stays.
+/// Updates the disk space metrics periodically until the future is dropped. Each check runs on a blocking thread, so a
+/// hung disk stalls nothing else and the metrics keep their last values.
 pub(crate) async fn watch(disk: Arc<dyn Disk>, folder: PathBuf, metrics: Arc<Metrics>) {
     let mut is_failing = false;
     loop {

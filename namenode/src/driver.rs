@@ -1,17 +1,20 @@
-//! Request or event to engine, journal, store and answer: the one write path of the namenode.
+//! The driver: the namenode's only write path. It passes each change through the engine, the store and the journal, and
+//! then responds.
 //!
 //! ```text
 //!  propose ──► queue ──► driver thread: apply, commit to the store ──► journal thread: write, sync ──► answer
 //!  read ─────► store, inline; the answer waits until all it has seen is durable
 //! ```
 //!
-//! One thread owns writes. While the journal syncs one batch it decides the next, so the state runs a little ahead
-//! of the disk; nothing leaves the process before what it rests on is durable: not an outcome, not a refusal, not a
-//! read, not an order. If the journal or the store fails, the process stops: nothing is answered from a state that
-//! may be lost, and a restart replays what was acknowledged. It may replay more, so whoever waits for an answer then is
-//! told that it is lost, not that nothing was done.
+//! One thread performs all writes. While the journal syncs one batch, the thread applies the next, so the in-memory
+//! state runs slightly ahead of the disk. No outcome, rejection, read result or datanode command leaves the process
+//! until the changes that it depends on are durable.
 //!
-//! In a group there is one driver for each term that this member leads (`term`). The thread is then the
+//! If the journal or the store fails, the process stops. So no response is based on state that may be lost, and a
+//! restart replays every acknowledged change. It may also replay unacknowledged changes, so waiting clients are told
+//! that the outcome is unknown, not that the change failed.
+//!
+//! In a group there is one driver for each term in which this member leads (`term`). The thread is then the
 //! [member's](crate::member), and "durable" means committed by a quorum.
 
 mod checkpoint;
@@ -57,7 +60,7 @@ use crate::journal::JournalWriter;
 use crate::metrics::Metrics;
 use crate::store::Store;
 
-/// The way to the state. Cheap to clone; clones are the same driver.
+/// A handle for reading and changing the namenode's state. Clones are cheap and share one driver.
 #[derive(Debug, Clone)]
 pub struct Driver {
     shared: Arc<Shared>,
@@ -71,7 +74,7 @@ struct Shared {
     journal: Arc<JournalWriter>,
     /// `None` on a lone namenode.
     quorum: Option<Quorum>,
-    /// The store now belongs to a successor, and must not be read.
+    /// Set when the store has passed to a successor, after which this driver must not read it.
     ended: AtomicBool,
     queue: ProposalQueue,
     progress: DurableIndex,
@@ -88,36 +91,37 @@ impl std::fmt::Debug for Shared {
     }
 }
 
-/// A client's request for a change.
+/// The request id and user of a change that a client requested.
 #[derive(Debug, Clone)]
 pub struct RequestContext {
-    /// By which it is applied at most once, however often it is proposed.
+    /// The id that ensures that the change is applied at most once, however often it is proposed.
     pub request: RequestId,
-    /// On whose behalf.
+    /// The user who requested the change.
     pub caller: Caller,
 }
 
-/// What applied commands mean for repair; all of it is durable.
+/// Durable block changes that the repair planner has not seen yet.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct BlockChanges {
-    /// Blocks that came into debt or out of it.
+    /// Blocks for the planner to examine, such as those that became or stopped being mis-replicated.
     pub touched: Vec<BlockId>,
-    /// Replicas that are nobody's any more.
+    /// Replicas that no block lists any more, and that can be deleted.
     pub unowned: Vec<(NodeId, BlockId, Generation)>,
-    /// More happened than is kept here; the durable debts and the inventories tell of it.
+    /// Whether changes were dropped because too many were pending. The table of mis-replicated blocks and the block
+    /// reports still reveal them.
     pub overflowed: bool,
 }
 
-/// Most news kept until somebody takes them.
+/// Maximum number of block changes buffered for the repair planner.
 const BLOCK_CHANGES_MAX: usize = 100_000;
-/// Most bytes of one command: a request's own limits keep it far below.
+/// Maximum size of an encoded command. The limits on requests keep commands far smaller.
 const COMMAND_BYTES_MAX: usize = 2 << 20;
 
 impl Driver {
-    /// Opens the folder (or formats it), replays the journal, and starts to take proposals.
+    /// Opens or formats the namenode directory, replays the journal, and starts accepting proposals.
     ///
     /// # Errors
-    /// If the folder is another's or damaged, or the medium fails.
+    /// If the directory is in use, is not a namenode directory or is damaged, or if the disk fails.
     pub async fn start(
         options: DriverOptions,
         seams: Seams,
@@ -127,13 +131,15 @@ impl Driver {
         open::start(options, seams, tasks, metrics).await
     }
 
-    /// Applies `change` and answers once that is durable. What a client asked for is applied at most once; without
-    /// `asked` it is the namenode's own change, and nothing is refused to that for want of rights. Cancel-safe in
-    /// that a dropped proposal may still be applied.
+    /// Applies `change` and returns its outcome once it is durable.
+    ///
+    /// A client's request is applied at most once. If `asked` is `None`, the change is the namenode's own and skips
+    /// permission checks. If the future is dropped, the change may still be applied.
     ///
     /// # Errors
-    /// The refusal; `Unavailable` if the change is not accepted, since too much is waiting or the namenode is stopping;
-    /// `AnswerLost` if it was accepted and the namenode failed: whether it was made shows after a restart.
+    /// - The command's own error, if it is rejected.
+    /// - `Unavailable` if the queue is full or the namenode is stopping.
+    /// - `AnswerLost` if the namenode failed after it queued the change. Only a restart shows whether it was applied.
     pub async fn propose(
         &self,
         asked: Option<RequestContext>,
@@ -143,7 +149,7 @@ impl Driver {
         self.submit(request, caller, change).await
     }
 
-    /// As [`propose`](Self::propose), where the request id and the caller are each optional.
+    /// Like [`propose`](Self::propose), but the request id and the caller are each optional.
     pub(crate) async fn submit(
         &self,
         request: Option<RequestId>,
@@ -167,12 +173,12 @@ impl Driver {
         answered.await.unwrap_or(Err(FsError::AnswerLost))
     }
 
-    /// Reads the state. The answer is given when all changes that `read` has seen are durable, so nobody ever learns
-    /// what could still be lost; changes of anything else are not waited for. `read` runs inline under a lock and must
-    /// be short.
+    /// Runs `read` on the state, and returns the result once all changes that it saw are durable. So no client sees
+    /// data that could still be lost. Unrelated changes are not awaited. `read` runs inline under a lock and must be
+    /// fast.
     ///
     /// # Errors
-    /// The refusal of `read`; `AnswerLost` if the namenode failed before what it has seen was durable.
+    /// The error of `read`, or `AnswerLost` if the namenode failed before the changes that it saw were durable.
     pub async fn read<T>(
         &self,
         read: impl FnOnce(&dyn Tables) -> Result<T, NamespaceError>,
@@ -188,8 +194,8 @@ impl Driver {
         result
     }
 
-    /// Reads the state at once, with its last command: before that is [`durable`](Self::durable) nothing may be told to
-    /// anybody, neither of this nor of what was read before and kept.
+    /// Runs `read` without waiting for durability, and also returns the index of the last applied command. Until that
+    /// index is [`durable`](Self::durable), the caller must not reveal this result, or any earlier one that it kept.
     pub fn peek<T>(
         &self,
         read: impl FnOnce(&dyn Tables) -> Result<T, NamespaceError>,
@@ -219,7 +225,8 @@ impl Driver {
         Ok(pinned)
     }
 
-    /// Call it with the store locked: a successor changes the store only after this driver has ended.
+    /// Fails if this driver has ended. Call it with the store locked: a successor changes the store only after that
+    /// end.
     fn check_current(&self) -> Result<(), FsError> {
         if self.has_ended() { Err(FsError::AnswerLost) } else { Ok(()) }
     }
@@ -229,7 +236,7 @@ impl Driver {
         self.shared.ended.load(Ordering::Acquire)
     }
 
-    /// Refuses all further reads.
+    /// Marks this driver as replaced, so that all further reads fail.
     pub(crate) fn end(&self) {
         self.shared.ended.store(true, Ordering::Release);
     }
@@ -253,7 +260,7 @@ impl Driver {
     /// Waits until the command `index` is durable.
     ///
     /// # Errors
-    /// `AnswerLost` if it never will be by this process.
+    /// `AnswerLost` if this process can no longer make the command durable.
     pub async fn durable(&self, index: JournalIndex) -> Result<(), FsError> {
         match self.shared.progress.reached(index) {
             None => Ok(()),
@@ -266,41 +273,42 @@ impl Driver {
         self.shared.progress.durable() >= index
     }
 
-    /// The cluster this namenode leads.
+    /// Returns the id of this namenode's cluster.
     pub fn cluster_id(&self) -> ClusterId {
         self.shared.cluster
     }
 
-    /// This run of the namenode: larger than that of all before, and never that of another.
+    /// Returns the epoch, which uniquely identifies this run of the namenode. A lone namenode's epochs increase with
+    /// each restart.
     pub fn epoch(&self) -> Epoch {
         self.shared.epoch
     }
 
-    /// Whether journal or store failed: the process is about to stop.
+    /// Whether the journal or the store has failed. If so, the process is about to stop.
     pub fn has_failed(&self) -> bool {
         self.shared.failed.load(Ordering::Acquire)
     }
 
-    /// Proposals that wait for the driver.
+    /// Returns the number of queued proposals.
     pub fn waiting(&self) -> usize {
         self.shared.queue.len()
     }
 
-    /// Takes the news that piled up.
+    /// Takes the block changes that accumulated since the last call.
     pub fn take_block_changes(&self) -> BlockChanges {
         std::mem::take(&mut *self.shared.block_changes.lock())
     }
 
-    /// Waits until there may be news. Cancel-safe.
+    /// Waits until there may be new block changes. Cancel-safe.
     pub async fn has_news(&self) {
         self.shared.has_news.notified().await;
     }
 }
 
 impl Shared {
-    /// The end: nothing is answered any more, and the process stops.
+    /// Handles a fatal error: fails all waiting requests and stops the process.
     fn fail(&self, cause: &(dyn std::error::Error + 'static)) {
-        // First, so that the cause is on record before any thread ends as a consequence of it.
+        // Record the cause first, before any thread exits as a consequence of it.
         if !self.failed.swap(true, Ordering::AcqRel) {
             self.tasks.fail("namenode", &with_causes(cause));
         }
@@ -325,7 +333,7 @@ impl Shared {
     }
 }
 
-/// The caller fills in the leader, if it knows one.
+/// Returns a `NotLeader` error without a leader address. The caller adds the address if it knows one.
 const fn not_leader() -> FsError {
     FsError::NotLeader { leader: String::new() }
 }

@@ -12,7 +12,7 @@ use crate::driver::Driver;
 use crate::engine::tables::{StoreError, Table, Tables};
 use crate::store::PinnedState;
 
-/// Scans tables that do not change, one chunk at a time.
+/// Encodes a read-only set of tables as a backup file, one chunk at a time.
 #[derive(Debug)]
 pub(super) struct Exporter {
     encoder: Encoder,
@@ -95,7 +95,7 @@ type OnFailure = Box<dyn Fn(StoreError) -> FsError + Send + Sync>;
 /// A backup in progress. It reads the store on a blocking thread, and holds no lock between parts.
 pub(crate) struct BackupStream {
     failed: OnFailure,
-    /// `None` after an error.
+    /// The state being exported and the export's progress; `None` after an error.
     work: Option<(PinnedState, Exporter)>,
     info: BackupInfo,
     records: u64,

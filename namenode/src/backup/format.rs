@@ -29,15 +29,15 @@ pub(super) const CHUNK_BYTES: usize = 256 << 10;
 /// The largest payload. One record is far smaller, because the command that wrote it is at most 2 MiB.
 const CHUNK_BYTES_MAX: usize = 16 << 20;
 
-/// What a backup is a copy of.
+/// Identifies a backup: its cluster, journal position and creation time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupInfo {
-    /// The cluster.
+    /// The cluster whose metadata the backup contains.
     pub cluster: ClusterId,
-    /// The last command that it contains.
+    /// The journal index of the last command in the backup.
     pub index: JournalIndex,
-    /// When it was taken, in milliseconds since the Unix epoch.
+    /// The backup's creation time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
 }
 
@@ -60,7 +60,7 @@ impl Encoder {
         self.seal(part)
     }
 
-    /// An empty `payload` ends the file.
+    /// Encodes a chunk. An empty `payload` marks the end of the file.
     pub(super) fn chunk(&mut self, payload: &[u8]) -> Bytes {
         assert!(payload.len() <= CHUNK_BYTES_MAX, "a backup chunk has {} bytes", payload.len());
         let mut part = Vec::with_capacity(4 + payload.len() + CHECKSUM_BYTES);
@@ -132,12 +132,12 @@ impl BackupReader {
         Ok(Self { source, info: BackupInfo { cluster, index, created_ms }, last: None })
     }
 
-    /// What the backup is a copy of.
+    /// Returns the backup's cluster, journal position and creation time.
     pub fn info(&self) -> BackupInfo {
         self.info
     }
 
-    /// The bytes verified so far.
+    /// Returns the number of bytes verified so far.
     pub fn offset(&self) -> u64 {
         self.source.offset
     }

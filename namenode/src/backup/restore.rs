@@ -19,7 +19,7 @@ use crate::journal::{self, JournalOptions};
 use crate::member::{RECOVERED_FILE, mark_recovered};
 use crate::store::StoreBuilder;
 
-/// Verifies every checksum of the backup at `path`, in bounded memory. `progress` receives numbers of bytes.
+/// Verifies every checksum of the backup at `path`, in bounded memory. `progress` receives the size of each part read.
 ///
 /// # Errors
 /// If the file cannot be read, or is not a complete and undamaged backup.
@@ -50,7 +50,7 @@ pub fn restore(
         io::ErrorKind::WouldBlock => StartError::InUse { dir: dir.to_owned() }.into(),
         _ => BackupError::io("lock", dir)(cause),
     })?;
-    // Again, because another process may have used the directory before it was locked.
+    // Check again, because another process may have used the directory before it was locked.
     require_empty(disk.as_ref(), dir)?;
     let restored = fill(disk, &mut reader, dir, progress);
     if restored.is_err() {
@@ -90,7 +90,8 @@ fn fill(
     Ok(written.map_err(|source| StartError::Identity { dir: dir.to_owned(), source })?)
 }
 
-/// Writes the rest of the backup as a store in the empty directory `dir`. Returns whether a group wrote that state.
+/// Builds a store from the remaining chunks in the empty directory `dir`. Returns whether the backup came from a group
+/// of namenodes.
 fn build_store(
     disk: &Arc<dyn Disk>,
     reader: &mut BackupReader,
@@ -104,7 +105,8 @@ fn build_store(
     Ok(membership.map_err(StartError::from)?.is_some())
 }
 
-/// Removes what a failed restore wrote: `VERSION` first, so that the rest is never taken for a namenode directory.
+/// Removes the files of a failed restore. `VERSION` goes first, so that the rest is never mistaken for a namenode
+/// directory.
 fn undo(disk: &dyn Disk, dir: &Path) {
     let ignore_missing = |result: io::Result<()>| match result {
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -58,7 +58,7 @@ impl BackupMetrics {
         metrics
     }
 
-    /// This member takes no backups while it does not lead.
+    /// Reports backups as paused, because a member takes none while it is not the leader.
     pub(crate) fn pause(&self) {
         self.interval.set(0);
     }
@@ -92,7 +92,7 @@ impl BackupDirectory {
         Ok(backups)
     }
 
-    /// When the newest backup was taken, if there is one with a readable header.
+    /// Returns the creation time of the newest backup, if one exists and its header is readable.
     fn newest_ms(&self) -> Option<u64> {
         let (_, path) = self.list().ok()?.pop()?;
         Some(BackupReader::open(self.disk.as_ref(), &path).ok()?.info().created_ms)
@@ -119,7 +119,7 @@ impl BackupDirectory {
         }
     }
 
-    /// Gives the finished backup its name, and then deletes all but the newest `keep`.
+    /// Renames the finished backup to its final name, and then deletes all but the newest `keep` backups.
     pub(super) fn publish(&self, file: &dyn DiskFile, keep: usize) -> Result<PathBuf, BackupError> {
         let partial = self.partial();
         file.sync_all().map_err(BackupError::io("sync", &partial))?;
@@ -169,7 +169,7 @@ impl Schedule {
         })
     }
 
-    /// Runs until it is dropped. A failure is logged and counted, and never stops the namenode.
+    /// Takes backups until the future is dropped. A failure is logged and counted, and never stops the namenode.
     pub(crate) async fn run(self) {
         self.metrics
             .interval
@@ -179,7 +179,7 @@ impl Schedule {
         let mut pause = Duration::ZERO;
         if let Some(newest_ms) = newest_ms {
             self.metrics.succeeded(newest_ms);
-            // A restart does not add a backup, or a namenode that keeps restarting would replace all older ones.
+            // A restart must not trigger a backup, or a namenode that keeps restarting would replace all older backups.
             let age = Duration::from_millis(self.seams.clock.wall_ms().saturating_sub(newest_ms));
             pause = self.interval.saturating_sub(age);
         }
@@ -194,7 +194,7 @@ impl Schedule {
                 Err(failure) => {
                     error!(cause = with_causes(&*failure), "the scheduled metadata backup failed");
                     self.metrics.failures.inc();
-                    // The next attempt removes the file too, and reports it if that fails.
+                    // Ignore errors: the next attempt also removes the partial file, and reports a failure to do so.
                     let directory = self.directory.clone();
                     _ = run_blocking(move || directory.discard()).await;
                     self.interval.min(RETRY_AFTER)

@@ -1,4 +1,5 @@
-//! A backup restores exactly the pinned state, no damage to it passes, and retention keeps the right files.
+//! Tests that a backup restores exactly the pinned state, that all damage is detected, and that retention keeps the
+//! right files.
 
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
@@ -67,7 +68,7 @@ fn a_restore_has_the_pinned_state_whatever_happens_to_the_store_meanwhile() {
     change(&mut store, 0..600, 1000);
     store.checkpoint(store.applied_index()).unwrap();
     change(&mut store, 100..200, 0);
-    // Written to the database, but not installed: the pin sees these changes twice.
+    // Write the checkpoint without installing it, so the pinned state has these changes in both overlay and database.
     let flushed = store.freeze().unwrap().run(store.applied_index()).unwrap();
     change(&mut store, 150..700, 300);
     let (expected, pinned) = (dump(&store), store.pin().unwrap());

@@ -1,4 +1,4 @@
-//! When the overlay is frozen, and the thread that writes it to the database meanwhile.
+//! Schedules checkpoints. The driver freezes the in-memory overlay, and a background thread writes it to the database.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::engine::tables::StoreError;
 use crate::journal::JournalError;
 use crate::store::{CheckpointPolicy, CheckpointStep, FlushJob};
 
-/// Why the thread that writes checkpoints ended early.
+/// Why the checkpoint thread failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FlushError {
     #[error(transparent)]
@@ -23,7 +23,7 @@ pub(super) enum FlushError {
     Journal(#[from] JournalError),
 }
 
-/// The driver's side.
+/// The driver thread's half of checkpointing: decides when to start a checkpoint.
 pub(super) struct Checkpoints {
     policy: CheckpointPolicy,
     frozen_at: Uptime,
@@ -32,13 +32,13 @@ pub(super) struct Checkpoints {
     finished: Receiver<()>,
 }
 
-/// The flush thread's side.
+/// The checkpoint thread's half: writes frozen overlays to the database.
 pub(super) struct Flusher {
     jobs: Receiver<FlushJob>,
     finished: Sender<()>,
 }
 
-/// Both sides; at most one job is under way.
+/// Creates both halves of checkpointing. At most one checkpoint runs at a time.
 pub(super) fn checkpoints(policy: CheckpointPolicy, now: Uptime) -> (Checkpoints, Flusher) {
     let (jobs, take_jobs) = channel(1);
     let (finish, finished) = channel(1);
@@ -47,7 +47,7 @@ pub(super) fn checkpoints(policy: CheckpointPolicy, now: Uptime) -> (Checkpoints
 }
 
 impl Checkpoints {
-    /// Starts a checkpoint if one is due; waits for the running one if memory is used up.
+    /// Starts a checkpoint if one is due. If the overlay is full, waits for the running checkpoint first.
     pub(super) async fn keep_up(&mut self, shared: &Shared) -> Result<(), WriterError> {
         self.note_finished()?;
         let now = shared.seams.clock.now();
@@ -62,14 +62,14 @@ impl Checkpoints {
         }
     }
 
-    /// Writes everything: the end of a clean stop.
+    /// Writes a final checkpoint of all changes, as the last step of a clean shutdown.
     pub(super) async fn finish(mut self, shared: &Shared) -> Result<(), WriterError> {
         if self.is_running {
             self.wait().await?;
         }
         let applied = shared.store.read().applied_index();
         if !shared.progress.wait(applied).await {
-            return Ok(()); // The journal failed, and said so.
+            return Ok(()); // The journal failed and has reported the error.
         }
         shared.store.write().checkpoint(applied)?;
         Ok(())
@@ -119,7 +119,7 @@ impl Flusher {
 async fn flush(shared: &Shared, job: FlushJob) -> Result<(), FlushError> {
     let index = job.applied_index();
     if !shared.progress.wait(index).await {
-        return Ok(()); // The journal failed, and said so.
+        return Ok(()); // The journal failed and has reported the error.
     }
     let before = shared.seams.clock.now();
     let flushed = job.run(shared.progress.durable())?;
@@ -128,7 +128,7 @@ async fn flush(shared: &Shared, job: FlushJob) -> Result<(), FlushError> {
         let mut store = shared.store.write();
         (store.install(flushed), store.previous_checkpoint_index().next())
     };
-    drop(retired); // It may be large: freed outside the lock.
+    drop(retired); // It may be large, so free it outside the lock.
     let removed = shared.journal.remove_before(keep_from)?;
     let took = shared.seams.clock.now().saturating_sub(before);
     shared.metrics.checkpoint(took);
@@ -136,7 +136,7 @@ async fn flush(shared: &Shared, job: FlushJob) -> Result<(), FlushError> {
     Ok(())
 }
 
-/// The settings of the policy.
+/// Builds the checkpoint policy from its settings.
 pub(super) fn policy(overlay_bytes_max: usize, interval: Duration) -> CheckpointPolicy {
     CheckpointPolicy { overlay_bytes_max, interval }
 }

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::BlockChanges;
 use super::queue::Answer;
 
-/// Answers that may go out once the command before them is durable.
+/// Replies that are held until the commands that they depend on are durable.
 #[derive(Debug, Default)]
 pub(super) struct PendingReplies {
     pub(super) answers: Vec<(Answer, Result<Outcome, FsError>)>,
@@ -24,14 +24,14 @@ pub(super) struct PendingReplies {
 impl PendingReplies {
     fn release(self) -> BlockChanges {
         for (answer, outcome) in self.answers {
-            // Who asked may have gone; what was decided stands.
+            // The caller may have stopped waiting; the change stays applied.
             let _ = answer.send(outcome);
         }
         self.block_changes
     }
 }
 
-/// See the module.
+/// The last durable journal index, and the replies and readers that wait for later indexes.
 #[derive(Debug)]
 pub(super) struct DurableIndex {
     durable: AtomicU64,
@@ -51,18 +51,19 @@ struct Waiting {
 }
 
 impl DurableIndex {
-    /// All up to `durable` is.
+    /// Creates a tracker in which all commands up to `durable` are already durable.
     pub(super) fn new(durable: JournalIndex) -> Self {
         let durable = AtomicU64::new(durable.0);
         Self { durable, inner: Mutex::default() }
     }
 
-    /// The last durable command.
+    /// Returns the index of the last durable command.
     pub(super) fn durable(&self) -> JournalIndex {
         JournalIndex(self.durable.load(Ordering::Acquire))
     }
 
-    /// Resolves when `index` is durable, with an error if that cannot be any more; `None` if it is.
+    /// Returns a receiver that resolves when `index` is durable, or fails if it never will be. Returns `None` if
+    /// `index` is already durable.
     pub(super) fn reached(&self, index: JournalIndex) -> Option<oneshot::Receiver<()>> {
         if self.durable() >= index {
             return None;
@@ -78,7 +79,7 @@ impl DurableIndex {
         Some(reached)
     }
 
-    /// Holds answers back until `index` is durable; returns their news if it is already.
+    /// Holds replies until `index` is durable. If it already is, sends them and returns their block changes.
     pub(super) fn hold(&self, index: JournalIndex, held: PendingReplies) -> Option<BlockChanges> {
         let mut inner = self.inner.lock();
         if self.durable() >= index {
@@ -91,7 +92,8 @@ impl DurableIndex {
         None
     }
 
-    /// All up to `index` is durable: lets out what waited for it, and hands its news to `tell`.
+    /// Marks all commands up to `index` as durable, releases the waiting replies and readers, and passes the replies'
+    /// block changes to `tell`.
     pub(super) fn advance(&self, index: JournalIndex, mut tell: impl FnMut(&mut BlockChanges)) {
         let mut inner = self.inner.lock();
         self.durable.fetch_max(index.0, Ordering::AcqRel);
@@ -103,12 +105,12 @@ impl DurableIndex {
                 tell(&mut held.release());
             }
             for reader in waiting.readers {
-                let _ = reader.send(()); // Who asked may have gone.
+                let _ = reader.send(()); // The reader may have stopped waiting.
             }
         }
     }
 
-    /// Nothing more will be durable: who waits is told by its channel's end.
+    /// Records that no further command will become durable, and closes the channels of all waiters.
     pub(super) fn fail(&self) {
         let mut inner = self.inner.lock();
         inner.failed = true;
@@ -117,7 +119,7 @@ impl DurableIndex {
         drop(waiting);
     }
 
-    /// Waits until `index` is durable; whether it is, or never will be.
+    /// Waits until `index` is durable. Returns `false` if it never will be.
     pub(super) async fn wait(&self, index: JournalIndex) -> bool {
         match self.reached(index) {
             None => true,

@@ -1,6 +1,6 @@
-//! Which cluster a namenode's folder belongs to.
+//! Reads and writes the `VERSION` file, which names the cluster that a namenode directory belongs to.
 //!
-//! The file `VERSION` is written first and changed only by a migration. Its layout is in `docs/formats.md`:
+//! The file is written first and changed only by a migration. Its layout is in `docs/formats.md`:
 //!
 //! ```text
 //! doldam namenode
@@ -19,13 +19,13 @@ use doldam_runtime::security::secret_file;
 
 use crate::engine::tables::RECOVERY;
 
-/// Name of the file.
+/// The name of the identity file.
 pub const FILE_NAME: &str = "VERSION";
-/// What a crash leaves of the file while it is written.
+/// The temporary file that a crash may leave behind while `VERSION` is written.
 const UNFINISHED_NAME: &str = "VERSION.new";
-/// The root of a new ext4 file system contains it.
+/// Ignored when checking that a directory is empty, because the root of a new ext4 file system contains it.
 const LOST_AND_FOUND: &str = "lost+found";
-/// What the first line says.
+/// The first line of the file.
 pub(crate) const MAGIC: &str = "doldam namenode";
 /// The format that this program writes: the store has page checksums.
 pub const FORMAT: u32 = 2;
@@ -35,36 +35,36 @@ pub const MEMBER_FORMAT: u32 = 3;
 const FORMAT_MIN: u32 = 1;
 pub(crate) const FILE_BYTES_MAX: u64 = 4096;
 
-/// Why a folder cannot be used.
+/// Why a directory cannot be used as a namenode directory.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The medium failed.
+    /// Reading or writing the disk failed.
     #[error("cannot read or write the identity of the namenode")]
     Io(#[from] io::Error),
-    /// The file is not what it should be.
+    /// The `VERSION` file is malformed.
     #[error("the file {FILE_NAME} is damaged: {what}. {RECOVERY}")]
     Damaged {
-        /// What is wrong.
+        /// A description of the damage.
         what: String,
     },
-    /// Written by another version of Doldam.
+    /// The directory has a format that this release cannot read.
     #[error(
         "the directory has format {found}, but this release reads formats {FORMAT_MIN} to {MEMBER_FORMAT}"
     )]
     UnknownFormat {
-        /// What the file says.
+        /// The format version in the file.
         found: u32,
     },
-    /// A lone namenode was to start on a member's directory.
+    /// A lone namenode was started on the directory of a group member.
     #[error("it belongs to a member of a group of namenodes")]
     Member,
     /// The directory was never formatted.
     #[error("it has no file {FILE_NAME}; check the path, and that its disk is mounted")]
     Missing,
-    /// Something is in the folder that is not Doldam's, or `VERSION` was lost.
+    /// The directory has no `VERSION` but is not empty: it holds unrelated files, or `VERSION` was lost.
     #[error("the directory is not empty and has no file {FILE_NAME}: it contains {found}")]
     Foreign {
-        /// The first such name.
+        /// The name of the first unexpected entry.
         found: String,
     },
 }
@@ -78,7 +78,7 @@ pub struct Identity {
     pub format: u32,
 }
 
-/// The identity of the directory `dir`, or `None` if it has none.
+/// Reads the identity of the directory `dir`. Returns `None` if it has no `VERSION` file.
 ///
 /// # Errors
 /// If the file is damaged, unreadable or of an unknown format.
@@ -95,11 +95,11 @@ pub(crate) fn write(disk: &dyn Disk, dir: &Path, cluster: ClusterId) -> Result<(
     Ok(write_file_durably(disk, &dir.join(FILE_NAME), text(cluster).as_bytes())?)
 }
 
-/// The cluster whose namenode has the folder `dir`; `choose` names it if the folder is new. Names in `known` may be
-/// in a new folder.
+/// Returns the cluster that the directory `dir` belongs to. A new directory is assigned the id that `choose` returns,
+/// and may already contain the entries in `known`.
 ///
 /// # Errors
-/// If the folder is another's or damaged, or the medium fails.
+/// If the directory contains unrelated files or is damaged, or if the disk fails.
 pub fn open(
     disk: &dyn Disk,
     dir: &Path,

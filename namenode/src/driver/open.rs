@@ -1,4 +1,5 @@
-//! From a folder to a running driver: lock, identity, checkpoint, replay, threads.
+//! Starts the driver: locks the directory, checks its identity, opens the checkpoint, replays the journal and spawns
+//! the threads.
 
 use std::error::Error;
 use std::io;
@@ -31,45 +32,45 @@ use crate::journal::{self, JournalEnd, JournalError, JournalOptions, RecordRef, 
 use crate::metrics::Metrics;
 use crate::store::{Store, StoreOptions};
 
-/// Folder of the journal's segments.
+/// The subdirectory for journal segments.
 pub(crate) const JOURNAL_DIR: &str = "journal";
-/// Folder of the metadata store.
+/// The subdirectory for the metadata store.
 pub(crate) const STORE_DIR: &str = "store";
-/// File by which a folder is locked.
+/// The lock file of a namenode directory.
 pub(crate) const LOCK_FILE: &str = "LOCK";
-/// Inodes counted by one command.
+/// The number of inodes that one `CountTotals` command processes.
 const INODES_AT_ONCE: u32 = 10_000;
-/// Epochs are up to so far apart, by chance: a folder that is started from an old copy must not take that of a run
-/// which the datanodes remember, or they would take its orders for those they have carried out.
+/// The upper bound of the random gap between two epochs. A namenode restored from an old copy must not reuse an epoch
+/// that datanodes remember, or they would mistake its commands for ones that they have already executed.
 const EPOCHS_APART: u64 = 1 << 32;
 
 /// Settings of the driver.
 #[derive(Debug, Clone)]
 pub struct DriverOptions {
-    /// The namenode's folder.
+    /// The namenode's directory.
     pub dir: PathBuf,
-    /// Memory of the overlay at which it is written to the store.
+    /// The size of the in-memory overlay at which a checkpoint writes it to the database.
     pub overlay_bytes: usize,
-    /// Memory for pages of the store.
+    /// The size of the store's page cache.
     pub cache_bytes: usize,
     /// Longest time between two checkpoints.
     pub checkpoint_interval: Duration,
-    /// Proposals that may wait.
+    /// Maximum number of queued proposals.
     pub proposals_max: usize,
     /// Settings of the journal.
     pub journal: JournalOptions,
-    /// Whose the root directory of a new namespace is; everybody's without.
+    /// The owner of the root directory of a new namespace. If `None`, the root has no owner and is open to all users.
     pub founder: Option<Caller>,
     /// Whether a directory without a namespace is formatted as a new cluster. Otherwise the start fails.
     pub allow_format: bool,
     /// Settings of the background scrub of the store.
     pub scrub: ScrubOptions,
-    /// Where the scrub reports. The default is not registered anywhere.
+    /// The metrics that the scrub updates. The default instance is not in any registry.
     pub scrub_metrics: ScrubMetrics,
 }
 
 impl DriverOptions {
-    /// The defaults, for the folder `dir`.
+    /// Returns the default options for the directory `dir`.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),
@@ -86,31 +87,31 @@ impl DriverOptions {
     }
 }
 
-/// Why the driver does not start.
+/// Why the driver failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Another process has the folder.
+    /// Another process has locked the directory.
     #[error("{dir} is in use by another namenode", dir = dir.display())]
     InUse {
-        /// The folder.
+        /// The locked directory.
         dir: PathBuf,
     },
-    /// The medium failed.
+    /// A disk operation failed.
     #[error("{what} {path} failed", path = path.display())]
     Io {
-        /// Which operation.
+        /// The operation that failed.
         what: &'static str,
-        /// On what.
+        /// The file or directory that it failed on.
         path: PathBuf,
-        /// The system's words.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The folder cannot be used.
+    /// The directory's identity is missing, invalid or unreadable.
     #[error("{dir} cannot be used as a namenode directory", dir = dir.display())]
     Identity {
-        /// The folder.
+        /// The namenode directory.
         dir: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: IdentityError,
     },
     /// The directory holds no namespace, and [`DriverOptions::allow_format`] is off.
@@ -121,18 +122,18 @@ pub enum StartError {
         dir = dir.display()
     )]
     FormatDisabled {
-        /// The directory.
+        /// The namenode directory.
         dir: PathBuf,
     },
-    /// Journal and `VERSION` are of different clusters.
+    /// The `VERSION` file and the stored metadata belong to different clusters.
     #[error(
         "the file VERSION names cluster {folder}, but the store and journal belong to cluster {state}: \
          VERSION is damaged, or the files come from different namenodes. {RECOVERY}"
     )]
     MixedUp {
-        /// What `VERSION` says.
+        /// The cluster id in `VERSION`.
         folder: ClusterId,
-        /// What the state says.
+        /// The cluster id in the store and journal.
         state: ClusterId,
     },
     /// The store failed or is damaged.
@@ -141,18 +142,18 @@ pub enum StartError {
     /// The journal failed or is damaged.
     #[error("the journal cannot be used")]
     Journal(#[from] JournalError),
-    /// A record that was acknowledged does not fit the state.
+    /// An acknowledged journal record cannot be applied to the state.
     #[error("journal record {index} cannot be applied: {what}. {RECOVERY}")]
     Replay {
-        /// Which.
+        /// The record's journal index.
         index: JournalIndex,
-        /// Why.
+        /// Why the record cannot be applied.
         what: String,
     },
-    /// The first command was refused.
+    /// Formatting the new namespace failed.
     #[error("the new namenode could not be formatted")]
     Format(#[source] FsError),
-    /// The totals of directories could not be counted.
+    /// Computing the content summaries of the directories failed.
     #[error("the directory totals could not be computed")]
     Count(#[source] FsError),
     /// A thread of the driver panicked.
@@ -161,7 +162,7 @@ pub enum StartError {
     /// A member's log is incomplete, or does not belong to its store.
     #[error("the Raft log is damaged: {what}")]
     DamagedLog {
-        /// What is wrong.
+        /// A description of the damage.
         what: String,
     },
     /// This member would apply an entry differently than the leader did.
@@ -170,9 +171,9 @@ pub enum StartError {
          namenodes. If you do, remove this member with `doldam admin remove-member`, empty its directory and join again"
     )]
     Diverged {
-        /// Which.
+        /// The entry's log index.
         index: JournalIndex,
-        /// The difference.
+        /// How this member's result differs from the leader's.
         what: String,
     },
     /// The group has enabled features of a newer release.
@@ -180,23 +181,23 @@ pub enum StartError {
         "the group has feature level {found}, but this release supports {known}; upgrade this namenode"
     )]
     FeatureLevel {
-        /// The group's.
+        /// The group's feature level.
         found: u32,
-        /// This release's.
+        /// The highest feature level that this release supports.
         known: u32,
     },
     /// Only a member's directory can be recovered.
     #[error("{dir} is not the directory of a group member; a lone namenode needs no recovery", dir = dir.display())]
     NotAMember {
-        /// The directory.
+        /// The namenode directory.
         dir: PathBuf,
     },
-    /// A member's directory is between two states.
+    /// An operation on a member's directory was interrupted and left it incomplete.
     #[error("{dir} is incomplete: {what}", dir = dir.display())]
     Unfinished {
-        /// The directory.
+        /// The namenode directory.
         dir: PathBuf,
-        /// What was interrupted, and the next step.
+        /// The interrupted operation, and the next step for the operator.
         what: &'static str,
     },
 }
@@ -217,7 +218,7 @@ impl StartError {
     }
 }
 
-/// What was found in the folder.
+/// A locked namenode directory whose journal has been replayed into the store.
 struct Opened {
     lock: DirLock,
     cluster: ClusterId,
@@ -250,7 +251,8 @@ pub(super) async fn start(
     Ok(driver)
 }
 
-/// Counts what is below each directory, once, if the state is from before that was kept. Nobody is served meanwhile.
+/// Computes each directory's content summary if the state was written by a release that did not maintain them. This
+/// runs once, before any request is served.
 async fn count_totals(driver: &Driver) -> Result<(), FsError> {
     if driver.read(|tables| Ok(view::totals_are_kept(tables)?)).await? {
         return Ok(());
@@ -272,7 +274,7 @@ async fn count_totals(driver: &Driver) -> Result<(), FsError> {
     }
 }
 
-/// Reading checkpoint and journal takes time and blocks: it has a thread of its own.
+/// Opens the directory on a separate thread, because reading the checkpoint and the journal blocks for a long time.
 async fn open_in_thread(
     options: DriverOptions,
     seams: Seams,
@@ -289,7 +291,7 @@ fn open(options: &DriverOptions, seams: &Seams) -> Result<Opened, StartError> {
     let (dir, disk) = (&options.dir, &seams.disk);
     let unusable = |source| StartError::Identity { dir: dir.clone(), source };
     let format_disabled = || StartError::FormatDisabled { dir: dir.clone() };
-    // Before anything is created: the directory may be the mount point of a disk that is not mounted.
+    // Check this before creating anything: the directory may be the mount point of a disk that is not mounted.
     if !options.allow_format && identity::read(disk.as_ref(), dir).map_err(unusable)?.is_none() {
         return Err(format_disabled());
     }
@@ -319,7 +321,7 @@ fn open(options: &DriverOptions, seams: &Seams) -> Result<Opened, StartError> {
     Ok(Opened { lock, cluster, store, end })
 }
 
-/// Takes the directory for this process.
+/// Locks the directory for this process.
 pub(crate) fn lock_dir(disk: &dyn Disk, dir: &Path) -> Result<DirLock, StartError> {
     disk.lock_dir(dir).map_err(|cause| match cause.kind() {
         io::ErrorKind::WouldBlock => StartError::InUse { dir: dir.to_owned() },
@@ -350,7 +352,7 @@ pub(super) fn apply_record(store: &mut Store, record: RecordRef<'_>) -> Result<(
     Ok(())
 }
 
-/// Applies what the journal has and the checkpoint has not.
+/// Applies the journal records that follow the checkpoint.
 fn replay(
     store: &mut Store,
     options: &DriverOptions,
@@ -416,7 +418,7 @@ fn start_threads(
     let threads = || -> io::Result<()> {
         tasks.spawn_critical_loop("journal", async move { told(commit_loop.work().await) })?;
         if !inline::is_entered() {
-            // Without it segments are prepared when they are needed.
+            // Without this thread, journal segments are preallocated on demand.
             tasks.spawn_critical_thread("journal segments", move || told(keeper.run()))?;
         }
         let flushing = Arc::clone(&shared);
@@ -442,7 +444,8 @@ fn start_threads(
     Ok(Driver { shared })
 }
 
-/// As the last line of the log is to say it: a full disk, say, is some causes below the journal's failure.
+/// Formats a thread's error with all its causes for the final log line. The root cause, such as a full disk, may be
+/// several levels below the journal's error.
 fn told<E: Error + 'static>(ended: Result<(), E>) -> Result<(), String> {
     ended.map_err(|error| with_causes(&error))
 }

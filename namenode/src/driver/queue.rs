@@ -1,4 +1,4 @@
-//! Proposals on their way to the driver's thread: bounded, and refused when full.
+//! The bounded queue of proposals for the driver thread. It rejects proposals when it is full.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,19 +12,19 @@ use doldam_runtime::tasks::Signal;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Where the outcome goes.
+/// The channel that returns a command's outcome to its proposer.
 pub(super) type Answer = oneshot::Sender<Result<Outcome, FsError>>;
 
-/// A command and who waits for its outcome.
+/// A command, and the channel for its outcome.
 #[derive(Debug)]
 pub(super) struct Proposal {
     pub(super) command: Command,
-    /// The command as the journal keeps it.
+    /// The encoded command, as it is written to the journal.
     pub(super) payload: Bytes,
     pub(super) answer: Answer,
 }
 
-/// Why a proposal was not taken.
+/// Why the queue rejected a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Refused {
     Full,
@@ -39,7 +39,7 @@ pub(crate) struct Wakeup {
 }
 
 impl Wakeup {
-    /// Call it after making the work visible.
+    /// Wakes the thread. Call it only after the new work is visible to that thread.
     pub(crate) fn wake(&self) {
         if !std::mem::replace(&mut *self.is_set.lock(), true) {
             self.signal.notify_one();
@@ -53,10 +53,10 @@ impl Wakeup {
     }
 }
 
-/// See the module.
+/// A bounded FIFO queue of proposals with one consumer.
 #[derive(Debug)]
 pub(super) struct ProposalQueue {
-    /// For a consumer that does not wait in [`take`](Self::take).
+    /// Wakes a consumer that does not wait in [`take`](Self::take).
     wakeup: Option<Arc<Wakeup>>,
     inner: Mutex<Inner>,
     arrived: Signal,
@@ -70,27 +70,27 @@ struct Inner {
     closed: bool,
 }
 
-/// What there is to do.
+/// The result of taking from the queue.
 pub(super) enum Taken {
-    /// These, in order; none if nothing came for a while.
+    /// The queued proposals, oldest first. Empty if the wait timed out.
     Proposals(VecDeque<Proposal>),
     /// The queue was closed and is empty.
     Closed,
 }
 
 impl ProposalQueue {
-    /// Takes up to `count_max` proposals.
+    /// Creates a queue that holds up to `count_max` proposals.
     pub(super) fn new(count_max: usize) -> Self {
         let (inner, count) = (Mutex::default(), AtomicUsize::new(0));
         Self { wakeup: None, inner, arrived: Signal::default(), count, count_max }
     }
 
-    /// A queue that signals arrivals through `wakeup`.
+    /// Creates a queue that signals new proposals through `wakeup`.
     pub(super) fn waking(count_max: usize, wakeup: Arc<Wakeup>) -> Self {
         Self { wakeup: Some(wakeup), ..Self::new(count_max) }
     }
 
-    /// The oldest proposals: at most `count_max`, ending with the one that reaches `bytes_max`.
+    /// Takes the oldest proposals, until there are `count_max` or their total size reaches `bytes_max`.
     pub(super) fn take_some(&self, count_max: usize, bytes_max: usize) -> Vec<Proposal> {
         let mut inner = self.inner.lock();
         let (mut taken, mut bytes) = (Vec::new(), 0);
@@ -123,7 +123,7 @@ impl ProposalQueue {
         Ok(())
     }
 
-    /// All that waits; comes back after `timeout` if nothing does.
+    /// Takes all queued proposals. If there are none, waits up to `timeout` for the first.
     pub(super) async fn take(&self, timeout: Duration) -> Taken {
         let taken = self.arrived.wait_for(&self.inner, timeout, |inner| {
             if inner.waiting.is_empty() {
@@ -135,13 +135,13 @@ impl ProposalQueue {
         taken.await.unwrap_or_else(|| Taken::Proposals(VecDeque::new()))
     }
 
-    /// Refuses all that comes from now on; what waits is still taken.
+    /// Rejects all further proposals. Those already queued can still be taken.
     pub(super) fn close(&self) {
         self.inner.lock().closed = true;
         self.arrived.notify_one();
     }
 
-    /// Refuses all that comes from now on and all that waits: who proposed it is told by its channel's end.
+    /// Rejects all further proposals and drops the queued ones, whose proposers see their channels close.
     pub(super) fn abandon(&self) {
         let mut inner = self.inner.lock();
         inner.closed = true;
@@ -152,7 +152,7 @@ impl ProposalQueue {
         drop(waiting);
     }
 
-    /// How many wait.
+    /// Returns the number of queued proposals.
     pub(super) fn len(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }

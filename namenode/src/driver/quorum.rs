@@ -14,28 +14,30 @@ use doldam_runtime::planted::{Bug, is_planted};
 use super::durable_index::DurableIndex;
 use super::{Driver, Wakeup, not_leader};
 
-/// What the driver of a term shares with the member's thread.
+/// The state that a term's driver shares with the member's thread.
 pub(super) struct Quorum {
-    /// The last entry that may have been sent.
+    /// The index of the last log entry that may have been sent to the followers.
     pub(super) proposed: AtomicU64,
-    /// The last round that may have been sent.
+    /// The last heartbeat round that may have been sent.
     pub(super) started: AtomicU64,
-    /// The last round that a ticket waits for.
+    /// The last heartbeat round that a ticket waits for.
     pub(super) wanted: AtomicU64,
-    /// Counts confirmed rounds, not commands.
+    /// The last confirmed heartbeat round. This index counts rounds, not commands.
     pub(super) rounds: DurableIndex,
     pub(super) wakeup: Arc<Wakeup>,
     pub(super) store_damaged: Arc<AtomicBool>,
 }
 
-/// A moment in a term. A lone namenode's ticket is always confirmed.
+/// Marks a call's arrival, and is confirmed once a quorum acknowledges a later message from this leader. A lone
+/// namenode's ticket is always confirmed.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Ticket {
     entry: JournalIndex,
     round: JournalIndex,
 }
 
-/// The condition for sending datanode commands: the state that they were planned on is durable and was current.
+/// The condition for sending datanode commands: the state that they were planned on is durable, and this member was
+/// still the leader at that time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Fence {
     index: JournalIndex,
@@ -65,7 +67,7 @@ impl Driver {
         if quorum.rounds.wait(ticket.round).await { Ok(()) } else { Err(not_leader()) }
     }
 
-    /// The fence for commands that were just planned on the state at `index`.
+    /// Returns the fence for datanode commands that were just planned on the state at `index`.
     pub(crate) fn fence(&self, index: JournalIndex) -> Fence {
         let is_skipped = is_planted(Bug::RegisterWithoutQuorum);
         Fence { index, ticket: if is_skipped { Ticket::default() } else { self.ticket() } }

@@ -1,4 +1,4 @@
-//! The driver of one term in which this member leads, as the member's thread works it.
+//! The driver of one term in which this member leads. The member's thread runs it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,14 +22,14 @@ use crate::journal::JournalWriter;
 use crate::metrics::Metrics;
 use crate::store::Store;
 
-/// The size of the commands at which a batch ends.
+/// A batch ends when its commands reach this total size.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// While this many batches are uncommitted, proposals wait until they fill one. Each batch costs every member messages
-/// and a sync, so fewer and larger ones carry more changes.
+/// While this many batches are uncommitted, further proposals wait until they fill a whole batch. Each batch costs
+/// every member some messages and a sync, so fewer and larger batches give more throughput.
 const BATCHES_IN_FLIGHT: usize = 2;
 
-/// What all terms of a running member share.
+/// The resources that all terms of a running member share.
 #[derive(Clone)]
 pub(crate) struct TermParts {
     pub(crate) cluster: ClusterId,
@@ -44,7 +44,8 @@ pub(crate) struct TermParts {
     pub(crate) store_damaged: Arc<AtomicBool>,
 }
 
-/// Dropping it ends the term: applied changes fail with `AnswerLost`, and waiting ones with `NotLeader`.
+/// One term of leadership. Dropping it ends the term: applied but uncommitted changes fail with `AnswerLost`, and
+/// queued ones with `NotLeader`.
 pub(crate) struct Term {
     driver: Driver,
     refusals: Watermarks,
@@ -53,7 +54,7 @@ pub(crate) struct Term {
 }
 
 impl Term {
-    /// Begins to serve. Everything in the store must be committed, including this term's first entry.
+    /// Starts serving as leader. Everything in the store must be committed, including this term's first entry.
     pub(crate) fn begin(parts: TermParts) -> Self {
         let applied = parts.store.read().applied_index();
         let quorum = Quorum {
@@ -66,7 +67,8 @@ impl Term {
         };
         let shared = Shared {
             cluster: parts.cluster,
-            // Not the term: terms repeat after a recovery, and datanodes remember the commands of an epoch.
+            // The Raft term cannot be the epoch: terms repeat after a recovery, and datanodes remember the commands of
+            // each epoch.
             epoch: Epoch(parts.seams.random.next_u64().max(1)),
             seams: parts.seams,
             store: parts.store,
@@ -110,7 +112,7 @@ impl Term {
         decide(shared, &mut self.refusals, batch, |_, payload, changes| record(payload, changes))
     }
 
-    /// Call it before any entry up to `index` is sent.
+    /// Records a batch that ends at `index` as in flight. Call it before sending any of its entries.
     pub(crate) fn proposing(&mut self, index: JournalIndex) {
         self.in_flight.push_back(index);
         self.quorum().proposed.store(index.0, Ordering::SeqCst);
@@ -125,7 +127,7 @@ impl Term {
         }
     }
 
-    /// The round of heartbeats to start now, if a ticket waits for one and none is in progress.
+    /// Returns the heartbeat round to start, if a ticket waits for one and none is in progress.
     pub(crate) fn next_round(&self) -> Option<u64> {
         let quorum = self.quorum();
         let started = quorum.started.load(Ordering::SeqCst);

@@ -1,5 +1,5 @@
-//! Tests of the driver: what was acknowledged survives whatever happens to the process or the power, a retry applies
-//! once, and nobody sees what is not durable.
+//! Tests of the driver: acknowledged changes survive crashes and power loss, a retry is applied only once, and no
+//! client sees a change before it is durable.
 
 mod crash_test;
 mod damage_test;
@@ -30,13 +30,13 @@ use crate::metrics::Metrics;
 const GRACE: Duration = Duration::from_secs(30);
 const CLIENT: [u8; 16] = [3; 16];
 
-/// A driver and what it runs in.
+/// A driver and its background tasks.
 struct Running {
     driver: Driver,
     tasks: BackgroundTasks,
 }
 
-/// Small journals and overlays, so that segments and checkpoints change often.
+/// Returns options with small journal segments and a small overlay, so that new segments and checkpoints are frequent.
 fn options(dir: &Path) -> DriverOptions {
     let journal = JournalOptions { segment_bytes: 64 << 10, ..JournalOptions::default() };
     DriverOptions { overlay_bytes: 32 << 10, journal, ..DriverOptions::new(dir) }
@@ -73,7 +73,7 @@ impl Running {
         mkdir(&self.driver, number).await
     }
 
-    /// Which of the folders `/d0`, `/d1`, ... below `count` exist.
+    /// Returns each number `n` below `count` for which the directory `/d<n>` exists.
     async fn folders(&self, count: u64) -> Vec<u64> {
         let mut found = Vec::new();
         for number in 0..count {
@@ -86,7 +86,7 @@ impl Running {
     }
 }
 
-/// Makes `/d<number>`, always with the same request id.
+/// Creates `/d<number>`. The request id depends only on `number`, so a second call is a retry.
 async fn mkdir(driver: &Driver, number: u64) -> Result<Outcome, FsError> {
     let request =
         RequestId { client_id: CLIENT.to_vec().into(), sequence: number + 1, answered_below: 0 };

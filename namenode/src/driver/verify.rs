@@ -22,9 +22,10 @@ pub struct VerifiedDirectory {
     pub checkpoint: JournalIndex,
     /// The state after the last journal record, as a namenode would serve it. It is read-only: a checkpoint fails.
     pub store: Store,
-    /// Damage that loses nothing and does not prevent a start, one sentence each.
+    /// One message for each piece of damage that loses no data and does not prevent a start.
     pub warnings: Vec<String>,
-    /// The state of its log, if it is a member of a group. `store` then has the entries known to be committed.
+    /// The state of the Raft log, if the directory belongs to a group member. `store` then has the entries known to be
+    /// committed.
     pub member: Option<MemberPosition>,
     _lock: Option<DirLock>,
 }
@@ -85,7 +86,7 @@ pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<VerifiedDirectory, Sta
     }
 }
 
-/// Takes the lock unless that would create the lock file or needs a permission that reading does not.
+/// Locks the directory, unless that would create the lock file or needs write permission.
 fn lock_if_possible(disk: &dyn Disk, dir: &Path) -> Result<Option<DirLock>, StartError> {
     if disk.file_bytes(&dir.join(LOCK_FILE)).map_err(StartError::io("reading", dir))?.is_none() {
         return Ok(None);

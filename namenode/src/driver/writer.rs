@@ -1,4 +1,4 @@
-//! The thread that owns writes.
+//! The driver thread, which applies all commands and passes them to the journal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +17,12 @@ use crate::engine::namespace::{Watermarks, apply};
 use crate::engine::tables::{Changes, StoreError, Table};
 use crate::journal::{JournalError, Record};
 
-/// Commands applied between two hand-overs to the journal.
+/// Maximum number of commands in one batch for the journal.
 pub(super) const BATCH_COMMANDS_MAX: usize = 256;
-/// How long the thread sleeps at the most when there is nothing to do.
+/// The longest time that the thread sleeps when it is idle.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why the thread ended early.
+/// Why the driver thread failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WriterError {
     #[error(transparent)]
@@ -33,7 +33,7 @@ pub(super) enum WriterError {
     Checkpoint,
 }
 
-/// Works until the queue is closed, then writes a last checkpoint and closes the journal.
+/// Applies proposals until the queue is closed, then writes a final checkpoint and closes the journal.
 pub(super) async fn run(shared: &Arc<Shared>, checkpoints: Checkpoints) -> Result<(), WriterError> {
     let guard = FailOnExit { shared, is_clean: false };
     let result = work(shared, checkpoints).await;
@@ -123,7 +123,7 @@ fn append(shared: &Arc<Shared>, records: Vec<Record>) -> Result<(), JournalError
     )
 }
 
-/// What a change means for repair, taken out of the outcome, which its client needs not.
+/// Moves the block changes for the repair planner out of `outcome`. The client does not need them.
 fn collect_block_changes(
     block_changes: &mut BlockChanges,
     command: &Command,
@@ -142,17 +142,17 @@ fn collect_block_changes(
         (NodeId(replica.node_id), BlockId(replica.block_id), Generation(replica.generation))
     });
     match &command.change {
-        // The replica a new one replaces stays on its node until it is confirmed that it is not needed.
+        // A replaced replica stays on its datanode until it is confirmed to be unneeded.
         Some(Change::AddReplica(add)) => {
             block_changes.unowned.extend(dropped.filter(|(node, _, _)| node.0 == add.node_id));
         }
-        // Whoever proposed the removal knows whether the node is to drop the replica.
+        // The proposer of the removal decides whether the datanode deletes the replica.
         Some(Change::RemoveReplica(_)) => {}
         Some(_) | None => block_changes.unowned.extend(dropped),
     }
 }
 
-/// Lets nobody wait for a thread that panicked.
+/// Fails the driver if its thread panics, so that no request waits forever.
 struct FailOnExit<'a> {
     shared: &'a Shared,
     is_clean: bool,

@@ -1,36 +1,32 @@
-//! The namespace as a deterministic state machine: [`apply()`] is a pure function of the state and a
-//! command.
+//! The namespace as a deterministic state machine: [`apply()`] is a pure function of the state and a command.
 //!
-//! What a command may do and what it answers is decided here and nowhere else; a refusal is as
-//! deterministic as a success, and changes nothing. Everything that is not in the state (time,
-//! chosen datanodes, ids from outside) was decided before the command was made.
+//! Only this module decides whether a command is allowed and which outcome it has. A rejection is as deterministic as a
+//! success, and changes nothing. Every input that is not in the state (the time, the chosen datanodes, external ids) is
+//! fixed before the command is created.
 //!
 //! Rules that are not obvious:
 //!
-//! * A file being written has an inode but no name until it is flushed; its path is reserved in
-//!   `Pending`. Readers do not see it, and nobody but another writer of the same path is refused because of it: a
-//!   directory may be made there, something may be renamed there, what is there may be deleted.
-//!   `complete` looks again: it replaces a file only if its `create` said so, and is refused where
-//!   a directory is by then.
-//! * A write belongs to its parent directory by id: if that is renamed, the file appears in the
-//!   renamed directory; if it is deleted, `complete` is refused with `NotFound`, and with
-//!   `LeaseLost` once the write was collected.
-//! * A file that was flushed, or is appended to, has its name and is seen as of the last flush. It
-//!   may be renamed, replaced and deleted like any; then its writer goes on, or finds its lease
-//!   lost. If the writer goes, it is closed, not given up.
-//! * A directory in which files are being written is not empty: it is deleted only recursively,
-//!   never replaced.
-//! * Deleting unlinks at once. Blocks and children are collected later, in slices, in the order of
-//!   deletion. Files below a deleted directory count as files until their slice.
-//! * What snapshots see is kept in one place as well ([`snapshot::copy_on_write`]). A directory is not deleted while
-//!   it, or one below it, has snapshots.
-//! * Totals and quotas are kept for all commands in one place ([`attributes::usage`]); a quota refuses what takes more,
-//!   never what gives back.
-//! * Renaming a directory may push what is below it past the limits of a path; it can then be
-//!   reached again by renaming the directory back up. Deleting and collecting go by id and are not
-//!   affected.
-//! * What goes to the trash is renamed; what expires there is deleted as any.
-//! * A last replica is never removed from its block, good or bad.
+//! - A new file has an inode but no directory entry until it is flushed; its path is reserved in `Pending`. Readers do
+//!   not see it, and the reservation blocks only other writers of the same path: clients may create a directory at that
+//!   path, rename something to it, or delete the existing entry. So `complete` checks the path again. It replaces a
+//!   file only if its `create` allowed that, and fails if the path has become a directory.
+//! - A write refers to its parent directory by id. If the directory is renamed, the file appears in the renamed
+//!   directory. If it is deleted, `complete` fails with `NotFound`, or with `LeaseLost` once the write has been garbage
+//!   collected.
+//! - A file that has been flushed or is being appended to has a directory entry, and readers see it as of the last
+//!   flush. It can be renamed, replaced and deleted like any other file; its writer then continues or loses its lease.
+//!   If the writer disappears, the file is closed, not discarded.
+//! - A directory in which files are being written is not empty: it can only be deleted recursively, and never replaced.
+//! - A delete unlinks immediately. Blocks and children are garbage collected later, in batches, in the order of
+//!   deletion. Files below a deleted directory stay in the file count until their batch is collected.
+//! - The old values that snapshots need are saved in one place for all commands ([`snapshot::copy_on_write`]). A
+//!   directory cannot be deleted while it or a descendant has snapshots.
+//! - Content summaries and quotas are also handled in one place ([`attributes::usage`]). A quota rejects only commands
+//!   that increase usage, never those that reduce it.
+//! - Renaming a directory may push its descendants past the limits on path length and depth. Renaming it back makes
+//!   them reachable again. Deletion and garbage collection use inode ids and are not affected.
+//! - Moving to the trash is a rename, and expiry from the trash is an ordinary delete.
+//! - The last replica of a block is never removed, whether it is good or corrupt.
 
 pub mod apply;
 pub(crate) mod attributes;
@@ -55,21 +51,21 @@ pub use retry_cache::watermarks::Watermarks;
 
 use super::tables::{Changes, StoreError};
 
-/// What a command comes to.
+/// The result of applying a command.
 #[derive(Debug)]
 pub struct Applied {
-    /// The answer, or the refusal.
+    /// The command's outcome, or the reason for its rejection.
     pub outcome: Result<Outcome, FsError>,
-    /// What becomes part of the state. Empty for a refusal, for a retry of an applied request, and
-    /// for one of the namenode's own commands that found nothing to do: such a command need not be
-    /// journaled. Its answer may still rest on earlier commands that are not durable yet.
+    /// The changes to commit to the state. Empty for a rejection, for a retry of an applied request, and for an
+    /// internal command that found nothing to do. Such a command need not be journaled, but its outcome may still
+    /// depend on earlier commands that are not durable yet.
     pub changes: Changes,
 }
 
-/// Why there is no answer.
+/// Why a namespace operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum NamespaceError {
-    /// The request is refused.
+    /// The request was rejected.
     #[error(transparent)]
     Refused(#[from] FsError),
     /// The store failed.

@@ -1,4 +1,4 @@
-//! Power is lost at any moment, and the folder is opened again.
+//! Tests that cut the power at any moment and then reopen the namenode directory.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::journal::test_disk::{CrashDisk, Fault};
 
 const DIR: &str = "/namenode";
 
-/// Proposes `count` folders at once and returns the outcomes of those that were acknowledged.
+/// Proposes `count` directories concurrently, and returns the outcomes of the acknowledged ones.
 async fn propose_all(running: &Running, count: u64) -> Vec<(u64, Outcome)> {
     let proposals: FuturesUnordered<_> = (0..count)
         .map(|number| async move { (number, mkdir(&running.driver, number).await) })
@@ -30,7 +30,8 @@ async fn propose_all(running: &Running, count: u64) -> Vec<(u64, Outcome)> {
     acknowledged
 }
 
-/// What was acknowledged is there, and every retry gets the outcome of the first time.
+/// Reopens the driver, and checks that every acknowledged directory exists and that every retry gets its original
+/// outcome.
 async fn check_reopened(disk: Arc<CrashDisk>, count: u64, acknowledged: &[(u64, Outcome)]) {
     let running = start_with(options(Path::new(DIR)), disk).await.unwrap();
     let found = running.folders(count).await;
@@ -122,7 +123,7 @@ async fn a_long_journal_is_replayed_without_a_checkpoint() {
     let running = start_with(large, Arc::new(RealDisk)).await.unwrap();
     let acknowledged = propose_all(&running, 500).await;
     assert_eq!(acknowledged.len(), 500);
-    // A copy of the folder as a killed process leaves it.
+    // Copy the directory while the driver runs, to get the state that a killed process leaves.
     let copy = tempfile::tempdir().unwrap();
     for folder in ["", "journal", "store"] {
         std::fs::create_dir_all(copy.path().join(folder)).unwrap();

@@ -1,4 +1,4 @@
-//! The migration from directory format 1, the scrub, `verify`, and how damage stops the driver.
+//! Tests of the migration from directory format 1, the scrub, `verify`, and how damage stops the driver.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -94,7 +94,7 @@ async fn a_migration_survives_a_crash_or_a_full_disk_at_every_operation() {
             let has_leftover = disk.paths().contains(&path("store/tables.sums.new"));
             assert!(kind != ErrorKind::StorageFull || !has_leftover, "{operations}");
             for disk in [disk.after_crash(&SeededRandom::new(operations)), disk.copy()] {
-                // As long as the previous release accepts the directory, it finds its own file.
+                // As long as the directory has the old format, the previous release's database file is unchanged.
                 assert!(format_of(&disk) == 2 || disk.bytes_of(&tables) == old.bytes_of(&tables));
                 assert_whole(&disk).await;
             }

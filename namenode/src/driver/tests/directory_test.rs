@@ -1,4 +1,4 @@
-//! Which folders are accepted.
+//! Tests of which directories the driver agrees to start on.
 
 use std::sync::Arc;
 

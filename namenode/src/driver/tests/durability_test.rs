@@ -1,4 +1,4 @@
-//! Nothing is told to anybody before it is durable.
+//! Tests that no response reveals a change before it is durable.
 
 use std::io;
 use std::path::Path;
@@ -18,7 +18,7 @@ use super::{mkdir, options, start_with};
 use crate::driver::queue::{Proposal, ProposalQueue, Refused};
 use crate::engine::namespace::view;
 
-/// A disk whose syncs can be held up, and fail.
+/// Controls a test disk whose syncs can be blocked or made to fail.
 #[derive(Default)]
 struct Gate {
     is_shut: Mutex<bool>,
@@ -221,7 +221,7 @@ async fn a_stop_finishes_what_was_accepted() {
     assert!(first.await.is_ok());
     let late = loop {
         match mkdir(&driver, 2).await {
-            Ok(_) => tokio::task::yield_now().await, // The stop has not come through.
+            Ok(_) => tokio::task::yield_now().await, // The shutdown has not begun yet.
             Err(refusal) => break refusal,
         }
     };
@@ -242,7 +242,7 @@ async fn a_failure_refuses_what_comes_and_leaves_open_what_was_accepted() {
     assert!((&mut accepted).now_or_never().is_none());
     gate.is_broken.store(true, Ordering::Relaxed);
     gate.set(false);
-    // Its record may be in the file all the same.
+    // The sync failed, but the record may still be in the journal file.
     assert_eq!(accepted.await, Err(FsError::AnswerLost));
     assert!(matches!(mkdir(&driver, 2).await, Err(FsError::Unavailable { .. })));
     running.stop().await;

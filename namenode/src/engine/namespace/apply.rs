@@ -1,4 +1,4 @@
-//! From a command to its outcome.
+//! Applies one command: checks the retry cache and permissions, runs its handler, and updates usage and snapshots.
 
 use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;
@@ -18,21 +18,21 @@ use super::write::{
 use super::{Applied, NamespaceError, format, garbage, hadoop, retry_cache, security};
 use crate::engine::tables::{Changes, StoreError, Tables};
 
-/// Decides `command` in the state `tables`.
+/// Computes the outcome and the changes of `command` in the state `tables`.
 ///
-/// The same command in the same state always gives the same outcome and the same changes. A command
-/// with a request id that was applied before gives the outcome it had then, without its `dropped`
-/// and the blocks to be looked at, and changes nothing. A command from the journal that is refused does not
-/// fit this state: the caller must not go on ([`apply_again`]).
+/// The same command in the same state always gives the same result. If its request id was applied before, the command
+/// changes nothing and returns the original outcome, without `dropped` and the blocks for the repair planner. If a
+/// command from the journal is rejected, the journal does not match this state and the caller must stop
+/// ([`apply_again`]).
 ///
 /// # Errors
-/// If the store fails or holds records that contradict each other. The request is then neither
-/// refused nor done.
+/// If the store fails or holds inconsistent records. The request is then neither rejected nor applied.
 pub fn apply(tables: &dyn Tables, command: &Command) -> Result<Applied, StoreError> {
     decide(tables, command, Late::Refused)
 }
 
-/// Applies a command from the journal again. It was taken when it was written, so it does not come too late.
+/// Replays a command from the journal. It was accepted when it was journaled, so it is never rejected as a stale
+/// request.
 ///
 /// # Errors
 /// As [`apply`].
@@ -75,7 +75,7 @@ fn outcome_and_changes(
     }
     let mut txn = Transaction::new(tables, command, client)?;
     let kind = dispatch(&mut txn, change)?;
-    // Whoever gives up may always.
+    // Abandoning a write and deleting are exempt from quotas.
     let gives_up =
         matches!(hadoop::common(change), Change::Abandon(_) | Change::Delete(_) | Change::Trash(_));
     let of_hadoop = if let Change::Hadoop(command) = change { Some(command) } else { None };

@@ -1,4 +1,4 @@
-//! What can be changed of a file without writing it anew.
+//! Commands that change the attributes of a file or directory: replication, owner, permissions and times.
 
 pub(crate) mod access;
 pub(crate) mod policy;
@@ -24,10 +24,10 @@ use super::transaction::Transaction;
 use super::write::create::check_replication;
 use crate::engine::records::{BREAK, CONTINUE, blocks, inodes};
 
-/// Blocks read at a time.
+/// The number of block records read per scan.
 const SLICE: usize = 1024;
 
-/// Sets how many replicas each block of a file should have; the repair planner does the rest.
+/// Sets a file's replication factor. The repair planner then adds or removes replicas.
 pub(super) fn set_replication(
     txn: &mut Transaction<'_>,
     command: &SetReplicationCommand,
@@ -48,7 +48,7 @@ pub(super) fn set_replication(
     Ok(Kind::SetReplication(SetReplicationOutcome { previous }))
 }
 
-/// Sets how many replicas are wanted of each block of a file.
+/// Sets the wanted replica count on every block of a file.
 fn want(txn: &mut Transaction<'_>, inode: InodeId, wanted: u32) -> Result<(), NamespaceError> {
     let mut from = 0;
     loop {
@@ -67,7 +67,7 @@ fn want(txn: &mut Transaction<'_>, inode: InodeId, wanted: u32) -> Result<(), Na
     }
 }
 
-/// Sets whose a file or directory is, and what others may do with it.
+/// Sets the owner, group, permissions or access time of a file or directory.
 pub(super) fn set_attributes(
     txn: &mut Transaction<'_>,
     command: &SetAttributesCommand,
@@ -100,7 +100,7 @@ pub(super) fn set_attributes(
     Ok(Kind::Done(Done {}))
 }
 
-/// Notes that files were read by now; those that are gone are passed over.
+/// Sets the access time of the given files to the command's time. Skips files that were deleted.
 pub(super) fn note_reads(
     txn: &mut Transaction<'_>,
     command: &NoteReadsCommand,
@@ -120,13 +120,13 @@ pub(super) fn note_reads(
     Ok(Kind::Done(Done {}))
 }
 
-/// Refuses permissions with bits that mean nothing.
+/// Parses permission bits, and rejects undefined ones.
 pub(super) fn check_permissions(bits: Option<u32>) -> Result<Option<Permissions>, FsError> {
     let refuse = |why| FsError::InvalidArgument { field: "permissions".to_owned(), why };
     bits.map(Permissions::try_from).transpose().map_err(refuse)
 }
 
-/// Sets the time of the last change that is shown for a file or directory.
+/// Sets the modification time of a file or directory.
 pub(super) fn set_times(
     txn: &mut Transaction<'_>,
     command: &SetTimesCommand,

@@ -1,4 +1,4 @@
-//! The first command: an empty namespace with its root.
+//! The format command, which creates an empty namespace.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{ClusterId, ROOT_INODE};
@@ -12,8 +12,7 @@ use super::NamespaceError;
 use crate::engine::records::{inodes, meta, totals};
 use crate::engine::tables::{Changes, Tables, WriteSet};
 
-/// Makes the root directory, where everybody may put something, and remembers which cluster this is. Refused if there
-/// is one already.
+/// Creates the root directory, writable by all users, and records the cluster id. Fails if a namespace already exists.
 pub(super) fn format(
     tables: &dyn Tables,
     command: &Command,

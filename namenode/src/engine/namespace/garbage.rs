@@ -1,14 +1,14 @@
-//! Collecting what was unlinked, a bounded slice at a time, oldest first.
+//! Garbage collection of unlinked inodes, in bounded batches, oldest first.
 //!
-//! A deleted directory passes its entries on to the end of the queue and gives up the writes in it;
-//! a file gives up its blocks, whose replicas are then nobody's. Nothing new can appear below an
-//! unlinked directory, so each entry of the queue is done after one pass.
+//! Collecting a directory appends its entries to the garbage queue and aborts the writes in it. Collecting a file
+//! removes its blocks, whose replicas can then be deleted. Nothing new can appear below an unlinked directory, so each
+//! queue entry needs only one pass.
 //!
-//! What a command unlinks itself is left to the next one: which snapshots see it is only known once
-//! [`keep`](super::snapshot::copy_on_write::keep) has looked at all that the command did.
+//! Inodes that a collection command unlinks are left for the next command. Which snapshots see them is known only after
+//! [`keep`](super::snapshot::copy_on_write::keep) has examined all of the command's changes.
 //!
-//! What a snapshot sees waits for the end of that. A directory that waits keeps the files that are as a snapshot shows
-//! them; whatever else is below it goes. Of a file that waits the blocks go that no snapshot shows.
+//! An inode that a snapshot sees is kept until no snapshot does. Such a directory keeps the files that are unchanged
+//! since a snapshot, and its other entries are unlinked. Such a file loses the blocks that no snapshot contains.
 
 use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::wire::outcome::Kind;
@@ -29,10 +29,10 @@ use crate::engine::records::{
 };
 use crate::engine::tables::{StoreError, Table};
 
-/// Most blocks and names handled by one command.
+/// Maximum number of blocks and names that one command collects.
 pub(super) const ITEMS_MAX: u32 = 10_000;
 
-/// Collects up to `max_items` blocks, names and inodes; says whether more is waiting.
+/// Collects up to `max_items` blocks, names and inodes, and reports whether more garbage remains.
 pub(super) fn collect(
     txn: &mut Transaction<'_>,
     command: CollectGarbageCommand,
@@ -71,8 +71,8 @@ fn is_kept(txn: &Transaction<'_>, id: InodeId) -> Result<bool, StoreError> {
     Ok(txn.counters.last_snapshot != 0 && snapshot_refs::get(&txn.set, id)?.references != 0)
 }
 
-/// Lets an inode that a snapshot sees leave the queue, until none does any more; says whether that is done. What it has
-/// that none sees is collected at once.
+/// Collects the parts of an inode that no snapshot sees, and then marks it as waiting for its snapshots to be deleted.
+/// Returns whether it can leave the garbage queue.
 fn wait_for_snapshots(
     txn: &mut Transaction<'_>,
     id: InodeId,
@@ -92,7 +92,8 @@ fn wait_for_snapshots(
     Ok(true)
 }
 
-/// Collects what an inode has, and the inode once nothing is left; says whether that is so.
+/// Collects an inode's blocks or children, and then the inode itself. Returns whether that finished within the budget
+/// `left`.
 fn collect_inode(
     txn: &mut Transaction<'_>,
     id: InodeId,
@@ -129,7 +130,7 @@ fn collect_blocks(
     Ok(())
 }
 
-/// Looks at up to `left` blocks of a file that a snapshot sees, and removes those that none shows.
+/// Examines up to `left` blocks of a file that a snapshot sees, and removes those that no snapshot contains.
 fn collect_unseen_blocks(
     txn: &mut Transaction<'_>,
     id: InodeId,
@@ -138,7 +139,7 @@ fn collect_unseen_blocks(
 ) -> Result<(), NamespaceError> {
     let versions = Versions::of(&txn.set, id)?;
     if versions.is_empty() {
-        return Ok(()); // Blocks that were cut off a file go one by one.
+        return Ok(()); // This inode only holds truncated blocks, which are freed one by one.
     }
     for (index, block) in next_blocks(txn, id, entry, left)? {
         if !versions.have(&txn.set, index, BlockId(block.block_id))? {
@@ -148,7 +149,7 @@ fn collect_unseen_blocks(
     Ok(())
 }
 
-/// Up to `left` blocks of a file, from where `entry` is.
+/// Returns up to `left` further blocks of a file, and advances the cursor in `entry`.
 fn next_blocks(
     txn: &Transaction<'_>,
     id: InodeId,
@@ -167,7 +168,8 @@ fn next_blocks(
     Ok(slice)
 }
 
-/// Gives up to `left` writes and children of a directory up, all but files that are as a snapshot shows them.
+/// Aborts the writes in a directory and unlinks its children, up to `left` in total. Keeps files that are unchanged
+/// since a snapshot.
 fn collect_directory(
     txn: &mut Transaction<'_>,
     id: InodeId,
@@ -201,8 +203,8 @@ fn collect_directory(
     Ok(())
 }
 
-/// Of the names in an unlinked directory those that need not stay as they are. A directory is unlinked also if a
-/// snapshot sees it: only then is looked at what is below it.
+/// Returns the entries of an unlinked directory that can be unlinked too. A subdirectory is included even if a snapshot
+/// sees it, because its contents are examined only after it is unlinked.
 fn unseen(
     txn: &Transaction<'_>,
     directory: InodeId,
@@ -236,7 +238,7 @@ fn is_as_seen(
     Ok(history::find(&txn.set, Table::Inodes, &key, root, seen_by.to)?.is_none())
 }
 
-/// The first `max` names of a scan.
+/// Returns the first `max` entries that `scan` visits.
 fn names(
     max: usize,
     scan: impl FnOnce(

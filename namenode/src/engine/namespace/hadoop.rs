@@ -31,7 +31,7 @@ use super::write::{create, flush};
 use super::{NamespaceError, write};
 use crate::engine::records::{children, inodes};
 
-/// Checks the caller's rights and applies the change.
+/// Checks the caller's permissions and applies the change.
 pub(super) fn apply(
     txn: &mut Transaction<'_>,
     command: &HadoopCommand,
@@ -70,7 +70,7 @@ pub(super) fn apply(
     }
 }
 
-/// The change inside `change` that any client could have requested, or else `change` itself.
+/// Unwraps a Hadoop command that holds an ordinary Doldam change. Returns any other `change` as it is.
 pub(super) fn common(change: &Change) -> &Change {
     if let Change::Hadoop(command) = change
         && let Some(HadoopChange::Common(common)) = &command.change
@@ -90,7 +90,7 @@ fn check(txn: &Transaction<'_>, change: &Change) -> Result<(), NamespaceError> {
 }
 
 fn checked(txn: &mut Transaction<'_>, change: &Change) -> Result<Kind, NamespaceError> {
-    // HDFS reserves more for the owner than Doldam does.
+    // HDFS allows only the directory's owner to manage snapshots, which is stricter than Doldam.
     if let Change::CreateSnapshot(CreateSnapshotCommand { path, .. })
     | Change::DeleteSnapshot(DeleteSnapshotCommand { path, .. }) = change
     {
@@ -171,7 +171,7 @@ fn make_parents(txn: &mut Transaction<'_>, path: &FsPath, bits: u32) -> Result<(
     mkdir::make_missing(txn, path, names, permissions).map(drop)
 }
 
-/// An existing directory is never an error.
+/// Creates a directory as HDFS's `mkdirs` does: an existing directory is not an error.
 fn mkdirs(txn: &mut Transaction<'_>, command: &MkdirCommand) -> Result<Kind, NamespaceError> {
     let path = parse(&command.path)?;
     refuse_reserved(&path)?;

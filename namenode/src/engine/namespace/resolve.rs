@@ -1,7 +1,7 @@
-//! From paths to inodes and back.
+//! Resolves paths to inodes, and inodes to paths.
 //!
-//! Going down reads one `Children` entry per component and nothing else; only when one is missing
-//! does it ask whether the reason is a file in the way. Going up reads one inode per component.
+//! Resolving a path reads only one `Children` entry per component. If an entry is missing, it also checks whether the
+//! parent is a file. Building a path reads one inode per component.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{InodeId, ROOT_INODE};
@@ -13,17 +13,17 @@ use super::NamespaceError;
 use crate::engine::records::{children, inodes};
 use crate::engine::tables::{StoreError, Tables};
 
-/// Longest part of an invalid path that is sent back, in characters.
+/// Maximum number of characters of an invalid path that an error repeats.
 const SHOWN_CHARS_MAX: usize = 80;
 
-/// Where a name is or will be: `name` in the directory `parent`.
+/// The location of an existing or new directory entry: `name` in the directory `parent`.
 #[derive(Debug, Clone)]
 pub(super) struct Place<'p> {
     pub(super) parent: InodeId,
     pub(super) name: &'p str,
 }
 
-/// Checks a path.
+/// Parses and validates a path.
 pub(super) fn parse(text: &str) -> Result<FsPath, FsError> {
     FsPath::parse(text).map_err(|error| {
         let mut path: String = text.chars().take(SHOWN_CHARS_MAX).collect();
@@ -34,12 +34,12 @@ pub(super) fn parse(text: &str) -> Result<FsPath, FsError> {
     })
 }
 
-/// The inode at `path`.
+/// Returns the inode at `path`.
 pub(super) fn lookup(tables: &dyn Tables, path: &FsPath) -> Result<InodeId, NamespaceError> {
     descend(tables, path, path.components())
 }
 
-/// The inode at `path`, if there is one; a file in the way counts as nothing there.
+/// Returns the inode at `path`, or `None` if the path does not exist or an ancestor is a file.
 pub(super) fn lookup_if_exists(
     tables: &dyn Tables,
     path: &FsPath,
@@ -54,7 +54,7 @@ pub(super) fn lookup_if_exists(
     Ok(Some(inode))
 }
 
-/// The place of `path` in an existing directory; `None` for the root, which has none.
+/// Returns the parent directory and last component of `path`, or `None` for the root. The parent must exist.
 pub(super) fn place<'p>(
     tables: &dyn Tables,
     path: &'p FsPath,
@@ -68,7 +68,7 @@ pub(super) fn place<'p>(
     Ok(Some(Place { parent, name }))
 }
 
-/// Follows `names`, which are the first of `path`, from the root.
+/// Resolves `names`, the leading components of `path`, from the root.
 fn descend<'p>(
     tables: &dyn Tables,
     path: &FsPath,
@@ -87,36 +87,34 @@ fn descend<'p>(
     Ok(inode)
 }
 
-/// Nothing at `path`.
 pub(super) fn not_found(path: &FsPath) -> FsError {
     FsError::NotFound { path: path.as_str().to_owned() }
 }
 
-/// Something at `path` already.
 pub(super) fn already_exists(path: &FsPath) -> FsError {
     FsError::AlreadyExists { path: path.as_str().to_owned() }
 }
 
-/// The first `depth` components of `path` name a file.
+/// Returns the error for a `path` whose first `depth` components name a file.
 pub(super) fn not_a_directory(path: &FsPath, depth: usize) -> FsError {
     let text = path.as_str();
     let end = text.match_indices('/').nth(depth).map_or(text.len(), |(at, _)| at);
     FsError::NotADirectory { path: text[..end].to_owned() }
 }
 
-/// Where the way up from an inode leads.
+/// The result of following an inode's parents towards the root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum AncestorPath {
-    /// To the root: this is its path.
+    /// The inode is reachable from the root under this path.
     Path(String),
-    /// To a directory that was unlinked, or to itself if it was; the names from there on.
+    /// The inode or an ancestor was unlinked. Holds the path from the unlinked inode down.
     Unlinked(String),
-    /// Further than a path may be long or deep, because a directory above was moved; its last names.
+    /// The path exceeds the length or depth limit, because an ancestor was moved. Holds its last components.
     BeyondLimits(String),
 }
 
 impl AncestorPath {
-    /// For an error message: what is not a whole path starts with an ellipsis.
+    /// Returns the path for an error message. An incomplete path starts with an ellipsis.
     pub(super) fn for_people(self) -> String {
         match self {
             Self::Path(path) => path,
@@ -125,7 +123,7 @@ impl AncestorPath {
     }
 }
 
-/// Follows the parents of an inode. Reads no more inodes than a path may have components.
+/// Builds an inode's path by following its parents. Reads at most as many inodes as a path may have components.
 pub(super) fn ascend(
     tables: &dyn Tables,
     id: InodeId,
@@ -150,7 +148,7 @@ pub(super) fn ascend(
     Ok(if parent == ROOT_INODE { AncestorPath::Path(path) } else { AncestorPath::Unlinked(path) })
 }
 
-/// Names from the last to the first as a path.
+/// Joins `names`, which are ordered from the leaf to the root, into a path.
 fn joined(names: &[String]) -> String {
     let mut path = String::with_capacity(names.iter().map(|name| name.len() + 1).sum());
     for name in names.iter().rev() {

@@ -24,27 +24,28 @@ use crate::engine::records::retry_cache::{self, FLOOR};
 use crate::engine::records::{BREAK, CONTINUE, damaged, meta};
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// Answered requests that pile up before a batch of them is forgotten.
+/// The number of obsolete outcomes that a client accumulates before a batch of them is removed.
 pub(super) const PRUNE_STEP: u64 = 32;
-/// Most requests forgotten together with one command.
+/// Maximum number of outcomes removed along with one command.
 pub(super) const PRUNE_MAX: usize = 256;
-/// Most requests looked at by one command of forgetting.
+/// Maximum number of entries that one `ForgetRequests` command examines.
 pub(super) const FORGET_MAX: u32 = 10_000;
 
-/// How long outcomes for Hadoop clients are kept. The state ages in steps of ten minutes, so this is at least 15.
+/// How long outcomes for Hadoop clients are kept. The state ages in steps of ten minutes, so they last at least 15
+/// minutes.
 const SHORT_RETENTION_MS: u64 = 25 * 60 * 1000;
 
-/// What becomes of requests from below their client's floor.
+/// How to treat a stale request: one whose sequence number is below its client's floor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Late {
-    /// They are refused.
+    /// Reject the request.
     Refused,
-    /// They are applied: the journal has them, so they were. Versions that raised the floor now and then only let some
-    /// pass that are refused now.
+    /// Apply the request, because it is being replayed from the journal. Older releases raised the floor less often,
+    /// and so journaled some requests that this release would reject.
     Applied,
 }
 
-/// A request that is to be decided.
+/// A new request, together with its client's floor.
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) client: ClientId,
@@ -53,16 +54,16 @@ pub(super) struct Request {
     floor: RequestRecord,
 }
 
-/// What is known of a request.
+/// The result of a retry cache lookup.
 #[derive(Debug)]
 pub(super) enum Known {
-    /// Nothing: it is to be decided.
+    /// No outcome is stored, so the request must be applied.
     New(Request),
-    /// It was applied before, with this outcome.
+    /// The request was applied before, with this outcome.
     Applied(Box<Outcome>),
 }
 
-/// Looks a request id up.
+/// Looks up a request id in the retry cache.
 pub(super) fn look_up(
     tables: &dyn Tables,
     id: &RequestId,
@@ -92,7 +93,7 @@ pub fn was_applied(tables: &dyn Tables, id: &RequestId) -> Result<bool, StoreErr
     Ok(retry_cache::get(tables, client, id.sequence)?.is_some())
 }
 
-/// The refusal of a request from below the floor `answered_below`.
+/// Returns the error for a stale request, whose sequence number is below the floor `answered_below`.
 pub(super) fn too_late(sequence: u64, answered_below: u64) -> FsError {
     let why = format!(
         "request {sequence} is stale: its client no longer waits for requests below {answered_below}"
@@ -120,7 +121,7 @@ fn check(request: &RequestId) -> Result<ClientId, FsError> {
     Ok(client)
 }
 
-/// Keeps the outcome, and raises the client's floor.
+/// Stores the request's outcome, and raises the client's floor.
 pub(super) fn remember(
     txn: &mut Transaction<'_>,
     request: Request,
@@ -135,7 +136,7 @@ pub(super) fn remember(
     };
     retry_cache::put(&mut txn.set, request.client, request.sequence, &record);
     let Request { client, answered_below, mut floor, .. } = request;
-    // Below the first request there is none.
+    // No request precedes the first sequence number, so a floor up to it need not be stored.
     if answered_below <= floor.answered_below.max(FLOOR + 1) {
         return Ok(());
     }
@@ -148,7 +149,7 @@ pub(super) fn remember(
     Ok(())
 }
 
-/// Forgets outcomes below the floor, and says below which sequence none is left.
+/// Removes a batch of outcomes below the floor. Returns the sequence number below which none remain.
 fn prune(
     txn: &mut Transaction<'_>,
     client: ClientId,
@@ -174,8 +175,8 @@ fn prune(
     Ok(forgotten_below)
 }
 
-/// Lets the state age, and forgets the requests of clients that went away: looks at the next `max_items` and removes
-/// those that are older than the retention, which must be longer than any retry or delay.
+/// Advances the age of the state, and expires the entries of departed clients. Examines the next `max_items` entries
+/// and removes those older than the retention period, which must exceed any retry or network delay.
 pub(super) fn forget(
     txn: &mut Transaction<'_>,
     command: ForgetRequestsCommand,

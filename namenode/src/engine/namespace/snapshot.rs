@@ -1,4 +1,4 @@
-//! Making and deleting snapshots of directories. Either is one step, however much is below.
+//! Creates and deletes directory snapshots. Both take constant time, however large the directory is.
 
 pub(crate) mod copy_on_write;
 pub(crate) mod reclaim;
@@ -23,10 +23,10 @@ use super::{NamespaceError, hadoop};
 use crate::engine::records::{BREAK, CONTINUE, children, garbage, inodes, snapshots, totals};
 use crate::engine::tables::StoreError;
 
-/// The end of the reason for which a directory with snapshots cannot be deleted.
+/// The end of the error message for deleting a directory that has snapshots.
 pub(crate) const HAS_SNAPSHOTS: &str = "has snapshots; delete them first";
 
-/// Makes a snapshot of a directory under a name that is free.
+/// Creates a snapshot of a directory. The name must be unused.
 pub(super) fn create(
     txn: &mut Transaction<'_>,
     command: &CreateSnapshotCommand,
@@ -52,7 +52,7 @@ pub(super) fn create(
     Ok(Kind::Done(Done {}))
 }
 
-/// Deletes a snapshot. What only it sees is collected later.
+/// Deletes a snapshot. Data that only this snapshot sees is garbage collected later.
 pub(super) fn delete(
     txn: &mut Transaction<'_>,
     command: &DeleteSnapshotCommand,
@@ -76,7 +76,7 @@ pub(super) fn delete(
     Ok(Kind::Done(Done {}))
 }
 
-/// Gives a snapshot another name that is free.
+/// Renames a snapshot. The new name must be unused.
 pub(super) fn rename(
     txn: &mut Transaction<'_>,
     command: &RenameSnapshotCommand,
@@ -95,7 +95,7 @@ pub(super) fn rename(
     Ok(Kind::Done(Done {}))
 }
 
-/// Where a snapshot is read.
+/// Validates a snapshot name and returns the snapshot's path, `DIRECTORY/.snapshot/NAME`.
 pub(super) fn named(directory: &FsPath, name: &str) -> Result<FsPath, FsError> {
     let refuse = |why| FsError::InvalidArgument { field: "name".to_owned(), why };
     let named = directory.join(SNAPSHOT_DIR).and_then(|at| at.join(name));
@@ -117,7 +117,7 @@ fn directory(txn: &Transaction<'_>, text: &str) -> Result<(FsPath, InodeId), Nam
     Ok((path, inode))
 }
 
-/// Refuses to make anything under the name that snapshots are read at.
+/// Rejects creating a path that contains the reserved component `.snapshot`.
 pub(super) fn refuse_reserved(path: &FsPath) -> Result<(), FsError> {
     if !path.has_snapshot() {
         return Ok(());
@@ -130,7 +130,7 @@ fn read_only(path: String) -> FsError {
     FsError::NotAllowed { path, why }
 }
 
-/// The refusal of `command`; one to change what is in a snapshot says so.
+/// Turns `NotFound` into a read-only error if `command` tried to change a path inside a snapshot.
 pub(super) fn explained(refusal: FsError, command: &Command) -> FsError {
     let is_inside = |path: &String| FsPath::parse(path).is_ok_and(|path| path.has_snapshot());
     if let FsError::NotFound { path } = &refusal
@@ -157,7 +157,7 @@ pub(super) fn has_snapshots(txn: &Transaction<'_>, id: InodeId) -> Result<bool, 
     Ok(totals.snapshots != 0 || totals.below.is_some_and(|below| below.snapshots != 0))
 }
 
-/// Refuses to delete such a directory: snapshots are there to outlive that.
+/// Rejects deleting a directory if it or a descendant has snapshots, which exist to protect against deletion.
 pub(super) fn refuse_with_snapshots(
     txn: &Transaction<'_>,
     id: InodeId,
@@ -170,10 +170,11 @@ pub(super) fn refuse_with_snapshots(
     Err(FsError::NotAllowed { path: path.as_str().to_owned(), why }.into())
 }
 
-/// Entries that are looked at to find who has the snapshots: all other commands wait meanwhile.
+/// Maximum number of entries examined to find the directory that has the snapshots. All other commands wait meanwhile.
 const LOOKED_AT_MAX: usize = 1000;
 
-/// Names the first directory with snapshots, at `path` or below; if there is too much to look through, one above it.
+/// Names the first directory with snapshots at or below `path`, for an error message. If the search reaches its limit,
+/// names an ancestor of that directory.
 fn owner(txn: &Transaction<'_>, id: InodeId, path: &FsPath) -> Result<String, StoreError> {
     let (mut directory, mut path, mut left) = (id, path.as_str().to_owned(), LOOKED_AT_MAX);
     while totals::require(&txn.set, directory)?.snapshots == 0 {

@@ -13,23 +13,24 @@ use super::NamespaceError;
 use crate::engine::records::{damaged, garbage, inodes, leases, meta};
 use crate::engine::tables::{Changes, StoreError, Table, Tables, WriteSet};
 
-/// Read through it, write to it; dropped with all it holds if the command is refused.
+/// The working state of one command. If the command is rejected, it is dropped with all its writes.
 pub(crate) struct Transaction<'a> {
-    /// The state with the changes so far.
+    /// The state, including this command's changes so far.
     pub(super) set: WriteSet<'a>,
-    /// Ids to give next and totals; written once, at the end.
+    /// The next ids to allocate, and cluster-wide counts. They are written once, when the command ends.
     pub(super) counters: CountersRecord,
-    /// The time the leader gave the command.
+    /// The timestamp that the leader assigned to the command.
     pub(super) time_ms: u64,
-    /// Space that will be filled below a directory, at the least: it is refused if a quota has no room for it.
+    /// A directory, and the minimum space that is about to be written below it. The command fails if that exceeds a
+    /// quota.
     pub(super) room_wanted: Option<(InodeId, u64)>,
-    /// Whether what is created takes the name of a file that is there.
+    /// Whether the new file overwrites an existing one, and so needs no name quota.
     pub(super) replaces_file: bool,
-    /// Whether a file takes a name of its own that was to take another's, which was moved away or deleted.
+    /// Whether a file needs name quota after all, because the file that it was to overwrite was moved or deleted.
     pub(super) replaces_none: bool,
-    /// Where blocks went that were cut off and that snapshots may see.
+    /// The inode that received the blocks that this command truncated and that snapshots may see.
     pub(super) put_away_to: Option<InodeId>,
-    /// A directory that has one snapshot more, or less as the complement, below it.
+    /// A directory, and the change in the number of snapshots below it: 1, or -1 as a wrapping value.
     pub(super) snapshots_below: Option<(InodeId, u64)>,
     client: Option<ClientId>,
     caller: Option<&'a Caller>,
@@ -39,19 +40,19 @@ pub(crate) struct Transaction<'a> {
     late_commits: BTreeSet<BlockId>,
 }
 
-/// What a command came to.
+/// The results of a finished command.
 pub(super) struct Finished {
     pub(super) changes: Changes,
-    /// Replicas to drop.
+    /// Replicas that their datanodes may delete.
     pub(super) dropped: Vec<DroppedReplica>,
-    /// Blocks to look at.
+    /// Blocks whose replicas or replication factor changed.
     pub(super) touched_blocks: Vec<u64>,
-    /// Blocks to look at in any case.
+    /// Blocks whose commit took effect late. The repair planner must examine them even if they seem fully replicated.
     pub(super) late_commits: Vec<u64>,
 }
 
 impl<'a> Transaction<'a> {
-    /// Starts on the state `tables` with the request of `client`.
+    /// Starts a transaction for `command` on the state `tables`. `client` is the client that requested it, if any.
     pub(super) fn new(
         tables: &'a dyn Tables,
         command: &'a Command,
@@ -76,7 +77,7 @@ impl<'a> Transaction<'a> {
         })
     }
 
-    /// The client whose request this is. Commands that deal with leases have one.
+    /// Returns the requesting client. Commands that use leases must have one.
     pub(super) fn client(&self) -> Result<ClientId, FsError> {
         self.client.ok_or_else(|| FsError::InvalidArgument {
             field: "request".to_owned(),
@@ -89,20 +90,20 @@ impl<'a> Transaction<'a> {
         self.client = holder;
     }
 
-    /// Who requested the command; `None` if no rights are checked.
+    /// Returns the user who requested the command, or `None` if no permissions are checked.
     pub(super) fn caller(&self) -> Option<&'a Caller> {
         self.caller
     }
 
-    /// A new inode id.
+    /// Allocates an inode id.
     pub(super) fn next_inode(&mut self) -> InodeId {
         let id = InodeId(self.counters.next_inode);
         self.counters.next_inode += 1;
         id
     }
 
-    /// Something new with the name `name` in the directory `parent`: the caller's, and of the group of the directory,
-    /// or of the caller's first one if that has none.
+    /// Builds the record of a new inode `name` in the directory `parent`. The caller owns it. Its group is the
+    /// directory's, or the caller's first group if the directory has none.
     pub(super) fn new_record(
         &self,
         parent: InodeId,
@@ -125,32 +126,31 @@ impl<'a> Transaction<'a> {
         Ok(InodeRecord { owner, group, permissions, ..record })
     }
 
-    /// A new block id.
+    /// Allocates a block id.
     pub(super) fn next_block(&mut self) -> BlockId {
         let id = BlockId(self.counters.next_block);
         self.counters.next_block += 1;
         id
     }
 
-    /// A new node id.
+    /// Allocates a datanode id.
     pub(super) fn next_node(&mut self) -> NodeId {
         let id = NodeId(self.counters.next_node);
         self.counters.next_node += 1;
         id
     }
 
-    /// Whether an inode is made by this command.
+    /// Whether this command created the inode.
     pub(super) fn is_new(&self, id: InodeId) -> bool {
         id.0 >= self.counters_before.next_inode
     }
 
-    /// Whether a datanode with this id ever registered. Ids are given in order and nodes are never
-    /// forgotten.
+    /// Whether a datanode with this id ever registered. Ids are sequential, and datanode records are never deleted.
     pub(super) fn knows_node(&self, node: u32) -> bool {
         (1..self.counters.next_node).contains(&node)
     }
 
-    /// Counts a file or directory that loses its name.
+    /// Decrements the file or directory count for an inode that is being unlinked.
     pub(super) fn count_unlinked(&mut self, record: &InodeRecord) -> Result<(), StoreError> {
         let counters = &mut self.counters;
         let total =
@@ -160,8 +160,8 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// Hands what is no longer reachable to the collector. Its name or reservation is the caller's to remove; nobody
-    /// writes it any more.
+    /// Queues an unreachable inode for garbage collection, and releases its lease. The caller must remove its directory
+    /// entry or path reservation.
     pub(super) fn discard(
         &mut self,
         id: InodeId,
@@ -183,23 +183,24 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// Notes that nobody owns this replica any more.
+    /// Records that no block lists this replica any more, so that it can be deleted.
     pub(super) fn drop_replica(&mut self, node: u32, block: BlockId, generation: Generation) {
         let (block_id, generation) = (block.0, generation.0);
         self.dropped.push(DroppedReplica { node_id: node, block_id, generation });
     }
 
-    /// Notes that the replicas of a block, or how many are wanted, changed.
+    /// Records that a block's replicas or replication factor changed.
     pub(super) fn touch_block(&mut self, block: BlockId) {
         self.touched.insert(block);
     }
 
-    /// Notes that a commit came into force that nobody looks at who told of it.
+    /// Records that a block's commit took effect later than it was reported, or without a report. A datanode may have
+    /// been lost meanwhile, so the repair planner must examine the block.
     pub(super) fn committed_late(&mut self, block: BlockId) {
         self.late_commits.insert(block);
     }
 
-    /// Notes that the names in a directory changed.
+    /// Updates a directory's modification time after its entries changed.
     pub(super) fn touch_directory(&mut self, id: InodeId) -> Result<(), NamespaceError> {
         let mut record = inodes::require(&self.set, id)?;
         if record.modified_ms != self.time_ms {
@@ -209,7 +210,7 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// The changes, the replicas to drop and the blocks to look at.
+    /// Returns the changes, the replicas to delete, and the blocks for the repair planner.
     pub(super) fn finish(mut self) -> Finished {
         if self.counters != self.counters_before {
             meta::put_counters(&mut self.set, &self.counters);

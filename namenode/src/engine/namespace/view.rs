@@ -1,7 +1,6 @@
-//! Pure reads for everybody who asks: clients, the planner, reports of datanodes, `fsck`.
+//! Read-only queries of the namespace, for clients, the repair planner, block reports and `fsck`.
 //!
-//! Every function reads a bounded part of the state and changes nothing. What may be large comes in
-//! pages.
+//! Every function reads a bounded part of the state. Results that may be large are paginated.
 
 mod blocks;
 mod nodes;
@@ -52,18 +51,18 @@ use crate::engine::records::{
 };
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// Checks a path as a client sent it.
+/// Parses and validates a path from a client.
 ///
 /// # Errors
-/// `InvalidPath`, with the text shortened.
+/// `InvalidPath`, which quotes a shortened form of the text.
 pub fn parse_path(text: &str) -> Result<FsPath, FsError> {
     resolve::parse(text)
 }
 
-/// What is at `path`.
+/// Returns the status of the file or directory at `path`.
 ///
 /// # Errors
-/// `NotFound`, `NotADirectory` with the file that is in the way, or the store failed.
+/// `NotFound`, `NotADirectory` if an ancestor is a file, or if the store fails.
 pub fn stat(tables: &dyn Tables, path: &FsPath) -> Result<FileStatus, NamespaceError> {
     let text = path.as_str().to_owned();
     Ok(match place::find(tables, path)? {
@@ -73,7 +72,7 @@ pub fn stat(tables: &dyn Tables, path: &FsPath) -> Result<FileStatus, NamespaceE
     })
 }
 
-/// What is at `path`, if anything.
+/// Returns the status of the file or directory at `path`, or `None` if it does not exist.
 ///
 /// # Errors
 /// If the store fails.
@@ -96,20 +95,20 @@ pub fn stat_if_exists(
 /// One page of a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListPage {
-    /// The directory.
+    /// The inode of the listed directory.
     pub inode: InodeId,
-    /// Its entries by name, in byte order; their paths are the names only.
+    /// The entries, sorted bytewise by name. Their `path` fields hold only the name.
     pub entries: Vec<FileStatus>,
-    /// Whether there are more after the last one.
+    /// Whether more entries follow this page.
     pub more: bool,
 }
 
-/// The entries of the directory at `path` after the name `start_after` (empty: from the first), at
-/// most `max_entries` (0: as many as the protocol allows).
+/// Lists the directory at `path` after the name `start_after`, or from the start if that is empty. Returns at most
+/// `max_entries`; 0 means the protocol's limit.
 ///
 /// # Errors
-/// As [`stat`], and `NotADirectory` if a file is at `path`, or `InvalidArgument` if `start_after`
-/// is too long for a name.
+/// As [`stat`]. Also `NotADirectory` if `path` is a file, and `InvalidArgument` if `start_after` is longer than a name
+/// may be.
 pub fn list(
     tables: &dyn Tables,
     path: &FsPath,
@@ -144,21 +143,20 @@ pub fn list(
 /// A file and some of its blocks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Located {
-    /// The file.
+    /// The file's status.
     pub status: FileStatus,
-    /// The block that holds the byte asked for, and those after it, as readers see them: of one that is being written
-    /// the part that was flushed. None at or beyond the end.
+    /// The block that contains the requested offset, and the following ones. Of a block being written, only the flushed
+    /// part is included. Empty if the offset is at or beyond the end of the file.
     pub blocks: Vec<Block>,
-    /// How often bytes that readers saw of the file were taken away.
+    /// How often the file has lost bytes that were visible to readers.
     pub cuts: u32,
 }
 
-/// The blocks of the file at `path` from the byte `offset` on, at most `max_blocks` (0: as many as
-/// the protocol allows).
+/// Returns the blocks of the file at `path` from the byte `offset` on. Returns at most `max_blocks`; 0 means the
+/// protocol's limit.
 ///
 /// # Errors
-/// As [`stat`], and `IsADirectory`; `FileChanged` if `expected_inode` is not 0 and another file is
-/// at `path`, or none.
+/// As [`stat`]. Also `IsADirectory`, and `FileChanged` if `expected_inode` is not 0 and another inode is at `path`.
 pub fn locate(
     tables: &dyn Tables,
     path: &FsPath,
@@ -193,8 +191,8 @@ pub fn locate(
     Ok(Located { status, blocks, cuts: file.cuts })
 }
 
-/// The path of `inode` right now; `None` if it has none: unlinked, being
-/// written and not visible yet, unknown, or below a directory that was moved so deep that no path reaches it.
+/// Returns the current path of `inode`. Returns `None` if the inode is unknown, unlinked, not visible yet, or below a
+/// directory that was moved so deep that its path exceeds the limits.
 ///
 /// # Errors
 /// If the store fails.
@@ -210,7 +208,7 @@ pub fn path_of(tables: &dyn Tables, inode: InodeId) -> Result<Option<String>, St
     })
 }
 
-/// What `stat` tells: of a directory also what is below it and what is set for it.
+/// Returns an inode's full status, which for a directory includes its content summary and policy.
 fn whole_status(
     tables: &dyn Tables,
     path: String,
@@ -224,7 +222,7 @@ fn whole_status(
     Ok(with_totals(status, totals_records::require(tables, inode)?))
 }
 
-/// The same of many, whose records are read together.
+/// Returns the full status of several inodes, and reads their records in one batch.
 fn whole_statuses(
     tables: &dyn Tables,
     names: Vec<(String, InodeId)>,
@@ -254,7 +252,7 @@ fn with_totals(status: FileStatus, totals: TotalsRecord) -> FileStatus {
     }
 }
 
-/// What `stat` tells of something that a snapshot sees. Nobody writes there.
+/// Returns the status of an inode in a snapshot. A file in a snapshot is never reported as being written.
 fn past_status(
     past: &SnapshotView<'_>,
     path: String,
@@ -265,8 +263,8 @@ fn past_status(
     Ok(FileStatus { being_written: false, changed_below, ..status })
 }
 
-/// What a new file at `path` is created with if its creator does not choose: of each what the nearest directory above
-/// it says that exists.
+/// Returns the default replication factor and block size for a new file at `path`. Each comes from the nearest existing
+/// ancestor that sets it.
 ///
 /// # Errors
 /// If the store fails.
@@ -285,7 +283,7 @@ pub fn inherited_policy(tables: &dyn Tables, path: &FsPath) -> Result<DirectoryP
     Ok(found)
 }
 
-/// What `stat` tells of a file with a name; of a directory all but what is below it.
+/// Returns the status of a visible file, or that of a directory without its content summary and policy.
 pub(super) fn status_of(
     path: String,
     inode: InodeId,
@@ -326,17 +324,17 @@ pub(super) fn status_of(
     Ok(status)
 }
 
-/// Whether `record` is the root or has a parent, that is, was not unlinked itself.
+/// Whether the inode itself has not been unlinked: it is the root or has a parent.
 fn is_linked(inode: InodeId, record: &InodeRecord) -> bool {
     record.parent_id != 0 || inode == ROOT_INODE
 }
 
-/// What the caller asked for, within the limit; 0 asks for the limit.
+/// Caps the requested count at `limit`. A request for 0 gets the limit.
 fn bounded(asked: u32, limit: u32) -> usize {
     (if asked == 0 { limit } else { asked.min(limit) }) as usize
 }
 
-/// The first `max` names in a directory after `after`, and whether there are more.
+/// Returns the first `max` entries of a directory after the name `after`, and whether more follow.
 fn child_names(
     tables: &dyn Tables,
     directory: InodeId,

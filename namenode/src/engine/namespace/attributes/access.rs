@@ -1,12 +1,15 @@
-//! Who may do what, as POSIX has it; decided before a command or a read is looked at any further.
+//! POSIX permission checks. They run before any other processing of a command or read.
 //!
-//! Nothing is looked up for who may do everything: superusers, and the namenode itself. For others one inode is read
-//! for each directory on the way. What is wrong with a request beside a missing right is left to who does it: a path
-//! that ends early is followed as far as it goes.
+//! Superusers and the namenode itself skip the checks. For other users, one inode is read for each directory on the
+//! path. Only missing permissions are reported here, and other errors are left to the command's handler: a path that
+//! does not exist is checked as far as it resolves.
 //!
-//! What is not as in POSIX: a new file that replaces another needs the right to write to both that file and its
-//! directory, since it takes its place under the name; and a directory is deleted with all that is below it by who may
-//! empty it, whatever is further down. An authenticated caller is held to the [`strict`] rules instead.
+//! Two rules differ from POSIX:
+//!
+//! - Overwriting a file needs write permission on both the file and its directory, because a new inode takes over the
+//!   name.
+//! - A user who may empty a directory may delete it recursively, whatever the permissions further down. An
+//!   authenticated caller is held to the [`strict`] rules instead.
 
 mod strict;
 
@@ -25,10 +28,11 @@ use crate::engine::namespace::write::lease::find_write;
 use crate::engine::records::{children, inodes};
 use crate::engine::tables::{StoreError, Tables};
 
-/// Refuses a read that `caller` may not make: of what is at `path` with `wanted`, else of its status only.
+/// Checks that `caller` has the access `wanted` to the entry at `path`. With `None`, checks only that the caller may
+/// read its status.
 ///
 /// # Errors
-/// `AccessDenied`, or the store failed. That nothing is there is no error.
+/// `AccessDenied`, or if the store fails. A path that does not exist is not an error.
 pub fn check_read(
     tables: &dyn Tables,
     caller: &Caller,
@@ -48,8 +52,8 @@ pub fn check_read(
     }
 }
 
-/// The same of what is in a snapshot: it has the permissions that it had, and who may not enter its directory now may
-/// not enter the snapshot.
+/// Checks a read of a path inside a snapshot. Entries have the permissions from the time of the snapshot, but the
+/// caller must also be allowed to enter the snapshot's directory in the current state.
 fn check_past(
     tables: &dyn Tables,
     caller: &Caller,
@@ -57,7 +61,7 @@ fn check_past(
     (entered, wanted): (&Entered<'_>, Option<Access>),
 ) -> Result<(), NamespaceError> {
     let Entered { past, directory, depth } = entered;
-    // The two last components are the snapshot's.
+    // Strip the last two components, `.snapshot/NAME`.
     let above = parse(&first_of(path, depth - 2))?;
     if let Some(now) = ResolvedPath::follow(tables, caller, &above)?.entry {
         now.check(caller, Access::Enter, || above.as_str().to_owned())?;
@@ -74,7 +78,7 @@ fn check_past(
     wanted.map_or(Ok(()), |wanted| at.check(caller, wanted, || path.as_str().to_owned()))
 }
 
-/// Refuses a change that `caller` may not make.
+/// Checks that `caller` has the permissions for `change`.
 pub(crate) fn check_change(
     tables: &dyn Tables,
     caller: &Caller,
@@ -121,7 +125,7 @@ fn check_basic(asked: &AccessCheck<'_>, change: &Change) -> Result<(), Namespace
         Change::DeleteSnapshot(command) => asked.may_delete_snapshot(&command.path),
         Change::Complete(command) => asked.may_link(InodeId(command.inode_id)),
         Change::Flush(command) => asked.may_link(InodeId(command.inode_id)),
-        // Who began a write goes on with it, by its lease.
+        // These continue a write, so the lease authorizes them.
         Change::AllocateBlock(_)
         | Change::CommitBlocks(_)
         | Change::RecoverBlock(_)
@@ -130,7 +134,7 @@ fn check_basic(asked: &AccessCheck<'_>, change: &Change) -> Result<(), Namespace
         | Change::Hadoop(_)
         // Checked before it is proposed.
         | Change::Security(_)
-        // The namenode's own.
+        // Only the namenode itself proposes these.
         | Change::ExpireLease(_)
         | Change::BeginRecovery(_)
         | Change::FinishRecovery(_)
@@ -150,21 +154,21 @@ fn check_basic(asked: &AccessCheck<'_>, change: &Change) -> Result<(), Namespace
     }
 }
 
-/// An inode that was come by.
+/// An inode found while resolving a path.
 struct Entry {
     id: InodeId,
     record: InodeRecord,
 }
 
-/// How far a path leads.
+/// The result of resolving a path as far as it exists.
 struct ResolvedPath {
-    /// The last directory above the end that is there; `None` for the root itself.
+    /// The deepest existing ancestor directory; `None` if the path is the root.
     above: Option<Entry>,
-    /// How many components of the path lead to it.
+    /// The number of path components that lead to `above`.
     depth: usize,
-    /// What is at the end, if anything.
+    /// The inode at the full path, if it exists.
     entry: Option<Entry>,
-    /// Whether only the last name of the path may be missing.
+    /// Whether the path's parent directory exists.
     is_whole: bool,
 }
 
@@ -190,7 +194,7 @@ impl ResolvedPath {
     }
 }
 
-/// The first `depth` components of `path`.
+/// Returns the first `depth` components of `path`.
 fn first_of(path: &FsPath, depth: usize) -> String {
     let text = path.as_str();
     let end = text.match_indices('/').nth(depth).map_or(text.len(), |(at, _)| at);
@@ -206,7 +210,7 @@ impl Entry {
         !self.record.owner.is_empty() && self.record.owner == caller.user
     }
 
-    /// Whether the permissions let `caller` read, write or enter this.
+    /// Checks that this inode's permissions let `caller` read, write or enter it.
     fn check(
         &self,
         caller: &Caller,
@@ -245,8 +249,8 @@ impl Entry {
     }
 }
 
-/// What may be done with a file or directory. What is from before there were permissions is everybody's, so that nobody
-/// is locked out of what they had.
+/// Returns the permissions of a file or directory. Inodes created before Doldam had permissions are open to all users,
+/// so that an upgrade locks no user out.
 pub(crate) fn permissions_of(record: &InodeRecord) -> Permissions {
     let old = || {
         if record.file.is_some() { Permissions::OLD_FILE } else { Permissions::OLD_DIRECTORY }
@@ -254,7 +258,7 @@ pub(crate) fn permissions_of(record: &InodeRecord) -> Permissions {
     record.permissions.and_then(Permissions::new).unwrap_or_else(old)
 }
 
-/// A change that somebody asks for who may not do everything.
+/// Checks the permissions for a change by a caller who is not a superuser.
 struct AccessCheck<'a> {
     tables: &'a dyn Tables,
     caller: &'a Caller,
@@ -267,7 +271,7 @@ impl AccessCheck<'_> {
         Ok((path, way))
     }
 
-    /// A new name at `path`, and with `parents` those that are missing above it; nothing if something is there.
+    /// Checks that the caller may create `path`, and with `parents` its missing ancestors. Passes if the path exists.
     fn may_add(&self, path: &str, parents: bool) -> Result<(), NamespaceError> {
         let (path, way) = self.follow(path)?;
         match way {
@@ -280,7 +284,7 @@ impl AccessCheck<'_> {
         }
     }
 
-    /// What is at `path` loses its name, with `recursive` together with what is in it.
+    /// Checks that the caller may unlink `path`, and with `recursive` its contents.
     fn may_remove(&self, path: &str, recursive: bool) -> Result<(), NamespaceError> {
         let (path, way) = self.follow(path)?;
         let ResolvedPath { above: Some(above), depth, entry: Some(entry), .. } = way else {
@@ -293,7 +297,7 @@ impl AccessCheck<'_> {
         Ok(())
     }
 
-    /// The file at `path`, if there is one, gives its name to another.
+    /// Checks that the caller may overwrite the file at `path`, if there is one.
     fn may_replace(&self, path: &str) -> Result<(), NamespaceError> {
         let (path, way) = self.follow(path)?;
         let ResolvedPath { above: Some(above), depth, entry: Some(entry), .. } = way else {
@@ -324,7 +328,8 @@ impl AccessCheck<'_> {
         entry.check(self.caller, Access::Write, || path.as_str().to_owned())
     }
 
-    /// A snapshot has no owner of its own: out of a sticky directory only that of the directory removes it.
+    /// Checks that the caller may delete a snapshot. Snapshots have no owner, so in a sticky directory only the
+    /// directory's owner may.
     fn may_delete_snapshot(&self, path: &str) -> Result<(), NamespaceError> {
         let (path, way) = self.follow(path)?;
         let Some(entry) = way.entry else { return Ok(()) };
@@ -335,7 +340,7 @@ impl AccessCheck<'_> {
         Ok(())
     }
 
-    /// The target gets what the sources have, and these lose their names.
+    /// Checks a concat: the caller must be allowed to write the target and to unlink the sources.
     fn may_join(&self, command: &ConcatCommand) -> Result<(), NamespaceError> {
         if let Some(target) = &command.target {
             self.may_write(&target.path)?;
@@ -343,7 +348,8 @@ impl AccessCheck<'_> {
         command.sources.iter().try_for_each(|source| self.may_remove(&source.path, false))
     }
 
-    /// Permissions are the owner's to change, and the group to one that the owner is in.
+    /// Checks a change of attributes. Only the owner may make it, may not change the owner, and may choose only one of
+    /// their own groups.
     fn may_change(&self, command: &SetAttributesCommand) -> Result<(), NamespaceError> {
         let (path, way) = self.follow(&command.path)?;
         let Some(entry) = way.entry else { return Ok(()) };
@@ -361,7 +367,8 @@ impl AccessCheck<'_> {
         Err(entry.refused(self.caller, wanted, path.as_str().to_owned()))
     }
 
-    /// The file that a write replaces by now may be another than when it began.
+    /// Checks the permission to overwrite again when a write is linked, because another file may have taken its path
+    /// since the create.
     fn may_link(&self, inode: InodeId) -> Result<(), NamespaceError> {
         let Some(write) = find_write(self.tables, inode)? else { return Ok(()) };
         if write.pending.visible || !write.pending.overwrite {

@@ -1,4 +1,4 @@
-//! What is set for a directory: quotas, and what files below it are created with.
+//! Directory policies: quotas, and the default replication factor and block size of new files.
 
 use doldam_proto::FsError;
 use doldam_proto::wire::outcome::Kind;
@@ -10,8 +10,8 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::write::create::{check_block_bytes, check_replication};
 use crate::engine::records::{inodes, totals};
 
-/// Sets what the command has, takes away what is 0 in it, and leaves the rest. A quota below what is used is no error:
-/// then nothing more comes until there is less.
+/// Updates a directory's policy. Absent fields stay unchanged, and 0 clears a field. A quota below the current usage is
+/// allowed: it blocks further growth until the usage falls.
 pub(crate) fn set_policy(
     txn: &mut Transaction<'_>,
     command: &SetPolicyCommand,

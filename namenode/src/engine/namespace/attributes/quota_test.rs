@@ -1,4 +1,5 @@
-//! Quotas refuse what takes more, name who refuses and why, and never refuse what gives back.
+//! Tests that quotas reject growth, name the directory and the limit in the error, and never reject commands that free
+//! space.
 
 use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;

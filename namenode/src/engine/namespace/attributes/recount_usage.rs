@@ -14,10 +14,10 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{BREAK, CONTINUE, inodes, totals};
 use crate::engine::tables::{StoreError, Tables};
 
-/// Most inodes counted by one command.
+/// Maximum number of inodes that one command counts.
 pub(crate) const COUNTED_MAX: u32 = 10_000;
 
-/// Adds the next inodes to the directories above them; says whether there are more.
+/// Adds the next batch of inodes to the usage of their ancestors, and reports whether more inodes remain.
 pub(crate) fn count(
     txn: &mut Transaction<'_>,
     command: CountTotalsCommand,
@@ -53,7 +53,7 @@ pub(crate) fn count(
     Ok(Kind::Garbage(GarbageOutcome { more, items: slice.len() as u32 }))
 }
 
-/// The sum of a directory so far.
+/// Returns the running totals of a directory, and loads them on first use.
 fn entry<'s>(
     sums: &'s mut BTreeMap<InodeId, TotalsRecord>,
     tables: &dyn Tables,

@@ -28,7 +28,7 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{damaged, inodes, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// What an inode by itself adds to the directories above it.
+/// Returns the usage that an inode itself adds to its ancestors, excluding its descendants.
 pub(in crate::engine) fn own(record: &InodeRecord) -> DirectoryTotals {
     let Some(file) = &record.file else {
         return DirectoryTotals { directories: 1, ..DirectoryTotals::default() };
@@ -44,22 +44,22 @@ pub(in crate::engine) fn own(record: &InodeRecord) -> DirectoryTotals {
     }
 }
 
-/// Whether a file has its name.
+/// Whether a file has a directory entry, which a new file gets when it is first flushed or completed.
 fn is_visible(file: &FileRecord) -> bool {
     file.pending.as_ref().is_none_or(|write| write.visible)
 }
 
-/// What a comparison of directories finds of an inode.
+/// The properties of an inode that a snapshot diff compares.
 #[derive(PartialEq)]
 struct Shown<'r> {
     directory: InodeId,
     name: &'r str,
-    /// Length and digest of a file.
+    /// The length and digest, if the inode is a file.
     content: Option<(u64, &'r Bytes)>,
 }
 
 impl<'r> Shown<'r> {
-    /// Of an inode with this record; `None` if it has no name.
+    /// Extracts the properties from `record`. Returns `None` if the inode has no directory entry.
     fn of(record: &'r InodeRecord) -> Option<Self> {
         let file = record.file.as_ref();
         let is_shown = record.parent_id != 0 && file.is_none_or(is_visible);
@@ -71,7 +71,7 @@ impl<'r> Shown<'r> {
     }
 }
 
-/// Adds `more`, which may be a complement.
+/// Adds `more` to `to`. The addition wraps, so a negated value subtracts.
 pub(in crate::engine) fn add(to: &mut DirectoryTotals, more: &DirectoryTotals) {
     let DirectoryTotals { files, directories, writes, bytes, space, snapshots } = more;
     to.files = to.files.wrapping_add(*files);
@@ -82,7 +82,7 @@ pub(in crate::engine) fn add(to: &mut DirectoryTotals, more: &DirectoryTotals) {
     to.snapshots = to.snapshots.wrapping_add(*snapshots);
 }
 
-/// To be added where `totals` go.
+/// Negates `totals` modulo 2⁶⁴, so that adding the result subtracts them.
 fn complement(totals: &DirectoryTotals) -> DirectoryTotals {
     DirectoryTotals {
         files: totals.files.wrapping_neg(),
@@ -94,15 +94,16 @@ fn complement(totals: &DirectoryTotals) -> DirectoryTotals {
     }
 }
 
-/// Names that count for a quota.
+/// Returns the number of names that count towards a name quota.
 fn names(totals: &DirectoryTotals) -> u64 {
     totals.files.wrapping_add(totals.directories).wrapping_add(totals.writes)
 }
 
-/// Brings the totals up to date with what the command changed; with `is_limited` it is refused if it passes a quota.
+/// Updates the content summaries for the command's changes. With `is_limited`, rejects the command if it exceeds a
+/// quota.
 pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), NamespaceError> {
     if !txn.counters.totals_kept {
-        return Ok(()); // They are counted before anybody is served.
+        return Ok(()); // Totals are computed before any client is served.
     }
     let last = txn.counters.last_snapshot;
     let mut ledger = UsageDeltas {
@@ -138,7 +139,7 @@ pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), 
     Ok(())
 }
 
-/// Notices when a way up comes back to where it was, as only damage lets it.
+/// Detects a cycle while following parent pointers. Only damaged metadata can contain one.
 #[derive(Default)]
 pub(crate) struct CycleGuard {
     steps: u64,
@@ -146,7 +147,7 @@ pub(crate) struct CycleGuard {
 }
 
 impl CycleGuard {
-    /// Called with each directory on the way.
+    /// Records a visit to the next ancestor, and fails if that reveals a cycle.
     pub(crate) fn pass(&mut self, at: InodeId) -> Result<(), StoreError> {
         if self.marked == Some(at) {
             return Err(damaged(Table::Inodes, format!("directory {at} is its own ancestor")));
@@ -159,15 +160,17 @@ impl CycleGuard {
     }
 }
 
-/// The directories whose totals a command changes.
+/// The changes that one command makes to directory totals.
 #[derive(Default)]
 struct UsageDeltas {
-    /// What comes and goes right below a directory.
+    /// The change in usage from each directory's direct children.
     direct: BTreeMap<InodeId, DirectoryTotals>,
-    /// Where a name came or went, or a file got other bytes; nothing while there never was a snapshot.
+    /// Directories in which an entry was added or removed, or a file's content changed. Empty if no snapshot was ever
+    /// created.
     changed: BTreeSet<InodeId>,
     accounts: BTreeMap<InodeId, Account>,
-    /// Id of the first snapshot that sees what is where it is after the command; 0 if there never was one.
+    /// The id that the next snapshot will get, which is the first to see this command's changes; 0 if no snapshot was
+    /// ever created.
     next_snapshot: u64,
 }
 
@@ -178,13 +181,13 @@ struct Account {
     since: u64,
     changed: u64,
     change: DirectoryTotals,
-    /// Space that the client is about to fill, at the least.
+    /// The minimum space that the client is about to write below this directory.
     room_wanted: u64,
     is_gone: bool,
 }
 
 impl UsageDeltas {
-    /// An inode that was `before` and is `after`.
+    /// Records the usage change of an inode whose record changed from `before` to `after`.
     fn note(
         &mut self,
         tables: &dyn Tables,
@@ -237,7 +240,7 @@ impl UsageDeltas {
         })
     }
 
-    /// Visits a directory and all above it, where they are after the command.
+    /// Visits a directory and all its ancestors, using their locations after the command.
     fn climb(
         &mut self,
         tables: &dyn Tables,
@@ -254,8 +257,9 @@ impl UsageDeltas {
         Ok(())
     }
 
-    /// Notes at a directory and all above it, where they are after the command, that something below has changed since
-    /// the last snapshot. Where that is noted it is further up too: whoever moved the directory there changed a name.
+    /// Marks a directory and its ancestors after the command as changed since the last snapshot. Stops at a directory
+    /// that is already marked: its ancestors are marked too, because even moving it counts as a change in its new
+    /// parent.
     fn note_change(&mut self, tables: &dyn Tables, from: InodeId) -> Result<(), StoreError> {
         let (mut at, next_snapshot) = (from, self.next_snapshot);
         while at.0 != 0 {
@@ -269,13 +273,13 @@ impl UsageDeltas {
         Ok(())
     }
 
-    /// Refuses if a quota is passed, for the nearest directory of which one is.
+    /// Rejects the command if it exceeds a quota. The error names the deepest such directory.
     fn check_quotas(&self, txn: &Transaction<'_>) -> Result<(), NamespaceError> {
         let mut nearest: Option<(usize, FsError)> = None;
         for (id, account) in &self.accounts {
             let Some(overrun) = account.overrun(txn) else { continue };
             let path = match ascend(&txn.set, *id, &inodes::require(&txn.set, *id)?)? {
-                AncestorPath::Unlinked(_) => continue, // What is written there will never be seen.
+                AncestorPath::Unlinked(_) => continue, // Deleted, so no quota applies.
                 found @ (AncestorPath::Path(_) | AncestorPath::BeyondLimits(_)) => {
                     found.for_people()
                 }
@@ -288,7 +292,7 @@ impl UsageDeltas {
     }
 }
 
-/// A quota that has no room for what is asked for.
+/// A quota that the command would exceed.
 struct QuotaViolation {
     of_names: bool,
     quota: u64,
@@ -308,8 +312,8 @@ impl QuotaViolation {
 }
 
 impl Account {
-    /// The quota that is passed, if one is and the command takes more of it. Who replaces a file takes no other name,
-    /// and one for itself if that file is gone in the end.
+    /// Returns the quota that the command exceeds, if it increases that kind of usage. A write that overwrites a file
+    /// is not charged a name, unless that file is gone by the time that the write is linked.
     fn overrun(&self, txn: &Transaction<'_>) -> Option<QuotaViolation> {
         let policy = self.before.policy?;
         let before = self.before.below.unwrap_or_default();

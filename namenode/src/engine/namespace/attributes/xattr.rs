@@ -1,5 +1,5 @@
-//! Extended attributes: what users note about files and directories. They belong to the inode, so they follow it when
-//! it is renamed, and go with it.
+//! Extended attributes of files and directories. They belong to the inode, so they follow renames and are deleted with
+//! it.
 
 use bytes::Bytes;
 use doldam_proto::FsError;
@@ -18,7 +18,7 @@ use crate::engine::namespace::view::place::{self, Place};
 use crate::engine::records::{CONTINUE, inodes, xattrs};
 use crate::engine::tables::{StoreError, Tables};
 
-/// What every name starts with: others are kept for Doldam itself.
+/// The required prefix of attribute names. Other prefixes are reserved for Doldam.
 const PREFIX: &str = "user.";
 
 /// Sets one attribute.
@@ -75,7 +75,7 @@ pub(crate) fn remove(
     Ok(Kind::Done(Done {}))
 }
 
-/// Removes all attributes of what is collected.
+/// Removes all attributes of an inode that is being garbage collected.
 pub(crate) fn collect(
     txn: &mut Transaction<'_>,
     inode: InodeId,
@@ -95,10 +95,11 @@ pub(crate) fn collect(
     Ok(())
 }
 
-/// The extended attributes of what is at `path`, in byte order of their names; with `name` that one, if it is there.
+/// Returns the extended attributes of the entry at `path`, sorted by name. If `name` is not empty, returns only that
+/// attribute, if it exists.
 ///
 /// # Errors
-/// `NotFound`, `NotADirectory`, or the store failed.
+/// `NotFound`, `NotADirectory`, or if the store fails.
 pub fn xattrs(
     tables: &dyn Tables,
     path: &FsPath,

@@ -1,5 +1,6 @@
-//! Datanodes get a short id when they first register, and keep it for ever. What an administrator decided about one
-//! stays with it, whatever it registers as. The record of a forgotten datanode is kept, because blocks may list it.
+//! Datanode registration. A datanode gets a permanent short id when it first registers. Its admin state (mode) persists
+//! even if it registers with another address or rack. The record of a forgotten datanode is kept, because blocks may
+//! still list it.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{NodeId, NodeUuid};
@@ -14,7 +15,7 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{damaged, node_uuids, nodes};
 use crate::engine::tables::Table;
 
-/// Registers a datanode, or notes the new address or rack of one that is known.
+/// Registers a new datanode, or updates the address and rack of a known one.
 pub(crate) fn register(
     txn: &mut Transaction<'_>,
     command: &RegisterNodeCommand,
@@ -48,7 +49,8 @@ pub(crate) fn register(
     Ok(registered(node))
 }
 
-/// The id of the datanode `uuid`. A new one stays out of the cluster until it registers.
+/// Returns the id of the datanode `uuid`, and allocates one if needed. A new datanode is not part of the cluster until
+/// it registers.
 pub(crate) fn reserve_id(
     txn: &mut Transaction<'_>,
     uuid: NodeUuid,
@@ -67,7 +69,7 @@ pub(crate) fn reserve_id(
     Ok(node)
 }
 
-/// Notes what an administrator decided about a node, or that a maintenance is over.
+/// Sets a datanode's admin state (mode), on an administrator's request or when its maintenance ends.
 pub(crate) fn set_mode(
     txn: &mut Transaction<'_>,
     command: SetNodeModeCommand,

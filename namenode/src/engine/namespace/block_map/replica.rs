@@ -1,10 +1,10 @@
-//! The set of replicas of a committed block, as repair, scrubbing and reports change it.
+//! Changes to the replica set of a committed block, caused by repair, scrubbing and block reports.
 //!
-//! A replica is good, or known to be bad, or not in the set. What leaves the set is named in
-//! `dropped`: only then, and only once the command is durable, may a datanode be told to delete it.
-//! The last good replica never leaves, and while there is no good one no bad one leaves either:
-//! what is left of the data may be in any of them. A node that lost the last replica is told by
-//! marking it bad.
+//! A replica is good, known to be bad, or not in the set. A replica that leaves the set is listed in the outcome's
+//! `dropped`. Only then, and only once the command is durable, may its datanode be told to delete it.
+//!
+//! The last good replica is never removed. While a block has no good replica, no bad one is removed either, because any
+//! of them may hold the remaining data. If a datanode loses the last replica, that replica is marked bad instead.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, Generation, InodeId};
@@ -25,19 +25,17 @@ use crate::engine::tables::{StoreError, Table, Tables};
 const UNCHANGED: Kind = Kind::Replica(ReplicaOutcome { changed: false });
 const CHANGED: Kind = Kind::Replica(ReplicaOutcome { changed: true });
 
-/// A block and where it is.
+/// A block's record, with its file and its index in that file.
 struct Found {
     inode: InodeId,
     index: u32,
     record: BlockRecord,
 }
 
-/// Takes a verified replica into the set, in exchange for the one on `replaces_node_id` if that is
-/// not 0.
+/// Adds a verified replica to the set. If `replaces_node_id` is not 0, removes the replica on that node.
 ///
-/// A replica of a block that is gone, or of an older generation, is not an error but nobody's: it
-/// is in `dropped`. One of a block that was never allocated is refused, because then this state is
-/// older than the datanode's.
+/// A replica of a deleted block or of an older generation stamp is not an error: it is listed in `dropped`. A replica
+/// of a block that was never allocated is rejected, because it shows that this state is older than the datanode's.
 pub(crate) fn add(
     txn: &mut Transaction<'_>,
     command: &AddReplicaCommand,
@@ -58,7 +56,7 @@ pub(crate) fn add(
     };
     let is_newest = generation.0 > newest(&before);
     if !is_newest && (generation.0 != before.generation || !before.committed) {
-        // What somebody is writing, or what nobody needs.
+        // The replica belongs to a write in progress, or else it is stale.
         if !is_in_use(&before, node, generation.0) {
             txn.drop_replica(node, block, generation);
         }
@@ -91,8 +89,7 @@ pub(crate) fn add(
     put_if_changed(txn, inode, index, &before, &after)
 }
 
-/// Takes a replica out of the set: a surplus one, a bad one that was replaced, or one its node no
-/// longer has.
+/// Removes a replica from the set: an excess one, a bad one that was replaced, or one that its datanode no longer has.
 pub(crate) fn remove(
     txn: &mut Transaction<'_>,
     command: RemoveReplicaCommand,
@@ -117,7 +114,7 @@ pub(crate) fn remove(
     put_if_changed(txn, inode, index, &before, &after)
 }
 
-/// Notes that a replica is damaged or gone: nobody reads it any more, and it counts for nothing.
+/// Marks a replica as corrupt or lost. It is then not read, and does not count towards the replication factor.
 pub(crate) fn mark_bad(
     txn: &mut Transaction<'_>,
     command: MarkBadReplicaCommand,

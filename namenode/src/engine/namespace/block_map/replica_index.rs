@@ -1,7 +1,7 @@
-//! What follows from a block's record: `Replicas`, `Fingerprints`, `Misreplicated` and the totals.
+//! Maintains the indexes derived from block records: `Replicas`, `Fingerprints`, `Misreplicated` and the block
+//! counters.
 //!
-//! All of them change here and only here, from the difference between what a record said and what
-//! it says now.
+//! Only this module changes them, based on the difference between a block's old and new record.
 
 use doldam_proto::fingerprint::{Fingerprint, ReplicaId, bucket_of};
 use doldam_proto::id::{BlockId, Generation, NodeId};
@@ -13,8 +13,7 @@ use crate::engine::records::fingerprints::{self, WHOLE_NODE};
 use crate::engine::records::{damaged, misreplicated, replicas};
 use crate::engine::tables::Table;
 
-/// Whether a committed block has other replicas than are wanted: too few good ones, too many, or a
-/// bad one.
+/// Whether a committed block is mis-replicated: it has too few good replicas, too many, or a bad one.
 pub(crate) fn is_in_debt(block: &BlockRecord) -> bool {
     block.replicas.len() != block.wanted as usize || !block.bad_replicas.is_empty()
 }
@@ -24,9 +23,9 @@ pub(crate) fn is_under_replicated(block: &BlockRecord) -> bool {
     block.replicas.len() < block.wanted as usize
 }
 
-/// Brings everything that follows from a block up to date: its record was `before` and is `after`.
+/// Updates the indexes for a block whose record changed from `before` to `after`.
 ///
-/// Absent and uncommitted are the same to the indexes. Replicas of another generation are other replicas.
+/// An uncommitted block counts as absent. Replicas with different generation stamps count as different replicas.
 pub(crate) fn update(
     txn: &mut Transaction<'_>,
     before: Option<&BlockRecord>,
@@ -55,7 +54,7 @@ pub(crate) fn update(
     Ok(())
 }
 
-/// Moves a block from the nodes that had it to those that have it.
+/// Removes the block from the index of each datanode that lost a replica, and adds it for each that gained one.
 fn update_sets(
     txn: &mut Transaction<'_>,
     before: Option<&BlockRecord>,
@@ -123,7 +122,7 @@ fn leave(
     Ok(())
 }
 
-/// Counts something that was or was not, and is or is not.
+/// Adjusts `total` for an item that was counted if `was`, and must be counted if `is`.
 fn count(total: &mut u64, was: bool, is: bool) -> Result<(), NamespaceError> {
     *total = (*total + u64::from(is))
         .checked_sub(u64::from(was))

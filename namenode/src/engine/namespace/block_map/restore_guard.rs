@@ -20,15 +20,16 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{block_owners, meta};
 use crate::engine::tables::{StoreError, Tables};
 
-/// New ids begin at a multiple of this: datanodes that register later may have newer blocks than the first one.
+/// Block allocation resumes at a multiple of this value. The gap allows for datanodes that register later with even
+/// newer blocks.
 const APART: u64 = 1 << 32;
 
-/// What is known of ids that a newer state gave.
+/// The ranges of block ids that a newer state of the namespace may have allocated before a restore.
 #[derive(Debug, Clone, Default)]
 pub struct ReservedIdRanges(SkippedBlocks);
 
 impl ReservedIdRanges {
-    /// As the state has them.
+    /// Reads the ranges from the state.
     ///
     /// # Errors
     /// If the store fails.
@@ -36,12 +37,12 @@ impl ReservedIdRanges {
         meta::skipped_blocks(tables).map(Self)
     }
 
-    /// Whether replicas of blocks are kept that this state does not know.
+    /// Whether any range still protects replicas of unknown blocks from deletion.
     pub fn keeps_any(&self) -> bool {
         self.0.ranges.iter().any(|range| !range.discarded)
     }
 
-    /// Whether those of `block` are: `tables` do not know it, and a newer state may.
+    /// Whether the replicas of `block` must be kept: `tables` have no such block, but a newer state may.
     ///
     /// # Errors
     /// If the store fails.
@@ -54,24 +55,24 @@ impl ReservedIdRanges {
         Ok(may_be_newer && block_owners::get(tables, block)?.is_none())
     }
 
-    /// Whether a replica may have other bytes than what the state knows under its id and generation.
+    /// Whether the replica may hold other bytes than the block that has its id and generation stamp in this state.
     pub fn is_ambiguous(&self, replica: &ReplicaId) -> bool {
         self.0.ranges.iter().any(|range| replica.block.0 < range.skipped)
     }
 
-    /// Of all ids below this one it is known whether a newer state gave them.
+    /// Returns the end of the last range. For all lower ids, it is known whether a newer state may have allocated them.
     pub fn known_to(&self) -> BlockId {
         BlockId(self.0.ranges.last().map_or(1, |range| range.end))
     }
 }
 
-/// Whether a block that has no record here may have one in a newer state. Else its replicas are nobody's.
+/// Whether a block without a record in this state may exist in a newer state. If not, its replicas can be deleted.
 pub(crate) fn may_be_newer(tables: &dyn Tables, block: BlockId) -> Result<bool, StoreError> {
     let was_given = (1..meta::counters(tables)?.next_block).contains(&block.0);
     Ok(!was_given || ReservedIdRanges::of(tables)?.keeps(tables, block)?)
 }
 
-/// Passes over all ids that a newer state may have given. Does nothing if that was done.
+/// Skips all block ids that a newer state may have allocated. Does nothing if they were already skipped.
 pub(crate) fn skip(
     txn: &mut Transaction<'_>,
     command: SkipBlocksCommand,
@@ -91,12 +92,12 @@ pub(crate) fn skip(
     known.ranges.push(SkippedRange { skipped: next, end, discarded: false, shared: first });
     meta::put_skipped_blocks(&mut txn.set, &known);
     txn.counters.next_block = end;
-    // Clients that have a file open since before know it by its inode.
+    // Skip inode ids too: clients that opened a file before the restore still refer to it by inode id.
     txn.counters.next_inode += APART;
     Ok(Kind::Done(Done {}))
 }
 
-/// Keeps replicas of blocks that this state does not know no longer.
+/// Stops protecting the replicas of blocks that this state does not know, so that they are deleted.
 pub(crate) fn discard(txn: &mut Transaction<'_>) -> Result<Kind, NamespaceError> {
     let known = ReservedIdRanges::of(&txn.set)?;
     if known.keeps_any() {

@@ -1,4 +1,4 @@
-//! Collecting in slices.
+//! Tests of garbage collection in batches.
 
 use doldam_proto::id::InodeId;
 use doldam_proto::wire::command::Change;
@@ -55,8 +55,8 @@ fn a_slice_does_no_more_than_it_is_allowed_and_says_whether_more_is_left() {
             break;
         }
     }
-    // 3 directories below /t and /t itself: 3 names, 4 inodes. 1 file: name, block, inode. 3
-    // writes: the same.
+    // `/t` and its 3 subdirectories are 3 names and 4 inodes. The remaining file and the 3 writes are a name, a block
+    // and an inode each.
     assert_eq!(items, 7 + 4 * 3);
 }
 

@@ -1,7 +1,8 @@
-//! The blocks of a Hadoop client's write.
+//! Block commands for writes by Hadoop clients.
 //!
-//! The client names only lengths. Hashes come from the first datanode of the pipeline, which flushes and commits each
-//! block before it acknowledges. These commands check the client's lengths against that, and are idempotent by state.
+//! A Hadoop client reports only lengths. Hashes come from the first datanode of the pipeline, which flushes and commits
+//! each block before it acknowledges. These commands check the client's lengths against the datanode's. They recognize
+//! retries from the state, without the retry cache.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, Generation, InodeId};
@@ -27,7 +28,8 @@ fn named(
     own_block(txn, write, BlockId(id), Generation(0))
 }
 
-/// Requires space quota for `bytes` more. A commit that exceeded the quota would look like a failed datanode.
+/// Checks the space quota for `bytes` more in advance. If a commit exceeded the quota later, the client would take that
+/// for a datanode failure.
 fn reserve(txn: &mut Transaction<'_>, write: &Write, bytes: u64) {
     let space = bytes * u64::from(write.file.replication);
     txn.room_wanted = Some((InodeId(write.inode.parent_id), space));
@@ -45,7 +47,7 @@ pub(super) fn reserve_tail(txn: &mut Transaction<'_>, opened: &Kind) -> Result<(
     Ok(())
 }
 
-/// The file's length if it ends with `last` as its writer states it.
+/// Returns the file's length, given that its last block is `last` as the writer reports it.
 fn length_with(
     txn: &Transaction<'_>,
     write: &Write,
@@ -127,7 +129,7 @@ pub(super) fn renew_generation(
     let (index, mut record) = named(txn, &write, command.block_id)?;
     let (mut generation, mut targets) = (record.generation, record.replicas.clone());
     if let Some(writing) = in_progress(&record) {
-        // If the pipeline broke because of the quota, this tells the writer.
+        // If the pipeline broke because of the quota, this check reports the real cause to the writer.
         let unflushed = command.length.min(write.file.block_bytes).saturating_sub(floor(&record));
         reserve(txn, &write, unflushed);
         targets = writing.targets.to_vec();

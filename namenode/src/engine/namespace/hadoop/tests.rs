@@ -1,4 +1,4 @@
-//! Hadoop's commands: their atomic steps, their retries, and the two halves of a pipeline recovery.
+//! Tests of the Hadoop commands: their atomicity, their retries, and the two steps of a pipeline recovery.
 
 use doldam_proto::wire::{
     AddBlockCommand, AllocateOutcome, BlockCommand, Command, ForgetRequestsCommand, Outcome,
@@ -49,7 +49,7 @@ fn block(inode_id: u64, block_id: u64, length: u64) -> BlockCommand {
     BlockCommand { inode_id, block_id, length }
 }
 
-/// What the first datanode reports of block 0.
+/// Sends the report of the pipeline's first datanode about block 0.
 fn report(
     world: &mut World,
     at: BlockCommand,

@@ -1,4 +1,4 @@
-//! Never twice, never late, never forgotten too early, never kept for ever.
+//! Tests that no request is applied twice or too late, and that outcomes are kept long enough but not forever.
 
 use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;
@@ -112,13 +112,13 @@ fn a_long_backlog_is_forgotten_a_bounded_part_at_a_time() {
 fn a_request_that_was_given_up_on_does_nothing_once_a_later_one_was_applied() {
     let mut world = World::new();
     let late = command(1, 1, 5000, mkdir("/late", false));
-    // A later one whose client still waits for the first is in nobody's way.
+    // A later request does not invalidate the first while the client still waits for it.
     world.run(command(2, 1, 5000, mkdir("/a", false))).unwrap();
     assert!(apply(&world.tables, &late).unwrap().outcome.is_ok());
     world.run(command(3, 3, 5000, mkdir("/b", false))).unwrap();
     assert!(is_too_late(world.run(late.clone())));
     assert!(!world.exists("/late"));
-    // What a journal has of it was applied, by a version that let it pass.
+    // In a journal replay the request is applied, because an older release may have accepted it.
     assert!(apply_again(&world.tables, &late).unwrap().outcome.is_ok());
     let other = RequestId { client_id: client_id(6).to_bytes(), sequence: 1, answered_below: 1 };
     world.run(Command { request: Some(other), ..late }).unwrap();
@@ -149,7 +149,7 @@ fn a_request_that_was_given_up_on_does_nothing_once_a_later_one_was_refused() {
     world.run(first.clone()).unwrap();
     assert!(judge(&world, &command(3, 2, 5000, mkdir("/a", false))).is_err());
     assert!(judge(&world, &late).is_ok(), "its client waits for it");
-    // Nobody waits for what a request says that contradicts itself.
+    // A request with an invalid `answered_below` does not raise the floor.
     assert!(judge(&world, &command(3, 9, 5000, mkdir("/c", false))).is_err());
     assert!(judge(&world, &late).is_ok());
     assert!(judge(&world, &command(4, 4, 5000, mkdir("/a", false))).is_err());
@@ -166,7 +166,7 @@ fn requests_of_clients_that_went_away_are_forgotten_when_the_state_has_aged() {
         let Some(Kind::Garbage(GarbageOutcome { more, items })) = kind else { panic!("{kind:?}") };
         (more, items, kept(world))
     };
-    // One request each 10 ms, each with another wall clock.
+    // One request every 10 ms, with a wall clock that jumps in both directions.
     for (sequence, wall_ms) in (1..=5).zip([9_000_000, 1, 5000, 0, u64::MAX]) {
         world.run(command(sequence, 0, wall_ms, mkdir("/a", true))).unwrap();
         assert_eq!(forget(&mut world, 10, 50, 10), (false, 0, sequence as usize));

@@ -13,10 +13,10 @@ use super::too_late;
 use crate::engine::namespace::Applied;
 use crate::engine::tables::Changes;
 
-/// Most clients remembered; the one whose first refusal is the oldest goes first.
+/// Maximum number of clients tracked. The client that was added first is evicted first.
 const CLIENTS_MAX: usize = 65_536;
 
-/// See the module.
+/// The sequence floor of each client, as learned from its rejected requests.
 #[derive(Debug, Default)]
 pub struct Watermarks {
     answered_below: BTreeMap<ClientId, u64>,
@@ -24,7 +24,8 @@ pub struct Watermarks {
 }
 
 impl Watermarks {
-    /// What `command`, decided as `applied`, comes to: a refusal if it is one that its client no longer waits for.
+    /// Returns `applied`, the result of `command`, or a rejection if its client no longer waits for the request. Also
+    /// records the floor that a rejected request carries.
     pub fn judge(&mut self, command: &Command, applied: Applied) -> Applied {
         let Some(id) = &command.request else { return applied };
         let Some(client) = ClientId::from_slice(&id.client_id) else { return applied };
@@ -33,7 +34,7 @@ impl Watermarks {
             return applied;
         }
         match self.answered_below.get(&client) {
-            // Without changes it was applied before, and this is its answer once more.
+            // Empty changes mean a retry of an applied request, whose stored outcome is returned.
             Some(floor) if id.sequence < *floor && !applied.changes.is_empty() => {
                 Applied { outcome: Err(too_late(id.sequence, *floor)), changes: Changes::new() }
             }
@@ -43,7 +44,7 @@ impl Watermarks {
 
     fn note(&mut self, client: ClientId, id: &RequestId) {
         if id.answered_below > id.sequence {
-            return; // It was refused for that.
+            return; // The request was rejected because this floor is invalid.
         }
         if let Some(floor) = self.answered_below.get_mut(&client) {
             *floor = id.answered_below.max(*floor);

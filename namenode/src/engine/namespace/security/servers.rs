@@ -12,7 +12,7 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::security;
 
 const JOIN_TOKENS_MAX: usize = 256;
-/// Includes revoked servers. All of them fit into one response.
+/// Maximum number of servers, including revoked ones. All of them fit into one response.
 const SERVERS_MAX: usize = 16 << 10;
 
 pub(super) fn add_join_token(
@@ -49,7 +49,7 @@ pub(super) fn enroll(
         Some(known) if known.role != server.role => {
             return Err(refuse(object, "its key belongs to a server with another role"));
         }
-        // A retry.
+        // The server is retrying its enrollment.
         Some(known) if known.join_token_hash == server.join_token_hash => return Ok(()),
         Some(_) | None => {}
     }
@@ -95,7 +95,8 @@ fn use_token(
     Ok(())
 }
 
-/// Records what a server reports. A namenode at the address of another has replaced it, so that one is revoked.
+/// Records a server's reported details. If a namenode reports the address of another, it has replaced that one, which
+/// is revoked.
 pub(super) fn update(
     txn: &mut Transaction<'_>,
     record: &mut SecurityRecord,

@@ -1,4 +1,4 @@
-//! Enrollment, access keys, and the rules for authenticated callers.
+//! Tests of enrollment, access keys, and the rules for authenticated callers.
 
 use bytes::Bytes;
 use doldam_proto::wire::command::Change as Command;

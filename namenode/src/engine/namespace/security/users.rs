@@ -10,14 +10,14 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::security;
 
 pub(super) const KEYS_MAX: usize = 32;
-/// Every change that a user makes is journaled with the user's groups.
+/// Maximum number of groups per user. Every change that a user makes is journaled with the user's groups.
 const GROUPS_MAX: usize = 256;
 
 fn find(txn: &Transaction<'_>, name: &str, create: bool) -> Result<UserRecord, NamespaceError> {
     check_account(name).map_err(|bad| invalid("user", bad.to_string()))?;
     match security::user(&txn.set, name)? {
         Some(user) => Ok(user),
-        // The trash replaces a slash, so two such users would share one.
+        // The trash directory's name replaces slashes, so two such users could share one trash.
         None if name.contains('/') || matches!(name, "." | "..") => {
             Err(invalid("user", "the name must be usable as a directory name"))
         }
@@ -60,7 +60,7 @@ pub(super) fn add_key(txn: &mut Transaction<'_>, command: &AddKey) -> Result<(),
     if user.disabled {
         return Err(refuse(object, "the user is disabled; run `doldam admin user enable` first"));
     }
-    // Until then an expired key stays, so that its refusal can say why.
+    // Expired keys stay until the limit is reached, so that the error for using one can say that it expired.
     if user.keys.len() >= KEYS_MAX {
         user.keys.retain(|key| key.expires_ms == 0 || key.expires_ms > now_ms);
     }
@@ -83,7 +83,7 @@ pub(super) fn revoke_key(
     let before = user.keys.len();
     user.keys.retain(|key| !command.id.is_empty() && short_id(&key.hash) != command.id);
     if user.keys.len() == before && !command.id.is_empty() {
-        // The id is not repeated, in case it is the key itself.
+        // The error omits the id, in case the user passed the secret key by mistake.
         let why = "no access key has this id; see `doldam admin key ls`";
         return Err(refuse(format!("user {}", user.name), why));
     }

@@ -30,10 +30,10 @@ use crate::engine::records::{
 };
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// Keeps what the command has changed and snapshots still see.
+/// Saves the old values of the records that the command changed and that snapshots still see.
 pub(crate) fn keep(txn: &mut Transaction<'_>) -> Result<(), NamespaceError> {
     if txn.counters.snapshots == 0 {
-        return Ok(()); // Nobody sees the past.
+        return Ok(()); // No snapshot needs old values.
     }
     let base = txn.set.base();
     let mut resolver = VisibilityResolver::new(base);
@@ -65,8 +65,8 @@ fn changed(txn: &Transaction<'_>, table: Table) -> Vec<(Bytes, Option<Bytes>)> {
     changes.map(|(key, change)| (key.clone(), change.value().cloned())).collect()
 }
 
-/// Keeps `value` for each directory whose snapshots see it, unless it was kept since the newest; says for how many it
-/// was.
+/// Saves `value` for each directory whose snapshots see it, unless a value was already saved since that directory's
+/// newest snapshot. Returns the number of copies saved.
 fn store(
     txn: &mut Transaction<'_>,
     table: Table,
@@ -86,7 +86,7 @@ fn store(
     Ok(stored)
 }
 
-/// An inode that leaves its place takes along who saw it there.
+/// Saves the old record of an inode. If the inode moves, also records which snapshots saw it at its old location.
 fn keep_inode(
     txn: &mut Transaction<'_>,
     resolver: &mut VisibilityResolver<'_>,
@@ -110,7 +110,8 @@ fn keep_inode(
     Ok(())
 }
 
-/// A name that goes is a reference to what it was for; one that comes was not there.
+/// Saves the old value of a directory entry. A saved entry counts as a reference to its inode; a new entry is saved as
+/// absent.
 fn keep_name(
     txn: &mut Transaction<'_>,
     resolver: &mut VisibilityResolver<'_>,
@@ -125,14 +126,14 @@ fn keep_name(
     Ok(())
 }
 
-/// One that comes was not there, as with names.
+/// Saves the old value of an extended attribute. A new attribute is saved as absent.
 fn keep_xattr(
     txn: &mut Transaction<'_>,
     resolver: &mut VisibilityResolver<'_>,
     key: &[u8],
     before: Option<&Bytes>,
 ) -> Result<(), NamespaceError> {
-    let id = children::parent_of(key)?; // The inode comes first here too.
+    let id = children::parent_of(key)?; // Xattr keys also start with the inode id.
     let Some(owner) = inodes::get(txn.set.base(), id)? else { return Ok(()) };
     let found = resolver.of_inode(id, &owner)?;
     store(txn, Table::Xattrs, key, &found, before)?;
@@ -146,7 +147,7 @@ fn refer(txn: &mut Transaction<'_>, id: InodeId, more: u64) -> Result<(), StoreE
     Ok(())
 }
 
-/// Keeps what readers saw of a block, if they see something else now.
+/// Saves the length and hash of a block's visible content, if the command changed that content.
 fn keep_block(
     txn: &mut Transaction<'_>,
     resolver: &mut VisibilityResolver<'_>,
@@ -164,7 +165,7 @@ fn keep_block(
     let owner = inodes::require(txn.set.base(), id)?;
     let mut found = Vec::new();
     for seen_by in resolver.of_inode(id, &owner)? {
-        // The file may have grown since.
+        // The file may have grown since the snapshot, which then does not contain this block.
         if shows(&txn.set, (InodeId(seen_by.root_id), seen_by.to), (id, index))? {
             found.push(seen_by);
         }
@@ -172,7 +173,7 @@ fn keep_block(
     if found.is_empty() {
         return Ok(());
     }
-    // The snapshot was made after it was cut. Nothing of the cut was seen yet.
+    // A snapshot taken after a truncate began, but before it became visible, still needs the whole block.
     let is_cut = before.open.as_ref().is_some_and(|open| open.start < before.length);
     if is_cut && before.flushed.is_none() && after.is_some() {
         let why = "was truncated, and a later snapshot includes all of it".to_owned();
@@ -183,7 +184,7 @@ fn keep_block(
     Ok(())
 }
 
-/// What identifies the bytes that readers see of a block; `None` if they see none.
+/// Returns the id, length and hashes of a block's visible content, or `None` if readers see none of it.
 fn content(block: &BlockRecord) -> Option<BlockRecord> {
     let seen = seen(block)?;
     Some(BlockRecord {
@@ -196,7 +197,7 @@ fn content(block: &BlockRecord) -> Option<BlockRecord> {
     })
 }
 
-/// Puts a block that was cut off a file aside for good: into an inode of its own, which is garbage unless a snapshot
+/// Moves a block that was truncated from a file to a separate inode. That inode is garbage collected unless a snapshot
 /// sees one of its blocks.
 pub(crate) fn put_away(txn: &mut Transaction<'_>, write: &Write, index: u32, block: &BlockRecord) {
     let away = txn.put_away_to.unwrap_or_else(|| {
@@ -215,8 +216,8 @@ pub(crate) fn put_away(txn: &mut Transaction<'_>, write: &Write, index: u32, blo
     block_owners::put(&mut txn.set, BlockId(block.block_id), away, position(index));
 }
 
-/// Counts what is kept of blocks that are another inode's now: it must stay as long as that is. What was put away and
-/// no snapshot sees goes.
+/// For each block that moved to another inode, adds the block's snapshot references to that inode, which must live as
+/// long as they do. Removes truncated blocks that no snapshot sees.
 fn count_moved_blocks(txn: &mut Transaction<'_>) -> Result<(), NamespaceError> {
     for (key, after) in changed(txn, Table::BlockOwners) {
         let Some(before) = txn.set.base().get(Table::BlockOwners, &key)? else { continue };
@@ -236,7 +237,7 @@ fn count_moved_blocks(txn: &mut Transaction<'_>) -> Result<(), NamespaceError> {
     Ok(())
 }
 
-/// How often the block is kept as part of the file that had it at this index.
+/// Counts the history records that refer to `block` at the given index of its former file.
 pub(crate) fn references(
     tables: &dyn Tables,
     (file, index): (InodeId, u32),
@@ -254,7 +255,7 @@ pub(crate) fn references(
     Ok(references)
 }
 
-/// Removes a block that was put away, from where it is now.
+/// Removes a moved block from the inode that currently holds it.
 pub(crate) fn remove_moved(
     txn: &mut Transaction<'_>,
     (owner, index): (InodeId, u32),
@@ -264,16 +265,16 @@ pub(crate) fn remove_moved(
     remove(txn, owner, index, &block)
 }
 
-/// The block that a kept record of `Blocks` is about.
+/// Returns the block id in a saved record of the `Blocks` table.
 pub(crate) fn block_of(record: &HistoryRecord) -> Result<Option<BlockId>, StoreError> {
     let block = record.value.clone().map(blocks::decode_value).transpose()?;
     Ok(block.map(|block| BlockId(block.block_id)))
 }
 
-/// What a snapshot sees of a block whose kept content is `then`: those bytes, where they are now.
+/// Returns a block as a snapshot sees it: the saved length and hash from `then`, with the current replica locations.
 pub(crate) fn as_it_was(tables: &dyn Tables, then: BlockRecord) -> Result<BlockRecord, StoreError> {
     let Some((inode, index)) = block_owners::get(tables, BlockId(then.block_id))? else {
-        return Ok(then); // Lost since, with the power of all who had it.
+        return Ok(then); // The block was lost in a power failure of all its datanodes.
     };
     let missing = || damaged(Table::Blocks, format!("block {} belongs to no file", then.block_id));
     let now = blocks::get(tables, inode, index)?.ok_or_else(missing)?;

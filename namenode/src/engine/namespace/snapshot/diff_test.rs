@@ -1,5 +1,4 @@
-//! Who compares two states of a directory may pass over those below it that say that nothing changed there, and misses
-//! nothing.
+//! Tests that a snapshot diff can skip the subdirectories that are marked as unchanged without missing a change.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -23,15 +22,15 @@ use crate::engine::namespace::{apply, view};
 use crate::engine::records::snapshots;
 use crate::engine::tables::{Table, WriteSet};
 
-/// What is in the directory `below` of `top`, which is empty for the root.
+/// Lists the directory at the relative path `below` under `top`. An empty `top` is the root.
 fn entries(world: &World, top: &str, below: &str) -> BTreeMap<String, FileStatus> {
     let at = format!("{top}{below}");
     let page = view::list(&world.tables, &path(if at.is_empty() { "/" } else { &at }), "", 0);
     page.unwrap().entries.into_iter().map(|entry| (entry.path.clone(), entry)).collect()
 }
 
-/// Where names or bytes differ between two states of a directory. Passes over what is said to be the same, or looks
-/// into every directory.
+/// Returns the paths whose names or contents differ between two states of a directory. With `passes_over`, skips
+/// subdirectories that are marked as unchanged.
 fn differing(world: &World, (old, new): (&str, &str), passes_over: bool) -> Vec<String> {
     let (mut found, mut waiting) = (Vec::new(), vec![String::new()]);
     while let Some(below) = waiting.pop() {
@@ -56,7 +55,8 @@ fn differing(world: &World, (old, new): (&str, &str), passes_over: bool) -> Vec<
     found
 }
 
-/// Compares every two states of each directory with snapshots: what differs is found in either way.
+/// Compares all pairs of states of each directory with snapshots, and checks that skipping unchanged subdirectories
+/// finds the same differences.
 pub(crate) fn compare_states(world: &World) {
     let mut waiting = vec![String::new()];
     while let Some(top) = waiting.pop() {
@@ -74,7 +74,7 @@ pub(crate) fn compare_states(world: &World) {
     }
 }
 
-/// Some files, and a snapshot `s` of /d.
+/// Returns a namespace with some files and a snapshot `s` of `/d`.
 fn world() -> World {
     let mut world = World::new();
     for directory in ["/d/a/b", "/d/a/empty", "/d/quiet", "/out"] {
@@ -92,7 +92,7 @@ fn ask(world: &mut World, change: Change) {
     world.request(1, change).unwrap();
 }
 
-/// Takes the last 7 bytes of /d/a/b/f away and writes others in their place.
+/// Truncates the last 7 bytes of `/d/a/b/f` and appends 7 different ones.
 fn rewrite_end(world: &mut World) {
     let file = world.stat("/d/a/b/f").inode.0;
     let open = || append_command("/d/a/b/f", 0, 0);
@@ -134,7 +134,7 @@ fn replace_empty(world: &mut World) {
     ask(world, rename("/d/a/b", "/d/a/empty", true));
 }
 
-/// A change below /d, and where that is seen.
+/// A change below `/d`, and the paths that a diff must report for it.
 type Case = (fn(&mut World), &'static [&'static str]);
 
 #[test]
@@ -216,7 +216,7 @@ fn a_snapshot_of_a_version_that_noted_no_changes_is_compared_whole() {
     assert!(!world.stat("/d/a").is_same_below(&world.stat("/d/.snapshot/s/a")));
 }
 
-/// Renames a file within its directory; returns how many directories note that.
+/// Renames a file within its directory, and returns the number of directories whose totals record changes.
 fn renamed(world: &mut World, from: &str, to: &str) -> usize {
     let command = world.command(1, rename(from, to, false));
     let changes = apply(&world.tables, &command).unwrap().changes;
@@ -279,7 +279,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Does it, unless that is refused.
+/// Applies `op`, and ignores a rejection.
 fn step(world: &mut World, op: Op) {
     match op {
         Op::Ask(change) => _ = world.request(1, change),

@@ -15,7 +15,7 @@ use crate::engine::records::{
 };
 use crate::engine::tables::{StoreError, Table};
 
-/// Gives up to `left` records up; the snapshot is done if any of `left` is left.
+/// Releases up to `left` history records of a deleted snapshot. If `left` is still positive afterwards, none remain.
 pub(crate) fn release(
     txn: &mut Transaction<'_>,
     entry: &GarbageRecord,
@@ -32,7 +32,7 @@ pub(crate) fn release(
         let sees_it = older != 0 && older >= record.since && {
             let next = history::find(&txn.set, *table, key, root, older)?;
             next.is_none_or(|(id, _)| id > snapshot)
-                // The file may have grown since the older one.
+                // The file may have grown since the older snapshot.
                 && (*table != Table::Blocks
                     || shows(&txn.set, (root, older), blocks::parse_key(key)?)?)
         };
@@ -50,7 +50,7 @@ pub(crate) fn release(
     Ok(())
 }
 
-/// Nobody sees this record any more.
+/// Releases the references held by a history record that no snapshot sees any more.
 fn forget(
     txn: &mut Transaction<'_>,
     table: Table,
@@ -75,13 +75,13 @@ fn forget(
     Ok(())
 }
 
-/// The inode that a kept name leads to.
+/// Returns the inode that a saved directory entry refers to, or `None` for other records.
 fn named(table: Table, record: &HistoryRecord) -> Result<Option<InodeId>, StoreError> {
     let value = record.value.as_ref().filter(|_| table == Table::Children);
     value.map(|inode| inodes::id_of(inode)).transpose()
 }
 
-/// One reference less; an inode that only waited for the last of them is garbage.
+/// Releases one snapshot reference to an inode. An unlinked inode becomes garbage when its last reference is released.
 fn unrefer(txn: &mut Transaction<'_>, id: InodeId) -> Result<(), StoreError> {
     let mut kept = snapshot_refs::get(&txn.set, id)?;
     let below =
@@ -91,8 +91,8 @@ fn unrefer(txn: &mut Transaction<'_>, id: InodeId) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Queues an inode that waits once more: there may be more to collect now, all of it or what only the snapshot saw that
-/// is gone.
+/// Puts an unlinked inode that waits for snapshots back on the garbage queue. After a snapshot is deleted, the inode or
+/// the parts that only that snapshot saw may be collectable.
 fn look_again(txn: &mut Transaction<'_>, id: InodeId, mut kept: KeptRecord) {
     if kept.is_waiting {
         kept.is_waiting = false;

@@ -12,11 +12,11 @@ use super::copy_on_write::as_it_was;
 use crate::engine::records::{BREAK, CONTINUE, blocks, history};
 use crate::engine::tables::{StoreError, Table, Tables, Visit};
 
-/// Records that were kept, for any directory, read at a time. Who reads may need few of what follows: a listing ends
-/// with its directory.
+/// The number of history records read per batch, counting those of all directories. It is small because a scan may need
+/// few of them: a listing stops at the end of its directory.
 const KEPT_AT_ONCE: usize = 128;
 
-/// What the snapshot of a directory sees; of what was not below it, anything.
+/// The tables as one snapshot sees them. Records outside the snapshot's directory have unspecified values.
 pub(crate) struct SnapshotView<'t> {
     tables: &'t dyn Tables,
     root: InodeId,
@@ -24,24 +24,24 @@ pub(crate) struct SnapshotView<'t> {
     changes_noted: bool,
 }
 
-/// Whether old values of a table are kept.
+/// Whether snapshots save the old values of this table.
 fn is_kept(table: Table) -> bool {
     matches!(table, Table::Inodes | Table::Children | Table::Blocks | Table::Totals | Table::Xattrs)
 }
 
 impl<'t> SnapshotView<'t> {
-    /// The state as the snapshot `snapshot` of `root` sees it.
+    /// Creates the view of the snapshot `snapshot` of the directory `root`.
     pub(crate) fn new(tables: &'t dyn Tables, root: InodeId, snapshot: u64) -> Self {
         Self { tables, root, snapshot, changes_noted: false }
     }
 
-    /// The same, of a snapshot whose record is known.
+    /// Creates the view of a snapshot from its record.
     pub(crate) fn of(tables: &'t dyn Tables, root: InodeId, record: &SnapshotRecord) -> Self {
         let SnapshotRecord { id, changes_noted, .. } = *record;
         Self { changes_noted, ..Self::new(tables, root, id) }
     }
 
-    /// Whether directories tell all that changed since the snapshot was made.
+    /// Whether the directories' change marks cover all changes since the snapshot was created.
     pub(crate) fn changes_are_noted(&self) -> bool {
         self.changes_noted
     }
@@ -55,7 +55,8 @@ impl<'t> SnapshotView<'t> {
         Ok(Some(block.encode_to_vec().into()))
     }
 
-    /// What was kept of the next keys from `from` on, where that is something else than is there now.
+    /// Reads the next batch of history from the key `from`, and returns the saved values that replace current ones in
+    /// this snapshot.
     fn kept(&self, table: Table, from: Bound<&[u8]>) -> Result<Stretch, StoreError> {
         let mut found: Vec<(Bytes, HistoryRecord)> = Vec::new();
         let (mut last, mut looked_at, mut end) = (Bytes::new(), 0, None);
@@ -80,14 +81,14 @@ impl<'t> SnapshotView<'t> {
     }
 }
 
-/// What was kept of some keys that follow each other.
+/// The saved values in a contiguous range of keys.
 struct Stretch {
     entries: Entries,
-    /// The last of these keys; `None` if none has more behind it.
+    /// The last key of the range; `None` if the range extends to the end of the table.
     end: Option<Bytes>,
 }
 
-/// Keys in order, each with its value if it has one.
+/// Sorted keys with their saved values. `None` means that the key did not exist in the snapshot.
 type Entries = VecDeque<(Bytes, Option<Bytes>)>;
 
 impl Tables for SnapshotView<'_> {
@@ -139,7 +140,7 @@ impl Tables for SnapshotView<'_> {
     }
 }
 
-/// Visits what was kept up to `key`, then the entry itself unless another was kept of it.
+/// Visits the saved entries up to `key`, and then the current entry unless a saved one replaces it.
 fn merged(kept: &mut Entries, key: &[u8], value: &[u8], visit: &mut Visit<'_>) -> ControlFlow<()> {
     while kept.front().is_some_and(|(next, _)| next.as_ref() <= key) {
         let Some((next, then)) = kept.pop_front() else { break };

@@ -1,4 +1,4 @@
-//! What a snapshot sees stays what it was, and is gone when nobody sees it any more.
+//! Tests that a snapshot's contents never change, and are freed once no snapshot sees them.
 
 use std::cell::Cell;
 use std::ops::Bound;
@@ -35,7 +35,7 @@ fn names(world: &World, text: &str) -> Vec<String> {
     page.entries.into_iter().map(|entry| entry.path).collect()
 }
 
-/// Blocks as a reader is told of them: id and length.
+/// Returns the id and length of each block that `locate` reports for a file.
 fn blocks(world: &World, text: &str) -> Vec<(u64, u64)> {
     let located = view::locate(&world.tables, &path(text), 0, 0, InodeId(0)).unwrap();
     assert!(located.blocks.iter().all(|block| !block.good.is_empty()));
@@ -139,7 +139,7 @@ fn a_file_that_is_being_written_is_seen_as_readers_saw_it() {
     assert_eq!(blocks(&world, "/.snapshot/s/f"), [(write.block_id, 9)]);
 }
 
-/// How many blocks there are, seen or not.
+/// Returns the number of blocks in the tables, whether or not a reader can see them.
 fn blocks_left(world: &World) -> usize {
     view::blocks_after(&world.tables, BlockId(0), 100).unwrap().len()
 }
@@ -248,7 +248,7 @@ fn who_has_the_snapshots_that_forbid_a_deletion_is_named() {
     assert_eq!(refusal(&mut world, "/d"), vague, "nobody waits until all is looked through");
 }
 
-/// Counts the entries that somebody asks for or is shown.
+/// Wraps the tables and counts the entries read from them.
 pub(crate) struct Counting<'t> {
     pub(crate) tables: &'t dyn Tables,
     pub(crate) seen: Cell<usize>,
@@ -292,7 +292,7 @@ fn what_other_directories_have_kept_does_not_slow_a_listing_down() {
     assert!(counting.seen.get() < 200, "{} entries for one name", counting.seen.get());
 }
 
-/// Files below a path, as `fsck` finds them.
+/// Returns the files below a path, as `fsck` finds them.
 fn walked(world: &World, text: &str) -> Vec<String> {
     let slice = view::walk(&world.tables, &path(text), None, 100).unwrap();
     slice.files.into_iter().map(|file| file.path).collect()

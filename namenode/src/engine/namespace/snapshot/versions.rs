@@ -1,4 +1,5 @@
-//! Which blocks snapshots show of a file: it may have grown since they were made, or been cut.
+//! Determines which blocks of a file its snapshots contain. The file may have grown or been truncated since they were
+//! created.
 
 use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::wire::FileRecord;
@@ -9,7 +10,7 @@ use crate::engine::namespace::write::truncated_blocks::{index_for_readers, posit
 use crate::engine::records::{CONTINUE, blocks, history, inodes};
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// Whether the snapshot `snapshot` of `root` shows what a file had at `index` then.
+/// Whether the snapshot `snapshot` of `root` contains the block at `index` of the file `id`.
 pub(crate) fn shows(
     tables: &dyn Tables,
     (root, snapshot): (InodeId, u64),
@@ -21,14 +22,14 @@ pub(crate) fn shows(
     Ok(position < file.block_count && index_for_readers(&file, position) == index)
 }
 
-/// What all snapshots show of a file that has no name any more.
+/// The versions of an unlinked file that snapshots contain.
 pub(in crate::engine) struct Versions {
     id: InodeId,
     kept: Vec<(InodeId, u64, FileRecord)>,
 }
 
 impl Versions {
-    /// Those of the file `id`; none of what only has blocks that were cut off others.
+    /// Reads the saved versions of the file `id`. An inode that only holds truncated blocks of another file has none.
     pub(in crate::engine) fn of(tables: &dyn Tables, id: InodeId) -> Result<Self, StoreError> {
         let mut kept = Vec::new();
         let key = id.0.to_be_bytes();
@@ -45,7 +46,7 @@ impl Versions {
         self.kept.is_empty()
     }
 
-    /// Whether one of them has the block that the file has at `index` now.
+    /// Whether any of the versions contains `block`, which is currently at `index` in the file.
     pub(in crate::engine) fn have(
         &self,
         tables: &dyn Tables,

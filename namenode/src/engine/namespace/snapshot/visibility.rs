@@ -13,26 +13,26 @@ use crate::engine::namespace::attributes::usage::CycleGuard;
 use crate::engine::records::{children, history, inodes, names, snapshot_refs, snapshots, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// The snapshots of one directory that see something: those with an id from `from` to `to`, which is the newest of
-/// them.
+/// The snapshots of one directory that see an inode: those with ids from `from` to `to`. The newest of them has the id
+/// `to`.
 pub(crate) type SnapshotRange = SeenBy;
 
-/// Finds out in one state, and remembers what it found.
+/// Finds the snapshots that see an inode in one state of the tables, and caches the results.
 pub(crate) struct VisibilityResolver<'t> {
     tables: &'t dyn Tables,
     directories: BTreeMap<InodeId, Vec<SnapshotRange>>,
-    /// Directories on the ways up, and who saw them where they were before. A change is noted in all above it, and
-    /// their ways are parts of one.
+    /// The ancestors read so far, each with the snapshots that saw it at earlier locations. A change updates all its
+    /// ancestors, so the same directories are visited repeatedly.
     passed: BTreeMap<InodeId, (TotalsRecord, Vec<SeenBy>)>,
 }
 
 impl<'t> VisibilityResolver<'t> {
-    /// In the state `tables`.
+    /// Creates a resolver for the state `tables`.
     pub(crate) fn new(tables: &'t dyn Tables) -> Self {
         Self { tables, directories: BTreeMap::new(), passed: BTreeMap::new() }
     }
 
-    /// The snapshots that see what is in a directory; none if it does not exist.
+    /// Returns the snapshots that see the entries of a directory, or none if it does not exist.
     pub(crate) fn of_directory(&mut self, id: InodeId) -> Result<Vec<SnapshotRange>, StoreError> {
         if let Some(found) = self.directories.get(&id) {
             return Ok(found.clone());
@@ -54,7 +54,7 @@ impl<'t> VisibilityResolver<'t> {
         Ok(found)
     }
 
-    /// A directory on a way up, read once; `None` if it does not exist.
+    /// Reads an ancestor directory through the cache. Returns `None` if it does not exist.
     fn read(&mut self, id: InodeId) -> Result<Option<&(TotalsRecord, Vec<SeenBy>)>, StoreError> {
         if let Entry::Vacant(new) = self.passed.entry(id) {
             let Some(directory) = totals::get(self.tables, id)? else { return Ok(None) };
@@ -63,7 +63,7 @@ impl<'t> VisibilityResolver<'t> {
         Ok(self.passed.get(&id))
     }
 
-    /// The snapshots that see an inode of this state.
+    /// Returns the snapshots that see the inode `id`.
     pub(crate) fn of_inode(
         &mut self,
         id: InodeId,
@@ -76,10 +76,10 @@ impl<'t> VisibilityResolver<'t> {
         add_moved(self.tables, &snapshot_refs::get(self.tables, id)?.seen_by, 0, &mut found)?;
         let parent = InodeId(record.parent_id);
         if children::get(self.tables, parent, &record.name)? != Some(id) {
-            return Ok(found); // It has no name yet.
+            return Ok(found); // The file has no directory entry yet.
         }
         for mut seen_by in self.of_directory(parent)? {
-            // Up to the last change of its name another file had it, or none.
+            // Snapshots from before the entry last changed saw another file under this name, or none.
             let key = names::NameKey::new(parent, &record.name);
             let root = InodeId(seen_by.root_id);
             let last = history::newest(self.tables, Table::Children, key.as_slice(), root)?;
@@ -92,8 +92,7 @@ impl<'t> VisibilityResolver<'t> {
     }
 }
 
-/// Adds the snapshots that saw something where it was before it was moved, as far as they are still there and not older
-/// than `since`.
+/// Adds the snapshots that saw an inode before it was moved, if they still exist and are not older than `since`.
 fn add_moved(
     tables: &dyn Tables,
     seen_by: &[SeenBy],
@@ -110,7 +109,7 @@ fn add_moved(
     Ok(())
 }
 
-/// Adds a sight; there is one for each directory with snapshots.
+/// Merges a range into `found`, which has one range for each directory with snapshots.
 fn add(found: &mut Vec<SnapshotRange>, seen_by: SnapshotRange) {
     match found.iter_mut().find(|known| known.root_id == seen_by.root_id) {
         Some(known) => {
@@ -121,7 +120,7 @@ fn add(found: &mut Vec<SnapshotRange>, seen_by: SnapshotRange) {
     }
 }
 
-/// Whether any snapshot sees the file `id`, which is there.
+/// Whether any snapshot sees the existing file `id`.
 pub(crate) fn is_seen(tables: &dyn Tables, id: InodeId) -> Result<bool, StoreError> {
     let record = inodes::require(tables, id)?;
     Ok(!VisibilityResolver::new(tables).of_inode(id, &record)?.is_empty())

@@ -1,8 +1,8 @@
-//! A model of the namespace too simple to be wrong: maps of names, and no second index of anything.
+//! A reference model of the namespace for tests, simple enough to be obviously correct: maps of names, without
+//! secondary indexes.
 //!
-//! It predicts the exact answer of every command, ids included. What it does not know is how far
-//! deleted things were collected: where an answer may depend on that, [`Model::is_lost`] says so
-//! and the test accepts both.
+//! It predicts the exact outcome of every command, including ids. It does not track the progress of garbage collection.
+//! Where an outcome may depend on that, [`Model::is_lost`] returns true and the test accepts both results.
 
 mod attributes;
 mod concat;
@@ -18,7 +18,7 @@ use super::world::BLOCK;
 
 const ROOT: u64 = 1;
 
-/// What a command answers, as far as the model goes.
+/// The parts of a command's outcome that the model predicts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
     Done,
@@ -60,16 +60,16 @@ pub(crate) struct Write {
     pub(crate) blocks: BTreeMap<u32, u64>,
 }
 
-/// What becomes of others that write the same path.
+/// How a create treats other writers of the same path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Others {
     KeepIt,
     GiveItUp,
-    /// They go on, and so does this one.
+    /// The other writes continue alongside the new one.
     ShareIt,
 }
 
-/// What a new write asks for.
+/// The parameters of a create.
 #[derive(Debug, Clone)]
 pub(crate) struct NewFile {
     pub(crate) client: u8,
@@ -77,7 +77,7 @@ pub(crate) struct NewFile {
     pub(crate) overwrite: bool,
     pub(crate) parents: bool,
     pub(crate) others: Others,
-    /// The blocks of the only file that may be replaced.
+    /// If set, the write may replace only a file with exactly these blocks.
     pub(crate) expected: Option<Vec<u64>>,
     pub(crate) targets: BTreeSet<u32>,
 }
@@ -90,20 +90,20 @@ pub(crate) struct Model {
     pub(crate) files: BTreeMap<u64, File>,
     pub(crate) writes: BTreeMap<u64, Write>,
     pub(crate) blocks: BTreeMap<u64, Block>,
-    /// How old the trash is, and was when each of its folders was made.
+    /// The age of the trash. `trash` holds the age at which each trash directory was created.
     trash_ms: u64,
     trash: BTreeMap<String, u64>,
-    /// Of names and space, by directory; 0: none.
+    /// The name quota and space quota of each directory; 0 means no quota.
     pub(crate) quotas: BTreeMap<u64, (u64, u64)>,
-    /// What the last command is about to fill, and where.
+    /// The directory and the space that the last command is about to write.
     pub(crate) room_wanted: Option<(u64, u64)>,
     pub(crate) replaces_file: bool,
-    /// Where a file takes a name of its own that was to take another's.
+    /// The directory in which a file needs a new name, because the file that it was to overwrite is gone.
     pub(crate) replaces_none: Option<u64>,
     pub(crate) snapshots: BTreeMap<(u64, String), Copy>,
 }
 
-/// `/a/b` as its components.
+/// Splits a path into its components.
 pub(crate) fn names(path: &str) -> Vec<&str> {
     path.split('/').filter(|name| !name.is_empty()).collect()
 }
@@ -155,7 +155,7 @@ impl Model {
         }
     }
 
-    /// Follows the names in `walked`, the first of `path`.
+    /// Resolves `walked`, the leading components of `path`, to an inode.
     pub(crate) fn find(&self, path: &str, walked: &[&str]) -> Result<u64, FsError> {
         let mut at = ROOT;
         for (depth, name) in walked.iter().enumerate() {
@@ -167,7 +167,7 @@ impl Model {
         Ok(at)
     }
 
-    /// The directory that `path` is in, and its name there; `None` for the root.
+    /// Returns the parent directory and last component of `path`, or `None` for the root.
     fn place<'p>(&self, path: &'p str) -> Result<Option<(u64, &'p str)>, FsError> {
         let names = names(path);
         let Some((name, above)) = names.split_last() else { return Ok(None) };
@@ -270,7 +270,8 @@ impl Model {
         Ok(Answer::Handle { inode, block })
     }
 
-    /// Files with the same blocks have the same digest: also two without any.
+    /// Checks a conditional overwrite by comparing blocks: files with the same blocks, or with none, have the same
+    /// digest.
     fn check_expected(
         &self,
         path: &str,
@@ -291,7 +292,7 @@ impl Model {
         self.next_block - 1
     }
 
-    /// New blocks go on with this id, and new inodes far behind the last one.
+    /// Continues block ids at `next_block`, and skips far ahead in inode ids.
     pub(crate) fn skip_ids(&mut self, next_block: u64) {
         self.next_block = next_block;
         self.next_inode += 1 << 32;
@@ -302,12 +303,12 @@ impl Model {
         write.ok_or(FsError::LeaseLost { inode })
     }
 
-    /// Whether the write is below a deleted directory: it may have been collected or not.
+    /// Whether the write is below a deleted directory, so that it may or may not have been garbage collected.
     pub(crate) fn is_lost(&self, inode: u64) -> bool {
         self.writes.get(&inode).is_some_and(|write| self.path_of(write.parent).is_none())
     }
 
-    /// The write was found to be collected.
+    /// Removes a write that turned out to be garbage collected.
     pub(crate) fn forget_write(&mut self, inode: u64) {
         self.writes.remove(&inode);
     }
@@ -419,7 +420,7 @@ impl Model {
             && self.writes.values().all(|write| write.parent != directory)
     }
 
-    /// Takes a name away. What it led to stays as long as something may ask for it.
+    /// Removes a directory entry. A directory's contents stay in the model, because writes may still refer to them.
     fn unlink(&mut self, parent: u64, name: &str) -> u64 {
         let inode = self.directories.entry(parent).or_default().remove(name).unwrap_or_default();
         self.files.remove(&inode);
@@ -485,7 +486,7 @@ impl Model {
         Ok(Answer::Previous(previous))
     }
 
-    /// The block, if it belongs to a file with a name or to a write whose directory exists.
+    /// Returns the block if it belongs to a reachable file, or to a write whose directory exists.
     pub(crate) fn block_in_use(&self, block: u64) -> Option<&Block> {
         let tree = self.tree();
         let in_file = tree
@@ -534,12 +535,12 @@ impl Model {
         Answer::Changed(record.bad.insert(node))
     }
 
-    /// The file at a path.
+    /// Returns the file at `path`.
     pub(crate) fn file_at(&self, path: &str) -> Option<&File> {
         self.files.get(&self.find(path, &names(path)).ok()?)
     }
 
-    /// Everything with a path: path -> inode, without the root.
+    /// Returns the inode of every reachable path except the root.
     pub(crate) fn tree(&self) -> BTreeMap<String, u64> {
         let mut tree = BTreeMap::new();
         let mut waiting = vec![(ROOT, String::new())];
@@ -555,7 +556,7 @@ impl Model {
         tree
     }
 
-    /// The path of a directory, empty for the root; `None` if it was deleted.
+    /// Returns the path of a directory (empty for the root), or `None` if it was deleted.
     pub(crate) fn path_of(&self, directory: u64) -> Option<String> {
         if directory == ROOT {
             return Some(String::new());

@@ -1,6 +1,6 @@
-//! Random commands on few names, clients and nodes: every answer, the whole tree, what is set for
-//! it and every invariant are compared with the model after each step, and at the end everything is
-//! deleted and must be gone.
+//! Runs random commands on a few names, clients and nodes. After each step, the outcome, the whole tree and its
+//! attributes are compared with the model, and all invariants are checked. At the end everything is deleted and must be
+//! gone.
 
 mod attributes;
 mod concat;
@@ -36,7 +36,7 @@ use crate::engine::tables::{Change as KeyChange, Changes, MemoryTables, WriteSet
 
 type Nodes = BTreeSet<u32>;
 
-/// What a new file may replace.
+/// The file that a create expects to overwrite.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Expect {
     Anything,
@@ -158,7 +158,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// The world and the model side by side, and what was ever handed out.
+/// The real namespace and the model, with all inode and block ids issued so far.
 struct Pair {
     world: World,
     model: Model,
@@ -233,7 +233,7 @@ impl Pair {
         self.compare_attributes(&before, commands);
     }
 
-    /// Reads back all that every snapshot sees.
+    /// Compares the contents of every snapshot with the model.
     fn compare_snapshots(&self) {
         let tables = &self.world.tables;
         for ((directory, name), copy) in &self.model.snapshots {
@@ -335,7 +335,7 @@ impl Pair {
         };
         let found = self.world.request(client, change);
         if self.model.is_lost(inode) && found == Err(FsError::LeaseLost { inode }) {
-            // Collected, or another client's; either way the model learns nothing else from it.
+            // The write was collected or belongs to another client. Nothing else can be checked.
             if view::unfinished_write(&self.world.tables, InodeId(inode)).unwrap().is_none() {
                 self.model.forget_write(inode);
             }
@@ -417,12 +417,12 @@ impl Pair {
         if let Some(command) = (!requests.is_empty()).then(|| *earlier.get(&requests)) {
             let applied = apply(&self.world.tables, command).unwrap();
             assert!(applied.changes.is_empty());
-            // Its answer may be forgotten once its client has it.
+            // The outcome may be removed from the retry cache once the client has received it.
             assert!(applied.outcome.is_ok() || self.is_too_late(command));
         }
     }
 
-    /// A request arrives that its client gave up on, perhaps not for the first time.
+    /// Delivers a delayed request that its client has abandoned, possibly as a duplicate.
     fn arrive(&mut self, late: Index) {
         let Some((path, command)) = (!self.late.is_empty()).then(|| late.get(&self.late).clone())
         else {
@@ -441,7 +441,7 @@ impl Pair {
         }
     }
 
-    /// Whether its client said so with a later request that was applied.
+    /// Whether a later, applied request of the same client declared `command` obsolete.
     fn is_too_late(&self, command: &Command) -> bool {
         let id = command.request.as_ref().unwrap();
         let mut applied = self.world.history.iter().filter_map(|command| command.request.as_ref());
@@ -554,7 +554,7 @@ fn run(ops: Vec<Op>) -> World {
     pair.world
 }
 
-/// The state after `history` when every command sees the changes of those before as uncommitted.
+/// Replays `history` so that each command sees the earlier changes as uncommitted, and returns the final state.
 fn chained(history: &[Command]) -> MemoryTables {
     let mut base = MemoryTables::new();
     let mut pending = Changes::new();

@@ -1,5 +1,4 @@
-//! A namespace in memory for tests: runs commands, and checks after each what holds after all of
-//! them.
+//! An in-memory namespace for tests. It runs commands, and checks the invariants after each.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,16 +24,16 @@ use crate::engine::namespace::{Applied, apply};
 use crate::engine::records::{CONTINUE, blocks};
 use crate::engine::tables::{MemoryTables, Table};
 
-/// Block size of the files of tests.
+/// The block size of test files.
 pub(crate) const BLOCK: u64 = 64 * 1024;
-/// Datanodes of a new world: 1 to 4.
+/// The number of datanodes in a new `World`. Their ids are 1 to 4.
 pub(crate) const NODES: u32 = 4;
 
 pub(crate) struct World {
     pub(crate) tables: MemoryTables,
-    /// Every command that was not refused, in order.
+    /// All commands that succeeded, in order.
     pub(crate) history: Vec<Command>,
-    /// Replicas that were written or may have been, and not dropped since.
+    /// The replicas, as node and block id, that may have been written and were not dropped since.
     pub(crate) on_disk: BTreeSet<(u32, u64)>,
     time_ms: u64,
     sequences: BTreeMap<u8, u64>,
@@ -49,7 +48,7 @@ pub(crate) fn path(text: &str) -> FsPath {
 }
 
 impl World {
-    /// Formatted, with [`NODES`] datanodes.
+    /// Creates a formatted namespace with [`NODES`] datanodes.
     pub(crate) fn new() -> Self {
         let mut world = Self {
             tables: MemoryTables::new(),
@@ -68,7 +67,7 @@ impl World {
         world
     }
 
-    /// Runs a command of the namenode's own.
+    /// Runs an internal command, without a client or a request id.
     pub(crate) fn own(&mut self, change: Change) -> Result<Outcome, FsError> {
         self.time_ms += 1;
         let command = Command { time_ms: self.time_ms, change: Some(change), ..Command::default() };
@@ -82,7 +81,7 @@ impl World {
         self.run(command)
     }
 
-    /// Runs many requests and checks after the last only: a check reads the whole namespace.
+    /// Runs many requests, and checks the invariants only after the last, because a check reads the whole namespace.
     pub(crate) fn fill(&mut self, changes: impl IntoIterator<Item = Change>) {
         for change in changes {
             self.time_ms += 1;
@@ -96,7 +95,7 @@ impl World {
         assert!(violations.is_empty(), "{violations:#?}");
     }
 
-    /// A new request of `client`, which waits for no other, not run yet.
+    /// Builds a new request of `client` without running it. It declares all of the client's earlier requests answered.
     pub(crate) fn command(&mut self, client: u8, change: Change) -> Command {
         let sequence = self.sequences.entry(client).or_default();
         *sequence += 1;
@@ -113,8 +112,7 @@ impl World {
         }
     }
 
-    /// Runs a command twice on the same state, takes the changes over, and checks what always
-    /// holds.
+    /// Applies a command twice to check that it is deterministic, commits its changes, and checks the invariants.
     pub(crate) fn run(&mut self, command: Command) -> Result<Outcome, FsError> {
         let Applied { outcome, changes } = apply(&self.tables, &command).unwrap();
         let again = apply(&self.tables, &command).unwrap();
@@ -139,8 +137,7 @@ impl World {
         outcome
     }
 
-    /// What is dropped is owned by nobody; whatever was owned at some time and not dropped is on
-    /// disk.
+    /// Updates `on_disk` with the listed and the dropped replicas, and checks that no block still lists a dropped one.
     fn note_replicas(&mut self, outcome: &Outcome) {
         blocks::scan_all(&self.tables, &mut |_, _, block| {
             let nodes = block.replicas.iter().chain(&block.bad_replicas).copied();
@@ -163,7 +160,7 @@ impl World {
         }
     }
 
-    /// What readers see of a file: generation, length and good holders of each block.
+    /// Returns the generation stamp, length and good replica locations of each block that readers see of a file.
     pub(crate) fn shown(&self, text: &str) -> Vec<(u64, u64, Vec<u32>)> {
         let located = view::locate(&self.tables, &path(text), 0, 0, InodeId(0)).unwrap();
         let length: u64 = located.blocks.iter().map(|block| block.length).sum();
@@ -173,12 +170,12 @@ impl World {
         blocks.map(|block| (block.generation.0, block.length, good(block))).collect()
     }
 
-    /// How often readers of a file lost bytes they saw.
+    /// Returns how often a file has lost bytes that were visible to readers.
     pub(crate) fn cuts(&self, text: &str) -> u32 {
         view::locate(&self.tables, &path(text), 0, 0, InodeId(0)).unwrap().cuts
     }
 
-    /// What a replica of a block that a node reports is to the state.
+    /// Classifies a replica that `node` reports.
     pub(crate) fn standing(
         &self,
         node: u32,
@@ -246,12 +243,12 @@ impl World {
         }
     }
 
-    /// Collects until nothing is left.
+    /// Runs garbage collection until the queue is empty.
     pub(crate) fn collect_all(&mut self, slice: u32) {
         while self.collect(slice).0.more {}
     }
 
-    /// Nothing is left but the root, datanodes and answers.
+    /// Asserts that only the root, the datanodes and the retry cache remain.
     pub(crate) fn assert_empty(&self) {
         for table in [
             Table::Children,
@@ -329,11 +326,11 @@ pub(crate) fn allocated(outcome: Outcome) -> AllocateOutcome {
     }
 }
 
-/// A commit whose values are made up from the id of the block.
+/// Builds a block commit with fake hashes derived from the block id.
 pub(crate) fn commit(block_id: u64, index: u32, length: u64, nodes: &[u32]) -> BlockCommit {
     let value = |tag: u8| {
         let mut value = [block_id as u8 ^ tag; 32];
-        value[0] ^= (block_id >> 32) as u8; // Ids may have been skipped.
+        value[0] ^= (block_id >> 32) as u8; // Skipped ids differ in their high bits.
         Bytes::copy_from_slice(&value)
     };
     BlockCommit {
@@ -350,7 +347,7 @@ pub(crate) fn commit_blocks(inode_id: u64, commits: Vec<BlockCommit>) -> Change 
     Change::CommitBlocks(CommitBlocksCommand { inode_id, commits })
 }
 
-/// The same of another generation than the first.
+/// Builds a block commit with the given generation stamp.
 pub(crate) fn commit_of(
     generation: u64,
     block_id: u64,
@@ -365,13 +362,13 @@ pub(crate) fn flush(inode_id: u64, length: u64, open: Option<BlockCommit>) -> Ch
     Change::Flush(FlushCommand { inode_id, length, commits: vec![], open, synced: false })
 }
 
-/// The same with what is open on stable storage.
+/// Builds a flush that reports the open block as synced to disk.
 pub(crate) fn sync(inode_id: u64, length: u64, open: BlockCommit) -> Change {
     let (open, synced) = (Some(open), true);
     Change::Flush(FlushCommand { inode_id, length, commits: vec![], open, synced })
 }
 
-/// Goes on with a block on `targets`, of which the first `holders` have `length` bytes.
+/// Builds a pipeline recovery onto `targets`, of which the first `holders` already have `length` bytes.
 pub(crate) fn recover(
     inode_id: u64,
     block_id: u64,
@@ -389,7 +386,8 @@ pub(crate) fn recover(
     })
 }
 
-/// Opens a file that ends inside of this block, which nodes 1 and 2 have, to be written on nodes 1 and 3.
+/// Builds an append to a file whose partial last block is `tail`, stored on nodes 1 and 2. The new pipeline is nodes 1
+/// and 3.
 pub(crate) fn append_command(path: &str, tail: u64, generation: u64) -> AppendCommand {
     AppendCommand {
         path: path.to_owned(),
@@ -433,7 +431,7 @@ pub(crate) fn trash(path: &str, recursive: bool) -> Change {
     Change::Trash(TrashCommand { path: path.to_owned(), recursive, user })
 }
 
-/// The trash grows older and expires, in slices; returns how many folders went.
+/// Ages the trash by `passed_ms` and expires it in batches. Returns the number of trash directories deleted.
 pub(crate) fn expire_trash(world: &mut World, passed_ms: u64, keep_ms: u64, slice: u32) -> u32 {
     let mut command = ExpireTrashCommand {
         passed_ms,
@@ -458,7 +456,7 @@ pub(crate) fn dropped(node_id: u32, block_id: u64) -> DroppedReplica {
     DroppedReplica { node_id, block_id, generation: 1 }
 }
 
-/// The refusal without its reason in words.
+/// Clears the free-text reason of an error, so that tests can compare errors.
 pub(crate) fn without_why(error: FsError) -> FsError {
     let empty = String::new;
     match error {
@@ -471,7 +469,7 @@ pub(crate) fn without_why(error: FsError) -> FsError {
     }
 }
 
-/// A state with something in every table, and a file in each state a file can be in.
+/// Returns a state with records in every table, and a file in each possible state.
 pub(in crate::engine) fn rich_state() -> MemoryTables {
     let mut world = World::new();
     let block = world.write_file("/appended", &[BLOCK, 7]);

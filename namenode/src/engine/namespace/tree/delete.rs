@@ -1,4 +1,4 @@
-//! Deleting: unlinked at once, collected later.
+//! Deletes files and directories. They are unlinked immediately and garbage collected later.
 
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
@@ -12,8 +12,7 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{BREAK, children, inodes, pending};
 use crate::engine::tables::{StoreError, Tables};
 
-/// Deletes a file, or a directory: an empty one, or with `recursive` all that is below it, in one
-/// step.
+/// Atomically deletes a file or directory. A directory must be empty unless `recursive` is set.
 pub(crate) fn delete(
     txn: &mut Transaction<'_>,
     command: &DeleteCommand,
@@ -51,7 +50,7 @@ pub(crate) fn is_empty(tables: &dyn Tables, directory: InodeId) -> Result<bool, 
     Ok(empty)
 }
 
-/// Takes the name of a file or directory away and leaves the rest to the collector.
+/// Removes the directory entry of a file or directory, and queues the inode for garbage collection.
 pub(crate) fn unlink(
     txn: &mut Transaction<'_>,
     place: &Place<'_>,

@@ -1,4 +1,4 @@
-//! Making directories.
+//! Creates directories.
 
 use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::path::FsPath;
@@ -14,8 +14,7 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{children, inodes};
 use crate::engine::tables::StoreError;
 
-/// Makes one directory, or with `parents` all that are missing; then an existing directory is no
-/// error.
+/// Creates a directory. With `parents`, also creates missing ancestors and accepts an existing directory.
 pub(crate) fn mkdir(
     txn: &mut Transaction<'_>,
     command: &MkdirCommand,
@@ -43,8 +42,8 @@ pub(crate) fn mkdir(
     Ok(Kind::Mkdir(MkdirOutcome { created }))
 }
 
-/// Makes what is missing of the directories `names`, which are the first of `path`, with `permissions`; returns the
-/// last one and whether it is new. If it is not, it may be a file.
+/// Creates the missing directories among `names`, the leading components of `path`, with `permissions`. Returns the
+/// last inode and whether it is new. An existing last inode may be a file.
 pub(crate) fn make_missing<'p>(
     txn: &mut Transaction<'_>,
     path: &FsPath,
@@ -71,7 +70,7 @@ pub(crate) fn make_missing<'p>(
     Ok((inode, created))
 }
 
-/// Makes the directory `name`, which is free, in `parent`.
+/// Creates the directory `name` in `parent`. The name must be unused.
 fn make(
     txn: &mut Transaction<'_>,
     parent: InodeId,

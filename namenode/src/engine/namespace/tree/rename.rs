@@ -1,4 +1,4 @@
-//! Renaming: one key leaves, one appears, whatever is below moves with it.
+//! Renames files and directories. Only one directory entry is removed and one added; descendants move implicitly.
 
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
@@ -15,8 +15,8 @@ use crate::engine::records::{children, inodes};
 
 /// Renames a file or directory.
 ///
-/// Without `replace` the target must be free. With it, as in POSIX, a file replaces a file and a
-/// directory an empty directory. Renaming something to its own path does nothing.
+/// Without `replace`, the target must not exist. With it, as in POSIX, a file can replace a file, and a directory an
+/// empty directory. Renaming a path to itself does nothing.
 pub(crate) fn rename(
     txn: &mut Transaction<'_>,
     command: &RenameCommand,
@@ -49,12 +49,12 @@ pub(crate) fn rename(
         }
         make_way(txn, &record, &to_path, &to, existing)?;
     }
-    record.deleted_ms = 0; // If it was in the trash, it is no longer.
+    record.deleted_ms = 0; // A rename clears the mark that the trash set.
     relink(txn, &from, &to, inode, record)?;
     Ok(Kind::Done(Done {}))
 }
 
-/// Moves something to a place that is free.
+/// Moves an inode from the entry `from` to the unused entry `to`.
 pub(crate) fn relink(
     txn: &mut Transaction<'_>,
     from: &Place<'_>,
@@ -71,7 +71,7 @@ pub(crate) fn relink(
     txn.touch_directory(to.parent)
 }
 
-/// Unlinks what `moved` replaces, if it may.
+/// Unlinks the existing target of a rename, or fails if `moved` may not replace it.
 fn make_way(
     txn: &mut Transaction<'_>,
     moved: &InodeRecord,

@@ -1,11 +1,11 @@
-//! The trash: what is deleted is moved aside and can be had back, until it expires.
+//! The trash: deleted entries are moved here, and can be restored until they expire.
 //!
-//! It goes to `/.trash/USER/WHEN/original/path`. `WHEN` is the second of the deletion, for people; deletions of the
-//! same second share it as long as their paths do not collide there, and else get a folder of their own. What was
-//! deleted is marked, which tells it from the directories above it that were only made to hold it.
+//! An entry moves to `/.trash/USER/WHEN/original/path`. `WHEN` is the time of the deletion in seconds, for human
+//! readers. Deletions in the same second share that directory unless their paths collide, in which case they get
+//! separate ones. The deleted entry is marked, to distinguish it from the ancestors that were created only to hold it.
 //!
-//! How long something is there does not go by the wall clock, which may jump. The trash has an age that the namenode
-//! counts on while it runs; each folder keeps the age at which it was made.
+//! Expiry does not use the wall clock, which may jump. The trash has an age that advances while the namenode runs, and
+//! each `WHEN` directory records the age at which it was created.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{InodeId, ROOT_INODE};
@@ -28,10 +28,10 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{BREAK, CONTINUE, children, inodes, meta};
 use crate::engine::tables::{StoreError, Tables};
 
-/// Most folders of the trash looked at by one command.
+/// Maximum number of trash directories that one command examines.
 const FOLDERS_MAX: u32 = 1000;
 
-/// Moves what is at a path to the trash, if it might be deleted; answers where it is then.
+/// Moves a path to the trash if deleting it would succeed, and returns its new path.
 pub(crate) fn trash(
     txn: &mut Transaction<'_>,
     command: &TrashCommand,
@@ -58,24 +58,24 @@ pub(crate) fn trash(
     let mut names = target.components();
     let Some(name) = names.next_back() else { return Err(not_found(&target).into()) };
     let (parent, _) = make_missing(txn, &target, names, Permissions::DIRECTORY)?;
-    // 0 would mean that it was never deleted.
+    // 0 would mean that the entry was never deleted.
     let record = InodeRecord { deleted_ms: txn.time_ms.max(1), ..record };
     relink(txn, &from, &Place { parent, name }, inode, record)?;
     Ok(Kind::Trash(TrashOutcome { path: target.as_str().to_owned() }))
 }
 
-/// The path of a folder in the trash of `user` in which `path` is free.
+/// Finds or creates a timestamped directory in the trash of `user` in which `path` is unused, and returns its path.
 fn folder_for(
     txn: &mut Transaction<'_>,
     user: &str,
     path: &FsPath,
 ) -> Result<String, NamespaceError> {
     let home = parse(&trash_of(user))?;
-    // Everybody's trash is beside the others', and nobody else's.
+    // `/.trash` is shared by all users and sticky; each user's directory in it is private.
     let (trash, is_first) = make_missing(txn, &home, home.components().take(1), Permissions::ROOT)?;
     let is_strict = txn.caller().is_some_and(|caller| caller.authenticated);
     if is_first && is_strict {
-        // Its owner could remove the others' trash.
+        // The root's owner must own `/.trash`, because its owner can remove other users' trash.
         let owner = inodes::require(&txn.set, ROOT_INODE)?.owner;
         let record = InodeRecord { owner, ..inodes::require(&txn.set, trash)? };
         inodes::put(&mut txn.set, trash, &record);
@@ -97,7 +97,7 @@ fn folder_for(
         if made_at == Some(age) && is_free(&txn.set, folder, path)? {
             return Ok(format!("{home}/{name}"));
         }
-        // The id of the folder to be: no other has it, ever, and later ones sort behind.
+        // Append the new directory's inode id, which is unique and sorts after earlier ones.
         name = format!("{name}-{:010}", txn.counters.next_inode);
     }
     let folder = parse(&format!("{home}/{name}"))?;
@@ -107,7 +107,7 @@ fn folder_for(
     Ok(folder.as_str().to_owned())
 }
 
-/// Whether something may be put at `path` below `folder`: nothing is there, and nothing that was deleted is above it.
+/// Whether `path` can be created below `folder`: it does not exist, and none of its ancestors is a deleted entry.
 fn is_free(tables: &dyn Tables, folder: InodeId, path: &FsPath) -> Result<bool, StoreError> {
     let (mut at, mut names) = (folder, path.components().peekable());
     while let Some(name) = names.next() {
@@ -121,7 +121,7 @@ fn is_free(tables: &dyn Tables, folder: InodeId, path: &FsPath) -> Result<bool, 
     Ok(false)
 }
 
-/// Lets the trash grow older, and deletes the folders that were there for long enough, a slice at a time.
+/// Advances the trash's age, and deletes one batch of expired trash directories.
 pub(crate) fn expire(
     txn: &mut Transaction<'_>,
     command: &ExpireTrashCommand,
@@ -141,7 +141,7 @@ pub(crate) fn expire(
             for (name, folder) in names_behind(&txn.set, home, &after, left)? {
                 let record = inodes::require(&txn.set, folder)?;
                 let is_due = |at: u64| age.saturating_sub(at) >= command.keep_ms;
-                // With snapshots it was moved here by hand, and stays as long as they do.
+                // A directory with snapshots was moved here manually, and stays until they are deleted.
                 if record.trash_ms.is_some_and(is_due) && !has_snapshots(txn, folder)? {
                     txn.touch_directory(home)?;
                     unlink(txn, &Place { parent: home, name: &name }, folder, record)?;
@@ -162,7 +162,7 @@ pub(crate) fn expire(
     Ok(Kind::ExpireTrash(outcome))
 }
 
-/// The first `max` entries of a directory behind the name `after`; none if it is a file.
+/// Returns the first `max` entries of a directory after the name `after`. A file has none.
 fn names_behind(
     tables: &dyn Tables,
     directory: InodeId,

@@ -1,4 +1,4 @@
-//! Blocks by id and by file, and what is to be made of a replica that a datanode reports.
+//! Looks up blocks by id and by file, and classifies the replicas that datanodes report.
 
 use doldam_proto::digest::{ChainingValue, FileDigest};
 use doldam_proto::fingerprint::ReplicaId;
@@ -16,46 +16,46 @@ use crate::engine::records::{
 };
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// A block as it is committed, or as readers see it.
+/// A block's metadata and locations, for either its committed content or the content that readers see.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Block {
-    /// Its id.
+    /// The block id.
     pub id: BlockId,
-    /// The generation of this content.
+    /// The generation stamp of this content.
     pub generation: Generation,
-    /// In bytes.
+    /// The length in bytes.
     pub length: u64,
-    /// What its bytes are verified against.
+    /// The hash that the block's bytes are verified against.
     pub chaining_value: ChainingValue,
-    /// The file it belongs to.
+    /// The file that the block belongs to.
     pub inode: InodeId,
-    /// Position in the file.
+    /// The block's index in the file.
     pub index: u32,
-    /// Where it starts in the file: part of every hash.
+    /// The block's byte offset in the file, which is an input to every hash.
     pub offset: u64,
     /// Block size of the file.
     pub block_bytes: u64,
-    /// Replicas there should be.
+    /// The replication factor.
     pub wanted: u32,
-    /// Nodes with a good replica, as far as is known.
+    /// The datanodes that are believed to have a good replica.
     pub good: Vec<NodeId>,
-    /// Nodes with a replica known to be bad or lost.
+    /// The datanodes whose replica is known to be corrupt or lost.
     pub bad: Vec<NodeId>,
-    /// Whether its file was deleted or replaced, and no snapshot sees it: it only waits to be collected, and repairing
-    /// it is wasted.
+    /// Whether the file was deleted or replaced and no snapshot sees it. The block then awaits garbage collection, and
+    /// is not worth repairing.
     pub unlinked: bool,
-    /// Whether it is written on under a newer generation, or that is being recovered.
+    /// Whether a newer generation of the block is being written or recovered.
     pub being_written: bool,
 }
 
 impl Block {
-    /// What a datanode that holds it reports.
+    /// Returns the replica id that a datanode with this block reports.
     pub fn replica_id(&self) -> ReplicaId {
         ReplicaId { block: self.id, generation: self.generation, length: self.length }
     }
 }
 
-/// The committed block `id`; `None` if it is unknown, collected or not committed.
+/// Returns the committed block `id`, or `None` if it is unknown, garbage collected or not committed.
 ///
 /// # Errors
 /// If the store fails.
@@ -68,8 +68,8 @@ pub fn block(tables: &dyn Tables, id: BlockId) -> Result<Option<Block>, StoreErr
     from_record(tables, inode, &owner, index, &record).map(Some)
 }
 
-/// Blocks of a file as readers see them, from position `first` on, in order, at most `max`; none if `inode` is no file,
-/// or has never had a name.
+/// Returns up to `max` blocks of a file as readers see them, in order from the index `first`. The result is empty if
+/// `inode` is not a file or was never visible.
 ///
 /// # Errors
 /// If the store fails.
@@ -86,7 +86,8 @@ pub fn file_blocks(
     }
 }
 
-/// The same of a file at or below `path`: in a snapshot, the blocks that it shows.
+/// Returns up to `max` blocks of a file at or below `path`, from the index `first`. If `path` is in a snapshot, returns
+/// the snapshot's version of them.
 ///
 /// # Errors
 /// If the store fails.
@@ -104,7 +105,7 @@ pub fn file_blocks_below(
     }
 }
 
-/// Blocks of a file with a name as readers see them, from position `first` on, in order, at most `max`.
+/// Returns up to `max` blocks of a visible file as readers see them, in order from the index `first`.
 pub(super) fn seen_blocks(
     tables: &dyn Tables,
     inode: InodeId,
@@ -142,7 +143,7 @@ pub(super) fn seen_blocks(
     found.into_iter().map(block).collect()
 }
 
-/// What readers see of the block `id`; `None` if it is unknown, collected or shown to nobody.
+/// Returns the block `id` as readers see it, or `None` if it is unknown, garbage collected or not visible.
 ///
 /// # Errors
 /// If the store fails.
@@ -152,8 +153,8 @@ pub fn seen_block(tables: &dyn Tables, id: BlockId) -> Result<Option<Block>, Sto
     seen(&record).map(|seen| of_content(tables, inode, &owner, index, &record, &seen)).transpose()
 }
 
-/// Committed blocks after `after` (0: from the first) whose replicas are not what is wanted, in
-/// order of ids: too few good ones, too many, or a bad one.
+/// Returns up to `max` mis-replicated blocks with ids above `after`, in id order. These are committed blocks with too
+/// few good replicas, too many, or a bad one.
 ///
 /// # Errors
 /// If the store fails.
@@ -169,7 +170,7 @@ pub fn debts(tables: &dyn Tables, after: BlockId, max: usize) -> Result<Vec<Bloc
     Ok(found)
 }
 
-/// Blocks after `after` (0: from the first), committed or not, in order of ids.
+/// Returns up to `max` blocks, committed or not, with ids above `after`, in id order.
 ///
 /// # Errors
 /// If the store fails.
@@ -189,7 +190,7 @@ pub fn blocks_after(
     Ok(found)
 }
 
-/// The id that the next new block gets.
+/// Returns the id that the next new block will get.
 ///
 /// # Errors
 /// If the store fails, or holds no namespace yet.
@@ -197,25 +198,26 @@ pub fn next_block(tables: &dyn Tables) -> Result<BlockId, StoreError> {
     Ok(BlockId(meta::counters(tables)?.next_block))
 }
 
-/// What a replica on a datanode is to this state.
+/// How a replica on a datanode relates to the namenode's metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaVerdict {
-    /// In the set of its block.
+    /// The block lists the replica as good.
     Good,
-    /// In the set of its block, as bad.
+    /// The block lists the replica as corrupt or lost.
     Bad,
-    /// A replica of a committed block that its set does not list: to be added.
+    /// The replica matches a committed block that does not list it, and should be added.
     Unlisted,
-    /// Of a generation that is being written, or a part of a block that writers or readers may need: to be left alone.
+    /// The replica belongs to a write in progress, or holds data that writers or readers may need. It must be left
+    /// alone.
     BeingWritten,
-    /// Its block is gone, or it is of an older generation: nobody owns it, it may be dropped.
+    /// The block was deleted, or the replica has an older generation stamp. The replica may be deleted.
     Unowned,
-    /// Its block was never allocated, or may be one of a newer state, or its generation is newer or its length another
-    /// than this state knows. Never to be dropped: the state may be the one that is wrong.
+    /// The block was never allocated or may belong to a newer state, or the replica has a newer generation stamp or
+    /// another length than the metadata. It must never be deleted, because the metadata may be wrong.
     Contradiction,
 }
 
-/// What to make of a replica that `node` reports.
+/// Classifies a replica that `node` reports.
 ///
 /// # Errors
 /// If the store fails.
@@ -258,7 +260,7 @@ pub(super) fn find(
     Ok(Some((inode, index, record)))
 }
 
-/// A block as it is committed.
+/// Builds a `Block` from the committed content of `record`.
 fn from_record(
     tables: &dyn Tables,
     inode: InodeId,
@@ -269,7 +271,7 @@ fn from_record(
     of_content(tables, inode, owner, index, record, &committed(record))
 }
 
-/// A block with this content.
+/// Builds a `Block` with the generation stamp, length, hash and locations of `content`.
 fn of_content(
     tables: &dyn Tables,
     inode: InodeId,

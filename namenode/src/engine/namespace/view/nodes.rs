@@ -1,4 +1,4 @@
-//! Datanodes, and what each of them holds as far as is known.
+//! Queries of datanodes and of the replicas that the metadata lists for each.
 
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, NodeId, NodeUuid};
@@ -8,16 +8,16 @@ use crate::engine::records::fingerprints::{self, ReplicaSum, WHOLE_NODE};
 use crate::engine::records::{BREAK, CONTINUE, damaged, node_uuids, nodes as records, replicas};
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// A datanode that registered at some time.
+/// A datanode that has registered at least once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
-    /// Its short id.
+    /// The short id that the namenode assigned.
     pub id: NodeId,
-    /// Its own id.
+    /// The id that the datanode generated for itself.
     pub uuid: NodeUuid,
-    /// `HOST:PORT` of its block stream server.
+    /// The `HOST:PORT` of the datanode's block stream server.
     pub address: String,
-    /// Such as `/r1`.
+    /// The datanode's rack, such as `/r1`.
     pub rack: String,
     /// What an administrator decided about it.
     pub decision: Decision,

@@ -1,8 +1,8 @@
-//! The further rules for authenticated callers, who may mean harm.
+//! Additional permission rules for authenticated callers, who may be malicious.
 //!
-//! * A recursive delete needs the rights to empty every directory that it removes.
-//! * Whatever enters the trash is deleted later, so moving it there needs the same rights.
-//! * Only a user's own deletions create that user's trash.
+//! - A recursive delete needs permission to empty every directory that it removes.
+//! - Entries in the trash are deleted later, so moving to the trash needs the same permissions.
+//! - Only a user's own deletions create that user's trash.
 
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
@@ -41,7 +41,7 @@ impl AccessCheck<'_> {
             return Ok(());
         }
         let (_, way) = self.follow(path)?;
-        // `depth` components exist: at least `/.trash/USER` must.
+        // `depth` components of the path exist, and they must include `/.trash/USER`.
         if way.depth >= 2 || way.entry.as_ref().is_some_and(|entry| entry.is_owned_by(self.caller))
         {
             return Ok(());
@@ -96,7 +96,7 @@ impl AccessCheck<'_> {
         Ok(())
     }
 
-    /// For a refusal, which stands even if the store fails here.
+    /// Returns the path of `entry` for an error message, or only its name if the store fails.
     fn path_of(&self, entry: &Entry) -> String {
         ascend(self.tables, entry.id, &entry.record)
             .map_or_else(|_| entry.record.name.clone(), AncestorPath::for_people)

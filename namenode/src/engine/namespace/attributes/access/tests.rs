@@ -1,5 +1,5 @@
-//! Rights: each refusal is the one that the rules name, written down here a second time, and what is not refused comes
-//! to what it would for a superuser.
+//! Tests of permissions. Each rejection must match an independent implementation of the rules, and each permitted
+//! command must have the same result as for a superuser.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +61,7 @@ fn attributes(world: &World, path: &str) -> (String, String, u32) {
     (owner, group, permissions.bits())
 }
 
-/// What was refused, and by what.
+/// Returns the denied access and the path from an `AccessDenied` error.
 fn denied<T: std::fmt::Debug>(result: Result<T, FsError>) -> (Access, String) {
     match result {
         Err(FsError::AccessDenied { wanted, path, .. }) => (wanted, path),
@@ -129,7 +129,7 @@ fn a_new_cluster_lets_everybody_begin_and_delete_only_what_is_theirs() {
     assert_eq!(denied(ask(&mut world, &bob, delete("/f", false))), is(Access::Remove, "/f"));
     assert_eq!(denied(write(&mut world, &bob, "/f")), is(Access::Write, "/f"));
     ask(&mut world, &ann, rename("/f", "/g", false)).unwrap();
-    // A snapshot of what all share is the owner's to delete.
+    // In a sticky directory, only the directory's owner may delete a snapshot.
     let (path, name) = ("/".to_owned(), "monday".to_owned());
     let create = CreateSnapshotCommand { path: path.clone(), name: name.clone() };
     ask(&mut world, &ann, Change::CreateSnapshot(create)).unwrap();
@@ -147,7 +147,7 @@ fn who_replaces_a_file_that_came_meanwhile_needs_the_right_to_that_one() {
         Command { caller: Some(ann.clone()), ..world.command(2, Change::Create(begun)) };
     let inode = created(world.run(ann_begins).unwrap()).inode_id;
     world.own(chmod("/", 0o1777)).unwrap();
-    // The path is reserved for another writer of it; what is renamed there needs none.
+    // The reservation blocks other writers of the path, but not a rename onto it.
     write(&mut world, &bob, "/g").unwrap();
     ask(&mut world, &bob, rename("/g", "/f", false)).unwrap();
     let complete = Command { caller: Some(ann), ..world.command(2, complete(inode, 0, vec![])) };
@@ -178,7 +178,7 @@ fn whatever_is_set_for_a_file_or_directory_needs_the_right_to_write_to_it() {
     let mut world = World::new();
     ask(&mut world, &ann, mkdir("/d", false)).unwrap();
     write(&mut world, &ann, "/d/f").unwrap();
-    // Bob is in their group, Eve is not.
+    // Bob is in the group of these entries; Eve is not.
     ask(&mut world, &ann, chmod("/d", 0o775)).unwrap();
     ask(&mut world, &ann, chmod("/d/f", 0o664)).unwrap();
     let (file, name) = (|| "/d/f".to_owned(), || "user.a".to_owned());
@@ -279,7 +279,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// The rules, for one user in one state.
+/// A reference implementation of the permission rules, for one user in one state.
 struct Rules<'a> {
     tree: BTreeMap<String, FileStatus>,
     caller: &'a Caller,
@@ -313,7 +313,7 @@ impl Rules<'_> {
         }
     }
 
-    /// Every directory above has to be entered, from the root on.
+    /// Checks that the caller may enter every ancestor of `path`, starting at the root.
     fn way(&self, path: &str) -> Refusal {
         let parent = Self::parent(path);
         let above = if parent == "/" { None } else { self.way(parent) };

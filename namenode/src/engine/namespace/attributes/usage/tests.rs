@@ -1,4 +1,5 @@
-//! Totals follow every change; those of an old state are counted; defaults are those of the nearest directory.
+//! Tests that totals follow every change, that they are computed for an old state, and that new files inherit the
+//! defaults of the nearest directory.
 
 use doldam_proto::file::{DirectoryPolicy, DirectoryTotals};
 use doldam_proto::wire::command::Change;

@@ -1,5 +1,5 @@
-//! Extended attributes beside a map of maps: what was set is there under whatever path, until it is removed or goes
-//! with its file.
+//! Compares extended attributes with a simple model: an attribute survives renames until it is removed or its file is
+//! deleted.
 
 use std::collections::BTreeMap;
 
@@ -75,7 +75,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// A file, a directory and what is in that.
+/// A file, a directory, and a file in that directory.
 const PATHS: [&str; 3] = ["/f", "/d", "/d/g"];
 
 proptest! {

@@ -1,4 +1,4 @@
-//! Registering datanodes, and what administrators decide about them.
+//! Tests of datanode registration and admin states.
 
 use bytes::Bytes;
 use doldam_proto::FsError;

@@ -1,4 +1,4 @@
-//! Replica sets of committed blocks.
+//! Tests of the replica sets of committed blocks.
 
 use doldam_proto::FsError;
 use doldam_proto::fingerprint::{Fingerprint, ReplicaId};
@@ -38,7 +38,7 @@ fn mark_bad(node_id: u32) -> Change {
     Change::MarkBadReplica(MarkBadReplicaCommand { block_id: 1, generation: 1, node_id })
 }
 
-/// One file of one block of 5 bytes on nodes 1 and 2, as wanted.
+/// Returns a namespace with one file, whose only block has 5 bytes and is fully replicated on nodes 1 and 2.
 fn world() -> World {
     let mut world = World::new();
     world.write_file("/f", &[5]);

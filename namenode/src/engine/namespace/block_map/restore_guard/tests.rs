@@ -1,4 +1,4 @@
-//! Block ids that a newer state gave.
+//! Tests of skipping block ids that a newer state allocated before a restore.
 
 use doldam_proto::FsError;
 use doldam_proto::fingerprint::ReplicaId;
@@ -25,7 +25,7 @@ fn next_block(world: &World) -> u64 {
     view::next_block(&world.tables).unwrap().0
 }
 
-/// A state with block 1, of which a newer state gave the ids up to 9.
+/// Returns a restored state that has block 1, and whose newer version allocated the ids up to 9.
 fn old_copy() -> World {
     let mut world = World::new();
     world.write_file("/f", &[5]);
@@ -41,11 +41,11 @@ fn new_blocks_and_files_get_ids_that_no_newer_state_gave() {
     let created = world.create(1, "/after");
     assert_eq!(created.block_id, FAR);
     assert!(created.inode_id > before + FAR);
-    // Others that register later have newer blocks too, and what came since is this state's.
+    // Datanodes that register later report ids within the skipped range. These cause no second skip.
     world.own(skip(2, 300)).unwrap();
     world.own(skip(2, FAR - 1)).unwrap();
     assert_eq!(next_block(&world), FAR + 1);
-    // But here another state went on from this one.
+    // An id beyond the skipped range shows that this state was restored from an old copy again.
     world.own(skip(2, FAR + 1)).unwrap();
     assert_eq!(next_block(&world), 2 * FAR);
 }
@@ -85,7 +85,7 @@ fn what_both_states_may_have_given_is_all_that_is_older_than_the_skipped_ids() {
     let mut world = World::new();
     world.write_file("/before", &[5]);
     world.write_file("/since", &[5]);
-    // The run began with block 2, and a datanode comes that has one of that id already.
+    // This run allocated ids from 2, and a datanode registers that already has a block with that id.
     world.own(skip(2, 2)).unwrap();
     world.own(discard()).unwrap();
     let ids = ReservedIdRanges::of(&world.tables).unwrap();
@@ -105,7 +105,7 @@ fn what_is_left_of_an_id_that_both_states_gave_is_kept_though_the_block_is_gone_
     }
     world.collect_all(9);
     assert_eq!(world.standing(3, write.block_id, 1, 5), ReplicaVerdict::Unowned);
-    // The run began with the second block, and a datanode comes that has one of that id already.
+    // This run began with the second block, and a datanode registers that already has a block with that id.
     world.own(skip(write.block_id, write.block_id)).unwrap();
     assert_eq!(world.standing(3, write.block_id, 1, 5), ReplicaVerdict::Contradiction);
     assert_eq!(world.standing(3, older.block_id, 1, 5), ReplicaVerdict::Unowned);

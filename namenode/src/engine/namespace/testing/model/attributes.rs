@@ -1,5 +1,5 @@
-//! What the model knows of files and directories beside names and bytes: whose they are, who may do what with them,
-//! when they changed, and what was set for them. It is kept by inode, and copied whole for each snapshot.
+//! Models the attributes of files and directories: owners, permissions, times, extended attributes and policies. They
+//! are stored by inode, and copied in full for each snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,15 +13,15 @@ use doldam_proto::wire::{
 
 use super::{Answer, Model, Refusable, names};
 
-/// The first and the last moment that a time may be: some steps are more than one command.
+/// The earliest and latest value that a timestamp may have, because some test steps run several commands.
 type Times = (u64, u64);
 
-/// A file or directory, beside its names and bytes.
+/// The attributes of a file or directory.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Inode {
     owner: String,
     group: String,
-    /// `None` if whoever made it is not known: then it is everybody's.
+    /// `None` if the creator is unknown, in which case all users have access.
     permissions: Option<u32>,
     created: Times,
     modified: Times,
@@ -31,7 +31,7 @@ pub(crate) struct Inode {
 }
 
 impl Inode {
-    /// Compares with what readers are told.
+    /// Asserts that the status and extended attributes from the namespace match the model.
     pub(crate) fn compare(&self, found: &FileStatus, xattrs: Vec<Xattr>) {
         let everybodys = if found.is_dir() { 0o777 } else { 0o666 };
         let permissions = self.permissions.unwrap_or(everybodys);
@@ -79,7 +79,7 @@ fn refused(path: &str, name: &str, why: &str) -> FsError {
     FsError::XattrRefused { path, name, why }
 }
 
-/// Of all there is, and of all there was when each snapshot was made.
+/// The attributes of all current inodes, and their copies from the creation of each snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct Attributes {
     pub(crate) now: BTreeMap<u64, Inode>,
@@ -87,8 +87,8 @@ pub(crate) struct Attributes {
 }
 
 impl Attributes {
-    /// Notes what a step did by itself, from its `first` command to its `last`: what is new belongs to whoever made it,
-    /// and what has other names or bytes than `before` has changed.
+    /// Records the implicit effects of a test step that ran the commands from `first` to `last`. New inodes belong to
+    /// their creator, and inodes whose entries or contents differ from `before` get a new modification time.
     pub(crate) fn follow(
         &mut self,
         (before, after): (&Model, &Model),
@@ -97,7 +97,7 @@ impl Attributes {
         let now = (first.time_ms, last.time_ms);
         let inodes = after.directories.keys().chain(after.files.keys()).chain(after.writes.keys());
         let is_new = |inode: &u64| !self.now.contains_key(inode);
-        // A directory that is new as well comes before what is in it.
+        // In id order, a new directory comes before its new children.
         let new: BTreeSet<u64> = inodes.copied().filter(is_new).collect();
         for inode in new {
             let mut made = Inode { created: now, modified: now, ..Inode::default() };
@@ -128,7 +128,7 @@ impl Attributes {
         }
     }
 
-    /// Does what a client asks for, of all that is set for a path.
+    /// Applies a client's change to the attributes of a path.
     pub(crate) fn set(&mut self, model: &mut Model, change: &Change) -> Refusable {
         match change {
             Change::SetReplication(command) => {
@@ -172,14 +172,15 @@ impl Attributes {
         Ok(answer)
     }
 
-    /// A file, if it is one, was read.
+    /// Sets the access time of `file`, if it exists.
     pub(crate) fn note_read(&mut self, file: u64, time_ms: u64) {
         if let Some(file) = self.now.get_mut(&file) {
             file.accessed = (time_ms, time_ms);
         }
     }
 
-    /// Replicas and block size of a new file at `path` whose creator does not choose: looked for from there upwards.
+    /// Returns the default replication factor and block size for a new file at `path`, from the nearest ancestors that
+    /// set them.
     pub(crate) fn defaults(&self, model: &Model, path: &str) -> DirectoryPolicy {
         let names = names(path);
         let depths = (0..=names.len()).rev();
@@ -193,12 +194,12 @@ impl Attributes {
     }
 }
 
-/// What is not asked for stays, and 0 takes it away.
+/// Returns the new value of a policy field: `None` keeps the old value, and 0 clears it.
 fn changed<T: Default + PartialEq>(was: Option<T>, asked: Option<T>) -> Option<T> {
     asked.or(was).filter(|value| *value != T::default())
 }
 
-/// The directory that something is in, or will be.
+/// Returns the parent directory of an inode or of an unfinished write.
 fn directory_of(model: &Model, inode: u64) -> Option<u64> {
     let mut directories = model.directories.iter();
     let holder = directories.find(|(_, entries)| entries.values().any(|entry| *entry == inode));

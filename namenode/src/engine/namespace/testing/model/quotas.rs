@@ -1,4 +1,4 @@
-//! Quotas of the model: what is below a directory is counted anew each time.
+//! Models quotas by recounting a directory's usage each time.
 
 use doldam_proto::FsError;
 
@@ -15,7 +15,7 @@ impl Model {
         Ok(Answer::Done)
     }
 
-    /// Names and space below a directory.
+    /// Returns the number of names and the space used below a directory.
     pub(crate) fn below(&self, directory: u64) -> (u64, u64) {
         let mut sum = (0, 0);
         for inode in self.directories[&directory].values() {
@@ -46,7 +46,7 @@ impl Model {
                 .any(|inode| !self.files.contains_key(inode) && self.is_at_or_below(at, *inode))
     }
 
-    /// Does what a client asks for, unless that takes more than a quota leaves.
+    /// Applies `act`, unless the result would exceed a quota.
     pub(crate) fn limited(&mut self, act: impl FnOnce(&mut Self) -> Refusable) -> Refusable {
         let mut after = self.clone();
         (after.room_wanted, after.replaces_file, after.replaces_none) = (None, false, None);
@@ -62,7 +62,7 @@ impl Model {
             if after.replaces_none.is_some_and(|at| after.is_at_or_below(at, directory)) {
                 before.0 -= 1;
             }
-            // Elsewhere nothing is replaced, and nothing may be there.
+            // Saturate, because an unrelated directory with a quota may be empty.
             let names = now.0.saturating_sub(u64::from(after.replaces_file));
             let wanted = after.room_wanted.filter(|(at, _)| after.is_at_or_below(*at, directory));
             let space = now.1 + wanted.map_or(0, |(_, space)| space);

@@ -1,4 +1,4 @@
-//! Snapshots of the model: whole copies.
+//! Models snapshots as full copies.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use doldam_proto::FsError;
 
 use super::{Answer, File, Model, Refusable, exists, names, not_found};
 
-/// What was below a directory, by path from there: inode, and the file if it is one.
+/// A directory's contents when a snapshot was taken: maps each relative path to its inode id and, for a file, its data.
 pub(crate) type Copy = BTreeMap<String, (u64, Option<File>)>;
 
 impl Model {

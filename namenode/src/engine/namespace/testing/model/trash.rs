@@ -1,9 +1,10 @@
-//! The trash of the model: renames, and deletions by age.
+//! Models the trash as renames, and deletions by age.
 
 use super::{Answer, Model, Refusable, names};
 
 impl Model {
-    /// What may be deleted is renamed to `folder`, which somebody else chose, and never finds anything there.
+    /// Moves a deletable path into the trash directory `folder`. The real namespace chose `folder`, so the target never
+    /// exists.
     pub(crate) fn trash(&mut self, path: &str, recursive: bool, folder: &str) -> Refusable {
         self.clone().delete(path, recursive)?;
         let target = format!("{folder}{path}");
@@ -14,7 +15,7 @@ impl Model {
         Ok(Answer::Trashed(target))
     }
 
-    /// Time passes, and what was in the trash for long enough is deleted.
+    /// Advances the trash's age by `passed_ms`, and deletes the entries that are at least `keep_ms` old.
     pub(crate) fn expire_trash(&mut self, passed_ms: u64, keep_ms: u64) {
         if self.find("/.trash", &[".trash"]).is_ok() {
             self.trash_ms += passed_ms;

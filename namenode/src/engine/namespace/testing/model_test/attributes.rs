@@ -1,5 +1,4 @@
-//! What is set for files and directories: asked for at random, and read back of all that is there and of all that
-//! snapshots see.
+//! Generates random attribute changes, and compares the attributes of all current and snapshot inodes with the model.
 
 use std::collections::BTreeMap;
 
@@ -17,14 +16,14 @@ use super::{Pair, any_path, path, snapshot_path, view};
 use crate::engine::namespace::testing::model::{Inode, Model};
 use crate::engine::namespace::testing::world::BLOCK;
 
-/// Names of all extended attributes.
+/// The extended attribute names that the test uses.
 pub(super) const XATTRS: [&str; 2] = ["user.x", "user.y"];
 
 const ROOT: u64 = 1;
-/// An inode that there never is.
+/// An inode id that never exists.
 const NONE: u64 = 77_777;
 
-/// Whatever a client can set for a path.
+/// Generates any attribute change that a client can request.
 pub(super) fn change() -> impl Strategy<Value = Change> {
     prop_oneof![
         2 => (any_path(), 0..4_u32).prop_map(|(path, replication)| {
@@ -72,7 +71,7 @@ pub(super) fn remove_xattr(path: &str, name: &str) -> Change {
     Change::RemoveXattr(RemoveXattrCommand { path: path.to_owned(), name: name.to_owned() })
 }
 
-/// Quotas, and defaults of new files.
+/// Generates a change of quotas and of defaults for new files.
 fn policy() -> impl Strategy<Value = Change> {
     let space = (0..5_u64).prop_map(|blocks| blocks * BLOCK);
     let quotas = (prop::option::of(0..7_u64), prop::option::of(space));
@@ -91,7 +90,7 @@ fn policy() -> impl Strategy<Value = Change> {
 }
 
 impl Pair {
-    /// Runs a request on behalf of the user at `client`, who owns what it makes and lacks no right.
+    /// Runs a request as the user of `client`. That user owns the inodes that it creates, and is a superuser.
     pub(super) fn ask(&mut self, client: u8, change: Change) -> Result<Outcome, FsError> {
         let (user, groups) = match client {
             1 => ("ann", vec!["staff".to_owned()]),
@@ -103,20 +102,20 @@ impl Pair {
         self.world.run(Command { caller, ..command })
     }
 
-    /// A file that was there at some time was read.
+    /// Records a read of a file that exists or once existed.
     pub(super) fn note_reads(&mut self, file: Index) {
         if self.writes.is_empty() {
             return;
         }
         let file = *file.get(&self.writes);
-        // Directories, and what is gone, are passed over.
+        // Directories and missing inodes must be skipped.
         let inode_ids = vec![ROOT, file, NONE];
         self.world.own(Change::NoteReads(NoteReadsCommand { inode_ids })).unwrap();
         self.attributes.note_read(file, self.world.time_ms());
     }
 
-    /// Follows the commands from number `from` on, before which the model was as `before`. If there are any, reads back
-    /// what is set for all that is there, and for all that snapshots see.
+    /// Updates the model's attributes for the commands from number `from` on; `before` is the model before them. If any
+    /// ran, compares the attributes of all current and snapshot inodes.
     pub(super) fn compare_attributes(&mut self, before: &Model, from: usize) {
         let commands = &self.world.history[from..];
         let (Some(first), Some(last)) = (commands.first(), commands.last()) else { return };
@@ -145,7 +144,7 @@ impl Pair {
         }
     }
 
-    /// What a new file is created with if its creator does not choose.
+    /// Compares the default replication factor and block size for a new file at `at` with the model.
     pub(super) fn compare_defaults(&self, at: &str) {
         let found = view::inherited_policy(&self.world.tables, &path(at)).unwrap();
         assert_eq!(found, self.attributes.defaults(&self.model, at), "{at}");

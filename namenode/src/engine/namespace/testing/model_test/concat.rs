@@ -1,4 +1,4 @@
-//! Joining two files that are there: a write beside makes the end of the first, and then it is one command.
+//! Concatenates two existing files: a separate write builds the new end of the target, and one command then joins them.
 
 use doldam_proto::wire::ConcatCommand;
 use doldam_proto::wire::command::Change;

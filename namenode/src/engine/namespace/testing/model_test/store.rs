@@ -1,4 +1,5 @@
-//! A whole file in one step. Else files with bytes are rare, above all in directories in directories.
+//! Writes a whole file in one step. Random commands alone rarely produce non-empty files, especially in nested
+//! directories.
 
 use super::{Expect, Nodes, Pair, compare};
 use crate::engine::namespace::testing::model::{NewFile, Others};
@@ -7,7 +8,7 @@ use crate::engine::namespace::testing::world::{commit, complete};
 pub(super) const CLIENT: u8 = 1;
 const LENGTH: u64 = 9;
 
-/// A write that takes the place of whatever is there.
+/// Returns the parameters of a create that overwrites any existing file.
 pub(super) fn replacing(targets: Nodes) -> NewFile {
     NewFile {
         client: CLIENT,

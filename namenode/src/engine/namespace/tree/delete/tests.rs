@@ -1,4 +1,4 @@
-//! Deleting files and directories.
+//! Tests of deleting files and directories.
 
 use doldam_proto::FsError;
 

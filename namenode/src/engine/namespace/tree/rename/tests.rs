@@ -1,4 +1,4 @@
-//! Renaming files and directories.
+//! Tests of renaming files and directories.
 
 use doldam_proto::FsError;
 use doldam_proto::wire::outcome::Kind;

@@ -1,4 +1,4 @@
-//! What goes to the trash, where it is there, and when it expires.
+//! Tests of which entries can move to the trash, their paths in it, and their expiry.
 
 use doldam_proto::FsError;
 use doldam_proto::wire::Command;
@@ -9,7 +9,7 @@ use crate::engine::namespace::testing::world::{
 };
 use crate::engine::namespace::view::{TrashPage, trash_page};
 
-/// Moves a path to the trash; returns where it is.
+/// Moves a path to the trash, and returns its new path.
 fn thrown(world: &mut World, path: &str) -> String {
     match world.request(1, trash(path, true)).unwrap().kind {
         Some(Kind::Trash(moved)) => moved.path,
@@ -38,7 +38,7 @@ fn deletions_of_one_path_in_one_second_never_collide() {
         world.write_file("/a", &[5]);
         places.push(thrown(&mut world, "/a"));
     }
-    // A directory where a file was, and something below what was deleted.
+    // A directory replaces the deleted file, and its child is deleted first.
     world.mkdir("/a/b");
     places.push(thrown(&mut world, "/a/b"));
     places.push(thrown(&mut world, "/a"));
