@@ -1,4 +1,4 @@
-//! Typed access to the records of each table, one file for each.
+//! Typed access to the metadata tables, with one module per table.
 //!
 //! | table | file | key | value |
 //! |---|---|---|---|
@@ -16,16 +16,16 @@
 //! | `Garbage` | [`garbage`] | position u64 | `GarbageRecord` |
 //! | `Requests` | [`retry_cache`] | client 16 bytes, sequence u64 | `RequestRecord` |
 //! | `Misreplicated` | [`misreplicated`] | block u64 | nothing |
-//! | `Xattrs` | [`xattrs`] | inode u64, name (UTF-8) | the value as it is |
+//! | `Xattrs` | [`xattrs`] | inode u64, name (UTF-8) | the raw value |
 //! | `Totals` | [`totals`] | inode u64 of a directory | `TotalsRecord` |
 //! | `Snapshots` | [`snapshots`] | inode u64 of a directory, name (UTF-8) | `SnapshotRecord` |
 //! | `History`, `HistoryOf` | [`history`] | see there | `HistoryRecord`, nothing |
 //! | `SnapshotRefs` | [`snapshot_refs`] | inode u64 | `KeptRecord` |
 //!
-//! A visitor of a scan must not read from the tables it scans: a store may hold a lock meanwhile.
+//! A scan's visitor must not read from the tables being scanned, because the store may hold a lock during the scan.
 //!
-//! All numbers are big-endian, so that the order of bytes is the order of numbers. A key or value
-//! that does not decode is [`StoreError::Damaged`]: nothing is guessed, nothing is skipped.
+//! All numbers are big-endian, so that byte order equals numeric order. A key or value that cannot be decoded is a
+//! [`StoreError::Damaged`]; it is never guessed at or skipped.
 
 pub(crate) mod block_owners;
 pub(crate) mod blocks;
@@ -57,37 +57,36 @@ use prost::Message;
 
 use super::tables::{StoreError, Table, Tables};
 
-/// What a typed visitor answers: go on, stop, or report damage.
+/// The result of a scan visitor: continue, stop, or report damage.
 pub(crate) type Flow = Result<ControlFlow<()>, StoreError>;
 
-/// The visitor goes on.
+/// Continues the scan.
 pub(crate) const CONTINUE: Flow = Ok(ControlFlow::Continue(()));
-/// The visitor has seen enough.
+/// Stops the scan.
 pub(crate) const BREAK: Flow = Ok(ControlFlow::Break(()));
 
-/// A record of `table` that does not decode or contradicts another.
+/// Returns the error for a record of `table` that cannot be decoded or contradicts another record.
 pub(crate) fn damaged(table: Table, what: impl Into<String>) -> StoreError {
     StoreError::Damaged { table, what: what.into() }
 }
 
-/// Decodes a message.
+/// Decodes a protobuf value of `table`, and reports a failure as damage.
 fn decode<M: Message + Default>(table: Table, value: Bytes) -> Result<M, StoreError> {
     M::decode(value).map_err(|error| damaged(table, format!("a value cannot be decoded: {error}")))
 }
 
-/// Encodes a message.
 fn encode(record: &impl Message) -> Bytes {
     record.encode_to_vec().into()
 }
 
-/// Reads exactly `N` bytes.
+/// Converts `bytes` to an array, and reports any other length than `N` as damage.
 fn exactly<const N: usize>(table: Table, bytes: &[u8]) -> Result<[u8; N], StoreError> {
     let found = bytes.len();
     let wrong = |_| damaged(table, format!("a field has {found} bytes, expected {N}"));
     bytes.try_into().map_err(wrong)
 }
 
-/// Splits the first `N` bytes off.
+/// Splits off the first `N` bytes, and reports a shorter input as damage.
 fn split<const N: usize>(table: Table, bytes: &[u8]) -> Result<([u8; N], &[u8]), StoreError> {
     match bytes.split_first_chunk() {
         Some((first, rest)) => Ok((*first, rest)),
@@ -95,7 +94,8 @@ fn split<const N: usize>(table: Table, bytes: &[u8]) -> Result<([u8; N], &[u8]),
     }
 }
 
-/// Visits the entries whose keys start with `prefix`, from `from` on, in order of keys.
+/// Visits the entries whose keys start with `prefix`, in key order from `from`. The visitor gets each key without the
+/// prefix.
 fn scan(
     tables: &dyn Tables,
     table: Table,

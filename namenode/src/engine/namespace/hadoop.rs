@@ -90,7 +90,7 @@ fn check(txn: &Transaction<'_>, change: &Change) -> Result<(), NamespaceError> {
 }
 
 fn checked(txn: &mut Transaction<'_>, change: &Change) -> Result<Kind, NamespaceError> {
-    // HDFS allows only the directory's owner to manage snapshots, which is stricter than Doldam.
+    // HDFS requires ownership for snapshots, and for xattrs of a sticky directory. Doldam's own rules do not.
     if let Change::CreateSnapshot(CreateSnapshotCommand { path, .. })
     | Change::DeleteSnapshot(DeleteSnapshotCommand { path, .. }) = change
     {

@@ -1,6 +1,6 @@
-//! `BlockOwners`: where a block is, by its id.
+//! The `BlockOwners` table: maps a block id to its file and index.
 //!
-//! Key: block id (8 bytes). Value: inode id (8 bytes), block index (4 bytes), which is the key in
+//! Key: block id (8 bytes). Value: inode id (8 bytes) and block index (4 bytes), which form the block's key in
 //! `Blocks`.
 
 use std::ops::Bound;
@@ -10,7 +10,7 @@ use doldam_proto::id::{BlockId, InodeId};
 use super::{Flow, exactly, split};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// Whose block it is, and at which index.
+/// Returns the file that owns `block`, and the block's index in it.
 pub(crate) fn get(
     tables: &dyn Tables,
     block: BlockId,
@@ -19,7 +19,7 @@ pub(crate) fn get(
     value.map(|value| parse(&value)).transpose()
 }
 
-/// The block that a key names.
+/// Decodes the block id in a key.
 pub(crate) fn id_of(key: &[u8]) -> Result<BlockId, StoreError> {
     exactly(Table::BlockOwners, key).map(|bytes| BlockId(u64::from_be_bytes(bytes)))
 }
@@ -30,12 +30,12 @@ pub(crate) fn put(set: &mut WriteSet<'_>, block: BlockId, inode: InodeId, index:
     set.put(Table::BlockOwners, &block.0.to_be_bytes(), value);
 }
 
-/// Forgets a block.
+/// Removes a block's owner entry.
 pub(crate) fn delete(set: &mut WriteSet<'_>, block: BlockId) {
     set.delete(Table::BlockOwners, &block.0.to_be_bytes());
 }
 
-/// Visits the blocks after `after`, in order of ids; 0 starts at the first.
+/// Visits the blocks with ids above `after`, in id order.
 pub(crate) fn scan_after(
     tables: &dyn Tables,
     after: BlockId,
@@ -59,7 +59,7 @@ pub(crate) fn scan_all(
     })
 }
 
-/// The file and index that a value names.
+/// Decodes the inode id and block index in a value.
 pub(crate) fn parse(value: &[u8]) -> Result<(InodeId, u32), StoreError> {
     let (inode, index) = split(Table::BlockOwners, value)?;
     let index = u32::from_be_bytes(exactly(Table::BlockOwners, index)?);

@@ -1,8 +1,7 @@
-//! `Blocks`: the blocks of every file in order.
+//! The `Blocks` table: the blocks of every file, in order.
 //!
-//! Key: inode id (8 bytes), block index (4 bytes). Value: `BlockRecord`. Blocks are under their
-//! file and not under their own id, because opening, closing and deleting a file read them all in
-//! order.
+//! Key: inode id (8 bytes), block index (4 bytes). Value: `BlockRecord`. Blocks are keyed by file rather than by block
+//! id, because opening, closing and deleting a file read all its blocks in order.
 
 use std::ops::Bound;
 
@@ -15,7 +14,7 @@ use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 const INODE_BYTES: usize = size_of::<u64>();
 const KEY_BYTES: usize = INODE_BYTES + size_of::<u32>();
 
-/// The key of the block of `inode` at `index`.
+/// Returns the key of the block of `inode` at `index`.
 pub(crate) fn key(inode: InodeId, index: u32) -> [u8; KEY_BYTES] {
     let mut key = [0; KEY_BYTES];
     key[..INODE_BYTES].copy_from_slice(&inode.0.to_be_bytes());
@@ -23,19 +22,19 @@ pub(crate) fn key(inode: InodeId, index: u32) -> [u8; KEY_BYTES] {
     key
 }
 
-/// The file and the index that a key is about.
+/// Decodes the inode id and block index in a key.
 pub(crate) fn parse_key(key: &[u8]) -> Result<(InodeId, u32), StoreError> {
     let (inode, index) = split(Table::Blocks, key)?;
     let index = u32::from_be_bytes(exactly(Table::Blocks, index)?);
     Ok((InodeId(u64::from_be_bytes(inode)), index))
 }
 
-/// A record as it is stored.
+/// Decodes a stored block record.
 pub(crate) fn decode_value(value: bytes::Bytes) -> Result<BlockRecord, StoreError> {
     decode(Table::Blocks, value)
 }
 
-/// The block of `inode` at `index`.
+/// Returns the block of `inode` at `index`.
 pub(crate) fn get(
     tables: &dyn Tables,
     inode: InodeId,
@@ -55,7 +54,7 @@ pub(crate) fn delete(set: &mut WriteSet<'_>, inode: InodeId, index: u32) {
     set.delete(Table::Blocks, &key(inode, index));
 }
 
-/// Visits the blocks of `inode` from `from` on, in order.
+/// Visits the blocks of `inode` in order, starting at the index `from`.
 pub(crate) fn scan(
     tables: &dyn Tables,
     inode: InodeId,

@@ -1,14 +1,14 @@
-//! `Children`: what a directory holds: (parent inode, name) -> inode of a complete file or a
+//! The `Children` table: directory entries. It maps a parent inode and a name to the inode of a visible file or a
 //! directory.
 //!
-//! The layout stands in [`names`](super::names).
+//! The layout is documented in [`names`](super::names).
 
 use doldam_proto::id::InodeId;
 
 use super::{Flow, names};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// What is called \`name\` in \`parent\`.
+/// Returns the inode of the entry `name` in the directory `parent`.
 pub(crate) fn get(
     tables: &dyn Tables,
     parent: InodeId,
@@ -17,17 +17,17 @@ pub(crate) fn get(
     names::get(tables, Table::Children, parent, name)
 }
 
-/// Sets the entry.
+/// Adds or replaces the entry `name` in the directory `parent`.
 pub(crate) fn put(set: &mut WriteSet<'_>, parent: InodeId, name: &str, inode: InodeId) {
     names::put(set, Table::Children, parent, name, inode);
 }
 
-/// Removes the entry.
+/// Removes the entry `name` from the directory `parent`.
 pub(crate) fn delete(set: &mut WriteSet<'_>, parent: InodeId, name: &str) {
     names::delete(set, Table::Children, parent, name);
 }
 
-/// The directory that a key is about.
+/// Decodes the parent directory's inode id in a key.
 pub(crate) fn parent_of(key: &[u8]) -> Result<InodeId, StoreError> {
     super::split(Table::Children, key).map(|(parent, _)| InodeId(u64::from_be_bytes(parent)))
 }

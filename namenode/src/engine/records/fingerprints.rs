@@ -1,8 +1,8 @@
-//! `Fingerprints`: what each node's report must add up to.
+//! The `Fingerprints` table: the expected hashes of each datanode's block report.
 //!
-//! Key: node id (4 bytes), bucket (4 bytes); the bucket [`WHOLE_NODE`] stands for all of them
-//! together, so that a heartbeat is checked with one read. Value: set hash (32 bytes, as in a
-//! report), number of replicas (8 bytes). There is no entry for an empty set.
+//! Key: node id (4 bytes), bucket (4 bytes). The special bucket [`WHOLE_NODE`] covers all of a node's replicas, so that
+//! a heartbeat is checked with one read. Value: set hash (32 bytes, as in a block report), number of replicas (8
+//! bytes). An empty set has no entry.
 
 use std::ops::Bound;
 
@@ -12,15 +12,15 @@ use doldam_proto::id::NodeId;
 use super::{Flow, damaged, exactly, split};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// All buckets of a node together.
+/// The special bucket number that covers all replicas of a datanode.
 pub(crate) const WHOLE_NODE: u32 = u32::MAX;
 
-/// A set of replicas as a report names it.
+/// The summary of a set of replicas, as it appears in a block report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ReplicaSum {
-    /// Its set hash.
+    /// The order-independent hash of the set.
     pub fingerprint: Fingerprint,
-    /// How many replicas it has.
+    /// The number of replicas in the set.
     pub count: u64,
 }
 
@@ -35,7 +35,7 @@ fn key(node: NodeId, bucket: u32) -> [u8; KEY_BYTES] {
     key
 }
 
-/// The sum of one bucket of `node`, or of [`WHOLE_NODE`].
+/// Returns the replica summary of one bucket of `node`, or of [`WHOLE_NODE`].
 pub(crate) fn get(
     tables: &dyn Tables,
     node: NodeId,
@@ -45,7 +45,7 @@ pub(crate) fn get(
     value.map_or(Ok(ReplicaSum::default()), |value| decode_sum(&value))
 }
 
-/// Sets the sum of one bucket of `node`, or of [`WHOLE_NODE`]; an empty one is removed.
+/// Sets the replica summary of one bucket of `node`, or of [`WHOLE_NODE`]. Removes the entry if the set is empty.
 pub(crate) fn put(set: &mut WriteSet<'_>, node: NodeId, bucket: u32, sum: &ReplicaSum) {
     let key = key(node, bucket);
     if sum.count == 0 {
@@ -56,7 +56,7 @@ pub(crate) fn put(set: &mut WriteSet<'_>, node: NodeId, bucket: u32, sum: &Repli
     }
 }
 
-/// Visits the buckets of `node` that are not empty, in order, and [`WHOLE_NODE`] at the end.
+/// Visits the non-empty buckets of `node` in order, ending with [`WHOLE_NODE`].
 pub(crate) fn scan(
     tables: &dyn Tables,
     node: NodeId,
@@ -69,7 +69,7 @@ pub(crate) fn scan(
     })
 }
 
-/// Visits every sum of every node.
+/// Visits the replica summary of every bucket of every datanode.
 pub(crate) fn scan_all(
     tables: &dyn Tables,
     visit: &mut dyn FnMut(NodeId, u32, ReplicaSum) -> Flow,

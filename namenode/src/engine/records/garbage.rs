@@ -1,10 +1,9 @@
-//! `Garbage`: the queue of what was unlinked and still has blocks, children or its inode to be
-//! collected.
+//! The `Garbage` table: the queue of unlinked inodes whose blocks, children or own record are not collected yet.
 //!
-//! Key: position (8 bytes), counted up by the counters in `Meta`, which also know the oldest.
-//! Value: `GarbageRecord`. It is a queue with a known head, and each entry keeps how far it has
-//! come, because a scan from the start would pass over all that was collected since the last
-//! checkpoint, again for every slice.
+//! Key: queue position (8 bytes). The counters in `Meta` hold the queue's head and tail. Value: `GarbageRecord`.
+//!
+//! The head is stored, and each entry records its progress, because a scan from the start would have to skip everything
+//! collected since the last checkpoint, in every batch.
 
 use std::ops::Bound;
 
@@ -13,7 +12,7 @@ use doldam_proto::wire::GarbageRecord;
 use super::{Flow, decode, encode, exactly};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// The entry at `position`.
+/// Returns the queue entry at `position`.
 pub(crate) fn get(tables: &dyn Tables, position: u64) -> Result<Option<GarbageRecord>, StoreError> {
     let value = tables.get(Table::Garbage, &position.to_be_bytes())?;
     value.map(|value| decode(Table::Garbage, value)).transpose()
@@ -29,7 +28,7 @@ pub(crate) fn delete(set: &mut WriteSet<'_>, position: u64) {
     set.delete(Table::Garbage, &position.to_be_bytes());
 }
 
-/// Visits every entry in order of positions.
+/// Visits every entry in queue order.
 pub(crate) fn scan_all(
     tables: &dyn Tables,
     visit: &mut dyn FnMut(u64, GarbageRecord) -> Flow,

@@ -1,9 +1,12 @@
-//! `History`: what snapshots see of records that have changed since; and `HistoryOf`, the same by snapshot.
+//! The `History` table holds the old values of changed records that snapshots still see. `HistoryOf` indexes them by
+//! snapshot.
 //!
-//! Key of `History`: number of the table (1 byte), key in it, 0, inode id of the directory whose snapshots these are
-//! (8 bytes), id of the newest one that saw the record as it was (8 bytes). Value: `HistoryRecord`. No name has a 0 in
-//! it, and all other keys of a table are of one length, so the records stand in the order of the keys. Key of
-//! `HistoryOf`: id of the snapshot, number of the table, key in it. No value.
+//! Key of `History`: table number (1 byte), the record's key, a zero byte, the inode id of the snapshots' directory (8
+//! bytes), and the id of the newest snapshot that saw the old value (8 bytes). Value: `HistoryRecord`. Names contain no
+//! zero byte, and all other keys of a table have the same length, so history records sort in the order of the original
+//! keys.
+//!
+//! Key of `HistoryOf`: snapshot id, table number, the record's key. It has no value.
 
 use std::ops::Bound;
 
@@ -14,7 +17,7 @@ use doldam_proto::wire::HistoryRecord;
 use super::{BREAK, CONTINUE, Flow, damaged, decode, encode, split};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// 0, directory, snapshot.
+/// The length of a key's suffix: a zero byte, the directory's inode id and the snapshot id.
 const END_BYTES: usize = 1 + size_of::<u64>() + size_of::<u64>();
 
 fn prefix(table: Table, key: &[u8]) -> Vec<u8> {
@@ -36,8 +39,8 @@ fn of_snapshot(table: Table, key: &[u8], snapshot: u64) -> Vec<u8> {
     [&snapshot.to_be_bytes()[..], &[table as u8], key].concat()
 }
 
-/// What the snapshot of `root` sees of a record: the oldest that was kept since; `None` if it has not changed. With
-/// the id it was kept under.
+/// Returns a record's value in the snapshot `snapshot` of `root`, which is the oldest value saved since then, and the
+/// snapshot id that it was saved under. Returns `None` if the record has not changed since.
 pub(crate) fn find(
     tables: &dyn Tables,
     table: Table,
@@ -56,7 +59,7 @@ pub(crate) fn find(
     Ok(found)
 }
 
-/// The newest id that a record is kept under for the snapshots of `root`.
+/// Returns the newest snapshot id of `root` under which a value of the record is saved.
 pub(crate) fn newest(
     tables: &dyn Tables,
     table: Table,
@@ -72,7 +75,7 @@ pub(crate) fn newest(
     Ok(newest)
 }
 
-/// Keeps a record for the snapshots of `root` up to `snapshot`.
+/// Saves a record's old value for the snapshots of `root` up to `snapshot`.
 pub(crate) fn put(
     set: &mut WriteSet<'_>,
     table: Table,
@@ -84,7 +87,7 @@ pub(crate) fn put(
     set.put(Table::HistoryOf, &of_snapshot(table, key, snapshot), Bytes::new());
 }
 
-/// Forgets what was kept for the snapshots of `root` up to `snapshot`.
+/// Removes the value that was saved for the snapshots of `root` up to `snapshot`.
 pub(crate) fn delete(
     set: &mut WriteSet<'_>,
     table: Table,
@@ -95,7 +98,7 @@ pub(crate) fn delete(
     set.delete(Table::HistoryOf, &of_snapshot(table, key, snapshot));
 }
 
-/// Visits all that is kept of one record, with the directory and the id it is kept for.
+/// Visits all saved values of one record, each with its directory and snapshot id.
 pub(crate) fn scan_of(
     tables: &dyn Tables,
     table: Table,
@@ -112,10 +115,10 @@ pub(crate) fn scan_of(
     })
 }
 
-/// One that is kept: its table, its key there, the directory and the id it is kept for.
+/// A decoded `History` key: the record's table and key, the snapshots' directory, and the snapshot id.
 pub(crate) type Kept<'k> = (Table, &'k [u8], InodeId, u64);
 
-/// Visits what is kept of `table` from `from` on, in order of its keys.
+/// Visits the saved values of `table` in key order, starting at `from`.
 pub(crate) fn scan_table(
     tables: &dyn Tables,
     table: Table,
@@ -125,7 +128,7 @@ pub(crate) fn scan_table(
     let first = match from {
         Bound::Unbounded => vec![table as u8],
         Bound::Included(key) => [&[table as u8], key].concat(),
-        // Behind all that is kept of this key, and before the next.
+        // This sorts after all saved values of this key, and before the next key.
         Bound::Excluded(key) => [&[table as u8], key, &[1]].concat(),
     };
     let number = [table as u8];
@@ -143,7 +146,7 @@ fn parse(table: Table, rest: &[u8]) -> Result<Kept<'_>, StoreError> {
     Ok((table, key, InodeId(u64::from_be_bytes(root)), snapshot))
 }
 
-/// The first `max` records that are kept under the id of a snapshot.
+/// Returns the table and key of the first `max` values saved under the id `snapshot`.
 pub(crate) fn first_of(
     tables: &dyn Tables,
     snapshot: u64,

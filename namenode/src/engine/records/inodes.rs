@@ -1,7 +1,7 @@
-//! `Inodes`: every file, directory and unfinished write.
+//! The `Inodes` table: every file, directory and unfinished write.
 //!
-//! Key: inode id (8 bytes). Value: `InodeRecord`. `parent_id` 0 marks what is unlinked and waits in
-//! `Garbage`; only the root directory has it by nature.
+//! Key: inode id (8 bytes). Value: `InodeRecord`. Except for the root directory, a `parent_id` of 0 marks an unlinked
+//! inode that awaits garbage collection.
 
 use std::ops::Bound;
 
@@ -11,18 +11,18 @@ use doldam_proto::wire::InodeRecord;
 use super::{Flow, damaged, decode, encode, exactly, multi_get};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// The inode.
+/// Returns the record of the inode `id`, if it exists.
 pub(crate) fn get(tables: &dyn Tables, id: InodeId) -> Result<Option<InodeRecord>, StoreError> {
     let value = tables.get(Table::Inodes, &id.0.to_be_bytes())?;
     value.map(|value| decode(Table::Inodes, value)).transpose()
 }
 
-/// The inode that another record refers to.
+/// Returns an inode that must exist because another record refers to it. Its absence is reported as damage.
 pub(crate) fn require(tables: &dyn Tables, id: InodeId) -> Result<InodeRecord, StoreError> {
     get(tables, id)?.ok_or_else(|| missing(id))
 }
 
-/// Many that other records refer to, in the order of `ids`.
+/// Returns several inodes that must exist, in the order of `ids`.
 pub(crate) fn require_all(
     tables: &dyn Tables,
     ids: &[InodeId],
@@ -36,7 +36,7 @@ fn missing(id: InodeId) -> StoreError {
     damaged(Table::Inodes, format!("inode {id} is missing"))
 }
 
-/// Sets the inode.
+/// Stores the record of the inode `id`.
 pub(crate) fn put(set: &mut WriteSet<'_>, id: InodeId, record: &InodeRecord) {
     set.put(Table::Inodes, &id.0.to_be_bytes(), encode(record));
 }
@@ -46,17 +46,17 @@ pub(crate) fn delete(set: &mut WriteSet<'_>, id: InodeId) {
     set.delete(Table::Inodes, &id.0.to_be_bytes());
 }
 
-/// The inode that a key here, or a value elsewhere, names.
+/// Decodes an inode id from a key of this table or a value of another.
 pub(crate) fn id_of(bytes: &[u8]) -> Result<InodeId, StoreError> {
     exactly(Table::Inodes, bytes).map(|bytes| InodeId(u64::from_be_bytes(bytes)))
 }
 
-/// A record as it is stored.
+/// Decodes a stored inode record.
 pub(crate) fn decode_value(value: bytes::Bytes) -> Result<InodeRecord, StoreError> {
     decode(Table::Inodes, value)
 }
 
-/// The inodes that `set` changes, in order of ids, as they are then; `None` if they are gone.
+/// Returns the inodes that `set` changes, in id order, each with its new record or `None` if it is deleted.
 pub(crate) fn changed(
     set: &WriteSet<'_>,
 ) -> Result<Vec<(InodeId, Option<InodeRecord>)>, StoreError> {

@@ -1,8 +1,7 @@
-//! `Leases`: what a client is writing.
+//! The `Leases` table: the files that each client is writing.
 //!
-//! Key: client id (16 bytes), inode id (8 bytes). No value. When a lease runs out is not stored:
-//! the leader counts that on its own monotonic clock, and all leases count as renewed when it
-//! starts.
+//! Key: client id (16 bytes), inode id (8 bytes). No value. Expiry times are not stored: the leader tracks them on its
+//! monotonic clock, and treats all leases as renewed when it starts.
 
 use std::ops::Bound;
 
@@ -21,17 +20,17 @@ fn key(client: ClientId, inode: InodeId) -> [u8; KEY_BYTES] {
     key
 }
 
-/// Notes that `client` writes `inode`.
+/// Records that `client` holds the lease on `inode`.
 pub(crate) fn put(set: &mut WriteSet<'_>, client: ClientId, inode: InodeId) {
     set.put(Table::Leases, &key(client, inode), bytes::Bytes::new());
 }
 
-/// Notes that `client` no longer writes `inode`.
+/// Removes the lease of `client` on `inode`.
 pub(crate) fn delete(set: &mut WriteSet<'_>, client: ClientId, inode: InodeId) {
     set.delete(Table::Leases, &key(client, inode));
 }
 
-/// Visits what `client` writes, in order of inode ids.
+/// Visits the files that `client` is writing, in inode id order.
 pub(crate) fn scan(
     tables: &dyn Tables,
     client: ClientId,
@@ -40,7 +39,7 @@ pub(crate) fn scan(
     scan_at(tables, client, &client.0, visit)
 }
 
-/// Visits what `client` writes from the inode `first` on, in order of inode ids.
+/// Visits the files that `client` is writing, in inode id order from `first`.
 pub(crate) fn scan_from(
     tables: &dyn Tables,
     client: ClientId,
@@ -62,7 +61,7 @@ fn scan_at(
     })
 }
 
-/// The first client after `after` that writes anything.
+/// Returns the first client after `after` that holds a lease.
 pub(crate) fn next_client(
     tables: &dyn Tables,
     after: Option<ClientId>,

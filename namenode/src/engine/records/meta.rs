@@ -1,12 +1,13 @@
-//! `Meta`: what there is one of.
+//! The `Meta` table: singleton records, keyed by name.
 //!
-//! Key: a name. `cluster_id`: 16 bytes, set by the first command of every journal and never
-//! changed. `counters`: `CountersRecord`; one record, so that a command reads and writes all of
-//! them at once. `forgotten_to`: key in `Requests` up to which the last slice of forgetting came;
-//! absent before the first. `trash_ms`: how long the trash has been there by the namenode's own count, u64; absent
-//! until that begins. `skipped_blocks`: `SkippedBlocks`; absent unless an old copy of the state was started again.
-//! `membership`: the `Membership` of the group that wrote this state, and `term`: the Raft term of the last entry, u64;
-//! both are absent until a group forms.
+//! - `cluster_id`: 16 bytes. The first command of every journal sets it, and it never changes.
+//! - `counters`: a `CountersRecord`. All counters share one record, so that a command reads and writes them together.
+//! - `forgotten_to`: the key in `Requests` at which the last batch of retry cache expiry stopped. Absent before the
+//!   first batch.
+//! - `trash_ms`: the age of the trash in namenode running time, u64. Absent until the trash starts to age.
+//! - `skipped_blocks`: a `SkippedBlocks`. Absent unless the namenode was restored from an old copy.
+//! - `membership`: the `Membership` of the group that wrote this state. Absent until a group forms.
+//! - `term`: the Raft term of the last entry, u64. Absent until a group forms.
 
 use bytes::Bytes;
 use doldam_proto::id::ClusterId;
@@ -23,18 +24,18 @@ const SKIPPED_BLOCKS: &[u8] = b"skipped_blocks";
 const MEMBERSHIP: &[u8] = b"membership";
 const TERM: &[u8] = b"term";
 
-/// The cluster; `None` before the first command.
+/// Returns the cluster id, or `None` if the namespace is not formatted yet.
 pub(crate) fn cluster_id(tables: &dyn Tables) -> Result<Option<ClusterId>, StoreError> {
     let value = tables.get(Table::Meta, CLUSTER_ID)?;
     value.map(|value| exactly(Table::Meta, &value).map(ClusterId)).transpose()
 }
 
-/// Sets the cluster.
+/// Sets the cluster id.
 pub(crate) fn put_cluster_id(set: &mut WriteSet<'_>, cluster: ClusterId) {
     set.put(Table::Meta, CLUSTER_ID, cluster.to_bytes());
 }
 
-/// The counters. They exist from the first command on.
+/// Returns the counters, which exist once the namespace is formatted.
 pub(crate) fn counters(tables: &dyn Tables) -> Result<CountersRecord, StoreError> {
     let value = tables.get(Table::Meta, COUNTERS)?;
     let value = value.ok_or_else(|| damaged(Table::Meta, "the counters are missing"))?;
@@ -46,12 +47,12 @@ pub(crate) fn put_counters(set: &mut WriteSet<'_>, counters: &CountersRecord) {
     set.put(Table::Meta, COUNTERS, encode(counters));
 }
 
-/// The key in `Requests` where the next slice of forgetting goes on; empty at the start.
+/// Returns the key in `Requests` after which retry cache expiry resumes; empty to start from the beginning.
 pub(crate) fn forgotten_to(tables: &dyn Tables) -> Result<Bytes, StoreError> {
     Ok(tables.get(Table::Meta, FORGOTTEN_TO)?.unwrap_or_default())
 }
 
-/// Sets the key after which the next slice of forgetting goes on; `None` for the start.
+/// Sets the key after which retry cache expiry resumes; `None` to start from the beginning.
 pub(crate) fn put_forgotten_to(set: &mut WriteSet<'_>, key: Option<&[u8]>) {
     match key {
         Some(key) => set.put(Table::Meta, FORGOTTEN_TO, key.to_vec()),
@@ -59,7 +60,7 @@ pub(crate) fn put_forgotten_to(set: &mut WriteSet<'_>, key: Option<&[u8]>) {
     }
 }
 
-/// The age of the trash.
+/// Returns the age of the trash, in milliseconds of namenode running time.
 pub(crate) fn trash_ms(tables: &dyn Tables) -> Result<u64, StoreError> {
     let value = tables.get(Table::Meta, TRASH_MS)?;
     let age =
@@ -72,18 +73,18 @@ pub(crate) fn put_trash_ms(set: &mut WriteSet<'_>, age: u64) {
     set.put(Table::Meta, TRASH_MS, age.to_be_bytes().to_vec());
 }
 
-/// The block ids that a newer state gave.
+/// Returns the block id ranges that were skipped after a restore, because a newer state may have allocated them.
 pub(crate) fn skipped_blocks(tables: &dyn Tables) -> Result<SkippedBlocks, StoreError> {
     let value = tables.get(Table::Meta, SKIPPED_BLOCKS)?;
     value.map_or(Ok(SkippedBlocks::default()), |value| decode(Table::Meta, value))
 }
 
-/// Sets the block ids that a newer state gave.
+/// Sets the block id ranges that were skipped after a restore.
 pub(crate) fn put_skipped_blocks(set: &mut WriteSet<'_>, skipped: &SkippedBlocks) {
     set.put(Table::Meta, SKIPPED_BLOCKS, encode(skipped));
 }
 
-/// The membership. A lone namenode has one only if it was recovered or restored from a group.
+/// Returns the group's membership. A lone namenode has one only if it was recovered or restored from a group.
 pub(crate) fn membership(tables: &dyn Tables) -> Result<Option<Membership>, StoreError> {
     tables.get(Table::Meta, MEMBERSHIP)?.map(|value| decode(Table::Meta, value)).transpose()
 }
@@ -93,13 +94,13 @@ pub(crate) fn put_membership(set: &mut WriteSet<'_>, membership: &Membership) {
     set.put(Table::Meta, MEMBERSHIP, encode(membership));
 }
 
-/// The term of the last entry in this state. Everything before the first election has term 1.
+/// Returns the Raft term of the last entry in this state. Entries before the first election have term 1.
 pub(crate) fn term(tables: &dyn Tables) -> Result<u64, StoreError> {
     let value = tables.get(Table::Meta, TERM)?;
     value.map_or(Ok(1), |value| exactly(Table::Meta, &value).map(u64::from_be_bytes))
 }
 
-/// Sets the term.
+/// Sets the Raft term of the last entry in this state.
 pub(crate) fn put_term(set: &mut WriteSet<'_>, term: u64) {
     set.put(Table::Meta, TERM, term.to_be_bytes().to_vec());
 }

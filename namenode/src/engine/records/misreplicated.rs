@@ -9,17 +9,17 @@ use doldam_proto::id::BlockId;
 use super::{Flow, exactly};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// Notes the block.
+/// Marks the block as mis-replicated.
 pub(crate) fn put(set: &mut WriteSet<'_>, block: BlockId) {
     set.put(Table::Misreplicated, &block.0.to_be_bytes(), bytes::Bytes::new());
 }
 
-/// Forgets the block.
+/// Clears the block's mis-replicated mark.
 pub(crate) fn delete(set: &mut WriteSet<'_>, block: BlockId) {
     set.delete(Table::Misreplicated, &block.0.to_be_bytes());
 }
 
-/// Visits the blocks after `after`, in order of ids; 0 starts at the first.
+/// Visits the mis-replicated blocks with ids above `after`, in id order.
 pub(crate) fn scan(
     tables: &dyn Tables,
     after: BlockId,

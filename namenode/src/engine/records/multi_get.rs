@@ -8,12 +8,12 @@ use doldam_proto::id::InodeId;
 use super::{BREAK, CONTINUE, exactly, scan};
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// Ids at most so far apart are read with one scan: to pass over some records costs less than to look for one.
+/// Ids at most this far apart are read in one scan, because skipping a few records is cheaper than a lookup.
 const GAP_MAX: u64 = 8;
-/// Fewer are looked for one by one.
+/// Runs of fewer ids than this are read with individual lookups.
 const RUN_MIN: usize = 4;
 
-/// The values of `table`, whose keys are ids of inodes, in the order of `ids`, each of which is named once.
+/// Returns the values of `table`, which is keyed by inode id, in the order of `ids`. The ids must be distinct.
 pub(super) fn get_all(
     tables: &dyn Tables,
     table: Table,
@@ -32,7 +32,7 @@ pub(super) fn get_all(
         let (first, mut wanted) = (run[0].0.to_be_bytes(), run.iter().peekable());
         scan(tables, table, &[], Bound::Included(&first), &mut |key, value| {
             let id = u64::from_be_bytes(exactly(table, key)?);
-            while wanted.next_if(|(next, _)| *next < id).is_some() {} // They are not there.
+            while wanted.next_if(|(next, _)| *next < id).is_some() {} // Skip ids that have no record.
             if let Some((_, at)) = wanted.next_if(|(next, _)| *next == id) {
                 found[*at] = Some(Bytes::copy_from_slice(value));
             }

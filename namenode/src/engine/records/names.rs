@@ -1,7 +1,7 @@
-//! What `Children` and `Pending` share: (parent inode, name) -> inode.
+//! The layout that the `Children` and `Pending` tables share: both map a parent inode and a name to an inode.
 //!
-//! Key: parent inode id (8 bytes), then the name as it is (1 to 255 bytes of UTF-8). So the entries
-//! of one directory stand together, in byte order of their names. Value: inode id (8 bytes).
+//! Key: parent inode id (8 bytes), then the name (1 to 255 bytes of UTF-8). So a directory's entries are adjacent, in
+//! byte order of their names. Value: inode id (8 bytes).
 
 use std::ops::Bound;
 
@@ -13,16 +13,17 @@ use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
 const PARENT_BYTES: usize = size_of::<u64>();
 
-/// A key without an allocation: path resolution builds one for each component.
+/// A key stored inline. Path resolution builds one for each component, so this avoids an allocation.
 pub(crate) struct NameKey {
     bytes: [u8; PARENT_BYTES + NAME_BYTES_MAX],
     length: usize,
 }
 
 impl NameKey {
+    /// Builds the key of `name` in the directory `parent`.
+    ///
     /// # Panics
-    /// If `name` is longer than a name may be: names come from an `FsPath` or are checked by the
-    /// caller.
+    /// If `name` exceeds the maximum name length. Names must come from an `FsPath` or be checked by the caller.
     pub(crate) fn new(parent: InodeId, name: &str) -> Self {
         assert!(name.len() <= NAME_BYTES_MAX, "a name has at most {NAME_BYTES_MAX} bytes");
         let length = PARENT_BYTES + name.len();
@@ -90,7 +91,7 @@ pub(super) fn scan_all(
     })
 }
 
-/// Whoever gets a name may build a key of it again: one that no key can hold is damage.
+/// Decodes a name. One with an invalid length is reported as damage, because callers may build a key from it.
 fn decode_name(table: Table, name: &[u8]) -> Result<&str, StoreError> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX {
         let what = format!("a name has {} bytes, not 1 to {NAME_BYTES_MAX}", name.len());

@@ -1,4 +1,4 @@
-//! `NodeUuids`: datanodes by the id they chose for themselves.
+//! The `NodeUuids` table: maps the UUID that a datanode generated to its short id.
 //!
 //! Key: node uuid (16 bytes). Value: node id (4 bytes).
 
@@ -9,7 +9,7 @@ use doldam_proto::id::{NodeId, NodeUuid};
 use super::{Flow, exactly};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// The node's short id.
+/// Returns the short id of the datanode `uuid`.
 pub(crate) fn get(tables: &dyn Tables, uuid: NodeUuid) -> Result<Option<NodeId>, StoreError> {
     let value = tables.get(Table::NodeUuids, &uuid.0)?;
     value.map(|value| decode_node(&value)).transpose()

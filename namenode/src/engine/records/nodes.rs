@@ -10,13 +10,13 @@ use doldam_proto::wire::NodeRecord;
 use super::{Flow, decode, encode, exactly};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// The node.
+/// Returns the record of a datanode.
 pub(crate) fn get(tables: &dyn Tables, node: NodeId) -> Result<Option<NodeRecord>, StoreError> {
     let value = tables.get(Table::Nodes, &node.0.to_be_bytes())?;
     value.map(|value| decode(Table::Nodes, value)).transpose()
 }
 
-/// Sets the node.
+/// Stores the record of a datanode.
 pub(crate) fn put(set: &mut WriteSet<'_>, node: NodeId, record: &NodeRecord) {
     set.put(Table::Nodes, &node.0.to_be_bytes(), encode(record));
 }

@@ -1,8 +1,10 @@
-//! `Pending`: unfinished writes by where they will appear: (parent inode, name) -> inode.
+//! The `Pending` table: path reservations. It maps a parent inode and a name to the unfinished write that will appear
+//! there.
 //!
-//! Of one that others may write beside, the name there is its [`key`], which no file can have.
+//! A shared write, which allows other writers of its path, is stored under a special [`key`] that no file name can
+//! equal.
 //!
-//! The layout stands in [`names`](super::names).
+//! The layout is documented in [`names`](super::names).
 
 use std::borrow::Cow;
 
@@ -12,12 +14,12 @@ use doldam_proto::wire::PendingWrite;
 use super::{Flow, names};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// The name by which the write `inode` of the file `name` is found here.
+/// Returns the name under which the write `inode` of the file `name` is stored in this table.
 pub(crate) fn key<'n>(name: &'n str, write: &PendingWrite, inode: InodeId) -> Cow<'n, str> {
     if write.shared { format!("\0{}", inode.0).into() } else { name.into() }
 }
 
-/// The write that will appear as \`name\` in \`parent\`.
+/// Returns the write that has reserved `name` in the directory `parent`.
 pub(crate) fn get(
     tables: &dyn Tables,
     parent: InodeId,
@@ -26,12 +28,12 @@ pub(crate) fn get(
     names::get(tables, Table::Pending, parent, name)
 }
 
-/// Sets the entry.
+/// Reserves `name` in the directory `parent` for the write `inode`.
 pub(crate) fn put(set: &mut WriteSet<'_>, parent: InodeId, name: &str, inode: InodeId) {
     names::put(set, Table::Pending, parent, name, inode);
 }
 
-/// Removes the entry.
+/// Removes the reservation of `name` in the directory `parent`.
 pub(crate) fn delete(set: &mut WriteSet<'_>, parent: InodeId, name: &str) {
     names::delete(set, Table::Pending, parent, name);
 }

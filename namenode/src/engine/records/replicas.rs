@@ -1,8 +1,7 @@
-//! `Replicas`: the good replicas of committed blocks, by the node that holds them.
+//! The `Replicas` table: the good replicas of committed blocks, indexed by datanode.
 //!
-//! Key: node id (4 bytes), bucket (4 bytes), block id (8 bytes). Value: generation (8 bytes),
-//! length (8 bytes). The bucket stands in the key so that one bucket of a node's report is one
-//! range.
+//! Key: node id (4 bytes), bucket (4 bytes), block id (8 bytes). Value: generation stamp (8 bytes), length (8 bytes).
+//! The bucket is part of the key so that each bucket of a block report is one contiguous range.
 
 use std::ops::Bound;
 
@@ -24,13 +23,13 @@ fn key(node: NodeId, bucket: u32, block: BlockId) -> [u8; KEY_BYTES] {
     key
 }
 
-/// Notes that `node` holds `replica`.
+/// Records that `node` holds `replica`.
 pub(crate) fn put(set: &mut WriteSet<'_>, node: NodeId, replica: &ReplicaId) {
     let value = [replica.generation.0.to_be_bytes(), replica.length.to_be_bytes()].concat();
     set.put(Table::Replicas, &key(node, bucket_of(replica.block), replica.block), value);
 }
 
-/// Notes that `node` no longer holds a good replica of `block`.
+/// Records that `node` no longer holds a good replica of `block`.
 pub(crate) fn delete(set: &mut WriteSet<'_>, node: NodeId, block: BlockId) {
     set.delete(Table::Replicas, &key(node, bucket_of(block), block));
 }
@@ -49,7 +48,7 @@ pub(crate) fn scan_bucket(
     })
 }
 
-/// Visits the replicas of `node` by bucket and block id, after `after`.
+/// Visits the replicas of `node` in order of bucket and block id, starting after the block `after`.
 pub(crate) fn scan_node(
     tables: &dyn Tables,
     node: NodeId,

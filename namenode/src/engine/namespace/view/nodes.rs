@@ -19,32 +19,32 @@ pub struct Node {
     pub address: String,
     /// The datanode's rack, such as `/r1`.
     pub rack: String,
-    /// What an administrator decided about it.
+    /// The datanode's admin state.
     pub decision: Decision,
-    /// An administrator removed it from the cluster, and it has not registered since.
+    /// Whether an administrator removed the datanode from the cluster, and it has not registered since.
     pub forgotten: bool,
 }
 
-/// What an administrator decided about a datanode, as it is stored.
+/// A datanode's stored admin state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
-    /// Nothing.
+    /// The datanode is in normal service.
     InService,
-    /// It is to be emptied.
+    /// The datanode is being decommissioned.
     Drain {
-        /// Fewer replicas than wanted are enough if there are too few nodes for more.
+        /// Whether decommissioning may leave blocks under-replicated if too few other datanodes exist.
         accept_fewer: bool,
     },
-    /// It may be away for a while.
+    /// The datanode is in maintenance, and may be offline without causing re-replication.
     Maintain {
-        /// Until then, by the wall clock.
+        /// The end of the maintenance, in wall clock milliseconds since the Unix epoch.
         until_ms: u64,
-        /// Never longer than this from when it was said, or from a restart.
+        /// The maximum duration, measured from the start of the maintenance or from a namenode restart.
         duration_ms: u64,
     },
 }
 
-/// Every datanode, in order of ids.
+/// Returns all datanodes, in id order.
 ///
 /// # Errors
 /// If the store fails.
@@ -57,7 +57,7 @@ pub fn nodes(tables: &dyn Tables) -> Result<Vec<Node>, StoreError> {
     Ok(found)
 }
 
-/// One datanode.
+/// Returns the datanode `id`, or `None` if it is unknown.
 ///
 /// # Errors
 /// If the store fails.
@@ -65,7 +65,7 @@ pub fn node(tables: &dyn Tables, id: NodeId) -> Result<Option<Node>, StoreError>
     records::get(tables, id)?.map(|record| from_record(id, record)).transpose()
 }
 
-/// The short id of a datanode that registered before.
+/// Returns the short id of the datanode `uuid`, or `None` if it is unknown.
 ///
 /// # Errors
 /// If the store fails.
@@ -73,7 +73,7 @@ pub fn node_by_uuid(tables: &dyn Tables, uuid: NodeUuid) -> Result<Option<NodeId
     node_uuids::get(tables, uuid)
 }
 
-/// What all good replicas on `node` add up to: the root of its report, and their number.
+/// Returns the fingerprint and count of all good replicas listed for `node`, which its block report should match.
 ///
 /// # Errors
 /// If the store fails.
@@ -81,7 +81,7 @@ pub fn replica_sum(tables: &dyn Tables, node: NodeId) -> Result<ReplicaSum, Stor
     fingerprints::get(tables, node, WHOLE_NODE)
 }
 
-/// The buckets of `node` that are not empty, in order.
+/// Returns the fingerprint and replica count of each non-empty block report bucket of `node`, in bucket order.
 ///
 /// # Errors
 /// If the store fails.
@@ -99,7 +99,7 @@ pub fn bucket_sums(
     Ok(found)
 }
 
-/// The good replicas in one bucket of `node`, in order of block ids.
+/// Returns the good replicas in one block report bucket of `node`, in block id order.
 ///
 /// # Errors
 /// If the store fails.
@@ -116,8 +116,8 @@ pub fn bucket(
     Ok(found)
 }
 
-/// Blocks with a good replica on `node`, at most `max`, after the block `after` in the order of
-/// buckets and block ids: to go on, pass the last one.
+/// Returns up to `max` blocks that have a good replica on `node`, ordered by bucket and block id. To get the next page,
+/// pass the last block as `after`.
 ///
 /// # Errors
 /// If the store fails.

@@ -1,4 +1,4 @@
-//! Where a path leads: to something that is there now, into a snapshot, or to the list of them.
+//! Resolves a path that may refer to the current namespace, to a snapshot's contents, or to a `.snapshot` directory.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{InodeId, ROOT_INODE};
@@ -10,17 +10,17 @@ use crate::engine::namespace::snapshot::snapshot_view::SnapshotView;
 use crate::engine::records::{children, inodes, snapshots};
 use crate::engine::tables::{StoreError, Tables};
 
-/// What is at a path.
+/// The target of a resolved path.
 pub(in crate::engine::namespace) enum Place<'t> {
-    /// An inode, as it is now.
+    /// An inode in the current state.
     Now(InodeId),
-    /// An inode, as a snapshot sees it.
+    /// An inode in a snapshot.
     Then(SnapshotView<'t>, InodeId),
-    /// The snapshots of a directory.
+    /// The virtual `.snapshot` directory of this directory.
     Snapshots(InodeId),
 }
 
-/// Finds what is at `path`. A name that somebody gave before there were snapshots is found first.
+/// Resolves `path`. A real entry named `.snapshot`, created before that name was reserved, takes precedence.
 pub(in crate::engine::namespace) fn find<'t>(
     tables: &'t dyn Tables,
     path: &FsPath,
@@ -51,16 +51,16 @@ pub(in crate::engine::namespace) fn find<'t>(
     }
 }
 
-/// A snapshot that a path leads into.
+/// The snapshot that a path refers to.
 pub(in crate::engine::namespace) struct Entered<'t> {
     pub(in crate::engine::namespace) past: SnapshotView<'t>,
-    /// Whose snapshot it is.
+    /// The directory that the snapshot was taken of.
     pub(in crate::engine::namespace) directory: InodeId,
-    /// How many components of the path lead to it, its name included.
+    /// The number of path components up to and including the snapshot's name.
     pub(in crate::engine::namespace) depth: usize,
 }
 
-/// The snapshot that `path` leads into, if it does.
+/// Returns the snapshot that `path` is in, if any.
 pub(in crate::engine::namespace) fn enter<'t>(
     tables: &'t dyn Tables,
     path: &FsPath,

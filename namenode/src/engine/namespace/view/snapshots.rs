@@ -1,4 +1,4 @@
-//! The snapshots of a directory, as the entries of one more directory in it.
+//! Lists a directory's snapshots as the entries of its virtual `.snapshot` directory.
 
 use doldam_proto::file::FileStatus;
 use doldam_proto::id::InodeId;
@@ -8,8 +8,8 @@ use crate::engine::namespace::snapshot::snapshot_view::SnapshotView;
 use crate::engine::records::{BREAK, CONTINUE, snapshots};
 use crate::engine::tables::{StoreError, Tables};
 
-/// The snapshots of `directory` after the name `after`, at most `max`: each the directory as it was, made when the
-/// snapshot was.
+/// Lists up to `max` snapshots of `directory` after the name `after`. Each entry has the directory's status in that
+/// snapshot, and the snapshot's creation time.
 pub(super) fn list(
     tables: &dyn Tables,
     directory: InodeId,

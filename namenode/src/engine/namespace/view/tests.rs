@@ -1,4 +1,4 @@
-//! Listing, locating, walking.
+//! Tests of listing directories, locating blocks and walking trees.
 
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;

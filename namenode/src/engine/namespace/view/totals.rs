@@ -1,28 +1,29 @@
-//! What there is one of: the cluster's identity and the totals, each read at once.
+//! Cluster-wide values that take a single read: the cluster id and the counters.
 
 use doldam_proto::id::ClusterId;
 
 use crate::engine::records::meta;
 use crate::engine::tables::{StoreError, Tables};
 
-/// Totals that the commands keep up to date.
+/// Cluster-wide counts, which every command keeps up to date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Totals {
-    /// Files with a name. Those below a deleted directory count until they are collected.
+    /// The number of visible files. Files below a deleted directory count until they are garbage collected.
     pub files: u64,
-    /// Directories with a name, and the root.
+    /// The number of directories, including the root.
     pub directories: u64,
-    /// Committed blocks, those waiting to be collected included.
+    /// The number of committed blocks, including those awaiting garbage collection.
     pub blocks: u64,
-    /// Committed blocks with fewer good replicas than wanted, wherever these are.
+    /// The number of committed blocks that list fewer good replicas than wanted, whether or not their datanodes are
+    /// live.
     pub under_replicated: u64,
-    /// Committed blocks with a replica known to be bad.
+    /// The number of committed blocks with a replica that is known to be bad.
     pub corrupt: u64,
-    /// Unlinked files and directories waiting to be collected.
+    /// The number of unlinked files and directories awaiting garbage collection.
     pub garbage: u64,
 }
 
-/// The cluster; `None` before the first command of the journal.
+/// Returns the cluster id, or `None` if the namespace is not formatted yet.
 ///
 /// # Errors
 /// If the store fails.
@@ -30,7 +31,7 @@ pub fn cluster_id(tables: &dyn Tables) -> Result<Option<ClusterId>, StoreError> 
     meta::cluster_id(tables)
 }
 
-/// The totals.
+/// Returns the cluster-wide counts.
 ///
 /// # Errors
 /// If the store fails, or holds no namespace yet.
@@ -46,8 +47,8 @@ pub fn totals(tables: &dyn Tables) -> Result<Totals, StoreError> {
     })
 }
 
-/// Whether every command keeps the totals of directories. If not, the state is older than these, and they are to be
-/// counted before anything else is done.
+/// Whether the directories' content summaries are maintained. If not, the state predates them, and they must be
+/// computed before any other command runs.
 ///
 /// # Errors
 /// If the store fails, or holds no namespace yet.

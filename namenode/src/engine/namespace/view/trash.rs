@@ -1,4 +1,4 @@
-//! What is in the trash of a user, page by page.
+//! Lists a user's trash, one page at a time.
 
 use doldam_proto::file::FileStatus;
 use doldam_proto::limits::LIST_ENTRIES_MAX;
@@ -10,32 +10,33 @@ use crate::engine::namespace::resolve::lookup_if_exists;
 use crate::engine::records::{children, inodes};
 use crate::engine::tables::Tables;
 
-/// Names looked at for one page, which may hold nothing that was deleted itself.
+/// Maximum number of entries examined for one page. The page may be empty if all of them are only ancestors of deleted
+/// entries.
 const LOOKED_MAX: usize = 10_000;
 
-/// Something that was deleted.
+/// A file or directory that was moved to the trash.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Deleted {
-    /// Where it is in the trash, and what it is.
+    /// The entry's status, with its path in the trash.
     pub status: FileStatus,
-    /// When it was deleted, by the namenode's wall clock.
+    /// The time of the deletion, in milliseconds by the namenode's wall clock.
     pub deleted_ms: u64,
 }
 
-/// A part of the trash.
+/// One page of a trash listing.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TrashPage {
-    /// In the order of their paths in the trash.
+    /// The deleted entries, sorted by their path in the trash.
     pub entries: Vec<Deleted>,
-    /// Where the next page begins, for [`trash_page`]; `None` at the end.
+    /// The cursor to pass to [`trash_page`] for the next page; `None` at the end.
     pub next: Option<String>,
 }
 
-/// What `user` deleted, from `from` on (empty: from the start), at most `max_entries` (0: as many as the protocol
-/// allows).
+/// Lists the entries that `user` deleted, from the cursor `from`, or from the start if that is empty. Returns at most
+/// `max_entries`; 0 means the protocol's limit.
 ///
 /// # Errors
-/// If the name of the user cannot stand in a path, or the store fails.
+/// If the user name is not valid in a path, or the store fails.
 pub fn trash_page(
     tables: &dyn Tables,
     user: &str,
@@ -44,7 +45,7 @@ pub fn trash_page(
 ) -> Result<TrashPage, NamespaceError> {
     let home = parse_path(&trash_of(user))?;
     let max = bounded(max_entries, LIST_ENTRIES_MAX);
-    // The directories on the way down, each with the name in it up to which it is done.
+    // The stack of directories being traversed, each with the last name visited in it.
     let (mut levels, mut next) = (Vec::new(), lookup_if_exists(tables, &home)?);
     for name in from.split('/') {
         let Some(directory) = next else { break };

@@ -1,8 +1,8 @@
-//! Every file below a path, a slice at a time.
+//! Traverses all files below a path, in batches.
 //!
-//! The walk goes depth first, the entries of each directory in byte order. Between two slices the
-//! namespace may change: a file that stays where it is for the whole walk is visited exactly once;
-//! what is moved or made meanwhile may be visited or not.
+//! The walk is depth first, and visits each directory's entries in byte order. The namespace may change between
+//! batches. A file that stays in place for the whole walk is visited exactly once. Files that are moved or created
+//! meanwhile may or may not be visited.
 
 use std::collections::VecDeque;
 
@@ -19,28 +19,28 @@ use crate::engine::namespace::resolve::lookup;
 use crate::engine::records::inodes;
 use crate::engine::tables::Tables;
 
-/// Names of one directory read at a time.
+/// The number of directory entries read per scan.
 const NAMES_AT_ONCE: usize = 256;
 
-/// Where a walk goes on.
+/// The position at which a walk resumes.
 #[derive(Debug, Clone)]
 pub struct WalkCursor {
-    /// The directories on the way down to where the walk is.
+    /// The stack of directories from the start of the walk to the current one.
     levels: Vec<Level>,
-    /// The path of the last of them.
+    /// The path of the current directory.
     path: String,
 }
 
 #[derive(Debug, Clone)]
 struct Level {
     directory: InodeId,
-    /// How much of the cursor's path is the path of this directory.
+    /// The length of the prefix of the cursor's path that names this directory.
     path_bytes: usize,
-    /// Names read and not yet visited.
+    /// Entries that were read but not visited yet.
     ahead: VecDeque<(String, InodeId)>,
     /// The last name read.
     after: String,
-    /// Whether there were more names after it.
+    /// Whether more entries follow `after`.
     more: bool,
 }
 
@@ -50,20 +50,20 @@ impl Level {
     }
 }
 
-/// A part of a walk.
+/// One batch of a walk.
 #[derive(Debug, Clone)]
 pub struct WalkSlice {
-    /// Files, with their whole paths.
+    /// The files found, with their absolute paths.
     pub files: Vec<FileStatus>,
-    /// How to go on; `None` at the end.
+    /// The cursor for the next batch; `None` at the end.
     pub next: Option<WalkCursor>,
 }
 
-/// Goes on with a walk below `path`, or starts one, and visits at most `max` entries. A file at
-/// `path` is visited itself. In a snapshot what it shows is visited.
+/// Starts or resumes a walk below `path`, and visits at most `max` entries. If `path` is a file, visits only that file.
+/// If `path` is in a snapshot, walks the snapshot's contents.
 ///
 /// # Errors
-/// At the start, `NotFound` or `NotADirectory`; at any time, if the store fails, or the snapshot is gone.
+/// `NotFound` or `NotADirectory` at the start of a walk. At any time, if the store fails or the snapshot was deleted.
 pub fn walk(
     tables: &dyn Tables,
     path: &FsPath,
@@ -83,7 +83,7 @@ pub fn walk(
     walk_from(tables, path, || lookup(tables, path), cursor, max)
 }
 
-/// The same in one state; `start` finds what is at `path`.
+/// Walks `tables`, which are the current state or a snapshot view. `start` resolves `path` when there is no cursor.
 fn walk_from(
     tables: &dyn Tables,
     path: &FsPath,
@@ -124,7 +124,7 @@ fn walk_from(
 }
 
 impl WalkCursor {
-    /// The next entry of the deepest directory that has one, leaving those that have none.
+    /// Returns the next entry in depth-first order, and pops directories that have no more entries.
     fn next_entry(
         &mut self,
         tables: &dyn Tables,
@@ -148,8 +148,8 @@ impl WalkCursor {
         Ok(None)
     }
 
-    /// The path of `name` in the directory where the walk is; the end of it after an ellipsis if
-    /// a directory above was moved so deep that no path reaches it.
+    /// Returns the path of `name` in the current directory. If a moved ancestor made the path too long, returns an
+    /// ellipsis and the path's end.
     fn shown_path(&self, name: &str) -> String {
         let whole = format!("{}/{name}", self.path);
         if whole.len() <= PATH_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! Unfinished writes, who holds them, and what is being written.
+//! Queries of unfinished writes, their leases and their open blocks.
 
 use doldam_proto::digest::{ChainingValue, FileDigest};
 use doldam_proto::file::Durability;
@@ -18,35 +18,36 @@ use crate::engine::namespace::write::open_block::{
 use crate::engine::records::{BREAK, CONTINUE, blocks, children, damaged, inodes, leases, pending};
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// A write as whoever places its blocks needs it.
+/// The details of an unfinished write that are needed to place its blocks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteView {
-    /// The handle.
+    /// The file's inode id, which identifies the write.
     pub inode: InodeId,
-    /// Where the file will appear, for people.
+    /// The file's current or future path, for messages.
     pub path: String,
-    /// Who writes.
+    /// The client that holds the lease.
     pub client: ClientId,
-    /// Who writes, for people.
+    /// The lease holder's display name.
     pub holder: String,
-    /// Wanted replicas.
+    /// The replication factor.
     pub replication: u32,
-    /// Block size.
+    /// The block size in bytes.
     pub block_bytes: u64,
-    /// What the writer asked for.
+    /// The durability level that the writer requested.
     pub durability: Durability,
-    /// Whether readers see the file: then it is recovered if its writer is gone, else given up.
+    /// Whether readers can see the file. If the writer disappears, a visible file gets lease recovery and an invisible
+    /// one is discarded.
     pub visible: bool,
 }
 
 impl WriteView {
-    /// Whether the writer is gone, and the namenode closes the file.
+    /// Whether the file is in lease recovery, during which the namenode holds the lease.
     pub fn is_in_recovery(&self) -> bool {
         self.client == NAMENODE
     }
 }
 
-/// The write with the handle `inode`; `None` if it was completed, given up or never started.
+/// Returns the unfinished write of `inode`, or `None` if it was completed, aborted or never started.
 ///
 /// # Errors
 /// If the store fails.
@@ -58,7 +59,8 @@ pub fn unfinished_write(
     from_write(tables, write).map(Some)
 }
 
-/// The write that holds the name `path`: that of the file which is there, or one that waits to take the name.
+/// Returns the write that holds `path`: that of the existing file, or else an invisible write that has reserved the
+/// path.
 ///
 /// # Errors
 /// If the store fails.
@@ -82,20 +84,20 @@ pub fn writer_of_path(
     }
 }
 
-/// A block that is being written, as whoever places its next generation needs it.
+/// The details of an open block that are needed to choose a new pipeline for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WritingBlock {
-    /// Position in the file.
+    /// The block's index in the file.
     pub index: u32,
-    /// The nodes it is written to.
+    /// The datanodes of the current pipeline.
     pub targets: Vec<NodeId>,
-    /// Bytes that any further generation starts with.
+    /// The number of bytes that any later generation of the block must keep.
     pub floor: u64,
-    /// Nodes that have those.
+    /// The datanodes that have those bytes.
     pub holders: Vec<NodeId>,
 }
 
-/// What is being written of the block `id` of the write `inode`; `None` if nothing is.
+/// Returns the write state of the block `id`, or `None` if the write `inode` is not writing that block.
 ///
 /// # Errors
 /// If the store fails.
@@ -114,7 +116,7 @@ pub fn writing_block(
     }))
 }
 
-/// The last block of the write `inode`, if it is being written.
+/// Returns the last block of the write `inode`, if that block is being written.
 ///
 /// # Errors
 /// If the store fails.
@@ -127,12 +129,12 @@ pub fn open_block(tables: &dyn Tables, inode: InodeId) -> Result<Option<WritingB
     writing_block(tables, inode, BlockId(record.block_id))
 }
 
-/// Where a block belongs, whether or not it is visible.
+/// A block's file, index and write state, whether or not the block is visible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlockState {
-    /// Its file.
+    /// The file that the block belongs to.
     pub inode: InodeId,
-    /// Position in the file.
+    /// The block's index in the file.
     pub index: u32,
     /// The generation that is being written, or else the committed one.
     pub generation: Generation,
@@ -140,7 +142,7 @@ pub struct BlockState {
     pub is_committed: bool,
 }
 
-/// The state of the block `id`; `None` if it is unknown.
+/// Returns the state of the block `id`, or `None` if it is unknown.
 ///
 /// # Errors
 /// If the store fails.
@@ -153,22 +155,22 @@ pub fn block_state(tables: &dyn Tables, id: BlockId) -> Result<Option<BlockState
     }))
 }
 
-/// A file to be appended to, as whoever chooses the nodes needs it.
+/// The details of a file's end that are needed to choose the pipeline for an append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tail {
-    /// Wanted replicas of the file.
+    /// The file's replication factor.
     pub replication: u32,
-    /// Block size of the file.
+    /// The file's block size in bytes.
     pub block_bytes: u64,
-    /// The block that the first new byte falls into, if it is not at a block's bound.
+    /// The partial block that the append continues; `None` if the append starts at a block boundary.
     pub block: Option<Block>,
 }
 
-/// What a write at `cut`, or at the end of the file at `path`, goes on with. The block is `None` also for a file that
-/// is being written.
+/// Returns the block that an append to `path` continues, at the end of the file or at the truncation offset `cut`. The
+/// block is also `None` if the file is being written.
 ///
 /// # Errors
-/// `NotFound`, `NotADirectory`, `IsADirectory`, or the store failed.
+/// `NotFound`, `NotADirectory`, `IsADirectory`, or if the store fails.
 pub fn tail(tables: &dyn Tables, path: &FsPath, cut: Option<u64>) -> Result<Tail, NamespaceError> {
     let inode = lookup(tables, path)?;
     let record = inodes::require(tables, inode)?;
@@ -189,41 +191,41 @@ pub fn tail(tables: &dyn Tables, path: &FsPath, cut: Option<u64>) -> Result<Tail
     Ok(Tail { replication, block_bytes, block: found })
 }
 
-/// What of a block in recovery is on stable storage, as far as the namenode knows: the file never ends before that by
-/// itself.
+/// The prefix of a block in lease recovery that is known to be on stable storage. Automatic recovery never ends the
+/// file before that prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Floor {
-    /// Nothing: the file may end with the block before.
+    /// No bytes are known to be durable, so the file may end with the previous block.
     Nothing,
-    /// All that was committed before it was written on.
+    /// The whole content that was committed before the block was reopened for append.
     Committed {
-        /// Under which generation.
+        /// The generation stamp of that content.
         generation: Generation,
-        /// In bytes.
+        /// The committed length in bytes.
         length: u64,
-        /// Their value.
+        /// The hash of the committed bytes.
         chaining_value: ChainingValue,
-        /// Block 0: the digest of the file if it is so long.
+        /// For block 0, the file's digest if it ends at `length`.
         root_value: Option<FileDigest>,
     },
-    /// What a sync told.
+    /// The prefix that the writer last synced.
     Synced {
-        /// In bytes.
+        /// The synced length in bytes.
         length: u64,
-        /// Their value.
+        /// The hash of the synced bytes.
         chaining_value: ChainingValue,
-        /// Block 0: the digest of the file if it is so long.
+        /// For block 0, the file's digest if it ends at `length`.
         root_value: Option<FileDigest>,
     },
-    /// So many bytes of what was committed before they were cut off there; their value is not known.
+    /// The prefix of the committed content that a truncate kept. Its hash is not known.
     Cut {
-        /// In bytes.
+        /// The length of the prefix in bytes.
         length: u64,
     },
 }
 
 impl Floor {
-    /// In bytes.
+    /// Returns the length of the durable prefix in bytes.
     pub fn length(self) -> u64 {
         match self {
             Self::Nothing => 0,
@@ -233,7 +235,7 @@ impl Floor {
         }
     }
 
-    /// The value of so many bytes, if it is known.
+    /// Returns the hash of the durable prefix, if it is known.
     pub fn chaining_value(self) -> Option<ChainingValue> {
         match self {
             Self::Committed { chaining_value, .. } | Self::Synced { chaining_value, .. } => {
@@ -263,34 +265,34 @@ impl Floor {
     }
 }
 
-/// A file that is being recovered.
+/// A file in lease recovery, and the state of its last block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovering {
-    /// The file.
+    /// The file's inode id.
     pub inode: InodeId,
-    /// Its last block.
+    /// The file's last block.
     pub block: BlockId,
-    /// The generation that no writer has.
+    /// The recovery's generation stamp, which was never given to a writer.
     pub generation: Generation,
-    /// Where the block starts in the file.
+    /// The block's byte offset in the file.
     pub file_offset: u64,
-    /// Block size of the file.
+    /// The file's block size in bytes.
     pub block_bytes: u64,
-    /// Bytes of the block that readers see.
+    /// The number of bytes of the block that readers see.
     pub length: u64,
-    /// Their value.
+    /// The hash of the visible bytes.
     pub chaining_value: ChainingValue,
-    /// Block 0: the digest of the file if it is so long.
+    /// For block 0, the file's digest if it ends at `length`.
     pub root_value: Option<FileDigest>,
-    /// Nodes that may have some of the block.
+    /// The datanodes that may have any part of the block.
     pub nodes: Vec<NodeId>,
-    /// Those that may have what readers see of it.
+    /// The datanodes that may have the visible bytes. All must respond before those bytes count as lost.
     pub must_answer: Vec<NodeId>,
-    /// What is on stable storage.
+    /// The prefix of the block that is on stable storage.
     pub floor: Floor,
 }
 
-/// What is to be found out of the file `inode`; `None` if it is not being recovered.
+/// Returns the lease recovery state of the file `inode`, or `None` if it is not being recovered.
 ///
 /// # Errors
 /// If the store fails.
@@ -324,7 +326,8 @@ pub fn recovering(tables: &dyn Tables, inode: InodeId) -> Result<Option<Recoveri
         nodes.extend(&record.replicas);
     }
     let nodes = each_once(&nodes);
-    // What was committed has it too, if it was only cut.
+    // If the visible length is within the committed length, as after a truncate, the committed replicas may have those
+    // bytes too.
     let is_old = record.committed && flushed.length <= record.length;
     let must_answer = if is_old { nodes.clone() } else { node_ids(&flushed.nodes) };
     Ok(Some(Recovering {
@@ -342,7 +345,7 @@ pub fn recovering(tables: &dyn Tables, inode: InodeId) -> Result<Option<Recoveri
     }))
 }
 
-/// Files after `after` (0: from the first) that are being recovered, in order of ids, at most `max`.
+/// Returns up to `max` files in lease recovery with inode ids above `after`, in id order.
 ///
 /// # Errors
 /// If the store fails.
@@ -376,8 +379,8 @@ fn node_ids(nodes: &[u32]) -> Vec<NodeId> {
     nodes.iter().map(|node| NodeId(*node)).collect()
 }
 
-/// Clients after `after` (`None`: from the first) that write anything, in order of ids, at most
-/// `max`. What is being recovered is no client's.
+/// Returns up to `max` clients that hold a lease, in id order, starting after `after` if given. The namenode, which
+/// holds the leases of files in recovery, is not included.
 ///
 /// # Errors
 /// If the store fails.
@@ -396,7 +399,7 @@ pub fn lease_holders(
     Ok(found)
 }
 
-/// Whether `client` writes anything, that is, has a lease to renew or to lose.
+/// Whether `client` holds a lease on any file.
 ///
 /// # Errors
 /// If the store fails.
@@ -409,7 +412,7 @@ pub fn writes_anything(tables: &dyn Tables, client: ClientId) -> Result<bool, St
     Ok(any)
 }
 
-/// How many blocks are being written to `node` by the first `writes_max` unfinished writes.
+/// Counts the blocks being written to `node`. Examines at most `writes_max` unfinished writes.
 ///
 /// # Errors
 /// If the store fails.
@@ -430,7 +433,7 @@ pub fn open_blocks_on(
     Ok(found)
 }
 
-/// Whether a node has, or is getting, what is not committed yet or is committed under another generation.
+/// Whether `node` has or is receiving data of this block that is not part of its committed generation.
 fn is_open_on(block: &BlockRecord, node: u32) -> bool {
     let finished = block.open.as_ref().and_then(|open| open.commit.as_ref());
     in_progress(block).is_some_and(|writing| writing.targets.contains(&node))

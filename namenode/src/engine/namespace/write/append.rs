@@ -1,4 +1,4 @@
-//! Opening a closed file to be written on, behind its end or behind a cut.
+//! Reopens a closed file for append, either at its end or after truncating it.
 
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
@@ -21,10 +21,10 @@ use crate::engine::namespace::view::status_of;
 use crate::engine::records::{blocks, children, damaged, inodes, leases, pending};
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// Gives the client the lease of a closed file. Readers see it as it is until the first flush, and it becomes so again
-/// if the write is given up before.
+/// Gives the client the lease on a closed file. Readers see the old content until the first flush, and an abort before
+/// then restores it.
 ///
-/// A block that the new bytes fall into gets a generation beside the one it has.
+/// If the append starts inside a block, that block gets an open generation in addition to its committed one.
 pub(crate) fn append(
     txn: &mut Transaction<'_>,
     command: &AppendCommand,
@@ -38,7 +38,7 @@ pub(crate) fn append(
     let (id, inode) = closed_file(txn, &path, command)?;
     let file = inode.file.clone().unwrap_or_default();
     let length = end_of(&file, command)?;
-    // A block that a snapshot sees is not cut: its start is written again into another.
+    // A block that a snapshot sees is not truncated in place: its prefix is rewritten to a new block.
     let inside = length % file.block_bytes.max(1);
     let is_cut = command.truncate && inside != 0 && length < file.length;
     let again = if is_cut && is_seen(txn, id)? { inside } else { 0 };
@@ -85,12 +85,12 @@ pub(crate) fn append(
     Ok(Kind::Append(outcome))
 }
 
-/// Whether a snapshot sees the file as it is.
+/// Whether a snapshot contains the file.
 fn is_seen(txn: &Transaction<'_>, id: InodeId) -> Result<bool, StoreError> {
     Ok(txn.counters.snapshots > 0 && visibility::is_seen(txn.set.base(), id)?)
 }
 
-/// The file at `path`, if nobody writes it.
+/// Returns the file at `path`, or fails if it is being written.
 fn closed_file(
     txn: &mut Transaction<'_>,
     path: &FsPath,
@@ -115,7 +115,7 @@ fn closed_file(
     Ok((id, record))
 }
 
-/// Where the write goes on.
+/// Returns the offset at which the append starts: the truncation offset, or else the file's length.
 fn end_of(file: &FileRecord, command: &AppendCommand) -> Result<u64, FsError> {
     let (cut, length) = (command.truncate_to, file.length);
     if !command.truncate {
@@ -128,7 +128,7 @@ fn end_of(file: &FileRecord, command: &AppendCommand) -> Result<u64, FsError> {
     Ok(cut)
 }
 
-/// The block that `length` bytes end inside of, if they do.
+/// Returns the block in which the offset `length` falls, with its index, or `None` if `length` is at a block boundary.
 pub(crate) fn tail_of(
     tables: &dyn Tables,
     id: InodeId,
@@ -145,7 +145,8 @@ pub(crate) fn tail_of(
     Ok(Some((index, block.ok_or_else(none)?)))
 }
 
-/// Checks that the nodes were chosen for this very block; answers its new generation.
+/// Checks that the command's pipeline was chosen for this block and generation stamp, and returns the next generation
+/// stamp.
 fn open_tail(
     txn: &Transaction<'_>,
     path: &FsPath,
@@ -169,7 +170,7 @@ fn open_tail(
     Ok(newest(before) + 1)
 }
 
-/// The state is another than the one the command was made for.
+/// Returns the error for a file whose last block changed after the command was built.
 fn moved_on(command: &AppendCommand, why: &str) -> FsError {
     let (block, generation) = (command.tail_block_id, command.tail_generation);
     FsError::BlockMismatch { block, generation, why: why.to_owned() }

@@ -1,4 +1,4 @@
-//! Blocks of a file being written: allocated, replaced when an attempt failed, committed.
+//! Allocates and commits the blocks of a file being written, and replaces blocks whose pipeline failed.
 
 use doldam_proto::FsError;
 use doldam_proto::block::BlockCommit;
@@ -22,11 +22,11 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{block_owners, blocks, damaged, inodes};
 use crate::engine::tables::Table;
 
-/// The generation of every new block. A failed attempt is replaced by another block.
+/// The generation stamp of every new block. A block that is resent from its start gets a new id instead.
 pub(crate) const FIRST_GENERATION: Generation = Generation(1);
 
-/// Commits what is finished, then gives the write a block at `index`: any free index, or that of
-/// the uncommitted block it names as replaced, whose targets are told to drop what they have of it.
+/// Commits the finished blocks, then allocates a block at `index`. The index must be free, or hold the uncommitted
+/// block that the command replaces, whose partial replicas are then deleted.
 pub(crate) fn allocate(
     txn: &mut Transaction<'_>,
     command: &AllocateBlockCommand,
@@ -88,7 +88,7 @@ pub(crate) fn commit_blocks(
     Ok(Kind::Done(Done {}))
 }
 
-/// Commits `commits` of a write that goes on, and notes how far it has come.
+/// Commits blocks of a write that stays open, and stores the write's new committed length (`reach`).
 fn commit_and_note(
     txn: &mut Transaction<'_>,
     write: &mut Write,
@@ -102,8 +102,8 @@ fn commit_and_note(
     Ok(())
 }
 
-/// Commits each of `commits`. What was committed before with the same content is left as it is. How far the write has
-/// come is for the caller to store with the inode.
+/// Commits each of `commits`. Repeating a commit with the same content does nothing. Updates `write.inode.reach`, the
+/// end of the committed data, which the caller must store.
 pub(crate) fn commit_all(
     txn: &mut Transaction<'_>,
     write: &mut Write,
@@ -122,7 +122,7 @@ pub(crate) fn commit_all(
     Ok(())
 }
 
-/// Commits a block; answers where it is.
+/// Commits one block, and returns its index in the file.
 fn commit_one(
     txn: &mut Transaction<'_>,
     write: &Write,
@@ -150,7 +150,7 @@ fn commit_one(
         }
         Some(_) | None => {
             after = promoted(txn, &before, &wire);
-            // Until the next flush readers see what they saw.
+            // Readers keep seeing the old content until the next flush.
             let shown = before.flushed.clone().or_else(|| as_flushed(&before));
             after.flushed = shown.map(|shown| wire::FlushedBlock { nodes: Vec::new(), ..shown });
         }
@@ -160,7 +160,7 @@ fn commit_one(
     Ok(index)
 }
 
-/// A commit of something that is not being written: done before, or wrong.
+/// Handles a commit for a generation that is not being written. Accepts it only if it repeats an earlier commit.
 fn refuse_unless_same(
     commit: &wire::BlockCommit,
     earlier: Option<Seen<'_>>,
@@ -180,7 +180,8 @@ fn refuse_unless_same(
     if is_same { Ok(()) } else { refuse("was committed with different content".to_owned()) }
 }
 
-/// What readers see of a block before its open generation is in force.
+/// Returns a block's committed content as a flush record, so that readers keep seeing it after a newer generation is
+/// committed.
 fn as_flushed(block: &BlockRecord) -> Option<wire::FlushedBlock> {
     let seen = block.committed.then(|| committed(block))?;
     Some(wire::FlushedBlock {
@@ -192,7 +193,7 @@ fn as_flushed(block: &BlockRecord) -> Option<wire::FlushedBlock> {
     })
 }
 
-/// The block `id` of a write, and where it is.
+/// Returns the index and record of the block `id`, which must belong to `write`.
 pub(crate) fn own_block(
     txn: &Transaction<'_>,
     write: &Write,
@@ -214,7 +215,7 @@ pub(crate) fn own_block(
     Ok((index, record))
 }
 
-/// Checks what a writer says of the bytes of a block, as far as it can be checked.
+/// Validates the length, root hash and datanodes that a writer reports for a block.
 pub(crate) fn check_content(
     txn: &Transaction<'_>,
     write: &Write,
@@ -234,12 +235,12 @@ pub(crate) fn check_content(
     check_targets(txn, "node_ids", &nodes)
 }
 
-/// Refuses a commit.
+/// Returns the error that rejects `commit`.
 pub(crate) fn mismatch_of(commit: &BlockCommit, why: String) -> FsError {
     FsError::BlockMismatch { block: commit.id.0, generation: commit.generation.0, why }
 }
 
-/// Puts a new block where there is none.
+/// Allocates a new block at the unused `index` of a file.
 pub(crate) fn put_new_block(
     txn: &mut Transaction<'_>,
     inode: InodeId,
@@ -288,7 +289,7 @@ pub(crate) fn remove(
     replica_index::update(txn, Some(block), None)
 }
 
-/// Checks a list of nodes: each known, none twice, not too many.
+/// Checks that a list of datanodes is within the replication limit, and has no unknown or duplicate ids.
 pub(crate) fn check_targets(
     txn: &Transaction<'_>,
     field: &str,
@@ -309,7 +310,7 @@ pub(crate) fn check_targets(
     Ok(())
 }
 
-/// Refuses because of what a block's record says.
+/// Returns the error for a command that conflicts with the record `block`.
 pub(crate) fn mismatch(block: &BlockRecord, why: impl Into<String>) -> FsError {
     let (block, generation) = (block.block_id, block.generation);
     FsError::BlockMismatch { block, generation, why: why.into() }

@@ -1,4 +1,4 @@
-//! The end of a write: a file appears under its path, whole, in one step; or, if it was visible before, is closed.
+//! Completes a write. A new file appears atomically under its path; a file that was already visible is closed.
 
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
@@ -14,10 +14,10 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::view::status_of;
 use crate::engine::records::{children, inodes, pending};
 
-/// Commits the last blocks, checks that they make up exactly `length` bytes, and links the file if it has no name yet.
+/// Commits the last blocks, checks that all blocks add up to exactly `length` bytes, and links the file if it is not
+/// visible yet.
 ///
-/// Blocks allocated beyond the end and never committed are removed; their targets drop what they
-/// have.
+/// Uncommitted blocks allocated beyond the end are removed, and their partial replicas are deleted.
 pub(crate) fn complete(
     txn: &mut Transaction<'_>,
     command: &CompleteCommand,
@@ -36,7 +36,7 @@ pub(crate) fn complete(
     Ok(Kind::Complete(CompleteOutcome { status: Some(status.into()), under_replicated_blocks }))
 }
 
-/// Ends a write with the file as its blocks are. Answers its record.
+/// Releases the lease and stores the file as closed, with `length` and `content`. Returns its new record.
 pub(crate) fn close(
     txn: &mut Transaction<'_>,
     write: Write,
@@ -61,7 +61,7 @@ pub(crate) fn close(
     Ok(record)
 }
 
-/// What readers see never becomes shorter, except by the first flush behind a cut.
+/// Checks that `length` does not shrink the visible file. Only the first flush after a truncate may do that.
 pub(crate) fn check_length(write: &Write, length: u64) -> Result<(), FsError> {
     let least = write.pending.least_length;
     if length >= least {
@@ -71,15 +71,15 @@ pub(crate) fn check_length(write: &Write, length: u64) -> Result<(), FsError> {
     Err(FsError::InvalidArgument { field: "length".to_owned(), why })
 }
 
-/// The number of cuts once readers see `length` bytes of a write. What is written behind a cut may reach farther than
-/// what was cut off, so the length alone does not tell.
+/// Returns the file's `cuts`, the number of times that it lost visible bytes, once `length` bytes become visible. Data
+/// appended after a truncate may exceed the old length, so comparing lengths is not enough.
 pub(crate) fn cuts_with(write: &Write, length: u64) -> u32 {
     let (shown, pending) = (write.file.length, &write.pending);
     let is_cut = length < shown || (pending.untouched && pending.least_length < shown);
     write.file.cuts.saturating_add(u32::from(is_cut))
 }
 
-/// Where the file of a write is, or will be.
+/// Returns the current or future path of the file being written.
 pub(crate) fn path_of_write(
     txn: &Transaction<'_>,
     write: &Write,
@@ -96,7 +96,7 @@ pub(crate) fn path_of_write(
     }
 }
 
-/// Gives a file its name, in the place of another if its writer asked for that.
+/// Adds the directory entry of a new file. Replaces an existing file if the writer asked to overwrite.
 pub(crate) fn link(
     txn: &mut Transaction<'_>,
     write: &Write,
@@ -117,7 +117,7 @@ pub(crate) fn link(
     txn.touch_directory(parent)
 }
 
-/// Refuses to replace a file that is not the one its writer knows, if one is `expected`.
+/// Checks that the file to be overwritten has the digest `expected`. An empty `expected` matches any file.
 pub(crate) fn check_expected(
     path: &str,
     file: &FileRecord,

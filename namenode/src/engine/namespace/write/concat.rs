@@ -1,7 +1,8 @@
-//! Joining files: what others consist of becomes the end of one, and they are gone, all in one step.
+//! Concat: atomically appends the contents of source files to a target file, and deletes the sources.
 //!
-//! The bytes stand at other places of the joined file, and so their values are others: a writer had blocks made of them
-//! beside, and these are handed over here. Each file must be what it was when its bytes were taken.
+//! The bytes get new offsets in the target, and block hashes depend on the offset. So the client first builds new
+//! blocks in a separate write, and this command moves them to the target. Every file must be unchanged since its bytes
+//! were copied.
 
 use std::collections::BTreeSet;
 
@@ -27,8 +28,8 @@ use crate::engine::namespace::tree::delete::unlink;
 use crate::engine::namespace::view::status_of;
 use crate::engine::records::{CONTINUE, block_owners, blocks, children, inodes};
 
-/// Appends the blocks of a write to a file, in the place of the part of a block that it ends in, and deletes the files
-/// whose bytes they have.
+/// Moves the blocks of a write to the end of the target, replacing its partial last block, and deletes the source
+/// files.
 pub(crate) fn concat(
     txn: &mut Transaction<'_>,
     command: &ConcatCommand,
@@ -68,7 +69,7 @@ pub(crate) fn concat(
     Ok(Kind::Complete(CompleteOutcome { status: Some(status.into()), under_replicated_blocks }))
 }
 
-/// The closed file that `expected` describes, as if it was being written.
+/// Checks that the file at `expected.path` is closed and unchanged, and returns it in the form of a `Write`.
 fn unchanged(
     txn: &Transaction<'_>,
     expected: &ConcatFile,
@@ -96,7 +97,7 @@ fn unchanged(
     Ok((path, Write { id, inode, file, pending: PendingWrite::default() }))
 }
 
-/// Checks that each source is what it was, and none is named twice.
+/// Checks that each source is unchanged, and that no file is named twice.
 fn check_sources(
     txn: &Transaction<'_>,
     target: InodeId,
@@ -117,7 +118,7 @@ fn check_sources(
     Ok(())
 }
 
-/// Gives the blocks of `write` to `target`. What that has at their places goes.
+/// Moves the blocks of `write` to the same indexes of `target`, and removes the target's blocks at those indexes.
 fn hand_over(
     txn: &mut Transaction<'_>,
     write: &Write,
@@ -145,7 +146,7 @@ fn hand_over(
     Ok(())
 }
 
-/// Deletes a file whose bytes are elsewhere.
+/// Deletes a source file whose bytes were appended to the target.
 fn delete(txn: &mut Transaction<'_>, path: &FsPath) -> Result<(), NamespaceError> {
     let place = place(&txn.set, path)?.ok_or_else(|| not_found(path))?;
     let found = children::get(&txn.set, place.parent, place.name)?;

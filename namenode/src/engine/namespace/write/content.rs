@@ -1,4 +1,4 @@
-//! What the blocks of a write add up to when it is flushed or complete.
+//! Validates the blocks of a write and computes the file's digest when it is flushed or completed.
 
 use doldam_proto::FsError;
 use doldam_proto::digest::FileDigest;
@@ -20,16 +20,16 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{BREAK, CONTINUE, blocks, damaged};
 use crate::engine::tables::{StoreError, Table};
 
-/// What the content is wanted for.
+/// The operation for which the blocks are validated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// To be seen: the last block may be one that is being written, as far as it was flushed.
+    /// A flush: the last block may still be open, and counts up to its flushed length.
     Flush,
-    /// For good: every block is committed, and nothing else is left.
+    /// A close: every block must be committed, and blocks beyond the end are removed.
     Close,
 }
 
-/// What the blocks of a write add up to.
+/// The digest and block counts of a write's content.
 #[derive(Debug)]
 pub(crate) struct Content {
     pub(crate) digest: FileDigest,
@@ -37,10 +37,10 @@ pub(crate) struct Content {
     pub(crate) under_replicated: u32,
 }
 
-/// Checks that the blocks make up exactly `length` bytes, brings commits that waited for this into force, and removes
-/// what an append has cut off.
+/// Checks that the blocks add up to exactly `length` bytes, applies the commits that were deferred until the flush or
+/// close, and removes truncated blocks.
 ///
-/// To close, blocks allocated beyond the end and never committed are removed too.
+/// A close also removes uncommitted blocks allocated beyond the end.
 pub(crate) fn settle(
     txn: &mut Transaction<'_>,
     write: &Write,
@@ -50,7 +50,7 @@ pub(crate) fn settle(
     let (reader, digest) = read(txn, write, length, purpose)?;
     for (index, before, step) in reader.steps {
         let after = match step {
-            // Snapshots may see what is cut off.
+            // A snapshot may still need the truncated block.
             Step::Remove if is_aside(index) && txn.counters.snapshots > 0 => {
                 copy_on_write::put_away(txn, write, index, &before);
                 continue;
@@ -77,20 +77,20 @@ pub(crate) fn settle(
     Ok(Content { digest, block_count, under_replicated })
 }
 
-/// What becomes of a block.
+/// The change to make to one block's record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
-    /// It leaves.
+    /// Remove the block.
     Remove,
-    /// Nothing was written beside its committed generation.
+    /// Discard the open generation, to which nothing was written.
     CloseOpen,
-    /// Its committed state is what readers see.
+    /// Clear the flush record, so that readers see the committed content.
     Unflush,
-    /// The commit that waited is in force.
+    /// Apply the deferred commit.
     Promote,
 }
 
-/// Reads the blocks of a write in order, once.
+/// Scans the blocks of a write once, in order, to validate and hash them.
 struct Reader {
     purpose: Purpose,
     length: u64,
@@ -183,7 +183,8 @@ impl Reader {
         Ok(Ok(()))
     }
 
-    /// What of a block belongs to the content, and what becomes of it; or why it cannot belong to it.
+    /// Returns the part of a block that belongs to the file and the change to its record, or the reason why the block
+    /// is invalid.
     fn part<'b>(
         &self,
         block: &'b BlockRecord,
@@ -214,7 +215,7 @@ impl Reader {
 
     fn beyond(&mut self, index: u32, block: BlockRecord) -> Result<(), FsError> {
         match self.purpose {
-            // Others are written meanwhile.
+            // The writer may already be writing later blocks.
             Purpose::Flush => Ok(()),
             Purpose::Close if block.committed => {
                 let why = format!("lies beyond the end of a file of {} bytes", self.length);

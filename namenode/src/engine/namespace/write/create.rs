@@ -1,4 +1,4 @@
-//! Starting to write a file: an inode without a name, and a reserved path.
+//! Starts writing a new file: creates an inode without a directory entry, and reserves its path.
 
 use doldam_proto::FsError;
 use doldam_proto::block::BlockBytes;
@@ -26,14 +26,14 @@ use crate::engine::namespace::tree::mkdir::make_missing;
 use crate::engine::records::{children, damaged, inodes, leases, pending};
 use crate::engine::tables::Table;
 
-/// Reserves the path and gives the write its inode, and with `allocate_first` its first block.
+/// Reserves the path and creates the write's inode, and with `allocate_first` its first block.
 ///
-/// Whoever else writes this path keeps it (`LeaseHeld`, without the remaining time, which only the
-/// leader's clock knows) unless it is the same client or `take_over` is set; then the older write
-/// is given up. A file that is visible and being written must be recovered first, whoever asks.
+/// If another write has reserved the path, the command fails with `LeaseHeld`. That error lacks the remaining lease
+/// time, which only the leader's clock knows. If the other write belongs to the same client, or `take_over` is set, it
+/// is aborted instead. A visible file that is being written always needs lease recovery first.
 ///
-/// A `shared` write reserves nothing and disturbs nobody: who completes last has the path. Whether the file there may
-/// be replaced, by `overwrite` and `expected_digest`, is decided again at the end.
+/// A `shared` write reserves nothing and does not affect other writes: the last one to complete gets the path. The
+/// conditions `overwrite` and `expected_digest` are checked again when the file is linked.
 pub(crate) fn create(
     txn: &mut Transaction<'_>,
     command: &CreateCommand,
@@ -108,7 +108,8 @@ pub(crate) fn create(
     Ok(Kind::Create(outcome))
 }
 
-/// Limits the rights on a new file to those on the file `name` in the same directory, if there is one.
+/// If the file `name` exists in the same directory, gives the new file its group, and no more group and other
+/// permissions than it has.
 fn no_wider_than_replaced(
     txn: &Transaction<'_>,
     record: InodeRecord,
@@ -133,7 +134,7 @@ fn no_datanodes(path: &FsPath) -> FsError {
     FsError::NoDatanodes { path: path.as_str().to_owned(), refusals: Vec::new() }
 }
 
-/// Checks what does not depend on the state.
+/// Validates the arguments that do not depend on the state.
 fn check(command: &CreateCommand) -> Result<Durability, FsError> {
     check_replication(command.replication)?;
     check_block_bytes(command.block_bytes)?;
@@ -160,7 +161,7 @@ fn check(command: &CreateCommand) -> Result<Durability, FsError> {
     }
 }
 
-/// Refuses a number of replicas that nobody may ask for.
+/// Rejects a replication factor that is out of range.
 pub(crate) fn check_replication(replication: u32) -> Result<(), FsError> {
     if (1..=REPLICATION_MAX).contains(&replication) {
         return Ok(());
@@ -169,7 +170,7 @@ pub(crate) fn check_replication(replication: u32) -> Result<(), FsError> {
     Err(FsError::InvalidArgument { field: "replication".to_owned(), why })
 }
 
-/// Refuses a block size that no file can have.
+/// Rejects a block size that is not a power of two within the allowed range.
 pub(crate) fn check_block_bytes(block_bytes: u64) -> Result<(), FsError> {
     if BlockBytes::new(block_bytes).is_some() {
         return Ok(());
@@ -197,7 +198,8 @@ fn place_of_new_file<'p>(
     Ok(Place { parent, name })
 }
 
-/// Gives up the write `other` of this path if it may be, and refuses otherwise.
+/// Aborts the write `other`, which has reserved `path`. Fails with `LeaseHeld` unless it belongs to the same client or
+/// `take_over` is set.
 pub(crate) fn free_the_path(
     txn: &mut Transaction<'_>,
     path: &FsPath,
@@ -216,7 +218,7 @@ pub(crate) fn free_the_path(
     give_up(txn, other, record)
 }
 
-/// Somebody writes the file at `path`.
+/// Returns the error for a `path` that another writer holds.
 pub(crate) fn lease_held(path: &FsPath, write: &PendingWrite) -> FsError {
     let (path, holder) = (path.as_str().to_owned(), write.holder.clone());
     FsError::LeaseHeld { path, holder, ends_in_secs: 0 }

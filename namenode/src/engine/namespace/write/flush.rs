@@ -1,4 +1,4 @@
-//! Making visible what was written so far.
+//! Flush: makes the bytes written so far visible to readers.
 
 use doldam_proto::FsError;
 use doldam_proto::block::BlockCommit;
@@ -18,10 +18,10 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::view::status_of;
 use crate::engine::records::{blocks, inodes};
 
-/// Commits finished blocks, notes how far the open one is, and shows the file with `length` bytes: under its path from
-/// now on if it had none, in the place of another if its writer asked for that.
+/// Commits finished blocks, records the length of the open block, and makes `length` bytes of the file visible. The
+/// first flush of a new file links it, replacing an existing file if the writer asked to overwrite.
 ///
-/// The write goes on. What an append cut off is gone.
+/// The write stays open. A pending truncate becomes permanent.
 pub(crate) fn flush(
     txn: &mut Transaction<'_>,
     command: &FlushCommand,
@@ -63,8 +63,8 @@ pub(crate) fn flush(
     Ok(Kind::Flush(FlushOutcome { status: Some(status.into()) }))
 }
 
-/// Notes how far the block is that is being written, and whether that is on stable storage. Who has an older part of
-/// it, and is no longer written to, drops that; not what is on stable storage until more is.
+/// Records the flushed length of the open block, and whether it is synced. Older partial replicas on datanodes that
+/// left the pipeline are deleted, except that synced ones are kept until the next sync.
 fn note_open(
     txn: &mut Transaction<'_>,
     write: &Write,

@@ -1,5 +1,5 @@
-//! Who may go on writing, and the end of writes that are not completed: an invisible one is given up, a visible file
-//! is [recovered](recovery).
+//! Checks leases, and ends writes that are not completed: an invisible file is discarded, and a visible file is
+//! [recovered](recovery).
 
 use doldam_proto::FsError;
 use doldam_proto::id::{ClientId, InodeId};
@@ -15,10 +15,10 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{BREAK, CONTINUE, damaged, inodes, leases, pending};
 use crate::engine::tables::{Table, Tables};
 
-/// Most writes given up by one command.
+/// Maximum number of writes that one `ExpireLease` command ends.
 pub(crate) const EXPIRED_WRITES_MAX: usize = 1000;
 
-/// A write that is under way.
+/// A write in progress.
 #[derive(Debug, Clone)]
 pub(crate) struct Write {
     pub(crate) id: InodeId,
@@ -27,7 +27,7 @@ pub(crate) struct Write {
     pub(crate) pending: PendingWrite,
 }
 
-/// The write `inode`, if the client of this command holds it.
+/// Returns the write of `inode`, or fails with `LeaseLost` unless this command's client holds its lease.
 pub(crate) fn require_write(txn: &Transaction<'_>, inode: u64) -> Result<Write, NamespaceError> {
     let client = txn.client()?;
     match find_write(&txn.set, InodeId(inode))? {
@@ -36,7 +36,7 @@ pub(crate) fn require_write(txn: &Transaction<'_>, inode: u64) -> Result<Write, 
     }
 }
 
-/// The write `id`, whoever holds it; `None` if it was completed, given up or never started.
+/// Returns the write `id` regardless of its lease holder, or `None` if it was completed, aborted or never started.
 pub(crate) fn find_write(
     tables: &dyn Tables,
     id: InodeId,
@@ -47,7 +47,7 @@ pub(crate) fn find_write(
     Ok(Some(Write { id, inode, file, pending }))
 }
 
-/// Gives up a write at its client's wish.
+/// Aborts a write at its client's request.
 pub(crate) fn abandon(
     txn: &mut Transaction<'_>,
     command: AbandonCommand,
@@ -57,7 +57,7 @@ pub(crate) fn abandon(
     Ok(Kind::Done(Done {}))
 }
 
-/// Gives up what a silent client was writing: all of it, or a slice if it is much.
+/// Ends one batch of the writes of a client whose lease expired, and reports whether more remain.
 pub(crate) fn expire(
     txn: &mut Transaction<'_>,
     command: &ExpireLeaseCommand,
@@ -88,7 +88,7 @@ pub(crate) fn expire(
     Ok(Kind::Garbage(GarbageOutcome { more, items: writes.len() as u32 }))
 }
 
-/// Ends a write whose writer does not go on with it.
+/// Ends an abandoned write: starts lease recovery if the file is visible, and discards it otherwise.
 fn end(txn: &mut Transaction<'_>, write: Write) -> Result<(), NamespaceError> {
     if write.pending.visible {
         let RecoveryOutcome { .. } = lease_recovery::take(txn, write)?;
@@ -97,8 +97,7 @@ fn end(txn: &mut Transaction<'_>, write: Write) -> Result<(), NamespaceError> {
     give_up(txn, write.id, write.inode)
 }
 
-/// Ends a write without a file: frees its path and its lease, and leaves its blocks to the
-/// collector.
+/// Discards an invisible file: releases its path and lease, and queues it for garbage collection.
 pub(crate) fn give_up(
     txn: &mut Transaction<'_>,
     inode: InodeId,
@@ -108,7 +107,7 @@ pub(crate) fn give_up(
     Ok(txn.discard(inode, record)?)
 }
 
-/// Frees the lease of a write that ends, one way or the other, and the path it had reserved.
+/// Releases the lease and the path reservation of a write that is completed or aborted.
 pub(crate) fn release(
     txn: &mut Transaction<'_>,
     inode: InodeId,
@@ -118,7 +117,7 @@ pub(crate) fn release(
     let what = || damaged(Table::Leases, format!("inode {inode} has a lease but no writer"));
     let write = write.ok_or_else(what)?;
     leases::delete(&mut txn.set, ClientId::from_slice(&write.client_id).ok_or_else(what)?, inode);
-    // A visible file has its name, and the reservation of that is another's.
+    // A visible file has no reservation; one for the same name would belong to another write.
     if !write.visible {
         let key = pending::key(&record.name, write, inode);
         pending::delete(&mut txn.set, InodeId(record.parent_id), &key);

@@ -1,11 +1,11 @@
 //! The commands of lease recovery, which end the write of a visible file whose writer is gone.
 //!
-//! An append that was never flushed leaves the file unchanged. A flushed file is closed with its committed blocks and
-//! with what the datanodes have of the last block. Until that is known, the namenode holds the lease as the client
-//! [`NAMENODE`], so the durable state lists the files that wait.
+//! An append that was never flushed leaves the file unchanged. A flushed file is closed with its committed blocks, plus
+//! the part of the last block that the datanodes have. Until that part is known, the namenode holds the lease as the
+//! client [`NAMENODE`], so the durable state lists the files that await recovery.
 //!
-//! The file never ends before what readers saw, unless that data is *lost*: every node that may have it has responded
-//! without it. Then the file ends at or after its synced length.
+//! The file keeps all bytes that readers saw, unless they are *lost*: every node that may have them has responded
+//! without them. Then the file ends at or after its synced length.
 
 use doldam_proto::FsError;
 use doldam_proto::block::BlockCommit;
@@ -27,14 +27,14 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{CONTINUE, blocks, damaged, inodes, leases};
 use crate::engine::tables::{StoreError, Table};
 
-/// Who holds the leases of files that are being recovered. No client has this id.
+/// The reserved client id that holds the leases of files in recovery. No real client has it.
 pub(crate) const NAMENODE: ClientId = ClientId([0; 16]);
 
-/// The holder of such a lease, for people.
+/// The lease holder's display name during recovery.
 const HOLDER: &str = "the namenode (lease recovery)";
 
-/// Takes a visible file from its writer: closes it, or hands out a generation of its last block that no writer has.
-/// A file that is being recovered already gets another generation.
+/// Starts lease recovery of a visible file. Closes the file if possible, and otherwise gives its last block a new
+/// generation stamp that fences the writer. A file that is already in recovery gets another generation stamp.
 pub(crate) fn begin(
     txn: &mut Transaction<'_>,
     command: BeginRecoveryCommand,
@@ -50,7 +50,7 @@ pub(crate) fn begin(
     }
 }
 
-/// Closes a file that is being recovered with what its last block turned out to be.
+/// Finishes lease recovery: commits the recovered last block and closes the file.
 pub(crate) fn finish(
     txn: &mut Transaction<'_>,
     command: &FinishRecoveryCommand,
@@ -80,7 +80,7 @@ pub(crate) fn finish(
     Ok(Kind::Recovery(RecoveryOutcome::default()))
 }
 
-/// What readers saw of a block is lost. From here on no more of it is kept than what is on stable storage.
+/// Handles the loss of a block's flushed bytes: lowers its visible length to the synced length.
 fn give_up_flush(
     txn: &mut Transaction<'_>,
     write: &Write,
@@ -100,7 +100,7 @@ fn give_up_flush(
     Ok(())
 }
 
-/// Closes a file of which all is lost that was written of its last block, or appended to it.
+/// Closes a file after all bytes that the write added to its last block were lost.
 fn finish_without(
     txn: &mut Transaction<'_>,
     write: Write,
@@ -128,7 +128,7 @@ fn finish_without(
     Ok(Kind::Recovery(RecoveryOutcome::default()))
 }
 
-/// See [`begin`].
+/// Takes the lease from the writer and starts recovery, as described at [`begin`].
 pub(crate) fn take(
     txn: &mut Transaction<'_>,
     write: Write,
@@ -151,7 +151,8 @@ pub(crate) fn take(
         close(txn, write, found.length, &content)?;
         return Ok(RecoveryOutcome::default());
     };
-    // Who may have what readers see is asked each time anew; from now on that does not become more.
+    // Freeze the set of nodes that may have the visible bytes. Every attempt must query all of them, so it must not
+    // grow.
     if write.pending.client_id != NAMENODE.0.as_slice() {
         let nodes = may_have_flushed(&block);
         block.flushed.iter_mut().for_each(|flushed| flushed.nodes.clone_from(&nodes));
@@ -168,13 +169,13 @@ pub(crate) fn take(
     Ok(RecoveryOutcome { block_id: block.block_id, generation })
 }
 
-/// The blocks of a write whose writer is gone.
+/// The blocks of an abandoned write, classified for lease recovery.
 struct Found {
-    /// Bytes that are committed in order.
+    /// The total length of the contiguous committed blocks from the start of the file.
     length: u64,
-    /// The block behind them, if a part of it is visible.
+    /// The open block that follows them, if part of it is visible.
     open: Option<(u32, BlockRecord)>,
-    /// What belongs to nothing.
+    /// The remaining blocks, which are not part of the recovered file.
     left_over: Vec<(u32, BlockRecord)>,
 }
 
@@ -191,7 +192,7 @@ fn look(txn: &Transaction<'_>, write: &Write) -> Result<Found, StoreError> {
             has_ended = true;
             found.open = Some((index, block));
         } else if block.committed {
-            // Ends here if it is not full, or nothing visible was written behind it.
+            // The file ends here if this block is not full, or was reopened and never flushed.
             has_ended = is_being_written || block.length < write.file.block_bytes;
             found.length += block.length;
         } else {
@@ -204,7 +205,7 @@ fn look(txn: &Transaction<'_>, write: &Write) -> Result<Found, StoreError> {
     Ok(found)
 }
 
-/// The file is as it was before it was opened for append.
+/// Restores the file to its state before it was opened for append.
 fn restore(txn: &mut Transaction<'_>, write: Write) -> Result<(), NamespaceError> {
     let kept = write.file.block_count - write.pending.aside_count;
     let mut changes = Vec::new();
@@ -230,7 +231,7 @@ fn restore(txn: &mut Transaction<'_>, write: Write) -> Result<(), NamespaceError
     Ok(())
 }
 
-/// The lease is the namenode's.
+/// Transfers the lease to the namenode.
 fn hand_over(txn: &mut Transaction<'_>, write: Write) -> Result<(), NamespaceError> {
     release(txn, write.id, &write.inode)?;
     leases::put(&mut txn.set, NAMENODE, write.id);

@@ -1,9 +1,12 @@
-//! The generation of a block that is being written, what readers see of a block, and who may hold what.
+//! Interprets a block record: which generation is being written, which bytes readers see, and which datanodes may hold
+//! data.
 //!
-//! A block that was never finished has its generation and targets in its record; one that is appended to or cut
-//! keeps its committed state and has them in `open` beside it. What readers see is the committed state, or
-//! `flushed` if that is there. What of that is on stable storage is `synced`, or what was committed before. Generations
-//! are handed out once: [`newest`] counts them.
+//! A block that was never committed has its generation stamp and pipeline in the record's main fields. A block reopened
+//! by an append or truncate keeps its committed state there, and has the new generation stamp and pipeline in `open`.
+//!
+//! Readers see `flushed` if it is set, and otherwise the committed state. The part known to be on stable storage is
+//! `synced`, or else the previously committed bytes. A generation stamp is never issued twice: [`newest`] returns the
+//! last one issued.
 
 use doldam_proto::digest::{BlockDigest, ChainingValue, FileDigest};
 use doldam_proto::id::{BlockId, Generation};
@@ -13,18 +16,18 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::damaged;
 use crate::engine::tables::{StoreError, Table};
 
-/// Most generations of one node's part of a block that are dropped by one command. Those before are told of by the
-/// node itself.
+/// Maximum number of generations of a block that one command drops on one datanode. The datanode reports any older ones
+/// itself.
 const DROPPED_GENERATIONS_MAX: u64 = 4;
 
-/// The generation that a writer has, and the nodes it writes to.
+/// The generation stamp and pipeline of a block's current writer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct InProgress<'a> {
     pub(crate) generation: u64,
     pub(crate) targets: &'a [u32],
 }
 
-/// What is being written of a block, if anything: not a part that is finished, in force or not.
+/// Returns the generation being written, or `None` if the block is finished, even if its commit is still deferred.
 pub(crate) fn in_progress(block: &BlockRecord) -> Option<InProgress<'_>> {
     match &block.open {
         Some(open) if open.commit.is_none() => {
@@ -37,12 +40,12 @@ pub(crate) fn in_progress(block: &BlockRecord) -> Option<InProgress<'_>> {
     }
 }
 
-/// The newest generation that was handed out.
+/// Returns the newest generation stamp issued for the block.
 pub(in crate::engine) fn newest(block: &BlockRecord) -> u64 {
     block.last_generation.max(block.generation)
 }
 
-/// Hands out the next generation for what is being written, to be written to `targets`.
+/// Issues the next generation stamp for an open block, and sets its pipeline to `targets`.
 pub(crate) fn renew(block: &mut BlockRecord, targets: Vec<u32>) -> u64 {
     let generation = newest(block) + 1;
     if let Some(open) = &mut block.open {
@@ -56,7 +59,8 @@ pub(crate) fn renew(block: &mut BlockRecord, targets: Vec<u32>) -> u64 {
     generation
 }
 
-/// The bytes that any further generation starts with: flushed, or taken over from what is committed.
+/// Returns the number of bytes that any later generation must keep: the flushed length, or else the offset at which the
+/// append started.
 pub(crate) fn floor(block: &BlockRecord) -> u64 {
     match (&block.flushed, &block.open) {
         (Some(flushed), _) => flushed.length,
@@ -65,7 +69,7 @@ pub(crate) fn floor(block: &BlockRecord) -> u64 {
     }
 }
 
-/// The nodes that have the bytes below [`floor`], as far as is known.
+/// Returns the datanodes known to have the bytes below [`floor`].
 pub(crate) fn floor_holders(block: &BlockRecord) -> &[u32] {
     match (&block.flushed, block.committed) {
         (Some(flushed), _) => &flushed.nodes,
@@ -74,7 +78,7 @@ pub(crate) fn floor_holders(block: &BlockRecord) -> &[u32] {
     }
 }
 
-/// What readers see of a block.
+/// The content of a block that is visible to readers, and its replica locations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Seen<'a> {
     pub(in crate::engine) generation: u64,
@@ -85,11 +89,11 @@ pub(crate) struct Seen<'a> {
     pub(in crate::engine) bad: &'a [u32],
 }
 
-/// What readers see of a block; `None` if it was neither committed nor flushed.
+/// Returns the block's visible content, or `None` if it was neither committed nor flushed.
 pub(in crate::engine) fn seen(block: &BlockRecord) -> Option<Seen<'_>> {
     let is_finished = block.committed && block.open.is_none();
     match &block.flushed {
-        // A longer replica has these bytes too.
+        // The committed replicas are longer, but they start with the flushed bytes.
         Some(flushed) if is_finished => Some(Seen {
             length: flushed.length,
             chaining_value: &flushed.chaining_value,
@@ -101,7 +105,7 @@ pub(in crate::engine) fn seen(block: &BlockRecord) -> Option<Seen<'_>> {
     }
 }
 
-/// The committed state of a block that has one.
+/// Returns the committed content of a block, which must be committed.
 pub(crate) fn committed(block: &BlockRecord) -> Seen<'_> {
     Seen {
         generation: block.generation,
@@ -124,7 +128,7 @@ fn seen_of_flush(flushed: &FlushedBlock) -> Seen<'_> {
     }
 }
 
-/// What readers will see of a block once `commit` is in force.
+/// Returns the content that readers will see once `commit` takes effect.
 pub(crate) fn seen_of_commit(commit: &BlockCommit) -> Seen<'_> {
     Seen {
         generation: commit.generation,
@@ -137,7 +141,7 @@ pub(crate) fn seen_of_commit(commit: &BlockCommit) -> Seen<'_> {
 }
 
 impl Seen<'_> {
-    /// What identifies the content.
+    /// Returns the hashes that identify the content.
     pub(in crate::engine) fn digest(&self, block: u64) -> Result<BlockDigest, StoreError> {
         let wrong = || damaged(Table::Blocks, format!("block {block} has no 32-byte hash"));
         let chaining_value = ChainingValue::from_slice(self.chaining_value).ok_or_else(wrong)?;
@@ -145,29 +149,29 @@ impl Seen<'_> {
     }
 }
 
-/// Whether what `node` holds of a block that it has not in its set may still be needed: it is being written, or
-/// readers see it. `generation` is not the committed one.
+/// Whether the data that `node` holds under `generation` may still be needed, because it is being written or readers
+/// see it. `generation` must not be the committed one.
 pub(crate) fn is_in_use(block: &BlockRecord, node: u32, generation: u64) -> bool {
     let is_flushed = has_flushed(block, node);
     match &block.open {
-        // Until the new generation is in force, what is flushed under it is nowhere else.
+        // Until the new generation is committed, its flushed bytes exist only in these partial replicas.
         Some(open) => {
             generation > block.generation
                 && (generation == open.generation || open.targets.contains(&node) || is_flushed)
         }
         None if block.committed => false,
-        // An older one is what a new pipeline takes over.
+        // A new pipeline resumes from the data of an older generation.
         None => generation == block.generation || block.replicas.contains(&node) || is_flushed,
     }
 }
 
-/// Whether a node has what readers see of an open block, or what of it is on stable storage.
+/// Whether `node` has the flushed or the synced bytes of an open block.
 pub(crate) fn has_flushed(block: &BlockRecord, node: u32) -> bool {
     let mut parts = block.flushed.iter().chain(&block.synced);
     parts.any(|part| part.nodes.contains(&node))
 }
 
-/// Drops what `nodes` have of a block under generations that were being written, up to `newest`.
+/// Drops the partial replicas on `nodes` of the block's uncommitted generations up to `newest`.
 pub(crate) fn drop_written(
     txn: &mut Transaction<'_>,
     block: &BlockRecord,
@@ -183,7 +187,7 @@ pub(crate) fn drop_written(
     }
 }
 
-/// Every node that may hold something of what is being written, or is flushed.
+/// Returns every datanode that may hold uncommitted, flushed or synced data of the block.
 pub(crate) fn writing_nodes(block: &BlockRecord) -> Vec<u32> {
     let mut nodes: Vec<u32> = Vec::new();
     let mut take = |more: &[u32]| {
@@ -206,8 +210,8 @@ pub(crate) fn writing_nodes(block: &BlockRecord) -> Vec<u32> {
     nodes
 }
 
-/// Every node that may have what readers see of a block that is flushed: those that told so, and those that were
-/// written to since.
+/// Returns every datanode that may have a block's flushed bytes: those that acknowledged them, and those in the current
+/// pipeline.
 pub(crate) fn may_have_flushed(block: &BlockRecord) -> Vec<u32> {
     let mut nodes = in_progress(block).map_or(Vec::new(), |writing| writing.targets.to_vec());
     let Some(flushed) = &block.flushed else { return nodes };
@@ -217,7 +221,7 @@ pub(crate) fn may_have_flushed(block: &BlockRecord) -> Vec<u32> {
     nodes
 }
 
-/// Drops all there may be of a block that leaves: replicas, and what was being written.
+/// Drops all committed and partial replicas of a block that is being removed.
 pub(crate) fn drop_all(txn: &mut Transaction<'_>, block: &BlockRecord) {
     if block.committed {
         for node in block.replicas.iter().chain(&block.bad_replicas) {
@@ -229,7 +233,7 @@ pub(crate) fn drop_all(txn: &mut Transaction<'_>, block: &BlockRecord) {
     }
 }
 
-/// Forgets what was being written beside the committed generation; it is dropped.
+/// Discards a block's open generation and drops its partial replicas. Returns the updated record.
 pub(crate) fn close_open(txn: &mut Transaction<'_>, block: &BlockRecord) -> BlockRecord {
     if block.open.is_some() {
         drop_written(txn, block, newest(block), &writing_nodes(block));
@@ -237,7 +241,7 @@ pub(crate) fn close_open(txn: &mut Transaction<'_>, block: &BlockRecord) -> Bloc
     BlockRecord { open: None, flushed: None, synced: None, ..block.clone() }
 }
 
-/// The record once `commit` is in force: it is what is committed, and what was before is dropped.
+/// Returns the block's record with `commit` as its committed state, and drops all other replicas and generations.
 pub(crate) fn promoted(
     txn: &mut Transaction<'_>,
     before: &BlockRecord,

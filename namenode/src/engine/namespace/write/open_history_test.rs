@@ -1,7 +1,11 @@
-//! Random histories of files that are visible and being written: what readers see of a file changes only by what
-//! makes it visible, never becomes shorter but by a cut or when its end is lost, then never shorter than what was
-//! synced or closed, and is as it was when a write comes to nothing. The world checks every invariant, every drop and
-//! every retry on the way, and in the end nothing is left of anything.
+//! Runs random operations on visible files that are being written, and checks these rules:
+//!
+//! - A file's visible content changes only through a command that makes data visible.
+//! - A file shrinks only through a truncate or the loss of its end. A loss never removes synced or closed data.
+//! - An aborted append leaves the file unchanged.
+//!
+//! `World` also checks all invariants, dropped replicas and retries after each step. At the end, everything is deleted
+//! and must be gone.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +50,7 @@ enum Op {
     Collect,
 }
 
-/// Short, full, and between.
+/// Generates a block length: short, slightly longer, or full.
 fn length() -> impl Strategy<Value = u64> {
     prop_oneof![1 => Just(9), 1 => Just(20), 3 => Just(BLOCK)]
 }
@@ -86,20 +90,20 @@ type Shown = BTreeMap<InodeId, (u64, Option<FileDigest>)>;
 
 struct History {
     world: World,
-    /// All that were ever begun: client and inode.
+    /// The client and inode of every write started so far.
     writes: Vec<(u8, u64)>,
-    /// Bytes of each file that were synced, or there when it was closed.
+    /// The number of bytes of each file that were synced, or that it had when it was closed.
     durable: BTreeMap<InodeId, u64>,
 }
 
-/// What a change may do to what readers see of one file.
+/// The effect that an operation is allowed to have on the visible content of files.
 enum May {
     Nothing,
-    /// It shows so many bytes.
+    /// The file has this visible length afterwards.
     Show(InodeId, u64),
-    /// It shows so many bytes, and others are lost.
+    /// The file loses its end, and has this visible length afterwards.
     Lose(InodeId, u64),
-    /// It ends the write of a file that may become longer, or of all.
+    /// The write of this file, or of any file if `None`, ends, which may lengthen the file.
     Lengthen(Option<InodeId>),
 }
 
@@ -133,7 +137,7 @@ impl History {
         found.map(|block| (index, block))
     }
 
-    /// The block that a flush would end inside of, and the bytes before it.
+    /// Returns the open block in which a flush would end, and the number of bytes before it.
     fn open(&self, inode: u64) -> (Option<(u32, BlockRecord)>, u64) {
         let (mut open, mut before, mut next) = (None, 0, 0);
         blocks::scan(&self.world.tables, InodeId(inode), 0, &mut |index, block| {
@@ -197,7 +201,7 @@ impl History {
             } else if let Some((true, least)) = opened.get(&inode)
                 && is_shown
             {
-                *known = *least.min(known); // What was cut off is gone.
+                *known = *least.min(known); // The truncated bytes are gone.
             }
         }
     }
@@ -336,7 +340,8 @@ impl History {
         May::Nothing
     }
 
-    /// The pipeline of a block breaks: it goes on behind what is flushed, or what all have.
+    /// Breaks a block's pipeline. The write resumes after the flushed bytes or, with `keep`, after the acknowledged
+    /// bytes.
     fn recover(&mut self, client: u8, inode_id: u64, index: u32, keep: bool) {
         let Some((_, block)) = self.of_write(index, inode_id) else { return };
         let id = BlockId(block.block_id);
@@ -351,7 +356,7 @@ impl History {
         _ = self.world.request(client, change);
     }
 
-    /// The end of a file is lost, down to `more` bytes behind what is on stable storage.
+    /// Finishes a lease recovery that lost the file's end, keeping up to `more` bytes beyond the durable prefix.
     fn lose(&mut self, what: &Recovering, more: u64) -> May {
         let index = (what.file_offset / BLOCK) as u32;
         let (generation, floor) = (what.generation.0, what.floor.length());

@@ -15,9 +15,9 @@ use crate::engine::namespace::resolve::ascend;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::blocks;
 
-/// Hands out the next generation of a block that is being written, to go on behind `length` bytes that `holders` have.
+/// Issues the next generation stamp for an open block. The write resumes after the `length` bytes that `holders` have.
 ///
-/// Who is no longer written to drops its part, unless readers see it or it is on stable storage.
+/// Datanodes that leave the pipeline delete their partial replicas, unless these hold flushed or synced bytes.
 pub(crate) fn recover_block(
     txn: &mut Transaction<'_>,
     command: &RecoverBlockCommand,
@@ -25,7 +25,8 @@ pub(crate) fn recover_block(
     set_pipeline(txn, command, |block| renew(block, command.targets.clone()))
 }
 
-/// As [`recover_block`], under the command's generation, which a Hadoop client got before it named its datanodes.
+/// Like [`recover_block`], but keeps the command's generation stamp, which a Hadoop client obtains before it names the
+/// new pipeline.
 pub(crate) fn resume_block(
     txn: &mut Transaction<'_>,
     command: &RecoverBlockCommand,
@@ -37,7 +38,8 @@ pub(crate) fn resume_block(
     })
 }
 
-/// `retarget` stores the new targets and returns their generation.
+/// Validates and stores a block's new pipeline. `retarget` sets the targets in the record and returns their generation
+/// stamp.
 fn set_pipeline(
     txn: &mut Transaction<'_>,
     command: &RecoverBlockCommand,

@@ -1,6 +1,6 @@
-//! One file that is flushed, synced, written on, cut, left and recovered, with real bytes, beside a model of it: what
-//! readers see, as bytes, and how many of them are on stable storage; and what each snapshot of it saw. After each
-//! step length, digest and blocks are the model's.
+//! Flushes, syncs, appends to, truncates, abandons and recovers one file with real bytes, and compares it with a model.
+//! The model tracks the visible bytes, how many of them are durable, and the bytes in each snapshot. After each step,
+//! the file's length, digest and blocks must match the model.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ use crate::engine::records::blocks;
 
 #[derive(Debug, Clone)]
 enum Op {
-    /// Opens it, behind a part of what is there if it is there.
+    /// Creates the file, or appends to it if it exists, optionally after a truncate.
     Open {
         cut: Option<u32>,
     },
@@ -81,25 +81,25 @@ enum State {
     Recovering,
 }
 
-/// The world, and the model of its one file.
+/// The real namespace, and the model of its only file.
 struct Pair {
     world: World,
     inode: u64,
     state: State,
-    /// What the writer wrote, with what was there before.
+    /// The file's content as the writer sees it, including unflushed bytes.
     bytes: Vec<u8>,
-    /// What readers see; `None` before they see anything.
+    /// The bytes that readers see; `None` while the file is invisible.
     shown: Option<Vec<u8>>,
-    /// So many of these are on stable storage.
+    /// The number of visible bytes that are on stable storage.
     durable: usize,
-    /// It was opened behind so many of these, and not flushed since.
+    /// The offset at which an append started, until its first flush.
     behind: Option<usize>,
-    /// So many bytes of it are where they were, on stable storage, when it is flushed next.
+    /// The length of the old, durable prefix that the next flush keeps.
     kept: usize,
     written: usize,
-    /// What was written of each block under each generation.
+    /// The bytes written to each block under each generation stamp.
     contents: BTreeMap<(u64, u64), Vec<u8>>,
-    /// What each snapshot saw of the file.
+    /// The file's bytes in each snapshot.
     snapshots: BTreeMap<String, Vec<u8>>,
     snapshots_made: u32,
 }
@@ -157,7 +157,7 @@ impl Pair {
         blocks::get(&self.world.tables, InodeId(self.inode), index as u32).unwrap()
     }
 
-    /// The blocks below `end` that are not finished, and are now.
+    /// Returns commits for the unfinished blocks below the offset `end`.
     fn finished(&mut self, end: usize) -> Vec<BlockCommit> {
         let block = BLOCK as usize;
         let mut commits = Vec::new();
@@ -207,7 +207,7 @@ impl Pair {
             }
             (Op::Finish { more }, State::Recovering) => self.finish(*more as usize),
             (Op::Lose { more }, State::Recovering) => self.lose(*more as usize),
-            // What was cut before would be refused at its end.
+            // Take no snapshot during an unflushed append: a truncate before it would then fail at the close.
             (Op::Snapshot, _) if self.shown.is_some() && self.behind.is_none() => self.snapshot(),
             (Op::DeleteSnapshot { which }, _) if !self.snapshots.is_empty() => {
                 let name = which.get(&self.snapshots.keys().cloned().collect::<Vec<_>>()).clone();
@@ -247,7 +247,7 @@ impl Pair {
 
     fn flush(&mut self, is_synced: bool) {
         if self.bytes.is_empty() || self.shown.as_ref() == Some(&self.bytes) {
-            return; // A client does not ask for what is there.
+            return; // A client does not flush when nothing has changed.
         }
         let block = BLOCK as usize;
         let (end, part) = (self.bytes.len() / block * block, self.bytes.len() % block);
@@ -296,10 +296,10 @@ impl Pair {
         self.state = State::Closed;
     }
 
-    /// Its writer is gone.
+    /// Updates the model after the writer has disappeared.
     fn left(&mut self) {
         match self.shown.clone() {
-            None => self.state = State::Closed, // It was never there.
+            None => self.state = State::Closed, // The file was never visible.
             Some(shown) if self.behind.is_some() || shown.len() % BLOCK as usize == 0 => {
                 self.closed(shown);
             }
@@ -307,7 +307,7 @@ impl Pair {
         }
     }
 
-    /// The end of the file as it is recovered, with `length` bytes of it.
+    /// Finishes lease recovery with a file of `length` bytes.
     fn end(&mut self, length: usize, lost: bool) {
         let what = view::recovering(&self.world.tables, InodeId(self.inode)).unwrap().unwrap();
         let start = what.file_offset as usize;
@@ -343,14 +343,14 @@ impl Pair {
         let shown = self.shown.as_ref().unwrap().len();
         if self.durable < shown {
             let length = (self.durable + more).min(shown - 1);
-            // A snapshot may have seen what is lost.
+            // Stop checking snapshots that contain the lost bytes.
             self.snapshots.retain(|_, seen| seen.len() <= length);
             self.end(length, true);
         }
     }
 
-    /// Every snapshot shows its very bytes, and who is said to have them has. If nothing is said to have changed since,
-    /// they are what readers see now.
+    /// Checks that every snapshot has exactly its original bytes, and that the listed datanodes hold them. A snapshot
+    /// that is marked as unchanged must equal the current file.
     fn compare_snapshots(&self) {
         let now = self.world.stat("/");
         for (name, seen) in &self.snapshots {

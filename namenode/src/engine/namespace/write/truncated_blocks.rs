@@ -11,23 +11,23 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{CONTINUE, block_owners, blocks};
 use crate::engine::tables::StoreError;
 
-/// Whether a block at `index` was cut off.
+/// Whether `index` is that of a block set aside by a pending truncate.
 pub(in crate::engine) fn is_aside(index: u32) -> bool {
     index >= FILE_BLOCKS_MAX
 }
 
-/// The position in its file of a block that is at `index`.
+/// Returns a block's position in its file, which for a truncated block differs from its stored `index`.
 pub(in crate::engine) fn position(index: u32) -> u32 {
     index % FILE_BLOCKS_MAX
 }
 
-/// Where to find what readers see of a file at `position`.
+/// Returns the stored index of the block that readers see at `position` in the file.
 pub(in crate::engine) fn index_for_readers(file: &FileRecord, position: u32) -> u32 {
     let aside = file.pending.as_ref().map_or(0, |write| write.aside_count);
     if position + aside < file.block_count { position } else { position + FILE_BLOCKS_MAX }
 }
 
-/// Puts the blocks from `first` on aside; returns how many there are.
+/// Sets aside the blocks from the index `first` on, and returns their number.
 pub(crate) fn put_aside(
     txn: &mut Transaction<'_>,
     inode: InodeId,
@@ -40,7 +40,7 @@ pub(crate) fn put_aside(
     Ok(cut.len() as u32)
 }
 
-/// Puts all blocks that were cut off back to their places, which are free.
+/// Moves all truncated blocks back to their original indexes, which must be free.
 pub(crate) fn put_back(txn: &mut Transaction<'_>, inode: InodeId) -> Result<(), StoreError> {
     for (index, block) in blocks_from(txn, inode, FILE_BLOCKS_MAX)? {
         shift(txn, inode, index, position(index), &block);

@@ -1,4 +1,4 @@
-//! Writing on at the end of a file, or behind a cut; and that nothing has happened if it comes to nothing.
+//! Tests of append and truncate, and that an aborted append leaves the file unchanged.
 
 use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
@@ -14,7 +14,7 @@ use crate::engine::namespace::testing::world::{
 };
 use crate::engine::namespace::view::{self, ReplicaVerdict};
 
-/// A closed file.
+/// Writes and closes a file, and returns its status.
 fn written(world: &mut World, path: &str, lengths: &[u64]) -> FileStatus {
     world.write_file(path, lengths);
     world.stat(path)
@@ -78,7 +78,7 @@ fn an_append_that_is_given_up_leaves_the_file_and_no_generation_comes_twice() {
     let inode = file.inode.0;
     world.request(2, append("/f", 2)).unwrap();
     world.allocate(2, inode, 2);
-    // It fills its tail and one block more, and nobody has seen any of it.
+    // The writer fills the last block and one more, but has not flushed, so readers see neither.
     let finished = vec![commit_of(2, 2, 1, BLOCK, &[1, 3]), commit(3, 2, BLOCK, &[1, 2])];
     world.request(2, commit_blocks(inode, finished.clone())).unwrap();
     world.request(2, commit_blocks(inode, finished)).unwrap();
@@ -111,7 +111,7 @@ fn what_is_cut_off_is_seen_until_the_flush_and_given_back_without_one() {
     assert_eq!(without_why(nothing_written), lost);
     let uncommitted = world.request(2, complete(inode, 50, vec![])).unwrap_err();
     assert!(matches!(uncommitted, FsError::BlockMismatch { block: 1, .. }));
-    // A new block where one was that is still seen.
+    // Allocate a new block at the index of a truncated block that readers still see.
     let second = world.allocate(2, inode, 1).block_id;
     let finished = vec![commit_of(2, 1, 0, BLOCK, &[3]), commit(second, 1, 7, &[1, 2])];
     world.request(2, commit_blocks(inode, finished.clone())).unwrap();
@@ -193,12 +193,12 @@ fn replicas_of_the_committed_generation_are_kept_up_while_the_next_is_written() 
     };
     world.own(Change::AddReplica(add.clone())).unwrap();
     assert_eq!(world.shown("/f"), [(1, 500, vec![2, 4])]);
-    // One that was just finished, and is not committed.
+    // A replica of the new generation that is finished but not committed must not be dropped.
     let early = AddReplicaCommand { generation: 2, length: 600, ..add };
     let outcome = world.own(Change::AddReplica(early)).unwrap();
     assert_eq!(outcome.dropped, []);
 
-    // Every node of the pipeline is gone: it is gone on with from those that have the block.
+    // The whole pipeline is lost, so the write resumes from a node with the committed block.
     let refused = world.request(2, recover(inode, 1, 2, 499, (1, &[4]))).unwrap_err();
     assert!(matches!(refused, FsError::InvalidArgument { field, .. } if field == "length"));
     world.request(2, recover(inode, 1, 2, 500, (1, &[4]))).unwrap();

@@ -1,4 +1,4 @@
-//! Allocating, replacing and committing blocks.
+//! Tests of allocating, replacing and committing blocks.
 
 use doldam_proto::FsError;
 use doldam_proto::id::BlockId;

@@ -1,4 +1,4 @@
-//! The end of writes: completed, abandoned, expired.
+//! Tests of writes that are completed, abandoned or expired.
 
 use doldam_proto::FsError;
 use doldam_proto::digest::{BlockTree, FileDigest};
@@ -210,7 +210,7 @@ fn an_expired_lease_ends_all_writes_of_its_client_slice_by_slice() {
     let mut world = World::new();
     let names: Vec<String> =
         (0..EXPIRED_WRITES_MAX + 2).map(|number| format!("/{number}")).collect();
-    // Without the checks of `World`, which read the whole state for each of a thousand commands.
+    // Bypass the invariant checks of `World`, which would read the whole state after each of a thousand commands.
     for name in &names {
         let change = Change::Create(CreateCommand {
             allocate_first: false,

@@ -1,4 +1,4 @@
-//! Files joined in one step, or not at all.
+//! Tests that concat is atomic.
 
 use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;
@@ -15,8 +15,8 @@ pub(crate) fn as_it_is(world: &World, path: &str) -> ConcatFile {
     ConcatFile { path: path.to_owned(), inode_id: status.inode.0, length: status.length, digest }
 }
 
-/// The command that joins /b and /c to /a, which has a block and 5 bytes of another: what was written of that is
-/// `tail` bytes.
+/// Builds the command that appends `/b` and `/c` to `/a`, which has one full block and 5 more bytes. The rebuilt last
+/// block has `tail` bytes.
 fn joining(world: &mut World, tail: u64) -> ConcatCommand {
     let create = CreateCommand {
         overwrite: true,
@@ -64,7 +64,7 @@ fn nothing_happens_if_one_of_the_files_is_another_by_then() {
         let (mut world, _) = world();
         let command = joining(&mut world, 12);
         world.write_over(changed, &[7], true);
-        // Who writes the target anew has taken the path, and with it the lease.
+        // Overwriting the target also takes over the concat's path reservation and lease.
         let expected = match changed {
             "/a" => FsError::LeaseLost { inode: command.inode_id },
             path => FsError::FileChanged { path: path.to_owned() },

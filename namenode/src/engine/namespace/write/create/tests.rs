@@ -1,4 +1,4 @@
-//! Making directories and starting files.
+//! Tests of creating directories and files.
 
 use bytes::Bytes;
 use doldam_proto::FsError;

@@ -1,4 +1,4 @@
-//! What a flush shows, and to whom.
+//! Tests of the data that a flush makes visible, and of the replicas that it keeps.
 
 use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;
@@ -169,7 +169,7 @@ fn what_a_sync_told_is_kept_by_who_has_it_until_the_next_one() {
     let write = world.create(1, "/f");
     let inode = write.inode_id;
     world.request(1, sync(inode, 9, commit(1, 0, 9, &[1, 2]))).unwrap();
-    // Both are lost one after the other; what 3 and 4 got from them is in their memory only.
+    // Nodes 1 and 2 fail in turn. Nodes 3 and 4 have copied their bytes, but have not synced them.
     world.request(1, recover(inode, 1, 1, 12, (1, &[2, 3]))).unwrap();
     world.request(1, flush(inode, 12, Some(commit_of(2, 1, 0, 12, &[2, 3])))).unwrap();
     let outcome = world.request(1, recover(inode, 1, 2, 12, (1, &[3, 4]))).unwrap();

@@ -1,4 +1,4 @@
-//! What a visible file becomes when its writer is gone.
+//! Tests of lease recovery: how a visible file is closed after its writer disappears.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{InodeId, NodeId};
@@ -35,7 +35,7 @@ fn begun(outcome: Outcome) -> RecoveryOutcome {
     }
 }
 
-/// A file of a full block and 9 visible bytes of the next one, being written by client 1.
+/// Creates a file that client 1 is writing, with one full block and 9 flushed bytes of the next.
 fn flushed(world: &mut World) -> u64 {
     let write = world.create(1, "/f");
     world.allocate(1, write.inode_id, 1);
@@ -76,7 +76,7 @@ fn a_silent_writers_file_is_the_namenodes_until_it_is_known_what_it_ends_with() 
     let held = world.request(2, Change::Create(command)).unwrap_err();
     assert!(matches!(held, FsError::LeaseHeld { .. }));
 
-    // A further attempt, whose generation nobody had before either.
+    // A second attempt gets another new generation stamp.
     assert_eq!(
         begun(world.own(begin(inode)).unwrap()),
         RecoveryOutcome { block_id: 2, generation: 3 }
@@ -103,7 +103,7 @@ fn a_silent_writers_file_is_the_namenodes_until_it_is_known_what_it_ends_with() 
 fn a_file_whose_visible_blocks_are_finished_is_closed_at_once() {
     let mut world = World::new();
     let inode = flushed(&mut world);
-    // It finishes the block that was flushed, and the one after the next.
+    // The writer finishes the flushed block and the one after the next, which leaves a gap.
     world.allocate(1, inode, 2);
     world.allocate(1, inode, 3);
     let commits = vec![commit(2, 1, BLOCK, &[1, 2]), commit(4, 3, BLOCK, &[1, 2])];
@@ -223,7 +223,7 @@ fn a_block_of_which_nothing_is_on_stable_storage_may_be_lost_whole() {
     assert_eq!(status.digest.map(|digest| digest.to_string()), Some(EMPTY.to_owned()));
 }
 
-/// What `b3sum` says of no bytes.
+/// The BLAKE3 hash of empty input, as `b3sum` prints it.
 const EMPTY: &str = "af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262";
 
 #[test]

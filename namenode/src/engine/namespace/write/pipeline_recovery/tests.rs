@@ -1,4 +1,4 @@
-//! New generations for a block whose pipeline broke.
+//! Tests of pipeline recovery.
 
 use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;
@@ -36,7 +36,7 @@ fn a_broken_pipeline_goes_on_under_the_next_generation_and_who_left_it_drops_its
     let late = commit_blocks(write.inode_id, vec![commit(1, 0, 600, &[1, 2])]);
     let stale = FsError::BlockMismatch { block: 1, generation: 1, why: String::new() };
     assert_eq!(without_why(world.request(1, late).unwrap_err()), stale);
-    // The writer did not hear of generation 2.
+    // The writer never received generation stamp 2, and retries with the old one.
     world.request(1, recover(write.inode_id, 1, 1, 500, (1, &[2, 4]))).unwrap();
     let done = vec![commit_of(3, 1, 0, 600, &[2, 4])];
     let outcome = world.request(1, complete(write.inode_id, 600, done)).unwrap();
@@ -59,7 +59,7 @@ fn what_readers_see_stays_where_it_is_until_others_have_more() {
     assert_eq!(outcome.dropped, [of(1, 1)]);
     assert_eq!(world.shown("/f"), [(2, 700, vec![2, 3])]);
 
-    // All of them are gone: what was flushed is where any further attempt starts.
+    // The pipeline breaks again. Any further attempt must start with the flushed bytes.
     let outcome = world.request(1, recover(write.inode_id, 1, 2, 700, (1, &[3, 4]))).unwrap();
     assert_eq!(outcome.dropped, []);
     let done = vec![commit_of(3, 1, 0, 800, &[3, 4])];
