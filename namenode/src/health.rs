@@ -1,4 +1,5 @@
-//! The health page: not ready before the journal was replayed, unhealthy once the namenode cannot go on.
+//! The namenode's health check and status page. The namenode is not ready until the journal is replayed, and is
+//! unhealthy after a fatal failure.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -12,11 +13,11 @@ use prometheus_client::registry::Registry;
 use crate::engine::cluster::Mode;
 use crate::rpc::{Context, Gate};
 
-/// What is said while repair holds still.
+/// The message shown while re-replication is paused.
 const PAUSED: &str =
     "repair is paused: many datanodes went offline together, which suggests a network partition";
 
-/// What the pages look at.
+/// The source of the data on the health and status pages.
 struct Status(Arc<Gate>);
 
 impl Status {
@@ -97,7 +98,7 @@ impl Status {
     }
 }
 
-/// The pages of a namenode.
+/// Returns the namenode's metrics, health and status pages.
 pub(crate) fn pages(registry: Arc<Registry>, gate: Arc<Gate>) -> Pages {
     let (status, shown) = (Status(Arc::clone(&gate)), Status(gate));
     Pages {

@@ -1,8 +1,8 @@
-//! The metadata server of Doldam: namespace, block map, placement and repair.
+//! Doldam's metadata server: the namespace, the block map, placement and repair.
 //!
-//! [`engine`] decides and does nothing else; [`journal`] and [`store`] keep what was decided; [`rpc`] speaks with
-//! clients and datanodes; the [`driver`] is the one write path between them. A [`member`] replicates that path
-//! to other namenodes. [`run`] puts the parts together.
+//! The [`engine`] makes all decisions and performs no I/O. The [`journal`] and the [`store`] persist its results.
+//! [`rpc`] serves clients and datanodes, and the [`driver`] is the only write path between these parts. A [`member`]
+//! replicates that path to other namenodes. [`run`] assembles a namenode from all of them.
 
 mod audit;
 pub mod backup;
@@ -53,7 +53,7 @@ pub use self::security::{ADMIN_CREDENTIALS, SecurityError};
 use self::security::{PeerNet, Security};
 use self::server::Server;
 
-/// A namenode that is up. It runs until the tasks it was started with are stopped.
+/// A handle to a running namenode, which runs until the background tasks that it was started with are stopped.
 #[derive(Debug, Clone)]
 pub struct NamenodeHandle {
     local_addr: String,
@@ -64,32 +64,33 @@ pub struct NamenodeHandle {
 }
 
 impl NamenodeHandle {
-    /// `HOST:PORT` for clients and datanodes, with the port that was really taken.
+    /// Returns the `HOST:PORT` for clients and datanodes, with the port that was actually bound.
     pub fn local_addr(&self) -> &str {
         &self.local_addr
     }
 
-    /// `HOST:PORT` of metrics and health page, if there is one.
+    /// Returns the `HOST:PORT` of the HTTP listener, if it is enabled.
     pub fn http_addr(&self) -> Option<&str> {
         self.http_addr.as_deref()
     }
 
-    /// `HOST:PORT` of the metrics-only listener, if there is one.
+    /// Returns the `HOST:PORT` of the metrics-only listener, if it is enabled.
     pub fn metrics_addr(&self) -> Option<&str> {
         self.metrics_addr.as_deref()
     }
 
-    /// The cluster it leads.
+    /// Returns the id of the namenode's cluster.
     pub fn cluster_id(&self) -> ClusterId {
         self.cluster
     }
 
-    /// What it currently knows about its group. A lone namenode lists itself as the leader.
+    /// Returns the namenode's current view of its group. A lone namenode lists itself as the leader.
     pub fn group(&self) -> GroupView {
         self.gate.view()
     }
 
-    /// Its certificate and mode, for the gateways that run in its process. On an open cluster it has no certificate.
+    /// Returns the namenode's certificate and security mode, for gateways in the same process. On an open cluster there
+    /// is no certificate.
     pub fn identity(&self) -> &Arc<Identity> {
         &self.gate.security.identity
     }
@@ -99,7 +100,8 @@ impl NamenodeHandle {
         self.gate.data_mover.get_or_init(|| mover);
     }
 
-    /// What does not hold in its state that must. Reads all of it: for a simulator.
+    /// Checks the invariants of the whole state, and returns the violations. It reads every record, so only the
+    /// simulator uses it.
     #[cfg(feature = "simulation")]
     pub fn violations(&self) -> Vec<String> {
         let found = if let Some(member) = self.gate.member() {
@@ -112,39 +114,41 @@ impl NamenodeHandle {
     }
 }
 
-/// Why a namenode does not start.
+/// Why a namenode failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum NamenodeError {
-    /// A setting makes no sense.
+    /// A setting is invalid.
     #[error("invalid setting")]
     Config(#[from] BadSetting),
-    /// The address cannot be listened at.
+    /// A listener cannot be bound to its address.
     #[error("cannot listen at {address}")]
     Listen {
-        /// As configured.
+        /// The configured address.
         address: String,
-        /// The system's words.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The folder cannot be used.
+    /// The namenode directory cannot be used.
     #[error("the namenode's directory cannot be used")]
     Start(#[from] StartError),
     /// The state cannot be read.
     #[error("the namenode's state cannot be read")]
     State(#[source] FsError),
-    /// It cannot join its group, or cannot stay in it.
+    /// The namenode cannot join its group, or cannot stay in it.
     #[error(transparent)]
     Group(#[from] GroupError),
-    /// It cannot start securely.
+    /// The namenode's security cannot be set up.
     #[error(transparent)]
     Security(#[from] SecurityError),
 }
 
-/// Starts a namenode, and returns when it serves or, as a member, takes part in its group. It then works in `tasks`,
-/// and stops them all if its journal or store fails. A leader hands over when `tasks` are stopped.
+/// Starts a namenode. Returns once it serves requests or, as a member, takes part in its group.
+///
+/// The namenode runs in `tasks`, and stops them all if its journal or store fails. A leader hands over its leadership
+/// when `tasks` are stopped.
 ///
 /// # Errors
-/// If a setting makes no sense, an address is taken, or the folder is another's, in use or damaged.
+/// If a setting is invalid or an address is in use, or if the directory is not a namenode's, is locked or is damaged.
 pub async fn run(
     config: NamenodeConfig,
     seams: Seams,
@@ -153,8 +157,8 @@ pub async fn run(
     run_with(config, seams, tasks, None).await
 }
 
-/// As [`run`], with `routes` at its HTTP address, if it has one, in place of its own page. They are served from the
-/// start, while the journal is still replayed.
+/// Like [`run`], but serves `routes` at the HTTP address, if there is one, instead of the built-in status page. The
+/// routes are available immediately, even while the journal is replayed.
 ///
 /// # Errors
 /// As [`run`].
@@ -218,11 +222,11 @@ pub async fn run_with(
     Ok(NamenodeHandle { local_addr, http_addr, metrics_addr, cluster, gate })
 }
 
-/// A member's address is fixed, so port 0 means the port that it had.
+/// Returns the address to listen on. A member's address cannot change, so for a member port 0 means its recorded port.
 fn listen_address(config: &NamenodeConfig, seams: &Seams) -> String {
     let reused =
         config.listen.strip_suffix(":0").filter(|_| config.advertise.is_none()).and_then(|host| {
-            // The start reports a directory that cannot be read.
+            // Ignore an unreadable directory here; it is reported later during startup.
             let identity = member::read_identity(seams.disk.as_ref(), &config.dir).ok()??;
             Some(format!("{host}:{}", member::address::port_of(&identity.address)?))
         });

@@ -1,11 +1,12 @@
 //! A namenode as a member of a group that replicates the metadata with Raft.
 //!
-//! One thread, the `runner`, owns the `consensus` state and all writes to the store. While it leads, it applies each
-//! change at once and responds when a quorum has the entry. Otherwise it applies committed entries only. The `log` is
-//! a journal whose records carry entries and votes. A member that lacks old entries downloads a `snapshot`.
+//! One thread, the `runner`, owns the `consensus` state and performs all writes to the store. As the leader, it applies
+//! each change immediately and responds once a quorum has the entry. As a follower, it applies only committed entries.
+//! The `log` is a journal whose records carry entries and votes. A member that lacks old entries downloads a
+//! `snapshot`.
 //!
-//! The `lifecycle` opens the directory, runs the runner, and opens it again after a snapshot or a rebuild. Every step
-//! that replaces files is recorded in the `identity` first, so that a crash resumes it.
+//! The `lifecycle` opens the directory, runs the runner, and reopens the directory after a snapshot or a rebuild. Every
+//! step that replaces files is first recorded in the `identity`, so that it resumes after a crash.
 
 pub(crate) mod address;
 mod consensus;
@@ -49,12 +50,12 @@ use crate::engine::membership::{member, successor};
 use crate::engine::records::meta;
 use crate::engine::tables::StoreError;
 
-/// Inputs that wait for the runner. More of them wait in their streams.
+/// Maximum number of inputs queued for the runner. Further inputs wait in their network streams.
 const INPUTS_MAX: usize = 64;
 
 type Reply<T> = oneshot::Sender<Result<T, FsError>>;
 
-/// What other tasks send to the runner.
+/// A message from another task to the runner thread.
 enum Input {
     Batch {
         from: u64,
@@ -65,7 +66,8 @@ enum Input {
     Rejected(Verdict),
     Change(MembershipChange, Reply<Membership>),
     Handover(Option<u64>, Reply<HandoverResponse>),
-    /// A snapshot is ready. The runner drops the sender to install it, and responds to discard it.
+    /// A snapshot was downloaded. The runner responds if the snapshot is unnecessary, and drops the sender to install
+    /// it.
     Downloaded(LogPosition, oneshot::Sender<()>),
 }
 
@@ -80,14 +82,14 @@ pub(crate) struct Member {
     pub(crate) identity: MemberIdentity,
     /// Cancelled when this run ends.
     pub(crate) stopping: CancellationToken,
-    /// The last one that it applied.
+    /// The last membership that this member applied.
     membership: Mutex<Membership>,
     inputs: mpsc::Sender<Input>,
     pub(crate) parts: TermParts,
 }
 
 impl Member {
-    /// Returns false if the runner has ended.
+    /// Sends `input` to the runner. Returns false if the runner has ended.
     async fn send(&self, input: Input) -> bool {
         let is_sent = self.inputs.send(input).await.is_ok();
         self.parts.wakeup.wake();
@@ -115,9 +117,10 @@ impl Member {
         self.request(|reply| Input::Handover(to, reply)).await
     }
 
-    /// The last checkpoint as a snapshot for member `id`, unless that has joined since.
+    /// Exports the last checkpoint as a snapshot for member `id`. Returns `None` if that member joined after the
+    /// checkpoint.
     ///
-    /// This needs no quorum, which the group may lack until that very member has caught up.
+    /// This needs no quorum, because the group may lack one until that very member has caught up.
     pub(crate) fn checkpoint_for(&self, id: u64) -> Result<Option<BackupStream>, FsError> {
         let (tasks, is_damaged) = (self.parts.tasks.clone(), self.parts.store_damaged.clone());
         let failed = move |cause: StoreError| {

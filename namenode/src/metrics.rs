@@ -1,4 +1,4 @@
-//! What the namenode counts, for Prometheus.
+//! The namenode's Prometheus metrics.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -17,13 +17,14 @@ use prometheus_client::registry::{Registry, Unit};
 
 use crate::journal::WrittenBatch;
 
-/// The most names of unsupported Hadoop methods that get their own label. Clients choose these names.
+/// Maximum number of unsupported Hadoop methods that get their own label. The limit is needed because clients choose
+/// the names.
 const UNSUPPORTED_NAMES_MAX: usize = 64;
 const OTHER: &str = "other";
 
 macro_rules! methods {
     ($($name:ident),* $(,)?) => {
-        /// A call of the three services.
+        /// An RPC method of the namenode's services.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         #[allow(missing_docs, reason = "named as in the .proto files")]
         pub enum Method {
@@ -54,18 +55,18 @@ methods! {
 /// How a call ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum CallOutcome {
-    /// As asked.
+    /// The call succeeded.
     Done,
-    /// The request was wrong, or out of date.
+    /// The request was invalid, stale or not permitted.
     Refused,
-    /// The cluster could not.
+    /// The cluster could not serve the request.
     Failed,
 }
 
 impl CallOutcome {
     const ALL: [Self; 3] = [Self::Done, Self::Refused, Self::Failed];
 
-    /// The outcome of a call that was not done.
+    /// Classifies a call that ended with an error of this kind.
     pub fn of(kind: ErrorKind) -> Self {
         match kind {
             ErrorKind::Request | ErrorKind::Stale | ErrorKind::Mismatch | ErrorKind::Denied => {
@@ -103,14 +104,14 @@ impl EncodeLabelValue for CallOutcome {
     }
 }
 
-/// Counters of one method, at hand without a lookup.
+/// The metrics of one RPC method, cached to avoid a label lookup for each call.
 #[derive(Debug)]
 struct Calls {
     by_outcome: [Counter; CallOutcome::ALL.len()],
     seconds: Histogram,
 }
 
-/// Everything that is counted.
+/// All of the namenode's metrics.
 #[derive(Debug)]
 pub struct Metrics {
     calls: Vec<Calls>,
@@ -123,11 +124,11 @@ pub struct Metrics {
     checkpoint_seconds: Histogram,
     disk_capacity: Gauge,
     disk_available: Gauge,
-    /// What is measured now and then.
+    /// The metrics that are sampled periodically.
     pub gauges: Gauges,
 }
 
-/// What is measured now and then.
+/// Metrics of the cluster's state, most of which are sampled periodically.
 #[derive(Debug, Default)]
 #[allow(missing_docs, reason = "each has its help text where it is registered")]
 pub struct Gauges {
@@ -168,7 +169,7 @@ pub struct Gauges {
 }
 
 impl Metrics {
-    /// All of them, registered in `registry`.
+    /// Creates all metrics and registers them in `registry`.
     pub fn register(registry: &mut Registry) -> Self {
         let registry = registry.sub_registry_with_prefix("doldam_namenode");
         let calls = Family::<CallLabels, Counter>::default();
@@ -225,14 +226,14 @@ impl Metrics {
         registry.register_with_unit("disk_available", help, Unit::Bytes, available);
     }
 
-    /// A call ended.
+    /// Records a finished call and its duration.
     pub fn call(&self, method: Method, outcome: CallOutcome, took: Duration) {
         let calls = &self.calls[method as usize];
         calls.by_outcome[outcome as usize].inc();
         calls.seconds.observe(took.as_secs_f64());
     }
 
-    /// A Hadoop client called a method that does not exist here.
+    /// Counts a Hadoop client's call to a method that Doldam does not support.
     pub(crate) fn unsupported_hadoop_call(&self, method: &str) {
         let mut names = self.unsupported_hadoop_names.lock();
         if names.len() < UNSUPPORTED_NAMES_MAX {
@@ -242,7 +243,7 @@ impl Metrics {
         self.unsupported_hadoop_calls.get_or_create(&[("method", label.to_owned())]).inc();
     }
 
-    /// Calls that ended so far, but for the heartbeats of datanodes.
+    /// Returns the number of finished calls, excluding the servers' registrations, heartbeats and key syncs.
     pub(crate) fn calls_of_clients(&self) -> u64 {
         let of_client = |method: &&Method| {
             !matches!(method, Method::Register | Method::Heartbeat | Method::Sync)
@@ -252,7 +253,7 @@ impl Metrics {
         counters.map(Counter::get).sum()
     }
 
-    /// A batch of the journal is durable.
+    /// Records a journal batch that was written and synced.
     pub fn journal_batch(&self, batch: WrittenBatch) {
         self.journal_seconds.observe(batch.took.as_secs_f64());
         self.recent_journal.note(batch.took);
@@ -260,24 +261,24 @@ impl Metrics {
         self.journal_bytes.inc_by(batch.bytes as u64);
     }
 
-    /// How long a batch of the journal took of late, in microseconds; 0 if there was none.
+    /// Returns the recent duration of a journal batch in microseconds, or 0 if none was written.
     pub(crate) fn recent_journal_us(&self) -> u64 {
         self.recent_journal.micros()
     }
 
-    /// A checkpoint is durable.
+    /// Records the duration of a finished checkpoint.
     pub fn checkpoint(&self, took: Duration) {
         self.checkpoint_seconds.observe(took.as_secs_f64());
     }
 
-    /// The disk of the namenode's own folder has so much room.
+    /// Records the capacity and free space of the disk that holds the namenode directory.
     pub(crate) fn disk(&self, seen: Space) {
         let number = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         self.disk_capacity.set(number(seen.total));
         self.disk_available.set(number(seen.available));
     }
 
-    /// The same as seen last; zeros if it was not seen yet.
+    /// Returns the last recorded disk capacity and free space, or zeros before the first check.
     pub(crate) fn seen_disk(&self) -> Space {
         let bytes = |gauge: &Gauge| u64::try_from(gauge.get()).unwrap_or(0);
         Space { total: bytes(&self.disk_capacity), available: bytes(&self.disk_available) }
@@ -412,7 +413,7 @@ impl Gauges {
     }
 }
 
-/// From 50 µs to 13 s.
+/// Returns a latency histogram with buckets from 50 µs to 13 s.
 fn latencies() -> Histogram {
     Histogram::new(exponential_buckets(0.000_05, 4.0, 10))
 }

@@ -1,8 +1,9 @@
-//! What a namenode keeps in memory and in files about its cluster's security. See `docs/decisions/0032-security.md`.
+//! A namenode's security state, in memory and in files. See `docs/decisions/0032-security.md`.
 //!
-//! The users, the servers and the sealed secrets are in the replicated state. The [`keyring`] unseals the secrets, the
-//! [`authority`] makes certificates, and [`grants`] answers servers. The [`keeper`] keeps this namenode's own identity
-//! current, and [`port`] secures its connections. Each call is checked in `rpc::guard`.
+//! The users, the servers and the sealed (encrypted) secrets are in the replicated state. The [`keyring`] unseals the
+//! secrets, the [`authority`] issues certificates, and [`grants`] answers servers' requests for certificates and keys.
+//! The [`keeper`] keeps this namenode's own identity current, and [`port`] secures its connections. Each call is
+//! checked in `rpc::guard`.
 
 pub(crate) mod authority;
 pub(crate) mod grants;
@@ -35,7 +36,7 @@ pub(crate) use self::port::{PeerNet, Port, https};
 pub use self::setup::ADMIN_CREDENTIALS;
 use crate::config::{NamenodeConfig, SecureMode};
 
-/// The most users without credentials that are remembered in permissive mode.
+/// Maximum number of callers without credentials that are tracked in permissive mode.
 const PLAIN_CALLERS_MAX: usize = 1000;
 
 /// Why a namenode cannot start securely.
@@ -45,10 +46,10 @@ pub enum SecurityError {
     /// A file with keys cannot be used.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The join token did not get it a certificate.
+    /// Enrolling with the join token failed.
     #[error("cannot enroll with the join token")]
     Enroll(#[source] EnrollError),
-    /// The cluster is secured, but the key that seals its secrets is not here.
+    /// The cluster is secured, but this namenode lacks the cluster key that encrypts its secrets.
     #[error(
         "the cluster is secured, but its cluster key is not in {}; copy that file from another namenode or from where \
          it was saved. If it is lost, start a lone namenode with --reset-security: that keeps all files and users, but \
@@ -56,7 +57,7 @@ pub enum SecurityError {
         path.display()
     )]
     KeyMissing {
-        /// Where it is expected.
+        /// The expected path of the key file.
         path: PathBuf,
     },
     /// The operator's certificate for HTTPS cannot be used.
@@ -79,11 +80,11 @@ impl From<SecurityError> for FsError {
     }
 }
 
-/// Shared by the listener, the services and the keeper. An open cluster has one too.
+/// The security state that the listener, the services and the keeper share. It also exists on an open cluster.
 pub(crate) struct Security {
     pub(crate) identity: Arc<Identity>,
     pub(crate) keyring: Keyring,
-    /// With the plain network.
+    /// The runtime interfaces, with the plain network instead of TLS.
     pub(crate) seams: Seams,
     pub(crate) config: NamenodeConfig,
     pub(crate) refusals: Counter,
@@ -91,18 +92,18 @@ pub(crate) struct Security {
     required_gauge: Gauge,
     is_secured: AtomicBool,
     is_required: AtomicBool,
-    /// Grows when connections may have to be closed.
+    /// Incremented on each change that may require closing connections.
     revision: AtomicU64,
     changed: Notify,
     /// The version of the secrets, and their block keys with the newest last.
     block_keys: RwLock<(u64, Arc<[MasterKey]>)>,
-    /// The members that have said that they accept TLS.
+    /// The addresses of the members that have announced that they accept TLS.
     secured_peers: Mutex<BTreeSet<String>>,
     plain_callers: Mutex<BTreeMap<(String, String), u64>>,
 }
 
 impl Security {
-    /// Reads this namenode's files, if it has any. It blocks.
+    /// Loads this namenode's security files, if it has any. Blocks on the disk.
     pub(crate) fn open(
         config: &NamenodeConfig,
         seams: &Seams,
@@ -152,7 +153,7 @@ impl Security {
         self.is_required.load(Ordering::Acquire)
     }
 
-    /// Follows a committed record. An older one than before changes nothing.
+    /// Updates the in-memory state from a committed security record. A record older than the last one has no effect.
     pub(crate) fn observe(&self, record: &SecurityRecord) {
         self.is_secured.store(true, Ordering::Release);
         self.is_required.fetch_or(record.required, Ordering::AcqRel);
@@ -174,7 +175,7 @@ impl Security {
         }
     }
 
-    /// Follows the identity after it has stored a grant.
+    /// Updates the mode and the metrics after this namenode's identity has stored a new grant.
     fn observe_identity(&self) {
         if self.identity.is_required() && !self.is_required.swap(true, Ordering::AcqRel) {
             self.changed.notify_waiters();
@@ -202,7 +203,8 @@ impl Security {
         self.secured_peers.lock().contains(address)
     }
 
-    /// Records a call without credentials from `peer`, so that `security status` can list who still needs a key.
+    /// Records a call without credentials from `peer`, so that `security status` can list the users who still need a
+    /// key.
     pub(crate) fn note_plain_caller(&self, user: &str, peer: &str) {
         let host = peer.rsplit_once(':').map_or(peer, |(host, _port)| host);
         let mut callers = self.plain_callers.lock();

@@ -1,4 +1,4 @@
-//! Runs a namenode's directory: alone at first, and as a member once a group has formed.
+//! Runs a namenode on its directory: alone at first, and as a member once a group has formed.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -26,12 +26,12 @@ use crate::security::Port;
 use crate::security::keeper::Keeper;
 use crate::{NamenodeError, control};
 
-/// Time that requests in progress have to end when the server stops.
+/// How long requests in progress may take to finish when the server stops.
 const STOP_GRACE: Duration = Duration::from_secs(3);
 
 type Ready = oneshot::Sender<Result<ClusterId, NamenodeError>>;
 
-/// Everything that outlives a leadership.
+/// The parts of a namenode that persist across leadership changes.
 pub(crate) struct Server {
     pub(crate) config: NamenodeConfig,
     pub(crate) options: DriverOptions,
@@ -50,14 +50,15 @@ pub(crate) struct Server {
 }
 
 impl Drop for Server {
-    /// The gate and the services refer to each other.
+    /// Breaks the reference cycle between the gate and the services.
     fn drop(&mut self) {
         self.gate.leave();
     }
 }
 
 impl Server {
-    /// Runs until the server stops. A failure before it is ready goes to the caller, and a later one stops the server.
+    /// Runs until the server stops. A failure during startup is returned to the starter, and a later one stops the
+    /// server.
     pub(crate) async fn run(self, listener: Box<dyn Listener>) -> Result<(), String> {
         let entry = Arc::new(Entry::new(Arc::clone(&self.gate), self.who.audit.clone()));
         let (services, connections) =
@@ -83,7 +84,7 @@ impl Server {
         }
     }
 
-    /// Reports that the namenode has started. Returns false if it had before.
+    /// Reports that the namenode has started. Returns false if that was already reported.
     pub(crate) fn ready(&self, cluster: ClusterId) -> bool {
         self.ready.lock().take().is_some_and(|ready| ready.send(Ok(cluster)).is_ok())
     }
@@ -155,7 +156,8 @@ impl Server {
         Ok(())
     }
 
-    /// Returns the driver and this namenode's address if it is to form a group.
+    /// Serves as a lone namenode. Returns the driver and this namenode's address if it must be converted to form a
+    /// group.
     async fn serve_alone(
         &self,
         tasks: &BackgroundTasks,
@@ -207,7 +209,7 @@ impl Server {
         GroupView { cluster_id, members: vec![own], retired_groups, ..GroupView::default() }
     }
 
-    /// Starts everything that a leader runs, in `tasks`. Nothing of it survives from an earlier leadership.
+    /// Starts the leader's services in `tasks`. They carry over no state from an earlier leadership.
     pub(crate) async fn serve(
         &self,
         driver: Driver,
@@ -230,7 +232,7 @@ impl Server {
         Ok(())
     }
 
-    /// Stops what [`serve`](Self::serve) started. That closes the datanodes' streams.
+    /// Stops the services that [`serve`](Self::serve) started, which closes the datanodes' streams.
     pub(crate) async fn stop_serving(&self, tasks: &BackgroundTasks) {
         self.gate.set_serving(None);
         tasks.finish().await;

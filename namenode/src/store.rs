@@ -1,19 +1,19 @@
-//! The state of the namespace, larger than memory and quick to change.
+//! The metadata store: holds a namespace that may be larger than memory, and makes changes cheap.
 //!
-//! Committed changes go to an **active overlay**, ordered maps in memory; nothing is written for
-//! them, since the [`journal`](crate::journal) already has the commands. Now and then the overlay
-//! is **frozen** and a new one begins; the frozen one is written to an embedded database in one
-//! durable transaction together with the index of the last command in it: the **checkpoint**. Reads
-//! look into the active overlay, then the frozen one, then the database as of the last checkpoint.
+//! Committed changes go to the **active overlay**, a set of ordered maps in memory. Nothing is written to disk for
+//! them, because the [`journal`](crate::journal) already has the commands. Periodically the overlay is **frozen** and a
+//! new one is started. The frozen overlay is written to an embedded database in one durable transaction, together with
+//! the index of its last command; this is a **checkpoint**. Reads consult the active overlay, then the frozen one, then
+//! the database as of the last checkpoint.
 //!
-//! What a crash leaves is the last checkpoint. The owner replays the journal from
-//! [`Store::applied_index`] on.
+//! After a crash, the store is at its last checkpoint. Its owner then replays the journal after
+//! [`Store::applied_index`].
 //!
-//! Every page that is read from the database is verified against a checksum, so a read is either right or fails with
+//! Every page that is read from the database is verified against a checksum, so a read is either correct or fails with
 //! [`StoreError::DamagedStore`]. A [`Scrubber`] verifies the pages that no request reads.
 //!
-//! The store starts no threads: its owner shares it behind a lock of its own and
-//! runs [`FlushJob`]s on a thread of its own. The layout on disk is in `docs/formats.md`.
+//! The store starts no threads. Its owner provides the lock that protects it and the thread that runs [`FlushJob`]s.
+//! The layout on disk is in `docs/formats.md`.
 
 mod backend;
 mod builder;
@@ -58,13 +58,13 @@ pub use self::pinned::PinnedState;
 pub use self::scrub::{ScrubStep, Scrubber};
 use crate::engine::tables::{Change, Changes, StoreError, Table, Tables, Visit};
 
-/// How much memory the database may use for pages it has read, unless told otherwise.
+/// The default size of the database's page cache.
 pub const CACHE_BYTES_DEFAULT: usize = 128 << 20;
 
 /// Settings of a [`Store`].
 #[derive(Debug, Clone, Copy)]
 pub struct StoreOptions {
-    /// Memory for pages of the database, read or about to be written.
+    /// The size of the database's page cache, which holds both read pages and unwritten ones.
     pub cache_bytes: usize,
     /// Verifies every page in use when the store opens, which reads the whole database. Otherwise each page is
     /// verified when it is first read.
@@ -77,7 +77,7 @@ impl Default for StoreOptions {
     }
 }
 
-/// The committed state. See the module for what it promises.
+/// The committed metadata: the last checkpoint in the database, plus later changes in memory.
 #[derive(Debug)]
 pub struct Store {
     database: Arc<Database>,
@@ -87,13 +87,13 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens the store in the folder `dir`, or creates an empty one there if there is none.
+    /// Opens the store in the directory `dir`, or creates an empty one if there is none.
     ///
-    /// The folder exists and belongs to the caller alone (see [`Disk::lock_dir`]). Creating
-    /// survives a crash at any moment: the next call finds the whole store or none.
+    /// The directory must exist and be locked by the caller (see [`Disk::lock_dir`]). Creation is atomic: after a
+    /// crash, the next call finds either a complete store or none.
     ///
     /// # Errors
-    /// If the medium fails, or the file is damaged or of another version.
+    /// If the disk fails, or the database is damaged or has an unknown version.
     pub fn open(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -143,49 +143,48 @@ impl Store {
         Ok(Self { database, snapshot, frozen: None, active })
     }
 
-    /// The file whose copy of the header was damaged when the store opened, if any. The other copy was used.
+    /// Returns the file whose copy of the header was damaged when the store opened, if any. The other copy was used.
     pub fn damaged_header_copy(&self) -> Option<&Path> {
         self.database.damaged_header_copy()
     }
 
-    /// A scrubber at the start of a pass. It needs no lock on the store.
+    /// Returns a scrubber at the start of a pass. It needs no lock on the store.
     pub fn scrubber(&self) -> Scrubber {
         Scrubber::new(Arc::clone(&self.database))
     }
 
-    /// Makes the changes of the commands up to `index` part of the state. A crash loses them:
-    /// whoever calls this has the commands in the journal, or sees to it that nobody is told before
-    /// it has.
+    /// Adds the changes of the commands up to `index` to the in-memory state. A crash loses them, so the caller must
+    /// not reveal them until the commands are durable in the journal.
     ///
     /// # Panics
-    /// If `index` was already applied: applying a command twice would be a broken invariant.
+    /// If `index` was already applied, because no command may be applied twice.
     pub fn commit(&mut self, changes: Changes, index: JournalIndex) {
         self.active.commit(changes, index);
     }
 
-    /// The last command that is part of the state.
+    /// Returns the index of the last command applied to the state.
     pub const fn applied_index(&self) -> JournalIndex {
         self.active.applied()
     }
 
-    /// Reads the state, and tells what that rests on.
+    /// Returns a reader that tracks the newest command that its reads depend on.
     pub const fn reader(&self) -> Reader<'_> {
         Reader { store: self, rests_on: Cell::new(self.snapshot.checkpointed) }
     }
 
-    /// The last command that is in the database and so survives a crash without the journal.
+    /// Returns the index of the last command in the database, which survives a crash without the journal.
     pub const fn checkpointed_index(&self) -> JournalIndex {
         self.snapshot.checkpointed
     }
 
-    /// The checkpoint before [`checkpointed_index`](Self::checkpointed_index). The journal is kept
-    /// from here on: a copy of the database from before the last checkpoint can still be brought up
-    /// to date.
+    /// Returns the index of the checkpoint before [`checkpointed_index`](Self::checkpointed_index). The journal is kept
+    /// from this index on, so that a copy of the database from before the last checkpoint can still be brought up to
+    /// date.
     pub const fn previous_checkpoint_index(&self) -> JournalIndex {
         self.snapshot.previous
     }
 
-    /// What a [`CheckpointPolicy`] decides on.
+    /// Returns the inputs for a [`CheckpointPolicy`] decision.
     pub fn load(&self) -> StoreLoad {
         StoreLoad {
             active_bytes: self.active.bytes(),
@@ -194,11 +193,11 @@ impl Store {
         }
     }
 
-    /// Freezes the active overlay and begins a new one. `None` if there is nothing to write, or the
-    /// flush of an earlier one has not been [installed](Self::install).
+    /// Freezes the active overlay and starts a new one. Returns `None` if there is nothing to write, or if the previous
+    /// flush has not been [installed](Self::install) yet.
     ///
-    /// The job must be run and its result installed: until then nothing else is written. If it
-    /// fails, so has the store, and the process stops.
+    /// The caller must run the job and install its result, because no other checkpoint can start until then. If the job
+    /// fails, the store is unusable and the process must stop.
     #[must_use = "only a job that is run writes anything"]
     pub fn freeze(&mut self) -> Option<FlushJob> {
         if self.frozen.is_some() || self.active.applied() == self.snapshot.checkpointed {
@@ -211,11 +210,11 @@ impl Store {
         Some(FlushJob::new(Arc::clone(&self.database), frozen, previous))
     }
 
-    /// Reads from the new checkpoint from now on. Give the lock back before dropping what this
-    /// returns: freeing a large overlay takes time.
+    /// Switches reads to the new checkpoint. Release the store's lock before dropping the result, because freeing a
+    /// large overlay takes time.
     ///
     /// # Panics
-    /// If `flushed` does not stem from this store's last [`freeze`](Self::freeze).
+    /// If `flushed` does not come from this store's last [`freeze`](Self::freeze).
     #[must_use = "drop it outside the lock"]
     pub fn install(&mut self, flushed: Flushed) -> Retired {
         let frozen = self.frozen.take();
@@ -227,9 +226,10 @@ impl Store {
         Retired::new(flushed.frozen, snapshot)
     }
 
-    /// Discards every change that no checkpoint has, or will have. `cancelled` is a job that was never run.
+    /// Discards all changes that are in neither a finished nor a running checkpoint. `cancelled` is a flush job that
+    /// was never run; its frozen overlay is discarded too.
     ///
-    /// Give the lock back before dropping the result: freeing a large overlay takes time.
+    /// Release the store's lock before dropping the result, because freeing a large overlay takes time.
     #[must_use = "drop it outside the lock"]
     pub(crate) fn roll_back(&mut self, cancelled: Option<FlushJob>) -> impl Sized + use<> {
         if cancelled.is_some() {
@@ -239,14 +239,14 @@ impl Store {
         (cancelled, std::mem::replace(&mut self.active, Overlay::after(kept)))
     }
 
-    /// Writes everything to the database now: at a clean stop, and now and then during a long
+    /// Writes a checkpoint of all changes synchronously. It is used at a clean shutdown, and periodically during a long
     /// replay. `durable` is the last command that is durable in the journal.
     ///
     /// # Errors
-    /// If the medium fails.
+    /// If the disk fails.
     ///
     /// # Panics
-    /// If a flush is running, or the journal is behind.
+    /// If a flush is running, or if `durable` is before the last applied command.
     pub fn checkpoint(&mut self, durable: JournalIndex) -> Result<(), StoreError> {
         assert!(self.frozen.is_none(), "a flush is still running");
         if let Some(job) = self.freeze() {
@@ -276,8 +276,8 @@ impl Tables for Store {
     }
 }
 
-/// Reads the state, and remembers the last command that had a part in what was read. Everything that is read would be
-/// the same without the commands behind that one.
+/// Reads the state, and tracks the newest command that affected any value read. Later commands have no effect on the
+/// results.
 #[derive(Debug)]
 pub struct Reader<'a> {
     store: &'a Store,
@@ -285,7 +285,8 @@ pub struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// The last command that changed anything of what was read; what is in the database counts as its last checkpoint.
+    /// Returns the newest command that the reads so far depend on. Values from the database count as written at the
+    /// last checkpoint.
     pub fn rests_on(&self) -> JournalIndex {
         self.rests_on.get()
     }
@@ -315,7 +316,7 @@ impl Tables for Reader<'_> {
         let Store { active, frozen, snapshot, .. } = self.store;
         let older = frozen.as_deref().map(|frozen| frozen.range(table, from));
         let changes = overlay::Newest::new(active.range(table, from), older);
-        // That includes deletions, and the first change behind the end: one too many does no harm.
+        // This also counts deletions, and the first change past the end of the scan. Overestimating is harmless.
         let mut changes = changes.map(|(key, entry)| (key, self.seen(entry))).peekable();
         let mut broke = false;
         snapshot.scan(table, from, &mut |key, value| {
@@ -324,7 +325,7 @@ impl Tables for Reader<'_> {
             flow
         })?;
         if !broke {
-            // A break here ends the scan just as the end of the changes does.
+            // The scan is over whether or not the visitor breaks here.
             let _ = changes.try_for_each(|(key, change)| change.visit(key, visit));
         }
         Ok(())

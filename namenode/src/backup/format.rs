@@ -1,4 +1,5 @@
-//! The backup file: a header, chunks of records, and an empty chunk as the end. Numbers are little-endian.
+//! The backup file format: a header, chunks of records, and an empty chunk that marks the end. Numbers are
+//! little-endian.
 //!
 //! | part | fields |
 //! |---|---|
@@ -7,7 +8,8 @@
 //! | record in a payload | table u8, key length u32, value length u32, key, value |
 //!
 //! Each checksum is the first 16 bytes of the BLAKE3 hash of the whole file before it. So it covers the position of a
-//! chunk as well as its bytes, and a file cut between two chunks lacks its end. Records are in order of table and key.
+//! chunk as well as its bytes. A file truncated between two chunks lacks the end marker. Records are sorted by table
+//! and key.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! The address under which a namenode is a member.
+//! Determines the address at which the other members reach this namenode.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -32,7 +32,8 @@ pub(crate) fn is_loopback(address: &str) -> bool {
     host_of(address) == Some("localhost") || ip_of(address).is_some_and(|ip| ip.is_loopback())
 }
 
-/// The address that the settings determine. There is none if the namenode listens on all interfaces.
+/// Returns the member address that follows from the settings, or `None` if the namenode listens on all interfaces
+/// without `advertise`.
 pub(crate) fn configured(config: &NamenodeConfig, local: &str) -> Option<String> {
     if config.advertise.is_some() || !is_connectable(local) {
         return config.advertise.clone();
@@ -49,7 +50,7 @@ pub(crate) async fn towards(net: &dyn Net, peer: &str, local: &str) -> Option<St
     Some(SocketAddr::new(ip, port_of(local)?).to_string())
 }
 
-/// Whether a namenode with these settings can be the member that was `recorded`.
+/// Whether these settings are consistent with the member address `recorded` in the directory.
 pub(crate) fn fits(config: &NamenodeConfig, local: &str, recorded: &str) -> bool {
     match configured(config, local) {
         Some(address) => address == recorded || (config.advertise.is_none() && local == recorded),

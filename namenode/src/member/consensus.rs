@@ -1,4 +1,4 @@
-//! The Raft library over a member's [`Log`]. It has no clock and no network: the runner supplies ticks and messages.
+//! Runs the Raft library on a member's [`Log`]. It has no clock and no network: the runner supplies ticks and messages.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -25,27 +25,27 @@ use crate::driver::StartError;
 pub(super) const ELECTION_TICKS: u32 = 24;
 /// Ticks between two heartbeats.
 pub(super) const HEARTBEAT_TICKS: u32 = 4;
-/// The size at which an append message ends, and how many may be unacknowledged for one follower.
+/// The size limit of an append message, and the maximum number of unacknowledged appends per follower.
 const APPEND_BYTES: u64 = 256 << 10;
 const APPENDS_IN_FLIGHT: usize = 64;
-/// While this much is not durable or not committed, no entries are accepted, so the journal's queue never blocks.
+/// No entries are accepted while this many bytes are not durable or not committed, so the journal's queue never blocks.
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
-/// What a received message shows about this member.
+/// A problem with this member's log that a received message reveals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Finding {
-    /// The leader no longer has the entries that it lacks.
+    /// This member needs entries that the leader no longer has.
     NeedsSnapshot,
-    /// It had acknowledged entries that its log does not have.
+    /// This member acknowledged entries that are missing from its log.
     LostEntries,
 }
 
 /// The results of [`Consensus::advance`].
 #[derive(Debug, Default)]
 pub(super) struct Output {
-    /// With their receivers, in order.
+    /// The messages to send, in order, each with its receiver's id.
     pub(super) messages: Vec<(u64, RaftMessage)>,
-    /// The term and number of the last confirmed round.
+    /// The term and number of the last heartbeat round that a quorum confirmed.
     pub(super) round: Option<(u64, u64)>,
 }
 
@@ -54,7 +54,7 @@ struct Storage {
     membership: Membership,
     /// Followers that lack entries which the log no longer has.
     behind: RefCell<BTreeSet<u64>>,
-    /// The library would panic on a read error, so the error waits here.
+    /// A deferred log read error. It is not passed to the Raft library, which would panic.
     failure: RefCell<Option<StartError>>,
 }
 
@@ -69,18 +69,18 @@ struct Pending {
 pub(super) struct Consensus {
     node: RawNode<Storage>,
     pending: VecDeque<Pending>,
-    /// Of entries that were accepted and are not durable.
+    /// The size of the entries that were accepted but are not durable yet.
     unwritten_bytes: usize,
-    /// The part of that which the journal does not have yet.
+    /// The part of `unwritten_bytes` that has not been passed to the journal yet.
     accepted_bytes: usize,
-    /// The records with the newest vote, and with the commit of the newest membership.
+    /// The journal records that hold the newest vote, and the commit of the newest membership.
     vote_record: JournalIndex,
     membership_record: JournalIndex,
     election_ticks: usize,
 }
 
 impl Consensus {
-    /// `membership` must be the last one up to the log's commit index.
+    /// Creates the Raft state of member `id`. `membership` must be the last one up to the log's commit index.
     pub(super) fn new(id: u64, log: Log, membership: Membership) -> Result<Self, StartError> {
         let config = raft::Config {
             id,
@@ -93,7 +93,7 @@ impl Consensus {
             pre_vote: true,
             // Followers learn the commit index with the next append or heartbeat.
             skip_bcast_commit: true,
-            // Never reached, but without a limit the library does not count.
+            // This limit is never reached, but without one the library does not track the uncommitted size.
             max_uncommitted_size: 1 << 40,
             ..raft::Config::default()
         };
@@ -176,7 +176,7 @@ impl Consensus {
         !self.node.raft.has_pending_conf() && self.log().durable_record() >= self.membership_record
     }
 
-    /// Advances time. A member that `is_behind` in applying entries lets the others campaign first.
+    /// Advances Raft's clock by one tick. A member that `is_behind` in applying entries lets the others campaign first.
     pub(super) fn tick(&mut self, random: &dyn Random, is_behind: bool) {
         // The library requires a durable log before a campaign.
         if !self.is_leader() && self.persisted() < self.last_index() {
@@ -186,7 +186,7 @@ impl Consensus {
         if self.node.raft.election_elapsed == 0 {
             self.election_ticks = ticks + random.below(ticks as u64) as usize;
         }
-        // In place of the library's own random number, which a simulation could not replay.
+        // Override the library's random timeout, which a simulation could not reproduce.
         let timeout =
             if is_behind { self.election_ticks.max(2 * ticks - 4) } else { self.election_ticks };
         self.node.raft.set_randomized_election_timeout(timeout);
@@ -200,7 +200,7 @@ impl Consensus {
             return Some(Finding::LostEntries);
         }
         if !message.entries.is_empty() && self.unwritten_bytes >= BACKLOG_BYTES_MAX {
-            return None; // The leader sends them again.
+            return None; // The leader will resend the entries.
         }
         self.accept(message.entries.iter().map(entry_bytes).sum());
         match raft_message(from, self.node.raft.id, message).map(|message| self.node.step(message))
@@ -246,7 +246,7 @@ impl Consensus {
         self.node.read_index([self.term().to_le_bytes(), round.to_le_bytes()].concat());
     }
 
-    /// Tells a follower to campaign as soon as it has the whole log. It can be repeated.
+    /// Tells the follower `to` to campaign as soon as it has the whole log. Calling it again restarts the transfer.
     pub(super) fn transfer(&mut self, to: u64) {
         self.node.raft.abort_leader_transfer();
         self.node.transfer_leader(to);
@@ -256,7 +256,8 @@ impl Consensus {
         self.node.raft.abort_leader_transfer();
     }
 
-    /// Starts to store new entries and votes, applies committed memberships, and returns what may now be sent.
+    /// Starts writing new entries and votes, applies committed memberships, and returns the messages that may now be
+    /// sent.
     pub(super) fn advance(&mut self) -> Result<Output, StartError> {
         let mut output = Output::default();
         loop {
@@ -292,7 +293,8 @@ impl Consensus {
         let mut held = ready.take_persisted_messages();
         let mut immediate = ready.take_messages();
         if is_vote_durable {
-            // It promises nothing about entries, so reads and the quorum check need not wait for the disk.
+            // A heartbeat response promises nothing about entries, so reads and the quorum check need not wait for the
+            // disk.
             immediate
                 .extend(held.extract_if(.., |it| it.msg_type == MessageType::MsgHeartbeatResponse));
         } else {
@@ -318,7 +320,7 @@ impl Consensus {
         Ok(())
     }
 
-    /// Keeps `messages` until everything so far is durable. A stalled disk must not make this queue grow.
+    /// Holds `messages` until all records so far are durable. A stalled disk must not make this queue grow.
     fn hold(&mut self, ready: u64, mut messages: Vec<Message>) {
         let (record, bytes) = (self.log().last_record(), std::mem::take(&mut self.accepted_bytes));
         match self.pending.back_mut().filter(|last| last.record == record) {
@@ -339,13 +341,14 @@ impl Consensus {
             })?;
         }
         self.node.mut_store().membership = next;
-        // Otherwise a restart could wait for the votes of members that are gone.
+        // Persist the commit index, or after a restart this member could wait for the votes of removed members.
         self.log_mut().append(state, Vec::new())?;
         self.membership_record = self.log().last_record();
         Ok(())
     }
 
-    /// Probes each follower that is behind the log at the oldest entry. It either has that entry or gets a snapshot.
+    /// Probes each follower that is behind the start of the log with the oldest entry. The follower either has that
+    /// entry or must download a snapshot.
     fn point_to_log_start(&mut self, output: &mut Output) {
         let (base, term, commit) = (self.log().index().base(), self.term(), self.committed());
         let is_leader = self.is_leader();

@@ -1,4 +1,4 @@
-//! The steps that change a member's directory while it is not running. They block, and each survives a crash.
+//! Operations on the directory of a stopped member. They block, and each is crash-safe.
 
 #[cfg(test)]
 mod crash_test;
@@ -28,11 +28,11 @@ use crate::store::{self, Store, StoreOptions};
 /// The directory in which a snapshot is downloaded and built.
 pub(super) const SNAPSHOT_DIR: &str = "snapshot";
 
-/// A member's files, with every entry applied that is known to be committed.
+/// A member's open store and log, with all entries known to be committed applied to the store.
 pub(super) struct Opened {
     pub(super) store: Store,
     pub(super) log: StoredLog,
-    /// The entries that the store does not have.
+    /// The log entries that are not applied to the store.
     pub(super) tail: Vec<LogEntry>,
     pub(super) membership: Membership,
 }
@@ -57,7 +57,7 @@ pub(super) fn recreate(disk: &dyn Disk, dir: &Path, name: &str) -> Result<(), St
     create_dir_durably(disk, &path).map_err(StartError::io("creating", &path))
 }
 
-/// Removes what an interrupted conversion or recovery left in a lone namenode's directory.
+/// Removes the files that an interrupted conversion or recovery left in a lone namenode's directory.
 pub(crate) fn remove_leftovers(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
     [LOG_DIR, SNAPSHOT_DIR].into_iter().try_for_each(|name| remove_tree(disk, dir, name))
 }
@@ -77,7 +77,8 @@ pub(super) fn open_store(
     Ok(Store::open(disk, &path, StoreOptions { cache_bytes, ..StoreOptions::default() })?)
 }
 
-/// Makes a lone namenode that was stopped cleanly the only member of a new group. Replacing `VERSION` commits this.
+/// Converts a cleanly stopped lone namenode into the only member of a new group. Replacing `VERSION` commits the
+/// conversion.
 pub(crate) fn convert(
     seams: &Seams,
     options: &DriverOptions,

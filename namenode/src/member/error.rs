@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use doldam_proto::FsError;
 use doldam_proto::id::ClusterId;
 
-/// See the module. Each message includes the next step.
+/// Why a namenode cannot join its group, or cannot stay in it. Each message includes the operator's next step.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "each variant has its message")]

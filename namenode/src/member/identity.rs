@@ -1,4 +1,4 @@
-//! A member's `VERSION` file, format 3: who it is, and whether its other files are complete.
+//! A member's `VERSION` file (format 3), which records its identity and whether its other files are complete.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use crate::driver::identity::{
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
-    /// It has never run under this id. Its other files are worthless.
+    /// The member has never run under this id, so its other files must not be used.
     Joining,
-    /// A complete snapshot is replacing its store.
+    /// A downloaded snapshot is replacing the member's store.
     Installing,
     Member,
-    /// It is becoming a lone namenode. Its store may have uncommitted entries.
+    /// The member is being converted to a lone namenode. Its store may have uncommitted entries.
     Recovering,
 }
 
@@ -32,7 +32,7 @@ const STATES: [(State, &str); 4] = [
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MemberIdentity {
     pub(crate) cluster: ClusterId,
-    /// All zeros until the first join is accepted.
+    /// The group's id; all zeros until the first join is accepted.
     pub(crate) group: GroupId,
     pub(crate) id: u64,
     pub(crate) address: String,
@@ -73,7 +73,7 @@ impl MemberIdentity {
     }
 }
 
-/// The identity of the member whose directory is `dir`. `None` if it is a lone namenode's, or has no `VERSION`.
+/// Reads the identity of the member in `dir`. Returns `None` if `dir` is a lone namenode's or has no `VERSION`.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<MemberIdentity>, StartError> {
     let unusable = |source| StartError::Identity { dir: dir.to_owned(), source };
     let found = identity::read(disk, dir).map_err(unusable)?;
@@ -85,7 +85,7 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<MemberIdentity>
     parsed.map(Some).ok_or_else(|| unusable(IdentityError::Damaged { what }))
 }
 
-/// The identity of a member whose store and log are complete.
+/// Reads a member's identity, and fails unless its store and log are complete.
 pub(crate) fn complete(disk: &Arc<dyn Disk>, dir: &Path) -> Result<MemberIdentity, StartError> {
     let found = read(disk.as_ref(), dir)?;
     let found = found.ok_or_else(|| StartError::NotAMember { dir: dir.to_owned() })?;

@@ -37,7 +37,7 @@ pub(super) fn leader_in(view: &GroupView) -> Option<&wire::Member> {
     view.members.iter().find(|member| member.role() == MemberRole::Leader)
 }
 
-/// The attempts to reach a leader, until the timeout.
+/// A search for the leader, which retries until its deadline.
 pub(super) struct Search<'a> {
     server: &'a Server,
     deadline: Uptime,
@@ -67,7 +67,8 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Returns the cluster and the address of its leader. A namenode of another cluster than `known`'s is not used.
+    /// Returns the cluster id and the leader's address. If `known` is set, namenodes of other clusters are not
+    /// accepted.
     pub(super) async fn leader(
         &mut self,
         known: Option<&MemberIdentity>,
@@ -82,7 +83,7 @@ impl<'a> Search<'a> {
                 match self.ask(&address, known).await {
                     Ok(Some(found)) => return Ok(found),
                     Ok(None) => {}
-                    // A former member may yet be contacted by its group.
+                    // Fail early only for a new namenode: a former member may still be contacted by its group.
                     Err(error)
                         if is_only && known.is_none_or(|it| it.group == GroupId([0; 16])) =>
                     {
@@ -142,7 +143,8 @@ impl<'a> Search<'a> {
         )))
     }
 
-    /// Becomes a learner, in place of the member `replaces` unless that is 0. Returns the group and its leader.
+    /// Joins the group as a learner, replacing the member `replaces` unless that is 0. Returns the group and its
+    /// leader.
     pub(super) async fn join(
         &mut self,
         identity: &MemberIdentity,

@@ -82,7 +82,7 @@ fn check_address(server: &Server, identity: MemberIdentity) -> Result<MemberIden
     Err(GroupError::AddressChanged { dir: config.dir.clone(), recorded: identity.address, now })
 }
 
-/// Waits for something on the network, unless the server stops.
+/// Awaits the network operation `wait`, unless the server stops first.
 async fn unless_stopped<T>(
     server: &Server,
     wait: impl Future<Output = Result<T, GroupError>>,
@@ -96,7 +96,7 @@ async fn write(server: &Server, identity: &MemberIdentity) -> Result<(), StartEr
     blocking(move || identity.write(disk.as_ref(), &dir)).await
 }
 
-/// Chooses an id, and stores it before any leader learns of it.
+/// Chooses a new member id, and stores it before any leader learns of it.
 async fn new_identity(server: &Server) -> Result<MemberIdentity, NamenodeError> {
     let Server { config, seams, local_addr, .. } = server;
     let configured = address::configured(config, local_addr);
@@ -118,12 +118,12 @@ async fn new_identity(server: &Server) -> Result<MemberIdentity, NamenodeError> 
     Ok(identity)
 }
 
-/// Becomes a learner, and gets the first snapshot.
+/// Joins the group as a learner, and downloads the first snapshot.
 async fn join(server: &Server, identity: &mut MemberIdentity) -> Result<(), NamenodeError> {
     let (disk, dir) = (Arc::clone(&server.seams.disk), server.config.dir.clone());
     let joined = unless_stopped(server, Box::pin(Search::new(server).join(identity, 0))).await;
     if matches!(joined, Err(GroupError::Refused(_))) && identity.group == GroupId([0; 16]) {
-        // It was never admitted, so the directory becomes empty again.
+        // This namenode was never admitted, so leave its directory empty again.
         let path = dir.join(FILE_NAME);
         let remove = move || {
             disk.remove_file(&path)
@@ -167,8 +167,8 @@ async fn install(server: &Server, identity: &mut MemberIdentity) -> Result<(), N
     Ok(())
 }
 
-/// Joins again under a new id. A member that lost data must not vote under its old one: it may have forgotten a vote
-/// or an acknowledged entry. Its files stay until a quorum without it has committed the change.
+/// Rejoins the group under a new id. A member that lost data must not vote under its old id, because it may have
+/// forgotten a vote or an acknowledged entry. Its files are kept until a quorum without it has committed the change.
 async fn rebuild(
     server: &Server,
     identity: &mut MemberIdentity,
@@ -189,7 +189,7 @@ async fn rebuild(
     Ok(())
 }
 
-/// Opens the directory and runs until the server stops, or the directory has to change.
+/// Opens the directory and runs the member until the server stops or the directory's files must be replaced.
 async fn participate(server: &Server, identity: &mut MemberIdentity) -> Result<(), NamenodeError> {
     let (disk, options) = (Arc::clone(&server.seams.disk), server.options.clone());
     let open = move || directory::open(&disk, &options, &identity::complete(&disk, &options.dir)?);
@@ -207,7 +207,7 @@ async fn participate(server: &Server, identity: &mut MemberIdentity) -> Result<(
         }
         Ending::Install => install(server, identity).await?,
         Ending::Damaged(damage) => match rebuild(server, identity, &damage).await {
-            // The group may need this member's vote, and the damage may be in records that it does not read.
+            // Keep running: the group may need this member's vote, and the damaged records may never be read.
             Err(NamenodeError::Group(cause)) => {
                 warn!(cause = with_causes(&cause), "cannot rebuild this member now");
                 server.tasks.stopping().run_until_cancelled(sleep(RETRY_PAUSE)).await;
@@ -244,7 +244,8 @@ async fn serve(
             ending = &mut ended => break ending,
             () = stopping.cancelled(), if !member.stopping.is_cancelled() => {
                 if server.tasks.first_failure().is_none() {
-                    // A follower is refused at once. If it fails, the others elect a leader.
+                    // Try to hand over the leadership. On a follower this fails immediately; after any other failure
+                    // the others elect a leader.
                     _ = timeout(4 * server.config.election_timeout.0, member.hand_over(None)).await;
                 }
                 tasks.stop();
@@ -254,7 +255,7 @@ async fn serve(
                 services = tasks.child();
                 let driver = leading.borrow_and_update().clone();
                 if let Some(driver) = driver {
-                    // It fails only if the term has ended, or the store has failed and stopped the runner.
+                    // This fails only if the term has ended, or the store has failed and stopped the runner.
                     _ = Box::pin(server.serve(driver, &services)).await;
                 }
             }
@@ -264,7 +265,7 @@ async fn serve(
     Ok(ending.unwrap_or(Ok(Ending::Stopped))?)
 }
 
-/// A member ignores `join`, but an address of another cluster there is probably a mistake.
+/// Warns if `join` names a namenode of another cluster. A member ignores that setting, but it is probably a mistake.
 fn warn_of_foreign_join(server: &Server, identity: &MemberIdentity, tasks: &BackgroundTasks) {
     let (seams, addresses, cluster) =
         (server.seams.clone(), server.config.join.clone(), identity.cluster);

@@ -32,19 +32,19 @@ pub(super) fn client(
     Ok(PeerServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
 }
 
-/// What all links of a member share.
+/// The resources that all of a member's links share.
 #[derive(Clone)]
 pub(super) struct Linker {
     pub(super) member: Arc<Member>,
     pub(super) net: Arc<dyn Net>,
     pub(super) tasks: BackgroundTasks,
-    /// The runner's thread has no runtime of its own.
+    /// The runtime for the links' tasks, because the runner's thread has none of its own.
     pub(super) runtime: tokio::runtime::Handle,
     /// The time without an acknowledgement after which a new connection is made.
     pub(super) timeout: Duration,
 }
 
-/// Dropping it closes the stream.
+/// The outgoing stream to one peer. Dropping the link closes the stream.
 pub(super) struct Link {
     outgoing: Arc<Mutex<Outgoing>>,
     _stop: DropGuard,
@@ -52,7 +52,7 @@ pub(super) struct Link {
 
 struct Outgoing {
     stream: Option<mpsc::Sender<PeerBatch>>,
-    /// The newest one, with which the next stream begins.
+    /// This member's newest status, which is the first message of the next stream.
     status: PeerStatus,
 }
 
@@ -87,7 +87,7 @@ impl Linker {
         let silent = |_elapsed| Status::deadline_exceeded("the peer does not respond");
         let (sender, mut batches) = mpsc::channel(BATCHES_WAITING_MAX);
         let status = Some(outgoing.lock().status.clone());
-        _ = sender.try_send(PeerBatch { status, ..PeerBatch::default() }); // The channel is empty.
+        _ = sender.try_send(PeerBatch { status, ..PeerBatch::default() }); // Cannot fail: the channel is empty.
         let batches = futures::stream::poll_fn(move |context| batches.poll_recv(context));
         let mut client = client(&self.net, address, self.timeout / 2)?;
         let mut acks =

@@ -27,7 +27,7 @@ use crate::journal::{
 
 /// The directory of the log's segments.
 pub(super) const LOG_DIR: &str = "raft";
-/// An upper bound of what an entry takes besides its data, in a record or in memory.
+/// An upper bound on an entry's size apart from its data, in a record or in memory.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 pub(super) fn entry_bytes(entry: &LogEntry) -> usize {
@@ -38,7 +38,7 @@ pub(super) fn damaged(what: impl Into<String>) -> StartError {
     StartError::DamagedLog { what: what.into() }
 }
 
-/// What Raft requires a member to remember.
+/// The state that Raft requires a member to persist: term, vote and commit index.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct HardState {
     pub(super) term: u64,
@@ -48,7 +48,7 @@ pub(super) struct HardState {
 
 impl HardState {
     pub(super) fn record(self, number: JournalIndex, content: Option<Content>) -> Record {
-        // A crash may keep this record and lose the rest of its batch.
+        // Cap the commit index at this entry, because a crash may keep this record and lose the rest of its batch.
         let commit = match &content {
             Some(Content::Entry(entry)) => self.commit.min(entry.index),
             Some(Content::Reset(_)) | None => self.commit,
@@ -58,7 +58,7 @@ impl HardState {
     }
 }
 
-/// A log that is not being written.
+/// A Raft log on disk that is not open for writing.
 pub(super) struct StoredLog {
     pub(super) index: LogIndex,
     pub(super) state: HardState,
@@ -67,7 +67,7 @@ pub(super) struct StoredLog {
 }
 
 impl StoredLog {
-    /// Reads and verifies the whole log of the member directory `dir`. If `repairs`, it also removes a torn end.
+    /// Reads and verifies the whole log of the member directory `dir`. With `repairs`, also truncates a torn tail.
     pub(super) fn scan(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -96,7 +96,7 @@ impl StoredLog {
         Ok(Self { index, state, end, reader: JournalReader::new(Arc::clone(disk), dir) })
     }
 
-    /// See [`Log::entries`].
+    /// Reads the first entries of `range`, like [`Log::entries`].
     pub(super) fn entries(
         &mut self,
         range: Range<u64>,
@@ -105,7 +105,7 @@ impl StoredLog {
         read(&self.index, &mut self.reader, self.end.segments(), range, bytes_max)
     }
 
-    /// Durably discards all entries, so that the log continues after `base` with the `committed` entry, if any.
+    /// Durably discards all entries. The log then continues after `base`, starting with the entry `committed` if given.
     pub(super) fn reset(
         self,
         base: LogPosition,
@@ -124,7 +124,7 @@ impl StoredLog {
     }
 }
 
-/// The index after one more record.
+/// Returns the log index updated with the journal record `record`.
 fn follow(
     index: Option<LogIndex>,
     content: Option<Content>,
@@ -143,7 +143,7 @@ fn follow(
         Some(index) if position.index > index.base().index => {
             Err(damaged(format!("entry {} follows entry {}", position.index, index.last().index)))
         }
-        // The entries before it were in removed segments, so it becomes the base.
+        // The preceding entries were in removed segments, so this entry becomes the base.
         Some(_) | None => Ok(Some(LogIndex::after(position))),
     }
 }
@@ -185,7 +185,7 @@ pub(super) struct Log {
     cache_bytes: usize,
     cache_bytes_max: usize,
     journal: Arc<JournalWriter>,
-    /// Earlier records are removed, or about to be.
+    /// The oldest journal record still needed. Earlier records are removed, or about to be.
     first_record: JournalIndex,
     /// The last record that was handed to the journal.
     last_record: JournalIndex,
@@ -195,7 +195,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// `tail` must hold every entry after `state.commit`.
+    /// Creates the running log. `tail` must hold every entry after `state.commit`.
     pub(super) fn new(
         (index, state, reader): (LogIndex, HardState, JournalReader),
         tail: Vec<LogEntry>,
@@ -237,7 +237,7 @@ impl Log {
         self.journal.durable_index()
     }
 
-    /// Starts to store `state` and `entries`, which replace all entries from their first index on.
+    /// Starts writing `state` and `entries`. The entries replace all existing ones from their first index on.
     pub(super) fn append(
         &mut self,
         state: HardState,
@@ -264,7 +264,7 @@ impl Log {
         self.journal.append(records, Box::new(move |_written| wakeup.wake()))
     }
 
-    /// The first entries of `range`: at least one, and no more once they reach `bytes_max`. May read the disk.
+    /// Returns the first entries of `range`: at least one, and no more once they reach `bytes_max`. May read the disk.
     pub(super) fn entries(
         &self,
         range: Range<u64>,
@@ -297,9 +297,9 @@ impl Log {
         }
     }
 
-    /// Forgets old entries, and returns the record before which the journal's segments can be removed, if any can.
+    /// Discards old entries, and returns the record before which journal segments can be removed, if there are any.
     ///
-    /// The entry `checkpoint` always stays. Older entries from `needed` on stay if they fit in `segments_max`.
+    /// The entry `checkpoint` is always kept. Older entries from `needed` on are kept if they fit in `segments_max`.
     pub(super) fn compact(
         &mut self,
         checkpoint: u64,

@@ -42,7 +42,7 @@ impl LogIndex {
         index > self.base.index && index - 1 <= self.last
     }
 
-    /// Adds an entry, in place of all entries from its index on.
+    /// Adds an entry, which replaces all existing entries from its index on.
     pub(super) fn push(&mut self, LogPosition { index, term }: LogPosition, record: JournalIndex) {
         assert!(self.accepts(index), "entry {index} does not fit a log that ends at {}", self.last);
         while self.runs.pop_if(|run| run.first >= index).is_some() {}
@@ -54,7 +54,7 @@ impl LogIndex {
         self.last = index;
     }
 
-    /// The run with entry `index`, and its last entry.
+    /// Returns the run that contains entry `index`, and the index of that run's last entry.
     fn run_of(&self, index: u64) -> Option<(Run, u64)> {
         if index <= self.base.index || index > self.last {
             return None;
@@ -71,7 +71,7 @@ impl LogIndex {
         self.run_of(index).map(|(run, _)| run.term)
     }
 
-    /// The record of entry `index`, and the last entry that follows it in consecutive records.
+    /// Returns the journal record of entry `index`, and the last entry that follows it in consecutive records.
     pub(super) fn locate(&self, index: u64) -> Option<(JournalIndex, u64)> {
         self.run_of(index).map(|(run, last)| (JournalIndex(run.record + (index - run.first)), last))
     }
@@ -103,7 +103,7 @@ mod tests {
             for (kind, amount) in steps {
                 record += 1;
                 match kind {
-                    0 => {} // A vote takes a record.
+                    0 => {} // A vote uses a record but adds no entry.
                     1 if amount < model.len() => {
                         let (first_kept, _, its_record) = model[amount];
                         index.forget_before(JournalIndex(its_record));

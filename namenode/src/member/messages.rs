@@ -9,7 +9,7 @@ use raft::eraftpb::{
 
 use crate::engine::membership::member;
 
-/// Everything that members may send each other. Proposals and reads are never forwarded.
+/// The message kinds that members may exchange. Proposals and reads are never forwarded.
 const KINDS: [(Kind, MessageType); 10] = [
     (Kind::Append, MessageType::MsgAppend),
     (Kind::LogStart, MessageType::MsgAppend),
@@ -25,7 +25,8 @@ const KINDS: [(Kind, MessageType); 10] = [
 /// Larger terms and indexes are invalid, so that the library's arithmetic cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
-/// The library inspects the data of a membership entry, so ours travels in the context.
+/// Converts an entry for the Raft library. The library parses a membership entry's data, so our encoding of the
+/// membership goes in the entry's context.
 pub(super) fn raft_entry(entry: LogEntry) -> Entry {
     let position = Entry { index: entry.index, term: entry.term, ..Entry::default() };
     if entry.kind() == log_entry::Kind::Membership {
@@ -48,7 +49,7 @@ pub(super) fn log_entry(entry: Entry) -> LogEntry {
     LogEntry { index: entry.index, term: entry.term, kind: kind.into(), data }
 }
 
-/// `None` if the message is malformed.
+/// Converts a received message for the Raft library. Returns `None` if it is malformed.
 pub(super) fn raft_message(from: u64, to: u64, message: RaftMessage) -> Option<Message> {
     let (_, msg_type) = KINDS.into_iter().find(|(kind, _)| *kind == message.kind())?;
     let RaftMessage {
@@ -93,7 +94,8 @@ pub(super) fn raft_message(from: u64, to: u64, message: RaftMessage) -> Option<M
     })
 }
 
-/// The receiver and the message; `None` for one that must not leave.
+/// Converts a message from the Raft library into its receiver's id and wire form. Returns `None` for a kind that must
+/// not be sent.
 pub(super) fn wire_message(message: Message) -> Option<(u64, RaftMessage)> {
     let (kind, _) = KINDS.into_iter().find(|(_, known)| *known == message.msg_type)?;
     let Message {
@@ -136,7 +138,7 @@ pub(super) fn conf_state(membership: &Membership) -> ConfState {
     }
 }
 
-/// The steps from one membership to the next. Without a difference there is one step that does nothing.
+/// Returns the Raft configuration changes from one membership to the next. If they are equal, returns one no-op change.
 pub(super) fn conf_changes(from: &Membership, to: &Membership) -> Vec<ConfChangeV2> {
     let removed = from.members.iter().filter(|old| member(to, old.id).is_none());
     let changed = to

@@ -1,11 +1,11 @@
-//! The metrics of a namenode's place in its group.
+//! Metrics of a namenode's role and progress in its group.
 
 use doldam_proto::wire::{GroupView, MemberRole};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Clones share their values.
+/// The group metrics of one namenode. Clones share their values.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct GroupMetrics {
     is_leader: Gauge,

@@ -1,4 +1,4 @@
-//! What a member knows about the other members, and its links to them.
+//! A member's view of the other members, and its links to them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,19 +12,19 @@ use super::link::{Link, Linker};
 use super::log::entry_bytes;
 use crate::engine::membership::member;
 
-/// The size of the entries at which a batch ends.
+/// A batch of messages ends when its entries reach this total size.
 const BATCH_BYTES: usize = 1 << 20;
 
 pub(super) struct Peer {
     pub(super) address: String,
-    /// The last one that it sent.
+    /// The last status that the peer sent.
     pub(super) status: PeerStatus,
-    /// When anything last arrived from it, or when it became known.
+    /// When the last message from the peer arrived, or when the peer became known.
     pub(super) heard_at: Uptime,
     pub(super) was_heard: bool,
-    /// When it last responded to this member as its leader, which shows that both directions work.
+    /// When the peer last responded to this member as its leader, which shows that both directions work.
     pub(super) responded_at: Option<Uptime>,
-    /// The incarnation and sequence of its last batch.
+    /// The incarnation and sequence number of the peer's last batch.
     last_batch: (u64, u64),
     link: Link,
 }
@@ -55,7 +55,7 @@ impl Peers {
         self.get(id).and_then(|peer| peer.responded_at).is_some_and(|at| at >= since)
     }
 
-    /// Keeps links to the members, and to peers that know a newer membership.
+    /// Updates the links for `membership`: keeps those to its members, and to peers that know a newer membership.
     pub(super) fn follow(&mut self, membership: &Membership, now: Uptime) {
         self.status.membership_version = membership.version;
         self.known.retain(|id, peer| {
@@ -85,7 +85,7 @@ impl Peers {
         self.known.insert(id, peer);
     }
 
-    /// Notes a batch, and returns its messages unless a later batch has overtaken it on another connection.
+    /// Records a received batch and returns its messages, unless a later batch has overtaken it on another connection.
     pub(super) fn receive(
         &mut self,
         from: u64,

@@ -2,27 +2,27 @@
 
 use crate::store::Store;
 
-/// Something that a member did.
+/// An action of a member that the simulator can observe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields are Raft's terms")]
 pub enum Event {
-    /// It read this term and vote from its log.
+    /// The member read this term and vote from its log.
     Opened { member: u64, term: u64, vote: u64 },
-    /// It sent a vote, or a request for votes.
+    /// The member sent a vote, or a request for votes.
     Voted { member: u64, term: u64, candidate: u64 },
-    /// It began to serve as the leader.
+    /// The member began to serve as the leader.
     Serves { member: u64, term: u64 },
-    /// It applied an entry, which a leader does before the commit. `tables` is a digest of the resulting state.
+    /// The member applied an entry; a leader does so before the commit. `tables` is a digest of the resulting state.
     Applied { member: u64, index: u64, term: u64, tables: Option<[u8; 32]> },
-    /// Its commit index advanced to this entry.
+    /// The member's commit index advanced to this entry.
     Committed { member: u64, index: u64, term: u64 },
-    /// It started to write a checkpoint.
+    /// The member started to write a checkpoint.
     Checkpointed { member: u64, index: u64, term: u64 },
-    /// It discarded uncommitted changes.
+    /// The member discarded uncommitted changes.
     RolledBack { member: u64 },
-    /// It installed a snapshot.
+    /// The member installed a snapshot.
     Installed { member: u64, index: u64 },
-    /// It was admitted under a new id, after losing data.
+    /// The member was admitted under a new id, after losing data.
     Rebuilt { member: u64 },
 }
 
@@ -48,7 +48,7 @@ mod simulated {
 
     type Observer = Option<Rc<dyn Fn(Event)>>;
 
-    /// Every entry whose index is a multiple of this has a digest.
+    /// A digest of the state is computed for entries whose index is a multiple of this.
     const DIGEST_EVERY: u64 = 16;
 
     thread_local! {
@@ -66,7 +66,7 @@ mod simulated {
         }
     }
 
-    /// Reports the last entry in `store`.
+    /// Reports that the last entry in `store` was applied.
     pub(in crate::member) fn applied(member: u64, term: u64, store: &Store) {
         let index = store.applied_index().0;
         let tables = || index.is_multiple_of(DIGEST_EVERY).then(|| digest(store)).flatten();

@@ -21,7 +21,7 @@ use crate::engine::records::meta;
 use crate::journal;
 use crate::store::Store;
 
-/// Marks a state from a group that has not been served since its recovery or restore.
+/// The marker file of a state that was recovered or restored from a group, and has not been served since.
 pub(crate) const RECOVERED_FILE: &str = "RECOVERED";
 
 /// How far a member's log reaches. The most advanced member has the highest `last_term`, then `last_index`.
@@ -30,11 +30,11 @@ pub(crate) const RECOVERED_FILE: &str = "RECOVERED";
 pub struct MemberPosition {
     /// The member's address.
     pub address: String,
-    /// The term of its last entry.
+    /// The term of the member's last log entry.
     pub last_term: u64,
-    /// The index of its last entry.
+    /// The index of the member's last log entry.
     pub last_index: u64,
-    /// The last entry that it knew to be committed.
+    /// The index of the last entry that the member knew to be committed.
     pub commit_index: u64,
 }
 
@@ -66,9 +66,10 @@ pub(crate) fn inspect(
     Ok(MemberPosition { address, last_term: last.term, last_index: last.index, commit_index })
 }
 
-/// Makes the member directory `dir` a lone namenode's, with every entry of its log. Blocks until that is durable.
+/// Converts the member directory `dir` into a lone namenode's, applying every entry of its log. Blocks until the result
+/// is durable.
 ///
-/// Changes that only other members stored are lost. If this is interrupted, call it again.
+/// Changes that only other members stored are lost. If the conversion is interrupted, call this function again.
 ///
 /// # Errors
 /// If the directory is not a member's, is in use or is damaged, or the disk fails.
@@ -82,7 +83,7 @@ pub(super) fn recover_with(
 ) -> Result<Recovered, StartError> {
     let dir = options.dir.as_path();
     let not_a_member = || StartError::NotAMember { dir: dir.to_owned() };
-    // Before the lock, which would create a file in any directory.
+    // Check before locking, because locking would create a file even in an unrelated directory.
     identity::read(disk.as_ref(), dir)?.ok_or_else(not_a_member)?;
     let _lock = lock_dir(disk.as_ref(), dir)?;
     let identity = identity::read(disk.as_ref(), dir)?.ok_or_else(not_a_member)?;
@@ -95,7 +96,7 @@ pub(super) fn recover_with(
     let mut log = StoredLog::scan(disk, dir, true)?;
     let (commit, last) = (log.state.commit.max(store.applied_index().0), log.index.last().index);
     replay(&mut store, &mut log, commit, options.overlay_bytes)?;
-    // The rest may have been acknowledged, by a quorum that included this member.
+    // Apply the remaining entries too: a quorum that included this member may have acknowledged them.
     identity.with(State::Recovering).write(disk.as_ref(), dir)?;
     replay(&mut store, &mut log, last, options.overlay_bytes)?;
     let index = store.applied_index();
@@ -116,7 +117,7 @@ pub(crate) fn mark_recovered(disk: &dyn Disk, dir: &Path) -> Result<(), StartErr
     write_file_durably(disk, &path, &[]).map_err(StartError::io("writing", &path))
 }
 
-/// Before a recovered state is served for the first time, refuses to replace a group that still has a leader.
+/// Fails if the former group still has a leader. This is checked before a recovered state is served for the first time.
 pub(crate) async fn confirm_recovery(
     seams: &Seams,
     dir: &Path,

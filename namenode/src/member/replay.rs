@@ -14,10 +14,10 @@ use crate::engine::records::meta;
 use crate::engine::tables::{Changes, WriteSet};
 use crate::store::Store;
 
-/// The entries that are read at a time.
+/// The total size of the entries read in one batch.
 pub(super) const READ_BYTES: usize = 256 << 10;
 
-/// The data of the entry for an encoded command that made `changes`.
+/// Builds a log entry's data: the checksum of `changes`, followed by the encoded command that made them.
 pub(super) fn command_data(command: &[u8], changes: &Changes) -> Bytes {
     let mut data = Vec::with_capacity(4 + command.len());
     data.put_u32_le(checksum(changes));
@@ -36,7 +36,7 @@ fn checksum(changes: &Changes) -> u32 {
     })
 }
 
-/// The membership in an entry of that kind.
+/// Decodes the membership in a membership entry.
 pub(super) fn membership_of(entry: &LogEntry) -> Result<Membership, StartError> {
     let membership = Membership::decode(entry.data.clone())
         .map_err(|cause| damaged(format!("entry {} is invalid: {cause}", entry.index)))?;
@@ -49,7 +49,7 @@ pub(super) fn check_level(membership: &Membership) -> Result<(), StartError> {
     if found > known { Err(StartError::FeatureLevel { found, known }) } else { Ok(()) }
 }
 
-/// The changes of the entry that follows the state of `store`.
+/// Computes the changes of `entry`, which must be the next entry for `store`.
 pub(super) fn changes_of(store: &Store, entry: &LogEntry) -> Result<Changes, StartError> {
     let index = JournalIndex(entry.index);
     assert_eq!(index, store.applied_index().next(), "entries are applied in order");
@@ -73,12 +73,13 @@ pub(super) fn changes_of(store: &Store, entry: &LogEntry) -> Result<Changes, Sta
     Ok(set.into_changes())
 }
 
-/// The last entry in `store`.
+/// Returns the index and term of the last entry applied to `store`.
 pub(super) fn position_of(store: &Store) -> Result<LogPosition, StartError> {
     Ok(LogPosition { index: store.applied_index().0, term: meta::term(store)? })
 }
 
-/// Applies the entries up to `last` to a store that was just opened. Writes a checkpoint at each `overlay_bytes`.
+/// Applies the entries up to `last` to a store that was just opened. Writes a checkpoint whenever the overlay reaches
+/// `overlay_bytes`.
 pub(super) fn replay(
     store: &mut Store,
     log: &mut StoredLog,

@@ -43,9 +43,9 @@ pub(super) enum Ending {
     Stopped,
     /// A snapshot is ready to replace the store.
     Install,
-    /// The metadata is damaged in the stated way, and other voters exist.
+    /// The metadata is damaged as the message describes, and other voters exist to rebuild it from.
     Damaged(String),
-    /// The group has admitted this member's successor.
+    /// The group has admitted another member in place of this one.
     Replaced,
     Removed,
     Retired,
@@ -65,7 +65,7 @@ struct Runner {
     peers: Peers,
     checkpoints: Checkpoints,
     requests: Requests,
-    /// The term in which this member serves, and its number.
+    /// The term in which this member serves as the leader, and its Raft term number.
     term: Option<(Term, u64)>,
     leading: watch::Sender<Option<Driver>>,
     is_fetching: Arc<AtomicBool>,
@@ -80,7 +80,7 @@ struct Runner {
 }
 
 impl Runner {
-    /// Works until the member stops or must change its directory.
+    /// Runs the member until it stops or its directory's files must be replaced.
     async fn run(mut self) -> Result<Ending, StartError> {
         let ended = self.work().await;
         self.end_term_if(true);
@@ -145,7 +145,8 @@ impl Runner {
         self.config.election_timeout.0
     }
 
-    /// At most one tick for each round, so that a process that was frozen first reads its messages.
+    /// Advances Raft's clock by at most one tick per loop iteration, so that a process that was paused reads its
+    /// messages before it times out.
     fn tick(&mut self) -> bool {
         if self.now < self.tick_at {
             return false;
@@ -193,7 +194,8 @@ impl Runner {
         None
     }
 
-    /// Stores what is new, sends what may be sent, and releases the responses of this term.
+    /// Persists new entries and votes, sends the messages that are ready, and releases the responses of committed
+    /// changes.
     fn advance(&mut self) -> Result<(), StartError> {
         let version = self.consensus.membership().version;
         let output = self.consensus.advance()?;
@@ -244,7 +246,7 @@ impl Runner {
         }
     }
 
-    /// Why this member must stop taking part, if it must.
+    /// Returns the reason why this member must stop running, if there is one.
     fn departure(&mut self, has_ticked: bool) -> Option<Ending> {
         let current = self.consensus.membership();
         if membership::member(current, self.id).is_none() {
@@ -254,7 +256,7 @@ impl Runner {
         if !has_ticked || !self.scrub.has_errors() {
             return None;
         }
-        // Damage that only the scrub has met is no reason to cost the group its quorum.
+        // For damage that only the scrub has found, rebuild only if the other members still form a quorum.
         let is_other =
             |id| id != self.id && self.peers.is_heard(id, self.now, self.election_timeout());
         if !membership::has_quorum(current, is_other) {
@@ -292,7 +294,7 @@ impl Runner {
                 Err(_) if member.stopping.is_cancelled() => return,
                 Err(cause) => warn!(cause = with_causes(&cause), "cannot get a snapshot; retrying"),
             }
-            // The next attempt, or the next start, reports it if this fails.
+            // Ignore errors: the next attempt, or the next start, reports them.
             _ = blocking(move || remove_tree(fetch.seams.disk.as_ref(), &fetch.dir, SNAPSHOT_DIR))
                 .await;
             member.stopping.run_until_cancelled(tokio::time::sleep(RETRY_PAUSE)).await;
@@ -302,7 +304,7 @@ impl Runner {
 }
 
 impl Drop for Runner {
-    /// Also after a panic: the journal's thread must end before the directory is opened again.
+    /// Closes the journal, even after a panic: its thread must end before the directory is opened again.
     fn drop(&mut self) {
         self.parts.journal.close();
     }

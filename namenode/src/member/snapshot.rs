@@ -32,7 +32,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
-    /// Another attempt may succeed.
+    /// The transfer failed, and another attempt may succeed.
     #[error("the snapshot transfer failed: {0}")]
     Transfer(String),
     #[error(transparent)]
@@ -58,14 +58,15 @@ impl From<BackupError> for FetchError {
     }
 }
 
-/// Runs a step that uses the disk. It is always awaited, so that nothing writes to the directory after a stop.
+/// Runs a disk operation on a blocking thread. Callers always await it, so that nothing writes to the directory after a
+/// stop.
 pub(super) async fn blocking<T: Send + 'static, E: From<StartError> + Send + 'static>(
     step: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, E> {
     run_blocking(step).await.map_err(|_panicked| StartError::Panicked)?
 }
 
-/// One snapshot for the member directory `dir`.
+/// The download of one snapshot into the member directory `dir`.
 pub(super) struct Fetch {
     pub(super) seams: Seams,
     pub(super) dir: PathBuf,
@@ -74,7 +75,8 @@ pub(super) struct Fetch {
 }
 
 impl Fetch {
-    /// Leaves a complete store in the snapshot directory, and returns its last entry.
+    /// Downloads a snapshot and builds a complete store in the snapshot directory. Returns the position of its last
+    /// entry.
     pub(super) async fn run(&self, leader: &str) -> Result<LogPosition, FetchError> {
         let started = self.seams.clock.now();
         info!(leader, "downloading a snapshot");

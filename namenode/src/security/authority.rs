@@ -20,7 +20,7 @@ use time::OffsetDateTime;
 use super::SecurityError;
 use super::keyring::Keyring;
 
-/// Credentials of the oldest of these CAs still work.
+/// Maximum number of CAs kept across rotations. Credentials that trust the oldest of them still work.
 const AUTHORITIES_MAX: usize = 5;
 const AUTHORITY_LIFETIME: Duration = Duration::from_hours(20 * 365 * 24);
 /// Certificates are valid from this long before they are issued, for peers whose clocks are behind.
@@ -41,7 +41,7 @@ impl PublicKeyData for PublicKey<'_> {
     }
 }
 
-/// The id under which the state knows the server with `public_key`.
+/// Returns the id under which the state stores the server with `public_key`.
 pub(crate) fn key_id(public_key: &[u8]) -> Bytes {
     doldam_runtime::security::key_id(&PublicKey(public_key).subject_public_key_info())
         .to_vec()
@@ -71,7 +71,7 @@ fn failed(error: impl std::fmt::Display) -> SecurityError {
     FsError::Internal { what: format!("cannot create a certificate: {error}") }.into()
 }
 
-/// Works with the secrets of one cluster at one moment.
+/// Performs CA and key operations for one cluster, with a fixed current time.
 pub(crate) struct Authority<'a> {
     pub(crate) keyring: &'a Keyring,
     pub(crate) cluster: ClusterId,
@@ -79,7 +79,8 @@ pub(crate) struct Authority<'a> {
 }
 
 impl Authority<'_> {
-    /// New secrets, sealed with `cluster_key`. They follow `lost` ones in their numbering only.
+    /// Creates new secrets, sealed with `cluster_key`. If they replace `lost` secrets, they only continue their
+    /// numbering.
     pub(super) fn found(
         &self,
         cluster_key: u64,
@@ -93,7 +94,7 @@ impl Authority<'_> {
         Ok(secrets)
     }
 
-    /// The previous block key stays, so that its tokens can be renewed.
+    /// Generates a new block key. The previous one is kept, so that its tokens can be renewed.
     pub(crate) fn rotate_block_key(&self, secrets: &Secrets) -> Result<Secrets, SecurityError> {
         let last = secrets.block_keys.last();
         let new = self.new_block_key(secrets.cluster_key, last)?;
@@ -153,7 +154,7 @@ impl Authority<'_> {
         secrets
     }
 
-    /// Seals everything with `cluster_key` instead.
+    /// Re-encrypts all secrets with `cluster_key`.
     pub(crate) fn reseal(
         &self,
         secrets: &Secrets,
@@ -169,7 +170,7 @@ impl Authority<'_> {
         Ok(secrets)
     }
 
-    /// A certificate for `server`. The caller has checked `host_names`.
+    /// Issues a certificate for `server`. The caller must have checked `host_names`.
     pub(super) fn issue(
         &self,
         secrets: &Secrets,
@@ -207,7 +208,8 @@ impl Authority<'_> {
         Ok(Issuer::new(self.authority_params(newest.id), KeyPair::try_from(key).map_err(failed)?))
     }
 
-    /// The name must never change for a given id, because each issued certificate repeats it.
+    /// Returns the certificate parameters of the CA `id`. Its name must never change, because each issued certificate
+    /// repeats it.
     fn authority_params(&self, id: u64) -> CertificateParams {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, format!("Doldam CA {id:016x}"));
@@ -217,7 +219,7 @@ impl Authority<'_> {
         params
     }
 
-    /// Also draws a serial number. Returns the time of expiry.
+    /// Sets a certificate's validity period and a random serial number. Returns the expiry time.
     fn set_validity(
         &self,
         params: &mut CertificateParams,

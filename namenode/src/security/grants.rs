@@ -1,4 +1,4 @@
-//! The leader's side of enrolling a server and of keeping it current.
+//! The leader's side of enrolling a server, and of renewing its certificate and keys.
 
 use bytes::Bytes;
 use doldam_proto::FsError;
@@ -15,7 +15,7 @@ use super::{Security, SecurityError, keyring};
 use crate::driver::{Driver, RequestContext};
 use crate::engine::records::security;
 
-/// Keeps the list of all servers within one message.
+/// The limit on a server's address, which keeps the list of all servers within one message.
 const ADDRESS_BYTES_MAX: usize = 270;
 
 fn invalid(field: &str, why: impl Into<String>) -> SecurityError {
@@ -36,13 +36,13 @@ impl Security {
         Authority { keyring: &self.keyring, cluster, now_ms: self.seams.clock.wall_ms() }
     }
 
-    /// The committed record, which this namenode also starts to follow.
+    /// Reads the committed security record, and updates this namenode's in-memory state from it.
     pub(crate) async fn load(&self, driver: &Driver) -> Result<Option<SecurityRecord>, FsError> {
         let record = driver.read(|tables| Ok(security::get(tables)?)).await?;
         Ok(record.inspect(|record| self.observe(record)))
     }
 
-    /// As [`load`](Self::load), for a cluster that must be secured.
+    /// Like [`load`](Self::load), but fails if the cluster is not secured.
     pub(crate) async fn record(&self, driver: &Driver) -> Result<SecurityRecord, FsError> {
         let starting = || FsError::Unavailable { why: "the cluster is not secured yet".to_owned() };
         self.load(driver).await?.ok_or_else(starting)
@@ -84,12 +84,12 @@ impl Security {
         let server = self.server(driver, &key_id).await?;
         let request = SyncRequest { host_names, renew: true, ..SyncRequest::default() };
         let mut grant = self.grant(driver.cluster_id(), &record, &server, &request)?;
-        // The caller has not proved yet that it has the key that it named.
+        // Withhold the block keys: the caller has not yet proved that it holds the private key.
         grant.block_keys.clear();
         Ok(grant)
     }
 
-    /// Records what the server with `key_id` reports, and grants what it lacks.
+    /// Records the report of the server `key_id`, and returns the certificate and keys that it lacks.
     pub(crate) async fn sync(
         &self,
         driver: &Driver,

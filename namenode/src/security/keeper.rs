@@ -29,15 +29,15 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// How long an unreachable cluster is retried with a join token.
 const ENROLL_TIMEOUT: Duration = Duration::from_secs(30);
 const BLOCK_KEY_LIFETIME: Duration = Duration::from_hours(24);
-/// How often the leader looks for namenodes that are no longer members. One that is missing twice is revoked; until
-/// then it can still learn that it was removed.
+/// How often the leader looks for namenodes that are no longer members. A namenode is revoked only when it is missing
+/// twice in a row, so that it has time to learn of its removal.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a failure lasts before it is logged, and again after that.
+/// How long a failure must last before it is logged, and the interval between repeated warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(20);
 
 pub(crate) struct Keeper {
     gate: Arc<Gate>,
-    /// Held for each round.
+    /// The enrollment state, locked for the duration of each periodic round.
     enrollment: Mutex<Enrollment>,
 }
 
@@ -72,7 +72,7 @@ impl Keeper {
     /// Checks the options against the directory, and uses the join token if this namenode has no certificate.
     pub(crate) async fn prepare(&self) -> Result<(), SecurityError> {
         let Security { config, seams, identity: own, .. } = &self.gate.security;
-        // The start reports a directory that cannot be read.
+        // Ignore an unreadable directory here; it is reported later during startup.
         let Ok(found) = identity::read(seams.disk.as_ref(), &config.dir) else { return Ok(()) };
         let is_member =
             found.map_or(!config.join.is_empty(), |it| it.format == identity::MEMBER_FORMAT);
@@ -130,7 +130,7 @@ impl Keeper {
         self.lead(&mut *self.enrollment.lock().await, driver, true).await
     }
 
-    /// Runs until it is dropped.
+    /// Runs the periodic certificate and key maintenance until the future is dropped.
     pub(crate) async fn run(&self) {
         let clock = &self.gate.security.seams.clock;
         let (mut quiet_since, mut swept, mut former) = (clock.now(), clock.now(), Vec::new());
@@ -155,8 +155,8 @@ impl Keeper {
         }
     }
 
-    /// Revokes the namenodes that are not members now, and were not at the last call, which listed them in `former`.
-    /// A namenode that is still joining has not reported yet.
+    /// Revokes the namenodes that were non-members both now and at the previous call, which listed them in `former`. A
+    /// namenode that is still joining has not reported yet.
     async fn revoke_former_members(&self, former: &mut Vec<Bytes>) -> Result<(), SecurityError> {
         let (this, before) = (&self.gate.security, std::mem::take(former));
         let Some(serving) = self.gate.serving().filter(|_| this.identity.certificate().is_some())
@@ -204,7 +204,7 @@ impl Keeper {
             let server = self.gate.peek(|tables| security::server(tables, &key_id)).flatten();
             let request = enrollment.sync_request(this.keyring.ids());
             let server = server.filter(|server| !server.revoked);
-            // Without the newest cluster key it depends on the leader.
+            // This fails without the newest cluster key; the namenode must then wait for the leader.
             if let Some(Ok(grant)) =
                 server.map(|it| this.grant(member.identity.cluster, &record, &it, &request))
             {
@@ -275,7 +275,8 @@ impl Keeper {
         self.gate.security.enable(driver, self.gate.namenodes(), None).await
     }
 
-    /// A founder needs no token, and neither does a restored namenode: it has the cluster key. Returns its key id.
+    /// Enrolls this namenode without a join token, and returns its key id. A founding or restored namenode needs no
+    /// token, because it has the cluster key.
     async fn enroll_self(
         &self,
         enrollment: &Enrollment,
@@ -303,7 +304,7 @@ impl Keeper {
         Ok(key_id)
     }
 
-    /// The cluster keys come first, so that a namenode with a certificate can always lead.
+    /// Stores a grant. The cluster keys are stored first, so that a namenode with a certificate is always able to lead.
     async fn adopt(
         &self,
         mut grant: Grant,

@@ -16,7 +16,8 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use super::SecurityError;
 
 const FILE_NAME: &str = "cluster.key";
-/// A rotation beyond this is refused, because a dropped key could be the only one that opens a backup.
+/// Maximum number of cluster keys. Further rotations are refused, because a discarded key could be the only one that
+/// decrypts a backup.
 pub(crate) const KEYS_MAX: usize = 1000;
 
 pub(crate) struct Keyring {
@@ -30,7 +31,7 @@ pub(crate) struct Keyring {
 impl Keyring {
     pub(super) fn open(seams: &Seams, dir: &Path) -> Result<Self, FileError> {
         let path = dir.join(secret_file::DIRECTORY).join(FILE_NAME);
-        // The start reports a directory that cannot be used.
+        // Ignore an unusable directory here; it is reported later during startup.
         let exists = matches!(seams.disk.file_bytes(&path), Ok(Some(_)));
         let record = if exists {
             secret_file::read::<KeyringRecord>(seams.disk.as_ref(), &path)?

@@ -20,7 +20,7 @@ use tracing::debug;
 use crate::engine::records::security;
 use crate::rpc::Gate;
 
-/// At this number, a new stranger replaces the oldest.
+/// Maximum number of unauthenticated connections. At the limit, a new one evicts the oldest.
 const STRANGERS_MAX: usize = 512;
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -48,7 +48,8 @@ impl Port {
         Some(Guarded { stream, session: Some(session), expelled })
     }
 
-    /// A plain connection to a secured cluster stays only long enough to read its refusal.
+    /// Accepts a connection without TLS. If security is required, it stays open only long enough for the peer to read
+    /// the error.
     async fn open_plain(&self, stream: BoxStream) -> Option<Guarded> {
         let gate = Arc::clone(&self.gate);
         let expelled: BoxFuture<'static, ()> = if gate.security.is_required() {
@@ -71,7 +72,7 @@ impl PortGuard for Port {
     }
 }
 
-/// Resolves when a stranger's time is up, or the peer is a server that has been revoked.
+/// Resolves when a TLS connection must be closed: it has not authenticated in time, or its peer is a revoked server.
 async fn expel_tls(gate: Arc<Gate>, session: Arc<Session>, stranger: Admitted) {
     tokio::select! {
         biased;
@@ -79,7 +80,8 @@ async fn expel_tls(gate: Arc<Gate>, session: Arc<Session>, stranger: Admitted) {
         _ = timeout(STRANGER_TIMEOUT, stranger.evicted()) => return,
     }
     let Some(certificate) = session.certificate else { return pending().await };
-    // A follower that lags may not know a new member yet. Such a connection is closed only when something else changes.
+    // A lagging follower may not know a new member yet, so an unknown server is disconnected only after a later
+    // security change.
     let mut is_first = true;
     until(&gate, || {
         let server = gate.peek(|tables| security::server(tables, &certificate.key_id));
@@ -89,7 +91,8 @@ async fn expel_tls(gate: Arc<Gate>, session: Arc<Session>, stranger: Admitted) {
     .await;
 }
 
-/// Checks `is_due` now, and after each change of the mode, the trusted CAs or the revoked servers.
+/// Waits until `is_due` returns true. Checks now, and after each change of the mode, the trusted CAs or the revoked
+/// servers.
 async fn until(gate: &Gate, mut is_due: impl FnMut() -> bool) {
     loop {
         let changed = gate.security.changed.notified();
@@ -142,7 +145,7 @@ impl Net for PeerNet {
     }
 }
 
-/// How the HTTP address of the namenode behind `gate` accepts TLS.
+/// Returns the TLS configuration of the namenode's HTTP listener.
 pub(crate) fn https(gate: &Arc<Gate>, tasks: &BackgroundTasks) -> Result<Https, SecurityError> {
     let (gate, config) = (Arc::clone(gate), &gate.security.config);
     let files = config.https_certificate.as_ref().zip(config.https_key.as_ref());

@@ -24,7 +24,8 @@ pub const ADMIN_CREDENTIALS: &str = "admin.credentials";
 const ADMIN: &str = "admin";
 
 impl Security {
-    /// `namenodes` go into the credentials. `lost` are the secrets that can no longer be unsealed.
+    /// Secures the cluster. The addresses `namenodes` are written to the administrator's credentials. `lost` holds
+    /// earlier secrets that can no longer be decrypted.
     pub(super) async fn enable(
         &self,
         driver: &Driver,

@@ -15,12 +15,12 @@ use super::checksums::{self, Checksums};
 use super::file::{CHECKSUMS_NAME, PAGE_BYTES, StoreFile};
 use super::header::{self, COPY_BYTES, Chosen, Header, Location, REDB_HEADER_BYTES};
 
-/// See the module.
+/// A redb storage backend that checksums every page and keeps two copies of the header.
 #[derive(Debug)]
 pub(super) struct CheckedBackend {
     tables: StoreFile,
     checksums: Checksums,
-    /// The copy of the header that counted when the files were opened.
+    /// The copy of the header that was chosen when the files were opened.
     source: Location,
     other_is_damaged: bool,
     state: Mutex<State>,
@@ -28,11 +28,11 @@ pub(super) struct CheckedBackend {
 
 #[derive(Debug)]
 struct State {
-    /// As last written.
+    /// The header as it was last written.
     header: Header,
     /// redb's header, if redb has changed it since the last sync.
     pending: Option<[u8; REDB_HEADER_BYTES]>,
-    /// The length that the database has at least after a crash.
+    /// The minimum length that the database file will have after a crash.
     durable_length: u64,
 }
 
@@ -53,13 +53,14 @@ impl CheckedBackend {
         Ok(Self { tables, checksums, source, other_is_damaged, state })
     }
 
-    /// The file whose copy of the header failed its checksum, if any.
+    /// Returns the file whose copy of the header failed its checksum, if any.
     pub(super) fn damaged_header_copy(&self) -> Option<&Path> {
         self.other_is_damaged.then(|| self.copies()[1].path())
     }
 
-    /// Makes both copies of the header equal and durable, so that the next update can tear neither the last good copy
-    /// nor leave one behind by two versions. A copy that reads correctly may be left over from a failed sync.
+    /// Makes both copies of the header equal and durable. Otherwise the next update could tear the only good copy, or
+    /// leave one copy two versions behind. Even a copy that reads correctly may not be durable, if an earlier sync
+    /// failed.
     pub(super) fn restore_header(&self) -> io::Result<()> {
         let sector = self.state.lock().header.encode();
         let [source, other] = self.copies();
@@ -67,7 +68,7 @@ impl CheckedBackend {
         [other, source].into_iter().try_for_each(|file| write_copy(file, &sector))
     }
 
-    /// The file that the header was read from, then the other one.
+    /// Returns the file that the header was read from, and then the other file.
     const fn copies(&self) -> [&StoreFile; 2] {
         match self.source {
             Location::Checksums => [self.checksums.file(), &self.tables],
@@ -90,7 +91,8 @@ fn write_copy(file: &StoreFile, sector: &[u8]) -> io::Result<()> {
     file.sync_data()
 }
 
-/// The number of the first page of an access. Refuses any pattern that the checksums would not cover.
+/// Returns the number of the first page of a read or write. Rejects any access that is not to whole pages, because the
+/// checksums would not cover it.
 pub(super) fn first_page(offset: u64, bytes: usize) -> io::Result<u64> {
     let page_bytes = PAGE_BYTES as u64;
     if offset == 0 || !offset.is_multiple_of(page_bytes) || !bytes.is_multiple_of(PAGE_BYTES) {

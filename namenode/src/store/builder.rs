@@ -12,14 +12,14 @@ use super::database::Database;
 use super::{Store, StoreOptions, file};
 use crate::engine::tables::{StoreError, Table};
 
-/// The memory of pending records at which they are written.
+/// Buffered records are written when they reach this size in memory.
 const BATCH_BYTES: usize = 32 << 20;
 /// Records arrive in key order, so only the newest pages are needed again.
 const CACHE_BYTES: usize = 32 << 20;
 
 type Record = (Table, Bytes, Bytes);
 
-/// A store that is being filled. It is incomplete until [`finish`](Self::finish), and nothing in its files says so.
+/// A store that is being filled. It is incomplete until [`finish`](Self::finish), but its files do not record that.
 pub(crate) struct StoreBuilder {
     database: Database,
     index: JournalIndex,
@@ -28,7 +28,7 @@ pub(crate) struct StoreBuilder {
 }
 
 impl StoreBuilder {
-    /// Starts the state as of the command `index`, in the empty directory `dir`.
+    /// Starts building the state as of the command `index`, in the empty directory `dir`.
     pub(crate) fn create(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -69,7 +69,7 @@ pub(crate) fn exists(disk: &Arc<dyn Disk>, dir: &Path) -> Result<bool, StoreErro
 
 /// Replaces the store in `to` with the one in `from`. After a crash, `to` is unusable until this is called again.
 ///
-/// It links the files, because a crash can lose a file that is renamed from one directory to another.
+/// It uses hard links, because a crash can lose a file that is renamed from one directory to another.
 pub(crate) fn replace_files(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     for name in [file::TABLES_NAME, file::CHECKSUMS_NAME] {
         file::remove_if_present(disk, &to.join(name))?;

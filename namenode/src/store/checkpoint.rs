@@ -1,7 +1,7 @@
-//! When to write a checkpoint, apart from writing it.
+//! Separates the decision to write a checkpoint from writing it.
 //!
-//! [`CheckpointPolicy`] decides and does nothing. A [`FlushJob`] writes what was frozen; it needs
-//! no lock on the store, which goes on taking commits and serving reads meanwhile.
+//! [`CheckpointPolicy`] only decides. A [`FlushJob`] writes the frozen overlay. It needs no lock on the store, which
+//! keeps accepting commits and serving reads meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,40 +12,40 @@ use super::database::{Database, Snapshot};
 use super::overlay::Overlay;
 use crate::engine::tables::StoreError;
 
-/// Memory of the active overlay at which it is frozen, unless told otherwise.
+/// The default size at which the active overlay is frozen for a checkpoint.
 pub const OVERLAY_BYTES_DEFAULT: usize = 64 << 20;
-/// Age at which even a small overlay is frozen, unless told otherwise.
+/// The default age at which an overlay is frozen, however small it is.
 pub const CHECKPOINT_INTERVAL_DEFAULT: Duration = Duration::from_mins(5);
 
-/// What a store carries in memory.
+/// The state of a store's in-memory changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreLoad {
-    /// Memory of the active overlay.
+    /// The memory used by the active overlay.
     pub active_bytes: usize,
     /// Whether there are commands that are not in the last checkpoint.
     pub unwritten: bool,
-    /// Whether an overlay is frozen and its flush not yet installed.
+    /// Whether a frozen overlay is being written, or its checkpoint is not installed yet.
     pub flush_running: bool,
 }
 
-/// What is to be done about checkpoints.
+/// The checkpoint action that the policy calls for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CheckpointStep {
-    /// Nothing.
+    /// No checkpoint needs to start.
     CarryOn,
     /// Freeze the active overlay and flush it.
     Freeze,
-    /// Take no further commits until the running flush is installed: memory is used up.
+    /// The overlay is full: accept no commits until the running flush is installed.
     HoldCommits,
 }
 
-/// Bounds of memory and of the work of a restart.
+/// The limits that bound overlay memory and the journal replay at a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointPolicy {
-    /// Memory of the active overlay at which it is frozen. With a frozen one being written, twice
-    /// this is the most that overlays take.
+    /// The size at which the active overlay is frozen. Together with a frozen overlay that is being written, overlays
+    /// use at most twice this much memory.
     pub overlay_bytes_max: usize,
-    /// Age of the last checkpoint at which a new one is written, however small.
+    /// The time after which a new checkpoint is written, however few changes there are.
     pub interval: Duration,
 }
 
@@ -56,7 +56,7 @@ impl Default for CheckpointPolicy {
 }
 
 impl CheckpointPolicy {
-    /// What to do with a store under `load` whose last freeze was `since_freeze` ago.
+    /// Decides the next step for a store with `load`, whose overlay was last frozen `since_freeze` ago.
     pub const fn decide(&self, load: StoreLoad, since_freeze: Duration) -> CheckpointStep {
         let full = load.active_bytes >= self.overlay_bytes_max;
         let due = load.unwritten && since_freeze.as_nanos() >= self.interval.as_nanos();
@@ -68,7 +68,7 @@ impl CheckpointPolicy {
     }
 }
 
-/// A frozen overlay on its way to the database.
+/// A job that writes a frozen overlay to the database.
 #[derive(Debug)]
 #[must_use = "only a job that is run writes anything"]
 pub struct FlushJob {
@@ -86,21 +86,19 @@ impl FlushJob {
         Self { database, frozen, previous }
     }
 
-    /// The last command in the overlay. The journal must have it durable before [`run`](Self::run).
+    /// Returns the last command in the overlay. It must be durable in the journal before [`run`](Self::run).
     pub fn applied_index(&self) -> JournalIndex {
         self.frozen.applied()
     }
 
-    /// Writes the overlay and its index in one durable transaction. Blocks for as long as that
-    /// takes.
+    /// Writes the overlay and its index in one durable transaction, and blocks until that is done.
     ///
     /// # Errors
-    /// If the medium fails. The store is then of no further use.
+    /// If the disk fails. The store is then unusable.
     ///
     /// # Panics
-    /// If `durable`, the last command that is durable in the journal, is before
-    /// [`applied_index`](Self::applied_index): after a crash the state would hold commands that
-    /// never happened.
+    /// If `durable`, the last command that is durable in the journal, is before [`applied_index`](Self::applied_index).
+    /// After a crash, the state would then contain commands that the journal lacks.
     pub fn run(self, durable: JournalIndex) -> Result<Flushed, StoreError> {
         assert!(
             durable >= self.frozen.applied(),
@@ -113,8 +111,7 @@ impl FlushJob {
     }
 }
 
-/// A checkpoint that was written and is not yet read from: see
-/// [`Store::install`](super::Store::install).
+/// A checkpoint that was written but is not yet used for reads. See [`Store::install`](super::Store::install).
 #[derive(Debug)]
 #[must_use = "the store holds the overlay until this is installed"]
 pub struct Flushed {
@@ -122,7 +119,8 @@ pub struct Flushed {
     pub(super) snapshot: Snapshot,
 }
 
-/// What a store no longer needs; dropping it frees the memory, which takes time.
+/// The overlay and database snapshot that a new checkpoint replaced. Dropping them frees their memory, which takes
+/// time.
 #[derive(Debug)]
 pub struct Retired {
     _overlay: Arc<Overlay>,

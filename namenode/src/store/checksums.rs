@@ -25,11 +25,11 @@ pub(super) const fn offset_of(page_number: u64) -> u64 {
     BLOCK_BYTES as u64 + page_number * CHECKSUM_BYTES as u64
 }
 
-/// See the module.
+/// The checksum file and its cache.
 #[derive(Debug)]
 pub(super) struct Checksums {
     file: StoreFile,
-    /// A block is cached in the slot that its number selects.
+    /// A direct-mapped cache: a block's number selects its slot.
     slots: Box<[Mutex<Slot>]>,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Checksums {
 struct Slot {
     /// The file offset of the cached block.
     offset: Option<u64>,
-    /// Allocated on first use.
+    /// The cached block's bytes, allocated on first use.
     block: Vec<u8>,
     is_dirty: bool,
 }
@@ -53,7 +53,7 @@ impl Checksums {
         &self.file
     }
 
-    /// Whether `page` is what was last written as the page `number`.
+    /// Whether `page` matches the stored checksum of the page `number`.
     pub(super) fn matches(&self, number: u64, page: &[u8]) -> io::Result<bool> {
         let checksum = checksum_of(number, page);
         let (slot, at) = self.slot_of(number)?;
@@ -74,7 +74,7 @@ impl Checksums {
         self.slots.iter().try_for_each(|slot| self.write_back(&mut slot.lock()))
     }
 
-    /// The block with the checksum of a page, and the position of the checksum in it.
+    /// Loads the block with a page's checksum into the cache, and returns its slot and the checksum's offset in it.
     fn slot_of(&self, page_number: u64) -> io::Result<(MutexGuard<'_, Slot>, usize)> {
         let block_number = page_number / CHECKSUMS_PER_BLOCK;
         let offset = offset_of(block_number * CHECKSUMS_PER_BLOCK);

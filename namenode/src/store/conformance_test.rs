@@ -1,5 +1,4 @@
-//! One suite over every implementation of [`Tables`]: it must answer like an ordered map of each
-//! table.
+//! A conformance test for every implementation of [`Tables`]: each table must behave like an ordered map.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -17,7 +16,7 @@ use crate::journal::test_disk::CrashDisk;
 
 type Model = BTreeMap<(Table, Vec<u8>), Vec<u8>>;
 
-/// Tables that take changes, and may do housekeeping that changes no answer.
+/// An implementation under test. It accepts changes, and may do housekeeping that must not affect any read.
 trait Subject {
     fn new() -> Self;
     fn apply(&mut self, changes: Changes);
@@ -41,7 +40,7 @@ impl Subject for MemoryTables {
     }
 }
 
-/// A write set that gathers changes over a base which takes them over now and then.
+/// A write set that accumulates changes, and occasionally commits them to its base tables.
 struct GatheredChanges {
     base: MemoryTables,
     gathered: Changes,
@@ -72,7 +71,7 @@ impl Subject for GatheredChanges {
     }
 }
 
-/// A store that is frozen, flushed and reopened, with the commands it needs to replay.
+/// A store that is frozen, flushed and reopened, with a journal of the commands to replay.
 struct JournaledStore {
     disk: Arc<dyn Disk>,
     store: Option<Store>,
@@ -113,7 +112,7 @@ impl Subject for JournaledStore {
     fn keep_house(&mut self, choice: u8) {
         let durable = self.last();
         if choice.is_multiple_of(4) {
-            // Also with a flush that never ran. The file is closed before it is opened again.
+            // Reopen the store, even with a flush pending. Drop it first, to close its file.
             (self.job, self.store) = (None, None);
             return self.open();
         }
@@ -141,7 +140,7 @@ fn table() -> impl Strategy<Value = Table> {
     prop::sample::select(vec![Table::Meta, Table::Children, Table::Misreplicated])
 }
 
-/// Few keys, so that they meet; some are prefixes of others, one is empty.
+/// Generates keys from a small set, so that they collide. Some are prefixes of others, and one is empty.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(prop::sample::select(vec![0, 1, 255]), 0..4)
 }
@@ -161,7 +160,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// At most `count` entries from `from` on.
+/// Returns at most `count` entries, starting at `from`.
 fn scan(
     tables: &dyn Tables,
     table: Table,

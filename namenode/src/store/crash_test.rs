@@ -1,4 +1,4 @@
-//! A crash at any disk operation, with torn sectors, leaves a store that opens and reports no damage.
+//! Tests that a crash at any disk operation, with torn sectors, leaves a store that opens and reports no damage.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -15,7 +15,8 @@ use super::test_store::{
 use crate::engine::tables::{Change, Changes, StoreError, Table};
 use crate::journal::test_disk::CrashDisk;
 
-/// Interrupts `work` at each disk operation. `check` gets what a kill leaves and what several power failures leave.
+/// Interrupts `work` at each disk operation, and runs `check` on the disk as a kill and as several power failures leave
+/// it.
 fn crash_everywhere(
     good: &CrashDisk,
     work: impl Fn(&Arc<CrashDisk>) -> Result<(), StoreError>,

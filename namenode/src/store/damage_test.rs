@@ -1,7 +1,7 @@
-//! Every read of a damaged store is right or refused.
+//! Tests that every read of a damaged store either returns correct data or fails.
 //!
-//! The backend is tested with every byte. Tests through the whole store flip a sample, which `DOLDAM_TEST_FULL=1`
-//! enlarges.
+//! The backend is tested with every byte flipped in turn. Tests through the whole store flip a sample, which
+//! `DOLDAM_TEST_FULL=1` enlarges.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ fn offsets(bytes: usize) -> impl Iterator<Item = usize> {
     (0..bytes).step_by(if is_full { 13 } else { 251 })
 }
 
-/// Whether `result` is a refusal. A refusal must name the file, an offset and the way to recover.
+/// Whether `result` is an error. Asserts that an error names the file, an offset and the way to recover.
 fn is_refused<T>(result: Result<T, StoreError>) -> bool {
     let Err(error) = result else { return false };
     let text = error.to_string();
@@ -166,7 +166,7 @@ fn zeroed_misplaced_and_stale_pages_are_refused() {
     zeroed.damage(&checksums_path(), |bytes| bytes[entry_of(page)..][..4].fill(0));
     assert_refused(&zeroed);
 
-    // The same leaf as of the previous command: a valid page, and its checksum moves with it.
+    // Use the previous command's version of the same leaf. It is a valid page, and its checksum is copied with it.
     let needle = format!("Inodes 0 of command {};", LAST - 1);
     let bytes = good.bytes_of(&tables_path());
     let old = bytes.windows(needle.len()).position(|it| it == needle.as_bytes()).unwrap();

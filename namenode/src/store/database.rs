@@ -1,10 +1,8 @@
-//! The embedded database below the overlays: one table for each of [`Table`], and one of
-//! bookkeeping.
+//! The embedded database below the overlays. It has one table for each [`Table`], and one for bookkeeping.
 //!
-//! Written only by [`Database::flush`], read only through a [`Snapshot`]. Each flush is one durable
-//! transaction in two phases that also saves the allocator's state, so that opening after a crash
-//! repairs nothing and takes the same time as after a clean stop. The layout stands in
-//! `docs/formats.md`.
+//! It is written by [`Database::flush`], and read only through a [`Snapshot`]. Each flush is one durable two-phase
+//! transaction that also saves the allocator's state. So opening the database after a crash needs no repair, and takes
+//! as long as after a clean stop. The layout is in `docs/formats.md`.
 
 use std::fmt;
 use std::ops::Bound;
@@ -30,9 +28,9 @@ use super::view::View;
 use super::{StoreOptions, migration};
 use crate::engine::tables::{Change, StoreError, Table, Visit};
 
-/// The database while it is being created.
+/// The temporary name of the database file while it is being created.
 const UNFINISHED_NAME: &str = "tables.redb.new";
-/// The cache of checksums is this fraction of the page cache. It then covers 64 times as many pages.
+/// The checksum cache is the page cache's size divided by this. It then covers 64 times as many pages.
 const CHECKSUM_CACHE_DIVISOR: usize = 16;
 /// Version of the layout; see `docs/formats.md`.
 const FORMAT_VERSION: u64 = 1;
@@ -45,12 +43,12 @@ const KEY_FORMAT_VERSION: &str = "format_version";
 const KEY_APPLIED_INDEX: &str = "applied_index";
 const KEY_PREVIOUS_INDEX: &str = "previous_index";
 
-/// What a read-only instance verifies.
+/// How much of the database a read-only instance verifies.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Verification {
-    /// Each page when it is read.
+    /// Verify each page when it is read.
     OnRead,
-    /// In addition, every page in use against redb's own checksums, before the instance opens.
+    /// Also verify every page in use against redb's own checksums, before the instance opens.
     Full {
         /// The name of the checksum file, if there is one.
         checksums: Option<&'static str>,
@@ -59,13 +57,13 @@ pub(super) enum Verification {
 
 /// One redb instance over the files of a store.
 pub(super) struct Database {
-    /// `None` only while it is being opened or dropped.
+    /// The redb instance; `None` only while it is being opened or dropped.
     inner: Option<redb::Database>,
     monitor: Arc<Monitor>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     damaged_header_copy: Option<PathBuf>,
-    /// Counts the checkpoints written. Held while one is being written.
+    /// The number of checkpoints written. The lock is held while a checkpoint is being written.
     checkpoints: Mutex<u64>,
 }
 
@@ -124,7 +122,7 @@ impl Database {
         database.start(View::of(tables), cache_bytes, is_full)
     }
 
-    /// A second instance, which reads every page from the files. It is valid until the next checkpoint.
+    /// Opens a second instance that reads every page from disk. It is valid until the next checkpoint.
     pub(super) fn reopen_uncached(&self) -> Result<Self, StoreError> {
         Self::open_read_only(&self.disk, &self.dir, 0, Verification::OnRead)
     }
@@ -193,7 +191,7 @@ impl Database {
         inner
     }
 
-    /// The state as of the last flush.
+    /// Opens a read-only snapshot of the last checkpoint.
     pub(super) fn snapshot(&self) -> Result<Snapshot, StoreError> {
         const WHAT: &str = "opening the tables";
         let monitor = &self.monitor;
@@ -223,7 +221,7 @@ impl Database {
         })
     }
 
-    /// Makes the changes of `overlay` durable together with their index, or, if it fails, changes nothing.
+    /// Atomically and durably writes the changes of `overlay` together with their journal index.
     pub(super) fn flush(
         &self,
         overlay: &Overlay,
@@ -234,7 +232,7 @@ impl Database {
         self.monitor.run("writing a checkpoint", || self.write(overlay, previous))
     }
 
-    /// Durably adds `records`, which are in order of tables, as part of the state at `index`.
+    /// Durably adds `records`, which must be sorted by table, as part of the state at `index`.
     pub(super) fn import(
         &self,
         records: &[(Table, Bytes, Bytes)],
@@ -274,9 +272,11 @@ impl Database {
     }
 }
 
-/// The engine writes once more when it is closed, to shorten its file. Over damaged pages it panics there, and again
-/// while it cleans up after that, which ends the process. If it is dropped while a panic unwinds it leaves the file as
-/// it is, so that is what it sees here: a clean stop leaves what a crash does, and the next start takes no longer.
+/// Closes redb without letting it write.
+///
+/// On a normal close, redb writes once more to shrink its file. If pages are damaged, it panics there and again during
+/// the cleanup, which aborts the process. When it is dropped during an unwind, it leaves the file untouched, so this
+/// fakes an unwind. A clean stop then leaves the same file as a crash, which does not slow down the next start.
 impl Drop for Database {
     fn drop(&mut self) {
         let inner = self.inner.take();
@@ -292,10 +292,10 @@ impl Drop for Database {
 
 struct Unwinding;
 
-/// Creates an empty database, without checksums, under another name first: a crash leaves all of it or none.
+/// Creates an empty database without checksums. It is built under a temporary name, so that its creation is atomic.
 fn create(disk: &dyn Disk, dir: &Path, monitor: &Arc<Monitor>) -> Result<(), redb::Error> {
     if file::remove_if_present(disk, &dir.join(CHECKSUMS_NAME))? {
-        // It belongs to a database that was removed, and must not come back after a crash.
+        // The checksum file belonged to a removed database, and must not reappear after a crash.
         disk.sync_dir(dir)?;
     }
     let unfinished = dir.join(UNFINISHED_NAME);
@@ -326,7 +326,7 @@ fn set_numbers(
     Ok(())
 }
 
-/// The table's persistent name.
+/// Returns a table's redb definition. The names are part of the on-disk format.
 const fn definition(table: Table) -> TableDefinition<'static, &'static [u8], &'static [u8]> {
     TableDefinition::new(match table {
         Table::Meta => "meta",
@@ -352,14 +352,14 @@ const fn definition(table: Table) -> TableDefinition<'static, &'static [u8], &'s
     })
 }
 
-/// The state as of one flush, unchanged by later ones.
+/// A read-only view of the database at one checkpoint, which later checkpoints do not affect.
 pub(super) struct Snapshot {
-    /// In order of [`Table::ALL`]; `None` where nothing was ever written.
+    /// The tables in the order of [`Table::ALL`]; `None` for a table that was never written.
     tables: Vec<Option<ReadOnlyTable<&'static [u8], &'static [u8]>>>,
     monitor: Arc<Monitor>,
-    /// The last command in it.
+    /// The index of the last command in this checkpoint.
     pub(super) checkpointed: JournalIndex,
-    /// The last command in the flush before.
+    /// The index of the last command in the previous checkpoint.
     pub(super) previous: JournalIndex,
 }
 

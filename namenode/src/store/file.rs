@@ -12,9 +12,9 @@ use doldam_runtime::disk::{Disk, DiskFile, OpenMode};
 
 use crate::engine::tables::StoreError;
 
-/// The redb database.
+/// The name of the redb database file.
 pub(super) const TABLES_NAME: &str = "tables.redb";
-/// The checksums of its pages.
+/// The name of the file with the checksums of the database's pages.
 pub(super) const CHECKSUMS_NAME: &str = "tables.sums";
 /// redb's page size. Larger pages are multiples of it.
 pub(super) const PAGE_BYTES: usize = 4096;
@@ -32,7 +32,7 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    /// For the store in `dir`.
+    /// Creates the monitor for the store in `dir`.
     pub(super) fn new(dir: &Path) -> Arc<Self> {
         Arc::new(Self {
             tables: dir.join(TABLES_NAME),
@@ -73,7 +73,8 @@ impl Monitor {
         }
     }
 
-    /// The recorded damage, or else `cause` at the page that was read last: redb stops at the first bad page.
+    /// Returns a damage error: the first recorded damage, or else `cause` at the last page read, because redb stops at
+    /// the first bad page.
     pub(super) fn damaged(&self, cause: &str) -> StoreError {
         let what = self.damage.get().cloned().unwrap_or_else(|| {
             let offset = self.last_read_offset.load(Ordering::Relaxed);
@@ -88,7 +89,7 @@ fn message_of(panic: &(dyn Any + Send)) -> &str {
     formatted.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("redb panicked")
 }
 
-/// An open file whose errors name it. As a backend it passes pages through without verifying them.
+/// An open file whose errors include its path. As a redb backend, it passes pages through without verifying them.
 pub(super) struct StoreFile {
     path: PathBuf,
     file: Box<dyn DiskFile>,
@@ -116,7 +117,7 @@ impl StoreFile {
         &self.path
     }
 
-    /// Fills `out` from `offset`, with zeros for whatever lies beyond the end. Returns the bytes that exist.
+    /// Fills `out` from `offset`, with zeros beyond the end of the file. Returns the number of bytes actually read.
     pub(super) fn read_padded(&self, offset: u64, out: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         while filled < out.len() {
@@ -140,7 +141,7 @@ impl StoreFile {
     }
 }
 
-/// Locking is left out: the namenode locks its whole directory.
+/// File locking is not implemented, because the namenode locks its whole directory.
 impl redb::StorageBackend for StoreFile {
     fn len(&self) -> io::Result<u64> {
         self.file.len().map_err(|cause| context("get the length of", &self.path, &cause))
@@ -189,7 +190,7 @@ pub(super) fn publish(disk: &dyn Disk, dir: &Path, from: &str, to: &str) -> io::
     renamed.map_err(|cause| context("create", &to, &cause))
 }
 
-/// Keeps the kind, from which the CLI derives the next step.
+/// Adds the operation and path to an I/O error. Keeps its kind, from which the CLI derives the next step.
 fn context(verb: &str, path: &Path, cause: &io::Error) -> io::Error {
     io::Error::new(cause.kind(), format!("cannot {verb} {}: {cause}", path.display()))
 }

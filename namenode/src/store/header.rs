@@ -6,7 +6,7 @@
 
 /// Length of redb's header. redb does not use the rest of its first page.
 pub(super) const REDB_HEADER_BYTES: usize = 320;
-/// Length of one copy: one sector.
+/// The length of one copy of the header, which is one sector.
 pub(super) const COPY_BYTES: usize = 512;
 
 const MAGIC: [u8; 8] = *b"DLDH\x01\0\0\0";
@@ -15,21 +15,22 @@ const SEQUENCE_AT: usize = REDB_HEADER_BYTES + MAGIC.len();
 const LENGTH_AT: usize = SEQUENCE_AT + 8;
 const CHECKSUM_AT: usize = COPY_BYTES - 4;
 
-/// One copy, as stored.
+/// One encoded copy of the header.
 pub(super) type Sector = [u8; COPY_BYTES];
 
-/// See the module.
+/// A decoded copy of the store's header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) redb: [u8; REDB_HEADER_BYTES],
-    /// Counts the versions of the header.
+    /// Incremented each time the header is written.
     pub(super) sequence: u64,
-    /// The database file is at least this long. redb would take a truncated file for one that it had shrunk.
+    /// The minimum length of the database file. Without it, redb would mistake a truncated file for one that it had
+    /// shrunk.
     pub(super) length_min: u64,
 }
 
 impl Header {
-    /// The first header for a database of `length` bytes that starts with `sector`.
+    /// Returns the initial header for a database file of `length` bytes that starts with `sector`.
     pub(super) fn adopt(sector: &Sector, length: u64) -> Self {
         Self::decode(sector).unwrap_or_else(|| Self {
             redb: redb_part(sector),
@@ -73,11 +74,11 @@ pub(super) enum Location {
     Tables,
 }
 
-/// The header that counts.
+/// The result of choosing between the two copies of the header.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Chosen {
     pub(super) header: Header,
-    /// The copy that it was read from.
+    /// The copy that `header` was read from.
     pub(super) source: Location,
     /// Whether the other copy fails its checksum.
     pub(super) other_is_damaged: bool,

@@ -17,7 +17,7 @@ use super::file::{self, CHECKSUMS_NAME, Monitor, PAGE_BYTES, StoreFile, TABLES_N
 use super::header::{COPY_BYTES, Header};
 use crate::engine::tables::StoreError;
 
-/// The checksum file while it is being built.
+/// The temporary name of the checksum file while it is being built.
 const UNFINISHED_NAME: &str = "tables.sums.new";
 /// Bytes read at a time.
 const CHUNK_BYTES: usize = 1 << 20;

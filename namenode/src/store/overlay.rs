@@ -1,4 +1,4 @@
-//! Committed changes in memory, on their way to the database.
+//! The in-memory overlay of committed changes that no checkpoint has written to the database yet.
 
 use std::collections::{BTreeMap, btree_map};
 use std::iter::{Flatten, Peekable};
@@ -9,9 +9,8 @@ use doldam_proto::id::JournalIndex;
 
 use crate::engine::tables::{Change, Changes, Table};
 
-/// What an entry costs beside its key and value: two `Bytes`, an index, their share of a map node that is not
-/// full, and what the allocator adds to two small allocations. From the resident memory of 50,000
-/// creates.
+/// The memory that an entry uses besides its key and value: two `Bytes`, an index, a share of a partly full map node,
+/// and the allocator's overhead for two small allocations. Measured from the resident memory after 50,000 creates.
 const ENTRY_OVERHEAD_BYTES: usize = 192;
 
 /// The last change of a key, and the command that made it.
@@ -30,7 +29,7 @@ pub(super) struct Overlay {
 }
 
 impl Overlay {
-    /// An empty overlay over a state in which the commands up to `applied` are.
+    /// Creates an empty overlay on top of a state that includes the commands up to `applied`.
     pub(super) fn after(applied: JournalIndex) -> Self {
         Self { tables: Default::default(), applied, bytes: 0 }
     }
@@ -58,12 +57,12 @@ impl Overlay {
         }
     }
 
-    /// What became of `key`, if it changed.
+    /// Returns the last change of `key`, if this overlay has one.
     pub(super) fn get(&self, table: Table, key: &[u8]) -> Option<&Entry> {
         self.tables[table.index()].get(key)
     }
 
-    /// The changes of one table from `from` on, in order of keys.
+    /// Returns the changes of one table in key order, starting at `from`.
     pub(super) fn range(&self, table: Table, from: Bound<&[u8]>) -> Range<'_> {
         self.tables[table.index()].range::<[u8], _>((from, Bound::Unbounded))
     }
@@ -72,7 +71,7 @@ impl Overlay {
         self.applied
     }
 
-    /// Memory the changes take, roughly.
+    /// Returns the approximate memory used by the changes.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -84,7 +83,7 @@ fn value_bytes(change: &Change) -> usize {
 
 pub(super) type Range<'a> = btree_map::Range<'a, Bytes, Entry>;
 
-/// The changes of two overlays in order of keys; where both change a key, only the newer counts.
+/// Merges the changes of two overlays in key order. If both change a key, the newer overlay wins.
 #[derive(Debug)]
 pub(super) struct Newest<'a> {
     newer: Peekable<Range<'a>>,

@@ -47,7 +47,7 @@ impl PinnedState {
         self.0.applied_index()
     }
 
-    /// Estimates the number of records: a changed one counts twice.
+    /// Estimates the number of records. A record that was changed since the last checkpoint counts twice.
     ///
     /// # Errors
     /// If the database cannot be read.

@@ -23,7 +23,7 @@ pub struct Scrubber {
 
 #[derive(Debug)]
 struct OpenCheckpoint {
-    /// The number of checkpoints written when it was opened.
+    /// The number of checkpoints that had been written when this instance was opened.
     checkpoints: u64,
     snapshot: Snapshot,
     database: Database,

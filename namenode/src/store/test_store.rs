@@ -41,7 +41,8 @@ pub(super) fn open_with_cache(
     Store::open(&shared(disk), Path::new(DIR), StoreOptions { cache_bytes, check_at_open: false })
 }
 
-/// The command `index`. It rewrites two tables of several pages each, and one value that is larger than a page.
+/// Returns the changes of the test command `index`. They rewrite two tables of several pages each, and one value that
+/// is larger than a page.
 pub(super) fn command(index: u64) -> Changes {
     let mut changes = Changes::new();
     for table in [Table::Inodes, Table::Children] {

@@ -1,4 +1,4 @@
-//! Checkpoints, crashes and what a store refuses.
+//! Tests of checkpoints, crashes, and the operations that a store rejects.
 
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
@@ -190,8 +190,8 @@ fn change_of(key: u8, value: u8) -> Changes {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
-    /// After a crash the store is exactly the state at its applied index; with the journal's
-    /// commands after that it is the state before the crash.
+    /// After a crash, the store holds exactly the state at its applied index. Replaying the later journal records
+    /// restores the state from before the crash.
     #[test]
     fn a_crash_leaves_a_checkpoint_and_the_replay_completes_it(
         steps in prop::collection::vec(step(), 1..30),

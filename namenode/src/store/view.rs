@@ -10,7 +10,7 @@ use redb::StorageBackend;
 
 use super::header::REDB_HEADER_BYTES;
 
-/// See the module.
+/// A read-only redb backend over `base` that keeps header writes in memory.
 #[derive(Debug)]
 pub(super) struct View<B> {
     base: B,

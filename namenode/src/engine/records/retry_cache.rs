@@ -1,7 +1,7 @@
-//! `Requests`: the retry cache, with the outcomes of requests that a client may still retry.
+//! The `Requests` table: the retry cache, with the outcomes of requests that a client may still retry.
 //!
-//! Key: client id (16 bytes), sequence (8 bytes). Value: `RequestRecord`. No request has the sequence [`FLOOR`]. That
-//! entry holds the sequence below which all outcomes were received and removed.
+//! Key: client id (16 bytes), sequence number (8 bytes). Value: `RequestRecord`. No request has the sequence number
+//! [`FLOOR`]. That entry holds the client's floor: the sequence number below which it waits for no outcome.
 
 use std::ops::Bound;
 
@@ -11,7 +11,7 @@ use doldam_proto::wire::RequestRecord;
 use super::{Flow, decode, encode, exactly, split};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// The place of the client's floor.
+/// The reserved sequence number of the entry that stores a client's floor, below which its requests are stale.
 pub(crate) const FLOOR: u64 = 0;
 
 pub(crate) const KEY_BYTES: usize = CLIENT_BYTES + size_of::<u64>();
@@ -24,7 +24,7 @@ pub(crate) fn key(client: ClientId, sequence: u64) -> [u8; KEY_BYTES] {
     key
 }
 
-/// What is known of the request.
+/// Returns the retry cache entry of a request.
 pub(crate) fn get(
     tables: &dyn Tables,
     client: ClientId,
@@ -34,17 +34,17 @@ pub(crate) fn get(
     value.map(|value| decode(Table::Requests, value)).transpose()
 }
 
-/// Sets what is known of the request.
+/// Stores the retry cache entry of a request.
 pub(crate) fn put(set: &mut WriteSet<'_>, client: ClientId, sequence: u64, record: &RequestRecord) {
     set.put(Table::Requests, &key(client, sequence), encode(record));
 }
 
-/// Forgets the request.
+/// Removes the retry cache entry of a request.
 pub(crate) fn delete(set: &mut WriteSet<'_>, client: ClientId, sequence: u64) {
     set.delete(Table::Requests, &key(client, sequence));
 }
 
-/// Visits the sequences of `client` from `from` on that are known, in order.
+/// Visits the stored sequence numbers of `client` in order, starting at `from`.
 pub(crate) fn scan_sequences(
     tables: &dyn Tables,
     client: ClientId,
@@ -57,7 +57,7 @@ pub(crate) fn scan_sequences(
     })
 }
 
-/// Visits the requests of all clients after `after` (a key, or empty), in order of keys.
+/// Visits the entries of all clients in key order, after the key `after`, or from the start if that is empty.
 pub(crate) fn scan_after(
     tables: &dyn Tables,
     after: &[u8],

@@ -50,7 +50,7 @@ pub(crate) fn put_user(set: &mut WriteSet<'_>, user: &UserRecord) {
     set.put(Table::Meta, &[USER, user.name.as_bytes()].concat(), encode(user));
 }
 
-/// At most `max` users after the name `after`.
+/// Returns up to `max` users whose names sort after `after`.
 pub(crate) fn users(
     tables: &dyn Tables,
     after: &str,
@@ -74,7 +74,7 @@ pub(crate) fn delete_server(set: &mut WriteSet<'_>, key_id: &[u8]) {
     set.delete(Table::Meta, &[SERVER, key_id].concat());
 }
 
-/// All servers. Enrollment limits their number.
+/// Returns all enrolled servers. Enrollment limits their number.
 pub(crate) fn servers(tables: &dyn Tables) -> Result<Vec<ServerRecord>, StoreError> {
     read_after(tables, SERVER, &[], usize::MAX)
 }

@@ -1,6 +1,6 @@
-//! `SnapshotRefs`: the references of snapshots to an inode that was moved, unlinked or renamed.
+//! The `SnapshotRefs` table: the references from snapshots to inodes that were moved, renamed or unlinked.
 //!
-//! Key: inode id (8 bytes). Value: `KeptRecord`. Most inodes have none.
+//! Key: inode id (8 bytes). Value: `KeptRecord`. Most inodes have no entry.
 
 use std::ops::Bound;
 
@@ -10,13 +10,13 @@ use doldam_proto::wire::KeptRecord;
 use super::{Flow, decode, encode, exactly};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// The record; an empty one if there is none.
+/// Returns an inode's snapshot references, or an empty record if it has none.
 pub(crate) fn get(tables: &dyn Tables, id: InodeId) -> Result<KeptRecord, StoreError> {
     let value = tables.get(Table::SnapshotRefs, &id.0.to_be_bytes())?;
     value.map_or(Ok(KeptRecord::default()), |value| decode(Table::SnapshotRefs, value))
 }
 
-/// Sets the record, or removes it if it says nothing.
+/// Stores an inode's snapshot references, or removes the entry if the record is empty.
 pub(crate) fn put(set: &mut WriteSet<'_>, id: InodeId, record: &KeptRecord) {
     if *record == KeptRecord::default() {
         set.delete(Table::SnapshotRefs, &id.0.to_be_bytes());
@@ -25,7 +25,7 @@ pub(crate) fn put(set: &mut WriteSet<'_>, id: InodeId, record: &KeptRecord) {
     }
 }
 
-/// Visits every record.
+/// Visits the snapshot references of every inode that has any.
 pub(crate) fn scan_all(
     tables: &dyn Tables,
     visit: &mut dyn FnMut(InodeId, KeptRecord) -> Flow,

@@ -1,7 +1,7 @@
-//! `Snapshots`: the snapshots of each directory by name.
+//! The `Snapshots` table: the snapshots of each directory, by name.
 //!
-//! Key: inode id of the directory (8 bytes), then the name as it is. Value: `SnapshotRecord`. Ids grow over all
-//! directories; that of a deleted snapshot is never given again.
+//! Key: the directory's inode id (8 bytes), then the name. Value: `SnapshotRecord`. Snapshot ids increase across all
+//! directories, and are never reused.
 
 use std::ops::{Bound, RangeInclusive};
 
@@ -12,7 +12,7 @@ use super::names::NameKey;
 use super::{CONTINUE, Flow, damaged, decode, encode};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// The snapshot `name` of a directory.
+/// Returns the snapshot `name` of a directory.
 pub(crate) fn get(
     tables: &dyn Tables,
     directory: InodeId,
@@ -22,7 +22,7 @@ pub(crate) fn get(
     value.map(|value| decode(Table::Snapshots, value)).transpose()
 }
 
-/// Sets a snapshot.
+/// Stores the record of the snapshot `name` of a directory.
 pub(crate) fn put(set: &mut WriteSet<'_>, directory: InodeId, name: &str, record: &SnapshotRecord) {
     set.put(Table::Snapshots, NameKey::new(directory, name).as_slice(), encode(record));
 }
@@ -49,7 +49,7 @@ pub(crate) fn scan(
     })
 }
 
-/// The newest snapshot of a directory with an id in `ids`; 0 if there is none.
+/// Returns the id of a directory's newest snapshot within `ids`, or 0 if there is none.
 pub(crate) fn newest(
     tables: &dyn Tables,
     directory: InodeId,

@@ -1,5 +1,5 @@
-//! Keys and values of every table survive the way to bytes and back, in order, and nothing else
-//! decodes.
+//! Tests that the keys and values of every table round-trip through their encoding and keep their order, and that
+//! malformed ones are rejected.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -16,7 +16,7 @@ use super::fingerprints::ReplicaSum;
 use super::*;
 use crate::engine::tables::{MemoryTables, WriteSet};
 
-/// The state after `change`.
+/// Returns the tables that result from applying `change` to empty ones.
 fn state(change: impl FnOnce(&mut WriteSet<'_>)) -> MemoryTables {
     let mut tables = MemoryTables::new();
     let mut set = WriteSet::new(&tables);
@@ -26,7 +26,7 @@ fn state(change: impl FnOnce(&mut WriteSet<'_>)) -> MemoryTables {
     tables
 }
 
-/// Everything a scan visits.
+/// Collects all entries that a scan visits.
 fn all<T>(
     scan: impl FnOnce(&mut dyn FnMut(T) -> Flow) -> Result<(), StoreError>,
 ) -> Result<Vec<T>, StoreError> {
@@ -38,7 +38,7 @@ fn all<T>(
     Ok(found)
 }
 
-/// Numbers whose bytes differ in every place, and their neighbours.
+/// Generates random numbers and the edge cases of the byte encoding.
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![0..4_u64, any::<u64>(), Just(255), Just(256), Just(u64::MAX)]
 }

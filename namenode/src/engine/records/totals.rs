@@ -1,7 +1,7 @@
-//! `Totals`: what is below each directory, and what is set for it.
+//! The `Totals` table: each directory's content summary and policy.
 //!
-//! Key: inode id of the directory (8 bytes). Value: `TotalsRecord`. Every directory has one, also while it waits to be
-//! collected.
+//! Key: the directory's inode id (8 bytes). Value: `TotalsRecord`. Every directory has an entry, even while it awaits
+//! garbage collection.
 
 use std::ops::Bound;
 
@@ -11,18 +11,19 @@ use doldam_proto::wire::TotalsRecord;
 use super::{Flow, damaged, decode, encode, exactly, multi_get};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// What is below a directory; `None` for a file, and while the totals of an old state are counted.
+/// Returns a directory's totals. Returns `None` for a file, and possibly while the totals of an old state are first
+/// computed.
 pub(crate) fn get(tables: &dyn Tables, id: InodeId) -> Result<Option<TotalsRecord>, StoreError> {
     let value = tables.get(Table::Totals, &id.0.to_be_bytes())?;
     value.map(|value| decode(Table::Totals, value)).transpose()
 }
 
-/// What is below a directory that has one for sure.
+/// Returns the totals of a directory, and reports their absence as damage.
 pub(crate) fn require(tables: &dyn Tables, id: InodeId) -> Result<TotalsRecord, StoreError> {
     get(tables, id)?.ok_or_else(|| missing(id))
 }
 
-/// What is below each of many directories, in the order of `ids`.
+/// Returns the totals of several directories, in the order of `ids`.
 pub(crate) fn require_all(
     tables: &dyn Tables,
     ids: &[InodeId],
@@ -37,12 +38,12 @@ fn missing(id: InodeId) -> StoreError {
     damaged(Table::Totals, format!("directory {id} has no totals"))
 }
 
-/// Sets what is below a directory.
+/// Stores the totals of a directory.
 pub(crate) fn put(set: &mut WriteSet<'_>, id: InodeId, record: &TotalsRecord) {
     set.put(Table::Totals, &id.0.to_be_bytes(), encode(record));
 }
 
-/// Forgets a directory.
+/// Removes the totals of a directory.
 pub(crate) fn delete(set: &mut WriteSet<'_>, id: InodeId) {
     set.delete(Table::Totals, &id.0.to_be_bytes());
 }

@@ -1,7 +1,7 @@
-//! `Xattrs`: extended attributes of files and directories.
+//! The `Xattrs` table: extended attributes of files and directories.
 //!
-//! Key: inode id (8 bytes), then the name as it is. So those of one inode stand together, in byte order of their names.
-//! Value: the attribute's own.
+//! Key: inode id (8 bytes), then the attribute's name. So an inode's attributes are adjacent, in byte order of their
+//! names. Value: the attribute's raw value.
 
 use std::ops::Bound;
 
@@ -15,7 +15,7 @@ fn key(inode: InodeId, name: &str) -> Vec<u8> {
     [&inode.0.to_be_bytes()[..], name.as_bytes()].concat()
 }
 
-/// The value of an attribute.
+/// Returns the value of an attribute.
 pub(crate) fn get(
     tables: &dyn Tables,
     inode: InodeId,

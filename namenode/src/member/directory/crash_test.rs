@@ -1,4 +1,4 @@
-//! The power fails at every disk operation of a conversion, an installation and a recovery.
+//! Tests that cut the power at every disk operation of a conversion, a snapshot installation and a recovery.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -53,7 +53,7 @@ fn open_member(dir: &Path) -> Opened {
     open(&real(), &options(dir), &identity::complete(&real(), dir).unwrap()).unwrap()
 }
 
-/// Starts a lone namenode, which makes the directory `path`.
+/// Runs a lone namenode on `dir`, and creates `path` in its namespace.
 async fn run_alone(dir: &Path, path: &str) {
     let (tasks, metrics) =
         (BackgroundTasks::default(), Metrics::register(&mut Registry::default()));
@@ -69,7 +69,7 @@ async fn lone_directory() -> TempDir {
     dir
 }
 
-/// A member that has voted, and whose log has `/tail` as an uncommitted entry.
+/// Returns the directory of a member that has voted, and whose log has an uncommitted entry that creates `/tail`.
 async fn member_directory() -> TempDir {
     let dir = lone_directory().await;
     convert_on(real(), dir.path()).unwrap();
@@ -95,7 +95,8 @@ fn copy_tree(from: &Path, to: &Path) {
     }
 }
 
-/// Runs `step` on copies of `template` with a power failure at each change, and after the last. Then runs `check`.
+/// Runs `step` on copies of `template`, with a power failure at each disk write and after the last, and then runs
+/// `check`.
 async fn crash_everywhere(
     template: &Path,
     step: impl Fn(Arc<dyn Disk>, &Path) -> Result<(), StartError>,

@@ -1,4 +1,4 @@
-//! The log keeps entries and votes across restarts, truncations and the removal of segments.
+//! Tests that the log keeps entries and votes across restarts, truncations and the removal of segments.
 
 use doldam_runtime::clock::SystemClock;
 use doldam_runtime::disk::RealDisk;

@@ -23,7 +23,7 @@ const DISK_STALL: Duration = Duration::from_secs(2);
 pub(super) struct Requests {
     changes: VecDeque<PendingRequest>,
     handover: Option<Handover>,
-    /// The last durable entry, and since when later ones have been waiting.
+    /// The last durable entry, and the time since which later entries have waited for the disk.
     stalled: Option<(u64, Uptime)>,
 }
 
@@ -46,7 +46,7 @@ const fn not_leader() -> FsError {
 }
 
 impl Requests {
-    /// New changes wait meanwhile, so that the follower can catch up.
+    /// Whether a handover is in progress. New changes wait meanwhile, so that the successor can catch up.
     pub(super) const fn is_handing_over(&self) -> bool {
         self.handover.is_some()
     }
@@ -171,7 +171,7 @@ impl Runner {
     fn continue_handover(&mut self, has_ticked: bool) {
         let Some(mut handover) = self.requests.handover.take() else { return };
         let is_leader = self.consensus.is_leader();
-        // Once it has stepped down, the election gets as long again.
+        // Once this member has stepped down, allow extra time for the election.
         let deadline = handover.deadline
             + if is_leader { Duration::ZERO } else { 2 * self.election_timeout() };
         let result = match self.consensus.leader().filter(|leader| *leader != self.id) {
@@ -213,7 +213,7 @@ impl Runner {
         }
     }
 
-    /// Takes the next step of a change, and returns it unless it is finished.
+    /// Advances a membership change by one step. Returns the request if it is not finished yet.
     fn continue_change(&mut self, mut request: PendingRequest) -> Option<PendingRequest> {
         let current = self.consensus.membership();
         let (next, leaving) = match &request.change {
@@ -227,7 +227,7 @@ impl Runner {
                 *id,
             ),
         };
-        // A response that was already on its way does not show that its sender still runs.
+        // A response that was already in flight does not prove that its sender is still running.
         let since = request.since + self.election_timeout() * HEARTBEAT_TICKS / ELECTION_TICKS;
         let is_live = |id| id == self.id || self.peers.has_responded_since(id, since);
         let result = match next {
@@ -240,7 +240,7 @@ impl Runner {
             }
             Ok(Some(_)) if leaving == self.id => match self.choose_successor(None) {
                 Ok(_) if self.now < request.since + 4 * self.election_timeout() => {
-                    // The end of the term sends the caller to the new leader.
+                    // A leader cannot remove itself. It hands over, which redirects the caller to the new leader.
                     self.request_handover(None, None);
                     return Some(request);
                 }

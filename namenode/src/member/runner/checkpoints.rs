@@ -1,4 +1,4 @@
-//! A member's checkpoints, and the removal of old log segments. A thread of their own does the disk work.
+//! A member's checkpoints, and the removal of old log segments. A separate thread does the disk work.
 //!
 //! A leader's frozen overlay can contain uncommitted entries. It is written only when they are committed and durable on
 //! this member, and is discarded if the leadership ends first.
@@ -18,7 +18,7 @@ use crate::member::consensus::ELECTION_TICKS;
 use crate::member::probe::{self, Event};
 use crate::store::{CheckpointPolicy, CheckpointStep, FlushJob};
 
-/// One checkpoint, one removal and one barrier can wait.
+/// The capacity of the job queue: one checkpoint, one segment removal and one barrier.
 const JOBS_MAX: usize = 3;
 
 enum Job {
@@ -31,7 +31,7 @@ enum Job {
 pub(super) struct Checkpoints {
     policy: CheckpointPolicy,
     frozen_at: Uptime,
-    /// Frozen, and waiting for its entries.
+    /// A frozen overlay that waits for its entries to be committed and durable.
     held: Option<FlushJob>,
     jobs: mpsc::Sender<Job>,
 }
@@ -63,7 +63,7 @@ impl Checkpoints {
         Ok(Self { policy, frozen_at: now, held: None, jobs })
     }
 
-    /// Takes back a checkpoint that has not started, unless its last entry is committed.
+    /// Cancels a checkpoint that has not started, unless its last entry is committed.
     pub(super) fn cancel_unless(
         &mut self,
         is_committed: impl Fn(JournalIndex) -> bool,
@@ -96,7 +96,7 @@ impl Runner {
         self.checkpoints.policy.decide(self.parts.store.read().load(), age)
     }
 
-    /// Whether nothing may be applied until the running checkpoint ends.
+    /// Whether the overlay is full, so that no entry may be applied until the running checkpoint ends.
     pub(super) fn is_store_full(&self) -> bool {
         self.checkpoint_step() == CheckpointStep::HoldCommits
     }
@@ -125,7 +125,7 @@ impl Runner {
             if let Some(record) =
                 self.consensus.log_mut().compact(checkpoint, needed, segments as usize)
             {
-                _ = self.checkpoints.jobs.try_send(Job::RemoveBefore(record)); // Its thread reports a failure.
+                _ = self.checkpoints.jobs.try_send(Job::RemoveBefore(record)); // The thread reports any failure.
             }
         }
     }
@@ -136,11 +136,12 @@ impl Runner {
             let index = job.applied_index().0;
             let term = || self.consensus.log().index().term(index).unwrap_or(0);
             probe::emit(|| Event::Checkpointed { member: self.id, index, term: term() });
-            _ = self.checkpoints.jobs.try_send(Job::Flush(job)); // There is room, unless its thread has failed.
+            _ = self.checkpoints.jobs.try_send(Job::Flush(job)); // Fails only if the thread has.
         }
     }
 
-    /// Writes the whole state if all of it is settled, so that the next start has nothing to replay.
+    /// Writes a final checkpoint if the whole state is committed and durable, so that the next start has nothing to
+    /// replay.
     pub(super) async fn last_checkpoint(&mut self) -> Result<(), StartError> {
         self.release_checkpoint();
         let (done, idle) = oneshot::channel();

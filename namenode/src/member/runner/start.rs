@@ -25,14 +25,14 @@ use crate::member::snapshot::blocking;
 use crate::member::{INPUTS_MAX, Member, MemberIdentity};
 use crate::server::Server;
 
-/// The most memory for entries that are committed and durable.
+/// Maximum memory for caching log entries that are committed and durable.
 const CACHE_BYTES_MAX: u64 = 8 << 20;
 const LINK_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// A member that runs until its tasks are stopped, or it ends by itself.
 pub(in crate::member) struct Running {
     pub(in crate::member) member: Arc<Member>,
-    /// The driver of the term in which it leads.
+    /// The driver of the current term while this member leads, and `None` otherwise.
     pub(in crate::member) leading: watch::Receiver<Option<Driver>>,
     pub(in crate::member) ended: oneshot::Receiver<Result<Ending, StartError>>,
 }
@@ -66,7 +66,7 @@ pub(in crate::member) async fn start(
     let (member, leading) = (Arc::clone(&runner.member), runner.leading.subscribe());
     let (end, ended) = oneshot::channel();
     let work = async move {
-        _ = end.send(runner.run().await); // The receiver is gone only if the process is.
+        _ = end.send(runner.run().await); // The receiver is dropped only at process exit.
         Ok::<_, std::convert::Infallible>(())
     };
     let failed = StartError::io("starting a thread for", &server.config.dir);

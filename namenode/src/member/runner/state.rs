@@ -12,7 +12,7 @@ use crate::engine::tables::WriteSet;
 use crate::member::probe::{self, Event};
 use crate::member::replay::{changes_of, command_data};
 
-/// The entries that are applied between two looks at the messages.
+/// The total size of the entries applied between two checks for incoming messages.
 const APPLY_BYTES: usize = 64 << 10;
 
 impl Runner {
@@ -37,9 +37,10 @@ impl Runner {
         self.term = Some((term, number));
     }
 
-    /// Stops serving if the leadership is lost, or `is_forced`, and discards uncommitted changes.
+    /// Stops serving as the leader if the leadership is lost or `is_forced` is set, and discards uncommitted changes.
     ///
-    /// Call it after any Raft input, before the commit index is used: that may already count another leader's entries.
+    /// Call it after any Raft input and before using the commit index, which may already cover another leader's
+    /// entries.
     pub(super) fn end_term_if(&mut self, is_forced: bool) {
         let is_over = |(_, number): &mut (Term, u64)| {
             is_forced || !self.consensus.is_leader() || self.consensus.term() != *number
@@ -76,7 +77,8 @@ impl Runner {
         Ok(self.applied() < committed)
     }
 
-    /// Applies and appends a batch of changes, and starts a confirmation round. Returns whether more are waiting.
+    /// Applies a batch of queued changes, appends it to the log, and starts a heartbeat round to confirm the
+    /// leadership. Returns whether more changes are waiting.
     pub(super) fn propose(&mut self) -> Result<bool, StartError> {
         let is_open =
             self.consensus.has_room() && !self.requests.is_handing_over() && !self.is_store_full();

@@ -1,4 +1,4 @@
-//! What a member tells its peers, clients and monitors about itself and the group.
+//! Publishes a member's status and its view of the group to peers, clients and monitoring.
 
 use doldam_proto::wire::{self, GroupView, MemberRecord, MemberRole};
 use tracing::{info, warn};
@@ -37,7 +37,7 @@ impl Runner {
         });
     }
 
-    /// Publishes the view if the leader or the membership has changed, or it `is_due`.
+    /// Publishes the view of the group if the leader or the membership has changed, or if `is_due` is set.
     pub(super) fn publish(&mut self, is_due: bool) {
         let membership = self.consensus.membership();
         let (term, leader) = (self.consensus.term(), self.consensus.leader());
@@ -99,7 +99,7 @@ impl Runner {
                 ..known
             };
         };
-        // Statuses are sent periodically, so a follower compares them with the leader's status only.
+        // Statuses are only periodic, so a follower measures a peer's lag against the leader's last status.
         let (reference, stored) = if self.consensus.is_leader() {
             (committed, self.consensus.matched(id))
         } else {

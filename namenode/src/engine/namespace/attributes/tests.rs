@@ -1,4 +1,4 @@
-//! Replication, times, owners and permissions.
+//! Tests of setting replication, times, owners and permissions.
 
 use doldam_proto::FsError;
 use doldam_proto::id::BlockId;

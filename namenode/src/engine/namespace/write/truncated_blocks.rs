@@ -1,7 +1,7 @@
 //! Blocks removed by a truncate that is not committed yet.
 //!
-//! Readers see them until the write is flushed or completed, and an abort restores them. They are stored after all
-//! valid block indexes, which leaves those free for new blocks.
+//! Readers see them until the write is flushed or completed, and an abort restores them. They are *set aside* at
+//! indexes above all valid block indexes, which leaves their original indexes free for new blocks.
 
 use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::limits::FILE_BLOCKS_MAX;
