@@ -1,4 +1,5 @@
-//! Adds lines to a log, each of them to be seen at once, and the last also to survive a loss of power.
+//! Appends lines to a log. Each line is flushed, so readers see it immediately. A final sync makes the lines survive a
+//! power failure.
 //!
 //! `cargo run -p doldam-client --example append_log -- 127.0.0.1:8020 /logs/app.log "first line" "second line"`
 
@@ -21,9 +22,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     for line in lines {
         log.write_all(line.as_bytes()).await?;
         log.write_all(b"\n").await?;
-        log.flush().await?; // From here on everybody who opens the log sees the line.
+        log.flush().await?; // New readers of the log see this line.
     }
-    log.sync().await?; // From here on it is on stable storage on every datanode that has it.
+    log.sync().await?; // All lines are on stable storage on every datanode that has a replica.
     println!("{} bytes so far", client.stat(path).await?.length);
 
     let report = log.close().await?;

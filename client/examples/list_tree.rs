@@ -1,4 +1,4 @@
-//! Lists everything below a directory, in bounded memory however much that is.
+//! Lists a directory recursively, in bounded memory regardless of the size of the tree.
 //!
 //! `cargo run -p doldam-client --example list_tree -- 127.0.0.1:8020 /`
 

@@ -1,4 +1,4 @@
-//! Stores a local file, fetches it again, and compares what `b3sum` would print.
+//! Uploads a local file, downloads it again, and prints its digest in the format of `b3sum`.
 //!
 //! `cargo run -p doldam-client --example put_and_get -- 127.0.0.1:8020 LOCAL /remote/path COPY`
 

@@ -1,4 +1,4 @@
-//! Reads a few ranges of a large file without reading the rest, each byte verified.
+//! Reads and verifies a few ranges of a large file without reading the rest.
 //!
 //! `cargo run -p doldam-client --example range_read -- 127.0.0.1:8020 /large/file`
 

@@ -1,4 +1,4 @@
-//! What README.md shows: stores a line, and reads its first word.
+//! The example from README.md: writes one line to a file and reads its first word back.
 //!
 //! `cargo run -p doldam-client --example readme -- 127.0.0.1:8020`
 

@@ -1,4 +1,4 @@
-//! Writes lines as they come in on standard input, then reads the file back line by line.
+//! Writes lines to a file as they arrive on standard input, then reads the file back line by line.
 //!
 //! `seq 1000 | cargo run -p doldam-client --example stream_lines -- 127.0.0.1:8020 /numbers`
 
@@ -14,7 +14,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::connect(namenodes).await?;
 
     let mut file = client.create(path).parents(true).overwrite(true).open().await?;
-    // Flushes whenever there is nothing to read, so that others see the lines that came so far.
+    // `copy` flushes whenever standard input has no data ready, so readers see the lines received so far.
     tokio::io::copy(&mut tokio::io::stdin(), &mut file).await?;
     let report = file.close().await?;
     println!("{} bytes are stored", report.bytes);

@@ -1,4 +1,4 @@
-//! What administrators see: the cluster's report, the health of files, and repair; and what they do about it.
+//! Administration: cluster reports, file health and re-replication status, and the operations that manage them.
 
 mod backup;
 mod explain;
@@ -37,7 +37,7 @@ use crate::error::ClientError;
 use crate::metadata::{Metadata, bad_answer};
 pub use backup::BackupPart;
 
-/// The cluster at one moment, as the namenode sees it.
+/// The namenode's current view of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ClusterReport {
     /// The cluster's id, in hexadecimal.
@@ -86,69 +86,69 @@ pub struct ClusterReport {
     pub datanodes: Vec<DatanodeReport>,
 }
 
-/// A datanode at one moment.
+/// The current state of a datanode.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DatanodeReport {
-    /// Its id, address, rack and state.
+    /// The datanode's id, address, rack and liveness state.
     #[serde(flatten)]
     pub node: NodeAddress,
-    /// The id it chose at its first start, in hexadecimal.
+    /// The UUID that the datanode generated at its first start, in hexadecimal.
     pub uuid: String,
-    /// Total capacity of its data directories.
+    /// Total capacity of the datanode's data directories.
     pub capacity: u64,
-    /// Bytes of its replicas.
+    /// Total size of the datanode's replicas.
     pub used: u64,
     /// Free space for new replicas.
     pub available: u64,
     /// Number of replicas.
     pub replicas: u64,
-    /// Time since its last heartbeat.
+    /// Time since the datanode's last heartbeat.
     pub silent_ms: u64,
-    /// Block streams that are open.
+    /// Number of open block streams.
     pub active_streams: u32,
-    /// Its release.
+    /// Software version of the datanode.
     pub version: String,
-    /// Its failed data directories, with the causes.
+    /// The datanode's failed data directories, each with the cause of the failure.
     pub failed_volumes: Vec<String>,
-    /// Number of completed scrub passes, for the working data directory that has the fewest.
+    /// Number of completed scrubber (block scanner) passes, in the working data directory that has the fewest.
     pub scrub_passes: u64,
-    /// Time within which all its replicas were verified; 0 before the first pass begins.
+    /// Every replica on the datanode was verified within this many seconds; 0 before the first scrub pass begins.
     pub scrub_oldest_secs: u64,
-    /// Approximate offset of its wall clock ahead of the namenode's; 0 if there is none or it is unknown.
+    /// Approximately how far the datanode's wall clock is ahead of the namenode's; 0 if they agree or it is unknown.
     pub clock_ahead_ms: i64,
-    /// Recent latency of block syncs, in microseconds, in the slowest of its data directories;
-    /// 0: none was written.
+    /// Recent latency of block syncs in the slowest data directory, in microseconds; 0 if no block was written.
     pub sync_us: u64,
-    /// Its working data directories.
+    /// The datanode's working data directories.
     pub volumes: Vec<VolumeReport>,
-    /// Block bytes received since it started.
+    /// Block bytes received since the datanode started.
     pub received_bytes: u64,
-    /// Block bytes sent since it started.
+    /// Block bytes sent since the datanode started.
     pub sent_bytes: u64,
-    /// Its admin state.
+    /// The datanode's admin state.
     pub mode: NodeMode,
-    /// Remaining maintenance time; 0 if it is not in maintenance.
+    /// Remaining maintenance time; 0 if the datanode is not in maintenance.
     pub maintenance_left_ms: u64,
-    /// End of its maintenance, since the Unix epoch; 0 if it is not in maintenance.
+    /// End of the maintenance period, in milliseconds since the Unix epoch; 0 if the datanode is not in maintenance.
     pub maintenance_until_ms: u64,
-    /// Draining: blocks that still have a replica here. In maintenance: blocks with too few live replicas elsewhere.
+    /// While draining, the number of blocks that still have a replica on this datanode. In maintenance, the number of
+    /// its blocks with too few live replicas elsewhere.
     pub blocks_left: u64,
-    /// Draining or in maintenance: blocks that are being written here.
+    /// While draining or in maintenance, the number of blocks being written to this datanode.
     pub open_blocks_left: u64,
-    /// Draining or in maintenance: whether it can be stopped safely.
+    /// While draining or in maintenance, whether the datanode can be stopped safely.
     pub safe_to_stop: bool,
-    /// Whether it is live, but its replicas are not yet confirmed.
+    /// Whether the datanode is live but its replicas are not yet confirmed.
     pub unconfirmed: bool,
 }
 
-/// A data folder that works.
+/// A working data directory of a datanode.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct VolumeReport {
-    /// Its path on the datanode.
+    /// Path of the directory on the datanode.
     pub path: String,
     /// Recent latency of block syncs, in microseconds; 0 if no block was written.
     pub sync_us: u64,
-    /// Capacity of its disk.
+    /// Capacity of the directory's disk.
     pub capacity: u64,
     /// Free space for new replicas.
     pub available: u64,
@@ -173,42 +173,42 @@ pub enum BlockHealth {
 pub struct FsckFile {
     /// Path of the file.
     pub path: String,
-    /// Its length in bytes.
+    /// Length of the file in bytes.
     pub length: u64,
-    /// Its replication factor.
+    /// Replication factor of the file.
     pub replication: u32,
-    /// The health of its worst block.
+    /// The health of the file's worst block.
     pub health: BlockHealth,
     /// Number of blocks.
     pub block_count: u32,
-    /// Its blocks, or only those with a problem if only problems were requested.
+    /// The file's blocks; only the unhealthy ones if only problems were requested.
     pub blocks: Vec<FsckBlock>,
 }
 
 /// The health of one block.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FsckBlock {
-    /// The block.
+    /// The block's id.
     pub id: BlockId,
-    /// Its generation.
+    /// The block's generation stamp.
     pub generation: Generation,
-    /// Position in the file.
+    /// Index of the block in the file.
     pub index: u32,
-    /// Its health.
+    /// The block's health.
     pub health: BlockHealth,
-    /// Good replicas on live nodes.
+    /// Number of good replicas on live datanodes.
     pub live: u32,
-    /// The number of these that are on returning datanodes and not yet confirmed.
+    /// Number of live replicas that are on a returning datanode and not yet confirmed.
     pub unconfirmed: u32,
-    /// All good replicas.
+    /// Locations of all good replicas.
     pub replicas: Vec<NodeAddress>,
     /// Replicas that are known to be corrupt.
     pub bad_replicas: Vec<NodeAddress>,
 }
 
-/// The findings of [`fsck`](crate::Client::fsck), file by file as the namenode walks the tree.
+/// The results of [`fsck`](crate::Client::fsck), one file at a time as the namenode walks the tree.
 ///
-/// Dropping it ends the walk.
+/// Dropping the stream ends the walk.
 pub struct FsckStream(BoxStream<'static, Result<FsckFile, ClientError>>);
 
 impl FsckStream {
@@ -220,7 +220,7 @@ impl FsckStream {
         Self(stream::once(start).try_flatten().boxed())
     }
 
-    /// No findings, but the reason.
+    /// Returns a stream that yields only `error`.
     pub(crate) fn failed(error: ClientError) -> Self {
         Self(stream::iter([Err(error)]).boxed())
     }

@@ -1,6 +1,7 @@
-//! Exchanges with datanodes: a block to a pipeline, a range of a block from a replica.
+//! Block streams to datanodes: sends a block to a pipeline, or reads a range of a block from a replica.
 //!
-//! Each is one try at one place. What happens after a failure is decided in [`crate::engine`].
+//! Each stream is a single attempt against one pipeline or datanode. [`crate::engine`] decides how to recover from a
+//! failure.
 
 pub(crate) mod compose;
 mod probe;
@@ -25,30 +26,30 @@ use crate::metadata::Metadata;
 /// First and longest pause before a request to a busy datanode is repeated.
 const BUSY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// What every exchange needs.
+/// The connection pool and settings that all block streams share.
 #[derive(Debug, Clone)]
 pub(crate) struct Streams {
     pub(crate) pool: ConnectionPool,
-    /// Has the block tokens.
+    /// The namenode client, which caches and renews block tokens.
     pub(crate) metadata: Arc<Metadata>,
-    /// How long a datanode may be silent while it owes bytes.
+    /// How long a datanode may send nothing during a read.
     pub(crate) read_timeout: Duration,
-    /// How long each datanode of a pipeline may be silent while it owes an acknowledgement.
+    /// The timeout for an outstanding acknowledgement, per datanode in the pipeline.
     pub(crate) write_timeout: Duration,
-    /// How long each may take from the last byte to the acknowledgement of the whole block.
+    /// The timeout from a block's last byte to its final acknowledgement, per datanode in the pipeline.
     pub(crate) sync_timeout: Duration,
-    /// After how long a silent pipeline is looked into.
+    /// How long a pipeline may be unresponsive before its datanodes are probed.
     pub(crate) probe_after: Duration,
-    /// When a datanode is too slow for its pipeline.
+    /// The thresholds for removing a slow datanode from a pipeline.
     pub(crate) slow_node: SlowNodeLimits,
-    /// How long an application may have nothing to send.
+    /// How long a pipeline stays open while the application has nothing to send.
     pub(crate) stall_timeout: Duration,
-    /// Who writes, for people.
+    /// A human-readable name of the writer (the lease holder).
     pub(crate) writer: Arc<str>,
 }
 
 impl Streams {
-    /// The token to read `block`, or to write it under `generation`.
+    /// Returns the block token for reading `block` or, with `generation`, for writing it under that generation stamp.
     async fn token(
         &self,
         block: BlockId,
@@ -63,37 +64,37 @@ impl Streams {
     }
 }
 
-/// Why an exchange failed.
+/// Why a block stream failed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent properties of one failure")]
 pub(crate) struct StreamFailure {
-    /// The node at fault, if it is another than the one that was talked to.
+    /// The datanode at fault, if it is not the one that the client is connected to.
     pub(crate) node: Option<NodeId>,
-    /// For people.
+    /// A human-readable description of the failure.
     pub(crate) cause: String,
-    /// Whether the node's *data* is wrong or missing, which the namenode wants to know.
+    /// Whether the datanode's replica is corrupt or missing, which should be reported to the namenode.
     pub(crate) bad_data: bool,
-    /// Whether the node says that it has nothing of the block.
+    /// Whether the datanode reported that it has no replica of the block.
     pub(crate) missing: bool,
-    /// Whether the node does not answer at all.
+    /// Whether the datanode is completely unresponsive.
     pub(crate) stuck: bool,
-    /// Whether the node, or this process, is at a limit. The same request may succeed after a pause.
+    /// Whether the datanode or this process has reached a resource limit. The same request may succeed after a pause.
     pub(crate) busy: bool,
 }
 
 impl StreamFailure {
-    /// The node broke the protocol.
+    /// Returns a failure for a protocol violation by the datanode.
     fn protocol(cause: impl Into<String>) -> Self {
         Self { cause: cause.into(), ..Self::default() }
     }
 
-    /// If `foreign`, nobody is accused of wrong data.
+    /// Clears `bad_data` if `foreign` is set: a mismatch in a replica with another generation stamp is not corruption.
     fn unless(mut self, foreign: bool) -> Self {
         self.bad_data &= !foreign;
         self
     }
 
-    /// The node has not got what the namenode says it has.
+    /// Returns a failure for a replica that does not match the namenode's record of the block.
     fn bad_data(cause: impl Into<String>) -> Self {
         Self { cause: cause.into(), bad_data: true, ..Self::default() }
     }
@@ -114,7 +115,8 @@ impl From<wire::BlockFailure> for StreamFailure {
         let code = failure.code();
         let bad_data = match code {
             Code::NotFound | Code::Checksum | Code::Corrupt => true,
-            // The block was written on meanwhile: the locations are old.
+            // None of these is corruption. A stale generation stamp means that the block was written to since it was
+            // located.
             Code::StaleGeneration
             | Code::Unspecified
             | Code::BadRequest
@@ -159,14 +161,14 @@ async fn retry_while_busy<T, F: Future<Output = Result<T, StreamFailure>>>(
     }
 }
 
-/// A peer's text in an error stays readable.
+/// Truncates a peer's error message to keep it readable.
 fn truncate(text: &mut String) {
     const CAUSE_BYTES_MAX: usize = 512;
     let end = (0..=text.len().min(CAUSE_BYTES_MAX)).rev().find(|&at| text.is_char_boundary(at));
     text.truncate(end.unwrap_or(0));
 }
 
-/// An error with all its causes, on one line.
+/// Formats an error and all its causes on one line.
 pub(crate) fn with_causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -177,7 +179,8 @@ pub(crate) fn with_causes(error: &dyn Error) -> String {
     text
 }
 
-/// Whether a connection that had been idle turned out to be closed, which says nothing about the node.
+/// Returns whether `error` is a closed or broken connection. On a connection that was idle in the pool, that does not
+/// mean that the datanode has failed.
 fn is_disconnect(error: &StreamError) -> bool {
     matches!(error, StreamError::Closed { .. } | StreamError::Io { .. })
 }
@@ -188,7 +191,7 @@ mod tests {
 
     use super::*;
 
-    /// Sends a request that is refused `refusals` times. Returns whether it succeeded.
+    /// Sends a request that is refused `refusals` times, and returns whether it eventually succeeded.
     async fn succeeds(refusals: u32, code: Code, node_id: u32) -> bool {
         let left = Cell::new(refusals);
         let request = || async {

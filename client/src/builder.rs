@@ -18,7 +18,7 @@ use crate::error::ClientError;
 use crate::metadata::Metadata;
 use crate::read::replica_choice::ReplicaChoice;
 
-/// Settings of a [`Client`] to be.
+/// Configures and connects a [`Client`].
 #[derive(Debug, Clone, Default)]
 #[must_use = "nothing happens before `connect`"]
 pub struct ClientBuilder {
@@ -38,7 +38,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Deadlines and bounds.
+    /// Sets the timeouts, limits and other client settings.
     pub fn config(mut self, config: ClientConfig) -> Self {
         self.config = config;
         self
@@ -57,17 +57,17 @@ impl ClientBuilder {
         self
     }
 
-    /// Other doors to time, chance, disk and network than the system's, as a simulator needs.
+    /// Replaces the system's clock, randomness, disk and network, for example in a simulator.
     pub fn seams(mut self, seams: Seams) -> Self {
         self.seams = Some(seams);
         self
     }
 
-    /// Reaches a namenode and checks that it speaks this protocol. Cancel-safe.
+    /// Connects to a namenode and checks that it speaks this client's protocol version. Cancel-safe.
     ///
     /// # Errors
-    /// If no address was given, a setting is out of range, none of the namenodes answers within `connect_timeout`,
-    /// or the one that does speaks another version.
+    /// Fails if no address was given, a setting is out of range, no namenode responds within `connect_timeout`, or the
+    /// namenode speaks another protocol version.
     pub async fn connect(mut self) -> Result<Client, ClientError> {
         let seams = self.prepare()?;
         let namenodes = self.addresses();
@@ -101,11 +101,11 @@ impl ClientBuilder {
 
     /// Lists the namenodes without connecting to a leader, so it also works without a quorum. Cancel-safe.
     ///
-    /// Returns the leader's view if a leader responds, and otherwise the newest view of any member. A namenode of a
-    /// release without groups is listed as a lone leader.
+    /// Returns the leader's view if a leader responds, and otherwise the newest view of any member. A namenode whose
+    /// release does not support groups is listed as a lone leader.
     ///
     /// # Errors
-    /// If no address was given, a setting is out of range, or no namenode responds within `connect_timeout`.
+    /// Fails if no address was given, a setting is out of range, or no namenode responds within `connect_timeout`.
     pub async fn members(mut self) -> Result<Group, ClientError> {
         let seams = self.prepare()?;
         let (namenodes, within) = (self.addresses(), self.config.connect_timeout);
@@ -126,7 +126,7 @@ impl ClientBuilder {
         secured(seams, credentials)
     }
 
-    /// The distinct addresses, each with a port.
+    /// Returns the distinct namenode addresses, each with a port.
     fn addresses(&self) -> Vec<String> {
         let mut addresses = Vec::new();
         for address in self.namenodes.iter().map(|text| namenode_address(text)) {
@@ -138,7 +138,8 @@ impl ClientBuilder {
     }
 }
 
-/// Makes every connection of `seams` verify the cluster of `credentials`.
+/// Wraps the network of `seams` in TLS, so that every connection verifies that its server belongs to the cluster of
+/// `credentials`.
 pub(crate) fn secured(seams: Seams, credentials: &Credentials) -> Result<Seams, ClientError> {
     let tls = Tls::for_client(credentials.cluster, &credentials.roots).map_err(|error| {
         ClientError::InvalidOption { option: "credentials", why: error.to_string() }

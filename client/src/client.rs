@@ -1,4 +1,4 @@
-//! The client: one cluster, and every operation on it.
+//! The `Client` type and its basic file and directory operations.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -31,31 +31,31 @@ use crate::write::create::CreateOptions;
 use crate::write::put::PutOptions;
 use crate::write::writer::WriteReport;
 
-/// A connection to a cluster. Cheap to clone; clones share everything.
+/// A connection to a cluster. Cloning is cheap, and clones share all state.
 ///
-/// Metadata operations are tried again for [`operation_timeout`](ClientConfig::operation_timeout), each applied at
-/// most once. All that only ask are cancel-safe. If the future of one that changes something is dropped half-way, the
-/// change is made whole or not at all, and which of the two is open.
+/// Metadata operations are retried for up to [`operation_timeout`](ClientConfig::operation_timeout), and each is
+/// applied at most once. All read-only operations are cancel-safe. If the future of a modifying operation is dropped,
+/// the change may or may not be applied, but it is never applied partially.
 #[derive(Debug, Clone)]
 pub struct Client {
     pub(crate) inner: Arc<Inner>,
 }
 
-/// What all clones of a client, its readers and its writers share.
+/// The state shared by all clones of a client and by its readers and writers.
 #[derive(Debug, Clone)]
 pub(crate) struct Inner {
     pub(crate) config: ClientConfig,
     pub(crate) metadata: Arc<Metadata>,
     pub(crate) streams: Streams,
-    /// What was seen of datanodes that were read from.
+    /// The observed latencies and failures of datanodes, which determine the replica to read.
     pub(crate) choice: Arc<ReplicaChoice>,
     pub(crate) hello: Hello,
-    /// Writes and local copies that would leave something behind if the process ended now.
+    /// Tracks the writes and downloads that would need cleanup if the process exited at this point.
     pub(crate) unfinished: TaskTracker,
 }
 
 impl Client {
-    /// Settings, then [`ClientBuilder::connect`].
+    /// Returns a builder for a client with custom settings. Finish it with [`ClientBuilder::connect`].
     pub fn builder() -> ClientBuilder {
         ClientBuilder::default()
     }
@@ -63,16 +63,16 @@ impl Client {
     /// Connects with default settings to `HOST:PORT[,HOST:PORT...]`. Cancel-safe.
     ///
     /// # Errors
-    /// As [`ClientBuilder::connect`].
+    /// Fails in the same cases as [`ClientBuilder::connect`].
     pub async fn connect(namenodes: &str) -> Result<Self, ClientError> {
         Self::builder().namenodes(namenodes.split(',').map(str::trim)).connect().await
     }
 
-    /// Waits until everything that was dropped half-way is cleaned up: writes are abandoned at the namenode,
-    /// local copies removed. Transfers that still run count as well. Returns whether that was so in time.
+    /// Waits up to `within` for running transfers to end and for cancelled ones to be cleaned up, and returns whether
+    /// they did. Cancel-safe.
     ///
-    /// For a program that is about to end: without it the cluster keeps an unfinished write's path reserved until
-    /// the lease runs out. Cancel-safe.
+    /// Cleanup aborts unfinished writes at the namenode and removes temporary local files. Call this before the program
+    /// exits. Otherwise, the path of an unfinished write stays reserved until the lease expires.
     pub async fn wait_for_cleanup(&self, within: Duration) -> bool {
         let unfinished = &self.inner.unfinished;
         unfinished.close();
@@ -87,48 +87,47 @@ impl Client {
         self.wait_for_cleanup(within).await
     }
 
-    /// The cluster.
+    /// Returns the id of the connected cluster.
     pub fn cluster_id(&self) -> ClusterId {
         self.inner.hello.cluster
     }
 
-    /// The settings.
+    /// Returns this client's settings.
     pub fn config(&self) -> &ClientConfig {
         &self.inner.config
     }
 
-    /// Block size of a file whose creator does not choose one.
+    /// Returns the cluster's default block size for new files.
     pub fn default_block_bytes(&self) -> u64 {
         self.inner.hello.default_block_bytes
     }
 
-    /// Replicas of a file whose creator does not choose.
+    /// Returns the cluster's default replication factor for new files.
     pub fn default_replication(&self) -> u32 {
         self.inner.hello.default_replication
     }
 
-    /// What is at `path`. Cancel-safe.
+    /// Returns the status of the file or directory at `path`. Cancel-safe.
     ///
     /// # Errors
-    /// [`FsError::NotFound`](crate::FsError::NotFound) if nothing is.
+    /// Fails with [`FsError::NotFound`](crate::FsError::NotFound) if the path does not exist.
     pub async fn stat(&self, path: impl AsRef<str>) -> Result<FileStatus, ClientError> {
         self.inner.metadata.stat(&parse(path.as_ref())?, None).await
     }
 
-    /// Whether this client's user may read what is at `path`: the bytes of a file, the names in a directory.
-    /// Cancel-safe.
+    /// Returns whether this client's user may read the file, or list the directory, at `path`. Cancel-safe.
     ///
     /// # Errors
-    /// As [`stat`](Self::stat).
+    /// Fails in the same cases as [`stat`](Self::stat).
     pub async fn may_read(&self, path: impl AsRef<str>) -> Result<bool, ClientError> {
         self.may(path.as_ref(), Access::Read).await
     }
 
-    /// Whether this client's user may change what is at `path`: the bytes of a file, the names in a directory.
+    /// Returns whether this client's user may write the file, or change the entries of the directory, at `path`.
     /// Cancel-safe.
     ///
     /// # Errors
-    /// As [`stat`](Self::stat).
+    /// Fails in the same cases as [`stat`](Self::stat).
     pub async fn may_write(&self, path: impl AsRef<str>) -> Result<bool, ClientError> {
         self.may(path.as_ref(), Access::Write).await
     }
@@ -143,10 +142,10 @@ impl Client {
         }
     }
 
-    /// What is at `path`, if anything is. Cancel-safe.
+    /// Returns the status of `path`, or `None` if it does not exist. Cancel-safe.
     ///
     /// # Errors
-    /// If the path is invalid or no namenode answers.
+    /// Fails if the path is invalid or no namenode responds.
     pub async fn try_stat(&self, path: impl AsRef<str>) -> Result<Option<FileStatus>, ClientError> {
         match self.stat(path).await {
             Ok(status) => Ok(Some(status)),
@@ -155,10 +154,11 @@ impl Client {
         }
     }
 
-    /// What is at each of `paths`, in order, with one round trip per thousand. Cancel-safe.
+    /// Returns the status of each of `paths` in order, with `None` for a missing path. It takes one round trip per 1000
+    /// paths. Cancel-safe.
     ///
     /// # Errors
-    /// If a path is invalid or no namenode answers.
+    /// Fails if a path is invalid or no namenode responds.
     pub async fn stat_many<S: AsRef<str>>(
         &self,
         paths: &[S],
@@ -168,7 +168,8 @@ impl Client {
         self.inner.metadata.stat_many(&paths).await
     }
 
-    /// The entries of the directory at `path`, in byte order; errors arrive as the first item.
+    /// Streams the entries of the directory at `path`, in byte order of their names. If the directory cannot be listed,
+    /// the first item is the error.
     pub fn list(&self, path: impl AsRef<str>) -> ListStream {
         match parse(path.as_ref()) {
             Ok(path) => ListStream::new(Arc::clone(&self.inner.metadata), path),
@@ -176,17 +177,20 @@ impl Client {
         }
     }
 
-    /// Everything below the directory at `path`, page by page; errors arrive as items.
+    /// Streams the entries of the directory at `path` recursively, fetching them page by page. Errors are returned as
+    /// items.
     pub fn walk(&self, path: impl AsRef<str>) -> WalkStream {
         WalkStream::new(Arc::clone(&self.inner.metadata), parse(path.as_ref()))
     }
 
-    /// At most `entries_max` entries of the directory at `path` (1000 at most, and by 0), in byte order: those whose
-    /// names come after `start_after`, which need not be there any more. For who shows a part at a time; see
-    /// [`list`](Self::list). Cancel-safe.
+    /// Returns one page of the directory at `path`: up to `entries_max` entries whose names sort after `start_after`,
+    /// in byte order. Cancel-safe.
+    ///
+    /// The page size is limited to 1000, and 0 selects that limit. `start_after` need not be an existing name. Use this
+    /// for pagination, and [`list`](Self::list) to read a whole directory.
     ///
     /// # Errors
-    /// If nothing or a file is there.
+    /// Fails if the path does not exist or is a file.
     pub async fn list_page(
         &self,
         path: impl AsRef<str>,
@@ -199,24 +203,25 @@ impl Client {
         Ok(ListPage { entries: page.entries, more: page.more })
     }
 
-    /// Makes a directory; tells whether it was made. With `parents` missing directories above it are made, and an
-    /// existing one is no error.
+    /// Creates a directory, and returns whether it was newly created. With `parents`, missing parent directories are
+    /// created too, and an existing directory is not an error.
     ///
-    /// If the future is dropped half-way, it is open whether it was made; with `parents` doing it again does no harm.
+    /// If the future is dropped, the directory may or may not have been created. With `parents`, the call is
+    /// idempotent.
     ///
     /// # Errors
-    /// If something else is there, or the parent is missing.
+    /// Fails if the path is a file. Without `parents`, it also fails if the directory exists or its parent does not.
     pub async fn mkdir(&self, path: impl AsRef<str>, parents: bool) -> Result<bool, ClientError> {
         self.inner.metadata.mkdir(&parse(path.as_ref())?, parents).await
     }
 
-    /// Renames a file or directory, in one step. With `replace` a file, or an empty directory, at `to` is replaced.
+    /// Atomically renames a file or directory. With `replace`, a file or empty directory at `to` is replaced.
     ///
-    /// If the future is dropped half-way, it is open whether this was done. If it was, nothing is at `from` any more,
-    /// and doing it again fails.
+    /// If the future is dropped, the rename may or may not have happened. If it has, repeating the call fails because
+    /// `from` no longer exists.
     ///
     /// # Errors
-    /// If `from` is missing, `to` exists, or a directory would end up inside itself.
+    /// Fails if `from` does not exist, `to` exists and cannot be replaced, or a directory would be moved into itself.
     pub async fn rename(
         &self,
         from: impl AsRef<str>,
@@ -227,23 +232,24 @@ impl Client {
         self.inner.metadata.rename(&from, &to, replace).await
     }
 
-    /// Deletes a file or directory, with `recursive` everything below it, in one step.
+    /// Atomically deletes a file or directory. With `recursive`, a directory is deleted with all its contents.
     ///
-    /// If the future is dropped half-way, it is open whether this was done. If it was, doing it again fails, or deletes
-    /// what somebody has put there since.
+    /// If the future is dropped, the deletion may or may not have happened. If it has, repeating the call either fails
+    /// or deletes a new file or directory at the same path.
     ///
     /// # Errors
-    /// If nothing is there, or a directory is not empty.
+    /// Fails if the path does not exist or, without `recursive`, is a non-empty directory.
     pub async fn delete(&self, path: impl AsRef<str>, recursive: bool) -> Result<(), ClientError> {
         self.inner.metadata.delete(&parse(path.as_ref())?, recursive).await
     }
 
-    /// Asks for another number of replicas of a file; returns the previous one. The cluster then adds or trims.
+    /// Sets the replication factor of a file and returns the previous one. The cluster adds or removes replicas in the
+    /// background.
     ///
-    /// If the future is dropped half-way, it is open whether this was done; doing it again does no harm.
+    /// The call is idempotent: repeat it if the future was dropped.
     ///
     /// # Errors
-    /// If nothing or a directory is there, or the number is out of range.
+    /// Fails if the path does not exist or is a directory, or if the replication factor is out of range.
     pub async fn set_replication(
         &self,
         path: impl AsRef<str>,
@@ -252,12 +258,12 @@ impl Client {
         self.inner.metadata.set_replication(&parse(path.as_ref())?, replication).await
     }
 
-    /// Sets the time of last change, in milliseconds since the Unix epoch.
+    /// Sets the modification time, in milliseconds since the Unix epoch.
     ///
-    /// If the future is dropped half-way, it is open whether this was done; doing it again does no harm.
+    /// The call is idempotent: repeat it if the future was dropped.
     ///
     /// # Errors
-    /// If nothing is there.
+    /// Fails if the path does not exist.
     pub async fn set_modified(
         &self,
         path: impl AsRef<str>,
@@ -266,12 +272,12 @@ impl Client {
         self.inner.metadata.set_modified(&parse(path.as_ref())?, modified_ms).await
     }
 
-    /// Sets what may be done with a file or directory, and by whom. Its owner may, and superusers.
+    /// Sets the permission bits of a file or directory. Only its owner and superusers may do so.
     ///
-    /// If the future is dropped half-way, it is open whether this was done; doing it again does no harm.
+    /// The call is idempotent: repeat it if the future was dropped.
     ///
     /// # Errors
-    /// If nothing is there, or it is not yours.
+    /// Fails if the path does not exist, or the caller is neither its owner nor a superuser.
     pub async fn set_permissions(
         &self,
         path: impl AsRef<str>,
@@ -282,13 +288,13 @@ impl Client {
         self.inner.metadata.set_attributes(&path, attributes).await
     }
 
-    /// Gives a file or directory to another owner, another group or both. A superuser may, and its owner may choose
-    /// among the groups that they are in.
+    /// Changes the owner or group of a file or directory, or both. A superuser may set either. The owner may set the
+    /// group to one of their own groups.
     ///
-    /// If the future is dropped half-way, it is open whether this was done; doing it again does no harm.
+    /// The call is idempotent: repeat it if the future was dropped.
     ///
     /// # Errors
-    /// If nothing is there, a name is none, or it is not yours to give.
+    /// Fails if the path does not exist, a name is invalid, or the caller may not make this change.
     pub async fn set_owner(
         &self,
         path: impl AsRef<str>,
@@ -306,12 +312,13 @@ impl Client {
         self.inner.metadata.set_attributes(&path, attributes).await
     }
 
-    /// Sets the time of the last read, in milliseconds since the Unix epoch; not 0. Its owner may, and superusers.
+    /// Sets the access time, in milliseconds since the Unix epoch, which must not be 0. Only the owner and superusers
+    /// may do so.
     ///
-    /// If the future is dropped half-way, it is open whether this was done; doing it again does no harm.
+    /// The call is idempotent: repeat it if the future was dropped.
     ///
     /// # Errors
-    /// If nothing is there, or it is not yours.
+    /// Fails if the path does not exist, or the caller is neither its owner nor a superuser.
     pub async fn set_accessed(
         &self,
         path: impl AsRef<str>,
@@ -325,24 +332,24 @@ impl Client {
         &self.inner
     }
 
-    /// A new file at `path`: choose its options, then [`CreateOptions::open`].
+    /// Returns a builder for a new file at `path`. Set its options, then call [`CreateOptions::open`].
     pub fn create(&self, path: impl AsRef<str>) -> CreateOptions {
         CreateOptions::new(self.clone(), path.as_ref().to_owned())
     }
 
-    /// A file to be written on behind its end: see [`AppendOptions::open`].
+    /// Returns a builder for appending to the file at `path`. Call [`AppendOptions::open`] to start writing.
     pub fn append(&self, path: impl AsRef<str>) -> AppendOptions {
         AppendOptions::new(self.clone(), path.as_ref().to_owned())
     }
 
-    /// Cuts the file at `path` to its first `length` bytes, in one step: readers see it as it was until this is done.
-    /// Nothing is copied but a part of one block.
+    /// Atomically truncates the file at `path` to `length` bytes. Readers see the old content until this completes. At
+    /// most part of one block is copied.
     ///
-    /// If the future is dropped half-way, it is open whether the file is cut.
+    /// If the future is dropped, the file may or may not have been truncated.
     ///
     /// # Errors
-    /// If nothing, a directory or a shorter file is there, another client writes it, or no datanode can give or take
-    /// the block that is cut.
+    /// Fails if the path does not exist, is a directory, is shorter than `length`, or is being written by another
+    /// client. Also fails if no datanode can read or write the block that contains the new end.
     pub async fn truncate(
         &self,
         path: impl AsRef<str>,
@@ -354,22 +361,24 @@ impl Client {
     /// Opens a file for reading. Cancel-safe.
     ///
     /// # Errors
-    /// If nothing or a directory is there.
+    /// Fails if the path does not exist or is a directory.
     pub async fn open(&self, path: impl AsRef<str>) -> Result<FileReader, ClientError> {
         let path = parse(path.as_ref())?;
         Ok(FileReader::new(OpenFile::open(&self.inner, path).await?))
     }
 
-    /// Stores the local file `source` at `target`, whole or not at all.
+    /// Uploads the local file `source` to `target`. The target appears completely or not at all.
     ///
-    /// With [`resume`](PutOptions::resume) an earlier put that broke off is gone on with. If that may still be under
-    /// way the error is [`FsError::LeaseHeld`](crate::FsError::LeaseHeld), which says for how long at most.
+    /// With [`resume`](PutOptions::resume), an interrupted upload is resumed. If that upload may still be running, the
+    /// call fails with [`FsError::LeaseHeld`](crate::FsError::LeaseHeld), which states the maximum time until its lease
+    /// expires.
     ///
-    /// If the future is dropped half-way the write is given up in the background; only if that happens while the
-    /// file is being completed it is open whether it becomes visible, whole.
+    /// If the future is dropped, the write is aborted in the background. Only if the file was already being completed
+    /// may it still become visible, with its whole content.
     ///
     /// # Errors
-    /// If the source cannot be read or changes meanwhile, the namenode refuses, or no datanodes take the blocks.
+    /// Fails if the source cannot be read or changes during the upload, the namenode refuses the write, or no datanodes
+    /// accept the blocks.
     pub async fn put_file(
         &self,
         source: &Path,
@@ -379,15 +388,18 @@ impl Client {
         crate::write::put::put_file(&self.inner, source, parse(target.as_ref())?, options).await
     }
 
-    /// Copies the file `source` to `target`, whole or not at all, as it was when this began. The datanodes that have
-    /// its blocks make those of the copy: no byte comes here, and of full blocks none is even read.
+    /// Copies the file `source`, as it was at the start of the call, to `target`. The target appears completely or not
+    /// at all.
     ///
-    /// If the future is dropped half-way the write is given up in the background; only if that happens while the
-    /// file is being completed it is open whether it becomes visible, whole.
+    /// The datanodes that hold the source's blocks create the new blocks. No data passes through this client, and full
+    /// blocks are not even read.
+    ///
+    /// If the future is dropped, the write is aborted in the background. Only if the file was already being completed
+    /// may it still become visible, with its whole content.
     ///
     /// # Errors
-    /// If there is no such file, it is cut or replaced meanwhile, the namenode refuses, or no datanode can make a
-    /// block.
+    /// Fails if the source does not exist or is truncated or replaced during the copy, the namenode refuses the write,
+    /// or no datanode can create a block.
     pub async fn copy(
         &self,
         source: impl AsRef<str>,
@@ -398,14 +410,18 @@ impl Client {
         crate::compose::copy::copy(&self.inner, source, target, options).await
     }
 
-    /// Appends the files `sources` to `target` and deletes them, in one step: until then every file is what it was. The
-    /// datanodes join them; no byte comes here, and of `target` only its last block is made anew.
+    /// Atomically appends the files `sources` to `target` and deletes them. Until the final step, all of the files are
+    /// unchanged.
     ///
-    /// If the future is dropped half-way, nothing has changed, unless that was during the last step: then it is open.
+    /// The datanodes join the files, so no data passes through this client. Of the existing blocks of `target`, only
+    /// the last is rewritten.
+    ///
+    /// If the future is dropped before the final step, nothing changes. If it is dropped during that step, the outcome
+    /// is unknown.
     ///
     /// # Errors
-    /// If one of them is missing, a directory, named twice or being written, is changed meanwhile, there are more than
-    /// a thousand sources, or no datanode can make a block.
+    /// Fails if any of the files is missing, is a directory, is named twice, is being written or changes meanwhile.
+    /// Also fails if there are more than 1000 sources, or no datanode can create a block.
     pub async fn concat<S: AsRef<str>>(
         &self,
         target: impl AsRef<str>,
@@ -416,11 +432,13 @@ impl Client {
         crate::compose::concat::concat(&self.inner, parse(target.as_ref())?, sources, options).await
     }
 
-    /// Fetches `source` into the local file `target`, whole or not at all: the bytes go to a temporary file beside
-    /// it. If the future is dropped half-way, that is removed, or with [`resume`](GetOptions::resume) kept.
+    /// Downloads `source` to the local file `target`. The target appears completely or not at all, because the data
+    /// goes to a temporary file next to it.
+    ///
+    /// If the future is dropped, the temporary file is removed, unless [`resume`](GetOptions::resume) keeps it.
     ///
     /// # Errors
-    /// If it cannot be read or the local file not be written.
+    /// Fails if the source cannot be read or the local file cannot be written.
     pub async fn get_file(
         &self,
         source: impl AsRef<str>,
@@ -430,20 +448,21 @@ impl Client {
         crate::read::get::get_file(&self.inner, parse(source.as_ref())?, target, options).await
     }
 
-    /// The namenode's side.
+    /// Returns the client for namenode calls.
     pub(crate) fn metadata(&self) -> &Metadata {
         &self.inner.metadata
     }
 
-    /// The state of the cluster. Cancel-safe.
+    /// Returns a report on the cluster and its datanodes. Cancel-safe.
     ///
     /// # Errors
-    /// If no namenode answers.
+    /// Fails if no namenode responds.
     pub async fn report(&self) -> Result<ClusterReport, ClientError> {
         self.inner.metadata.report().await
     }
 
-    /// The health of every file at and below `path`, or only of those with findings; errors arrive as items.
+    /// Streams the health of every file at or under `path` or, with `only_findings`, of only the files with problems.
+    /// Errors are returned as items.
     pub fn fsck(&self, path: impl AsRef<str>, only_findings: bool) -> FsckStream {
         match parse(path.as_ref()) {
             Ok(path) => FsckStream::new(Arc::clone(&self.inner.metadata), path, only_findings),
@@ -452,7 +471,7 @@ impl Client {
     }
 }
 
-/// Checks a path before anything is sent.
+/// Parses a path, so that an invalid one is rejected before any request is sent.
 pub(crate) fn parse(path: &str) -> Result<FsPath, ClientError> {
     FsPath::parse(path).map_err(|source| ClientError::InvalidPath { path: path.to_owned(), source })
 }

@@ -1,8 +1,10 @@
-//! Files made of bytes that the cluster has: the datanodes make their blocks, and no byte comes here.
+//! Builds files from data that is already in the cluster. The datanodes create the blocks, and no data passes through
+//! the client.
 //!
-//! A [`Planner`] cuts files that stand one behind the other into blocks; [`make_blocks`] has them made, several at a
-//! time. A block is made by nodes that have the most of it, if any of them can; others fetch what they lack. Each node
-//! makes its replica by itself, so what one cannot do is a debt that the cluster heals, not an error.
+//! A [`Planner`] splits a sequence of source files into new blocks, and [`make_blocks`] has the datanodes build several
+//! of them at a time. Each block is preferably built by the datanodes that hold most of its data. Other datanodes fetch
+//! the data that they lack. Each datanode builds its replica independently, so the failure of one is not an error: the
+//! block is under-replicated until the cluster re-replicates it.
 
 pub(crate) mod concat;
 pub(crate) mod copy;
@@ -35,12 +37,12 @@ use crate::error::{ClientError, NodeFailure};
 use crate::read::open_file::OpenFile;
 use crate::write::driver::OpenWrite;
 
-/// Nodes that a block may be read from, besides the one that makes a new one of it.
+/// The maximum number of replica locations of a source block that are sent to the datanode that builds the new block.
 const SOURCES_MAX: usize = 3;
-/// Blocks that are committed with one call.
+/// The number of blocks that are committed in one namenode call.
 const COMMITS_AT_ONCE: usize = 256;
 
-/// A part of a block of an open file.
+/// A byte range within one block of a source file.
 struct Part {
     file: Arc<OpenFile>,
     index: u32,
@@ -48,26 +50,27 @@ struct Part {
     length: u64,
 }
 
-/// A block to be made.
+/// A block to build: its index in the new file, and the source ranges that it consists of.
 pub(crate) struct Plan {
     index: u32,
     parts: Vec<Part>,
 }
 
-/// Cuts files that stand one behind the other into blocks.
+/// Splits the concatenation of several files into the blocks of a new file.
 pub(crate) struct Planner {
     inner: Arc<Inner>,
     waiting: VecDeque<FsPath>,
-    /// The file whose turn it is, and how many bytes of it are in plans.
+    /// The current source file, and how many of its bytes have been assigned to blocks.
     current: Option<(Arc<OpenFile>, u64)>,
     opened: Vec<FileStatus>,
     block_bytes: u64,
-    /// Bytes of the new file up to here.
+    /// The length of the new file that has been planned so far.
     length: u64,
 }
 
 impl Planner {
-    /// Begins with `file` from the start of its block at `first`, which keeps its place; `behind` follow it.
+    /// Starts planning at block `first` of `file`, which keeps its index in the new file. The files in `behind` follow
+    /// `file`.
     pub(crate) fn new(
         inner: &Arc<Inner>,
         file: Arc<OpenFile>,
@@ -86,12 +89,12 @@ impl Planner {
         }
     }
 
-    /// Bytes of the new file, once all is planned.
+    /// Returns the length of the new file. It is final once all blocks are planned.
     pub(crate) fn length(&self) -> u64 {
         self.length
     }
 
-    /// The files behind the first one, as they were when their turn came.
+    /// Returns the statuses of the files after the first, as of when each was opened.
     pub(crate) fn opened(&self) -> &[FileStatus] {
         &self.opened
     }
@@ -125,7 +128,8 @@ impl Planner {
 }
 
 impl Part {
-    /// What a datanode is told of it; `anew` if what was known of it did not do.
+    /// Describes this range and its replica locations for a datanode. With `anew`, the locations are fetched from the
+    /// namenode again, because the cached ones failed.
     async fn piece(&self, anew: bool) -> Result<BlockPiece, ClientError> {
         let found = if anew {
             self.file.relocate(self.index).await
@@ -140,24 +144,25 @@ impl Part {
     }
 }
 
-/// Blocks that were made.
+/// The result of building the blocks of a file.
 pub(crate) struct Made {
-    /// Those that the namenode was not told of yet.
+    /// The commits that have not been sent to the namenode yet.
     pub(crate) commits: Vec<BlockCommit>,
-    /// The digest of a file of all of them, if the first is among them.
+    /// The digest of a file that consists of these blocks; `None` unless they include block 0.
     pub(crate) digest: Option<FileDigest>,
-    /// How many had to be tried more than once.
+    /// The number of blocks that took more than one attempt.
     pub(crate) rewritten: u32,
 }
 
-/// Has all blocks made that are planned, `parallel` at a time.
+/// Has the datanodes build all planned blocks, `parallel` at a time.
 pub(crate) async fn make_blocks(
     write: &OpenWrite,
     planner: &Arc<Mutex<Planner>>,
     parallel: usize,
     progress: Option<&Progress>,
 ) -> Result<Made, ClientError> {
-    // Shared, not borrowed: of a borrowed one the compiler does not see that it may move between threads.
+    // The planner is shared rather than borrowed, because with a borrow the compiler cannot prove that the future is
+    // `Send`.
     let plans = try_unfold(Arc::clone(planner), async |planner| {
         let plan = planner.lock().await.next().await?;
         Ok::<_, ClientError>(plan.map(|plan| (plan, planner)))
@@ -184,7 +189,7 @@ pub(crate) async fn make_blocks(
     Ok(Made { commits, digest: tree.finish(), rewritten })
 }
 
-/// Has one block made; also tells how many attempts failed before.
+/// Has the datanodes build one block. Returns its commit and the number of failed attempts.
 async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32), ClientError> {
     let metadata = &write.inner.metadata;
     let (mut tried, mut excluded, mut replaces) = (Vec::new(), Vec::new(), None);
@@ -203,7 +208,7 @@ async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32),
         let allocated = metadata.allocate_near(write.inode, &allocation, near, &write.trace).await;
         let block = match allocated {
             Err(ClientError::Refused(FsError::NoDatanodes { .. })) if is_near => {
-                is_near = false; // Others fetch the bytes.
+                is_near = false; // Retry on any datanodes; they fetch the data from the source replicas.
                 continue;
             }
             Err(ClientError::Refused(FsError::NoDatanodes { .. })) if !tried.is_empty() => break,
@@ -215,8 +220,8 @@ async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32),
         }
         let made = ask_all(write, &block, &pieces, &mut tried).await;
         let nodes = match made {
-            // Nobody has looked at the bytes that a copy shares with its source. They may have rotted on one node, and
-            // so one alone does not do.
+            // A block that shares its data with the source is not read or verified. The data may be corrupt on one
+            // datanode, so a single replica is not enough.
             Some(commit) if !is_shared || commit.nodes.len() > 1 => return Ok((commit, attempts)),
             Some(commit) => commit.nodes,
             None => Vec::new(),
@@ -229,12 +234,12 @@ async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32),
     Err(ClientError::BlockUnwritable { path: write.path.to_string(), index: plan.index, tried })
 }
 
-/// Whether datanodes that have the bytes may give their file a second name.
+/// Returns whether `pieces` is one whole source block, which a datanode that holds it can hard-link instead of copying.
 fn is_whole_block(pieces: &[BlockPiece]) -> bool {
     matches!(pieces, [piece] if piece.length == piece.source.length && piece.length > GROUP_BYTES)
 }
 
-/// A whole block in two pieces: what is put together is read, and verified.
+/// Splits a whole block into two pieces, which forces the datanode to read and verify the data instead of linking it.
 fn to_be_read(whole: &BlockPiece) -> Vec<BlockPiece> {
     let half = (whole.length / 2).next_multiple_of(GROUP_BYTES);
     let first = BlockPiece { length: half, ..whole.clone() };
@@ -242,13 +247,13 @@ fn to_be_read(whole: &BlockPiece) -> Vec<BlockPiece> {
     vec![first, second]
 }
 
-/// The block that most bytes come from: where it is, the least has to be fetched.
+/// Returns the source block that contributes the most bytes. The datanodes that hold it have the least data to fetch.
 fn largest(pieces: &[BlockPiece]) -> Option<BlockId> {
     pieces.iter().max_by_key(|piece| piece.length).map(|piece| piece.source.id)
 }
 
-/// Lets all targets of a block make it, each by itself; `None` if none did. Once one has, the others have as long left
-/// as a pipeline may be silent.
+/// Asks each target datanode to build the block independently, and returns the combined commit, or `None` if all fail.
+/// After the first success, the others have `write_timeout` to finish.
 async fn ask_all(
     write: &OpenWrite,
     block: &AllocatedBlock,

@@ -15,22 +15,22 @@ use crate::error::ClientError;
 pub struct ClientConfig {
     /// How long [`connect`](crate::Client::connect) tries to reach the leader. The default of 5 s outlasts an election.
     pub connect_timeout: Duration,
-    /// How long one metadata operation may take, all retries included. Default 30 s.
+    /// The total timeout of one metadata operation, including all retries. Default 30 s.
     pub operation_timeout: Duration,
     /// The timeout of one attempt of a metadata operation, after which it is retried. Default 10 s.
     pub attempt_timeout: Duration,
-    /// How long to retry allocating a block while no datanode can take one, as just after the cluster starts. Default 5
-    /// s.
+    /// How long to retry allocating a block while no datanode is available, as happens just after the cluster starts.
+    /// Default 5 s.
     pub placement_timeout: Duration,
-    /// How long a datanode may take to accept a connection. Default 3 s.
+    /// The timeout for connecting to a datanode. Default 3 s.
     pub datanode_connect_timeout: Duration,
     /// How long a datanode may send nothing before the read fails over to another replica. Default 5 s.
     pub read_timeout: Duration,
     /// The timeout for a pipeline's acknowledgements, per datanode in the pipeline. A datanode therefore times out on
     /// its successor before the client does, and reports which one failed. Default 10 s.
     pub write_timeout: Duration,
-    /// How long a pipeline may take to put a block on stable storage after its last byte was sent, for each of its
-    /// datanodes. Default 60 s.
+    /// The timeout for syncing a block to stable storage after its last byte was sent, per datanode in the pipeline.
+    /// Default 60 s.
     pub sync_timeout: Duration,
     /// How long to wait for an acknowledgement before probing each datanode of the pipeline. A datanode that does not
     /// respond within eight times the others' latency (limited to between 1 and 3 s) is replaced, and temporarily gets
@@ -44,7 +44,8 @@ pub struct ClientConfig {
     /// How long an idle pipeline stays open. The next write resumes the block with a new pipeline. Must be below
     /// `write_timeout`. Default 5 s.
     pub stall_timeout: Duration,
-    /// HTTP/2 connections to the namenode. More than one helps with dozens of calls in flight. Default 1.
+    /// The number of HTTP/2 connections to the namenode. More than one helps when dozens of calls are in flight.
+    /// Default 1.
     pub metadata_channels: usize,
     /// The maximum number of sent bytes that a [`FileWriter`](crate::FileWriter) retains, so that it can rewrite a
     /// block even if all its datanodes fail. The start of a larger block is released once the whole pipeline has it;
@@ -120,7 +121,7 @@ impl Default for ClientConfig {
 }
 
 impl ClientConfig {
-    /// The user name that is sent with each request.
+    /// Returns the validated user name that is sent with each request.
     pub(crate) fn user_name(&self) -> Result<AsciiMetadataValue, ClientError> {
         let name = self.user.clone().unwrap_or_else(system_user);
         let refuse = |why: String| ClientError::InvalidOption { option: "user", why };

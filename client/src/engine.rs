@@ -1,4 +1,5 @@
-//! What decides, without doing: no I/O, no clock, no task. See the two halves.
+//! The client's decision logic for reads, writes and failover. These state machines use no I/O, clock or tasks: their
+//! callers pass in events and perform the resulting actions.
 
 #![deny(clippy::wildcard_enum_match_arm)]
 

@@ -1,13 +1,13 @@
-//! From the errors of the client to those of the trait.
+//! Converts client errors to `object_store` errors.
 
 use doldam_client::{ClientError, FsError};
 use object_store::Error;
 use object_store::path::Path;
 
-/// How errors without a variant of their own are called.
+/// The store name that is reported in generic errors.
 const STORE: &str = "Doldam";
 
-/// What went wrong with an object that is read, deleted or listed: a directory is none.
+/// Converts the error of a read, delete or listing. A directory is not an object, so it is reported as `NotFound`.
 pub(crate) fn of_reading(location: &Path, error: ClientError) -> Error {
     if is_gone(&error) {
         return Error::NotFound { path: location.to_string(), source: error.into() };
@@ -15,7 +15,7 @@ pub(crate) fn of_reading(location: &Path, error: ClientError) -> Error {
     of_writing(location, error)
 }
 
-/// What went wrong with an object that is written.
+/// Converts the error of a write.
 pub(crate) fn of_writing(location: &Path, error: ClientError) -> Error {
     let path = location.to_string();
     match error.refusal() {
@@ -32,14 +32,14 @@ pub(crate) fn of_writing(location: &Path, error: ClientError) -> Error {
     }
 }
 
-/// Any other.
+/// Wraps an error that has no specific `object_store` variant.
 pub(crate) fn generic(
     source: impl Into<Box<dyn std::error::Error + Send + Sync + 'static>>,
 ) -> Error {
     Error::Generic { store: STORE, source: source.into() }
 }
 
-/// Whether there is no such object.
+/// Returns whether `error` means that no object exists at the path. A directory is not an object.
 pub(crate) fn is_gone(error: &ClientError) -> bool {
     matches!(
         error.refusal(),
@@ -49,7 +49,7 @@ pub(crate) fn is_gone(error: &ClientError) -> bool {
     )
 }
 
-/// Whether another object took the place of one that is being read.
+/// Returns whether `error` means that the object was replaced while it was being read.
 pub(crate) fn is_replaced(error: &ClientError) -> bool {
     matches!(error.refusal(), Some(FsError::FileChanged { .. }))
 }

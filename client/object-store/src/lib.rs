@@ -1,13 +1,14 @@
-//! Doldam as an [`ObjectStore`]: for DataFusion, and everything else that builds upon that trait.
+//! An [`ObjectStore`] backed by Doldam, for DataFusion and other users of that trait.
 //!
-//! What it guarantees, beyond what the trait asks for:
+//! It guarantees more than the trait requires:
 //!
-//! * **Atomic.** An object appears whole, in one step, or not at all; also one of many parts, a copy, and one that
-//!   replaces another. Of several writers of one location the last to finish has it.
-//! * **Conditional.** [`PutMode::Create`] and [`PutMode::Update`] are decided by the namenode in the step that makes
-//!   the object visible, so that of any number of writers only one succeeds.
-//! * **Proven.** Every byte that is read was checked against the namenode's value. The e-tag of an object is its
-//!   digest, which is what `b3sum` prints: it stays the same when an object is replaced by an equal one.
+//! - **Atomic writes.** An object appears completely or not at all. This includes multipart uploads, copies and
+//!   overwrites. If several clients write the same location, the last one to finish wins.
+//! - **Conditional writes.** The namenode checks [`PutMode::Create`] and [`PutMode::Update`] in the same step that
+//!   makes the object visible, so only one of several concurrent writers succeeds.
+//! - **Verified reads.** Every byte that is read is verified against the block hash stored by the namenode. An object's
+//!   e-tag is its digest, as `b3sum` prints it, so overwriting an object with the same content does not change the
+//!   e-tag.
 //!
 //! ```no_run
 //! use doldam_client::Client;
@@ -23,26 +24,28 @@
 //! # }
 //! ```
 //!
-//! This is a crate of its own, not a feature of `doldam-client`: who does without it does not build `object_store`.
+//! This is a separate crate rather than a feature of `doldam-client`, so that other users of the client do not have to
+//! build `object_store`.
 //!
 //! # Objects and files
 //!
-//! Each file is an object, whose location is its path without the first slash, letter by letter: `a%20b` is a file of
-//! that name. Directories are made as needed and are not seen; [`PrefixStore`](object_store::prefix::PrefixStore)
-//! shows what is below one as a store of its own. What cannot be had:
+//! Each file is an object. Its location is its path without the leading slash, and is not percent-decoded: `a%20b` is a
+//! file with exactly that name. Directories are created as needed and are not visible as objects. Use
+//! [`PrefixStore`](object_store::prefix::PrefixStore) to treat one directory as a separate store.
 //!
-//! * objects at `a` and at `a/b` at the same time. A directory keeps its name when the last object in it is deleted,
-//!   until it is removed (`doldam rm -r`);
-//! * names of more than 255 bytes, locations of more than 4095 bytes or 256 names, and control characters beyond
-//!   ASCII;
-//! * attributes, which are refused, tags, which are ignored, and older versions of an object;
-//! * [`MultipartStore`](object_store::multipart::MultipartStore) and
-//!   [`PaginatedListStore`](object_store::list::PaginatedListStore), which are for cloud stores: of the public suite of
-//!   `object_store`, only what is about these two is not run.
+//! The following are not supported:
 //!
-//! A reader of a large object sees it as it was when `get` returned. If it is replaced meanwhile, reading fails where
-//! its blocks are gone, and never mixes the two; what fits into 1 MiB is read before `get` returns, and does not
-//! fail.
+//! - Objects at both `a` and `a/b`. A directory still occupies its name after its last object is deleted, until it is
+//!   removed with `doldam rm -r`.
+//! - Names longer than 255 bytes, locations longer than 4095 bytes or 256 components, and non-ASCII control characters.
+//! - Attributes (rejected), tags (ignored) and older versions of an object.
+//! - [`MultipartStore`](object_store::multipart::MultipartStore) and
+//!   [`PaginatedListStore`](object_store::list::PaginatedListStore), which are meant for cloud stores. Their tests are
+//!   the only part of the public `object_store` test suite that is not run.
+//!
+//! A reader of a large object sees the object as it was when `get` returned. If the object is replaced meanwhile, the
+//! read fails when it reaches a deleted block, and never mixes old and new data. A range of up to 1 MiB is read before
+//! `get` returns, so a later replacement cannot make it fail.
 
 mod error;
 mod list;
@@ -66,10 +69,10 @@ use object_store::{
     RenameTargetMode, Result,
 };
 
-/// Objects deleted at the same time.
+/// The maximum number of concurrent deletes.
 const DELETES_PARALLEL: usize = 16;
 
-/// The files of a cluster as objects. Cheap to clone; clones share everything.
+/// Exposes the files of a cluster as objects. Cloning is cheap, and clones share all state.
 #[derive(Debug, Clone)]
 pub struct DoldamStore {
     client: Client,
@@ -77,22 +80,22 @@ pub struct DoldamStore {
 }
 
 impl DoldamStore {
-    /// All files that `client` reaches. For a secured cluster, connect it with
+    /// Creates a store for all files that `client` can access. For a secured cluster, connect the client with
     /// [credentials](doldam_client::ClientBuilder::credentials).
     pub fn new(client: Client) -> Self {
         let options = WriteOptions { parents: true, shared: true, ..WriteOptions::default() };
         Self { client, options }
     }
 
-    /// Replicas, block size and durability of objects that are written from now on. What else `options` say is
-    /// decided by each call.
+    /// Sets the replication factor, block size and durability of new objects. The options that control overwriting and
+    /// parent directories are ignored, because each call determines them.
     #[must_use]
     pub fn with_options(mut self, options: WriteOptions) -> Self {
         self.options = WriteOptions { parents: true, shared: true, ..options };
         self
     }
 
-    /// The client, for what files can do and objects cannot.
+    /// Returns the underlying client, for file operations that an object store does not offer.
     pub fn client(&self) -> &Client {
         &self.client
     }

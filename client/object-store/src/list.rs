@@ -1,4 +1,4 @@
-//! Listing objects.
+//! Lists objects.
 
 use std::collections::VecDeque;
 
@@ -12,17 +12,17 @@ use object_store::{Extensions, ListResult, ObjectMeta, Result};
 use crate::error::{is_gone, is_replaced, of_reading};
 use crate::location::{object_at, path_of};
 
-/// Directories that are looked into at the same time.
+/// The maximum number of directories that are checked for objects concurrently.
 const LOOKS_PARALLEL: usize = 16;
 
-/// All objects below `prefix`, of which those behind `offset`.
+/// Lists the objects under `prefix` recursively. With `offset`, only those that sort after it are returned.
 pub(crate) fn list(
     client: &Client,
     prefix: Option<&Path>,
     offset: Option<Path>,
 ) -> BoxStream<'static, Result<ObjectMeta>> {
     let prefix = prefix.cloned().unwrap_or_default();
-    // There is nothing where no file can be.
+    // A prefix that is not a valid path contains no objects.
     let Ok(path) = path_of(&prefix) else { return stream::empty().boxed() };
     let listing = Listing { walk: client.walk(path), prefix, offset };
     stream::unfold(listing, async |mut listing| {
@@ -66,24 +66,25 @@ impl Listing {
     }
 }
 
-/// Whether a listing of `prefix` omits `path`: a partial upload, or the trash unless the prefix lies in it.
+/// Returns whether a listing of `prefix` omits `path`. Partial uploads are omitted, and so is the trash unless the
+/// prefix is inside it.
 fn is_hidden(path: &str, prefix: &Path) -> bool {
     let is_trash = prefix.as_ref().is_empty() && path.trim_start_matches('/') == TRASH_NAME;
     is_trash || path.rsplit('/').next().is_some_and(is_partial)
 }
 
-/// Whether all that can be below `directory` comes before `offset`.
+/// Returns whether every possible path under `directory` sorts before `offset`.
 fn is_before(directory: &Path, offset: &Path) -> bool {
     let below = format!("{directory}/");
     below.as_str() < offset.as_ref() && !offset.as_ref().starts_with(&below)
 }
 
-/// Whether a directory that is listed went away, and all objects with it.
+/// Returns whether `error` means that the directory being listed no longer exists, and so contains no objects.
 fn was_removed(error: &ClientError) -> bool {
     is_gone(error) || is_replaced(error)
 }
 
-/// The objects in `prefix`, and its directories that have any below them.
+/// Lists the objects directly in `prefix`, and its subdirectories that contain an object at any depth.
 pub(crate) async fn list_with_delimiter(
     client: &Client,
     prefix: Option<&Path>,
@@ -135,7 +136,7 @@ mod tests {
             ("a", "a/b", false),
             ("a/b", "a/c", true),
             ("a/c", "a/b", false),
-            // A space comes before a slash, a zero behind it.
+            // A space sorts before a slash, and `0` sorts after it.
             ("a", "a b", false),
             ("a", "a0", true),
         ] {

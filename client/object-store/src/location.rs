@@ -1,4 +1,4 @@
-//! Locations and paths, objects and files.
+//! Converts object locations to file paths, and file statuses to object metadata.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -8,13 +8,13 @@ use object_store::{Error, ObjectMeta, Result};
 
 use crate::error::generic;
 
-/// The end of the year 9999: what is later cannot be told.
+/// The end of the year 9999, in milliseconds since the Unix epoch. Later modification times are clamped to it.
 const LATEST_MS: u64 = 253_402_300_799_999;
 
-/// The path of the file that is the object at `location`.
+/// Returns the path of the file that stores the object at `location`.
 ///
 /// # Errors
-/// If no file can have it.
+/// Fails if the location is not a valid file path.
 pub(crate) fn path_of(location: &Path) -> Result<FsPath> {
     let path = format!("/{location}");
     FsPath::parse(&path).map_err(|source| {
@@ -23,16 +23,16 @@ pub(crate) fn path_of(location: &Path) -> Result<FsPath> {
     })
 }
 
-/// The object that the file at `path` is.
+/// Returns the object metadata of the file at `path`.
 ///
 /// # Errors
-/// If the cluster sent a path that is none.
+/// Fails if the path that the cluster sent is not a valid object location.
 pub(crate) fn object_at(path: &str, status: &FileStatus) -> Result<ObjectMeta> {
     let location = Path::parse(path).map_err(generic)?;
     Ok(object(location, status))
 }
 
-/// The object that a file is.
+/// Converts a file's status to object metadata.
 pub(crate) fn object(location: Path, status: &FileStatus) -> ObjectMeta {
     let modified = UNIX_EPOCH + Duration::from_millis(status.modified_ms.min(LATEST_MS));
     ObjectMeta {

@@ -1,8 +1,9 @@
-//! Objects that are written in parts.
+//! Multipart uploads.
 //!
-//! Parts are of any size, and come in the order of the calls of `put_part`, whichever of the returned futures is waited
-//! for first: a task of its own writes one behind the other into one file, which is visible when all is complete. What
-//! waits for it are the parts whose futures have not ended yet, which their owner holds in memory in any case.
+//! Parts may have any size. They are written in the order of the `put_part` calls, regardless of the order in which the
+//! returned futures are awaited. A background task appends them to a single file, which becomes visible when the upload
+//! completes. The task's queue contains only parts whose futures have not resolved yet, and the caller holds those in
+//! memory anyway.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use tokio::task::JoinHandle;
 use crate::error::{generic, of_writing};
 use crate::write::result;
 
-/// An upload under way. Dropped before it is complete it is given up, and nothing is left of it.
+/// A multipart upload in progress. Dropping it before completion aborts the upload and leaves no data behind.
 #[derive(Debug)]
 pub(crate) struct Upload {
     location: Path,
@@ -28,7 +29,7 @@ pub(crate) struct Upload {
 
 #[derive(Debug)]
 enum Step {
-    /// To be answered when the file has taken the bytes.
+    /// A part to append, and the channel that reports when the file writer has accepted its bytes.
     Part(PutPayload, oneshot::Sender<Result<(), ClientError>>),
     Complete,
 }
@@ -50,14 +51,14 @@ async fn write(
         for bytes in &payload {
             if let Err(error) = file.write_chunk(bytes).await {
                 let error = Arc::new(error);
-                // Nobody may wait for it any more: `complete` says it, too.
+                // The caller may have dropped the part's future. `complete` reports the same error.
                 _ = written.send(Err(ClientError::Earlier(Arc::clone(&error))));
                 return Err(ClientError::Earlier(error));
             }
         }
         _ = written.send(Ok(()));
     }
-    // Dropped: the file is given up.
+    // The `Upload` was dropped. Dropping the file writer aborts the write.
     Err(ClientError::Stopped { operation: "upload" })
 }
 
@@ -66,7 +67,7 @@ impl MultipartUpload for Upload {
     fn put_part(&mut self, payload: PutPayload) -> UploadPart {
         let (written, answer) = oneshot::channel();
         let location = self.location.clone();
-        // If the task has ended, this is dropped, and the answer says so.
+        // If the task has ended, the part is dropped with its sender, and the future below returns an error.
         _ = self.steps.send(Step::Part(payload, written));
         let wait = async move {
             match answer.await {
@@ -87,7 +88,7 @@ impl MultipartUpload for Upload {
     async fn abort(&mut self) -> Result<()> {
         if let Some(writing) = self.writing.take() {
             writing.abort();
-            // It ends by this, or has failed before: either way nothing becomes visible.
+            // The task is either cancelled or has already failed. In both cases no object becomes visible.
             _ = writing.await;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Getting objects.
+//! Reads objects.
 
 use std::ops::Range;
 
@@ -15,9 +15,10 @@ use object_store::{
 use crate::error::{generic, is_replaced, of_reading};
 use crate::location::{object, path_of};
 
-/// So much of an object is read before the answer is given. If it is replaced meanwhile, the new one is read.
+/// Ranges up to this size are read before `get` returns. If the object is replaced during that read, `get` retries with
+/// the new object.
 const READ_AT_ONCE_BYTES: u64 = 1 << 20;
-/// How often an object may be replaced while it is read at once.
+/// The maximum number of times that `get` retries because the object was replaced during the read.
 const REPLACED_MAX: u32 = 100;
 
 pub(crate) async fn get(
@@ -93,7 +94,7 @@ async fn open(client: &Client, location: &Path) -> Result<(FileReader, ObjectMet
     Ok((file, meta))
 }
 
-/// There is a directory, which nobody sees.
+/// Returns the `NotFound` error for a location that is a directory, because directories are not objects.
 pub(crate) fn no_object(location: &Path) -> Error {
     Error::NotFound { path: location.to_string(), source: "a directory is not an object".into() }
 }

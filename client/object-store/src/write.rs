@@ -1,4 +1,4 @@
-//! Putting, copying, moving and deleting objects.
+//! Writes, copies, renames and deletes objects.
 
 use doldam_client::{
     Client, ClientError, CopyOptions, FileDigest, FileWriter, FsError, WriteOptions, WriteReport,
@@ -11,7 +11,7 @@ use crate::error::{generic, of_reading, of_writing};
 use crate::location::path_of;
 use crate::read::no_object;
 
-/// There is no place for attributes yet.
+/// Fails if any attributes are given, because the store does not support them yet.
 pub(crate) fn refuse_attributes(attributes: &Attributes) -> Result<()> {
     if attributes.is_empty() {
         return Ok(());
@@ -40,7 +40,7 @@ pub(crate) async fn put(
     file.close().await.map(result).map_err(|error| refused(location, &mode, error))
 }
 
-/// A file that will be the object at `location`.
+/// Creates the file for the object at `location` and returns its writer.
 pub(crate) async fn start(
     store: &DoldamStore,
     location: &Path,
@@ -71,7 +71,8 @@ fn options(store: &DoldamStore, location: &Path, mode: &PutMode) -> Result<Write
     Ok(WriteOptions { overwrite, replaces, ..options })
 }
 
-/// An update of what is not there is refused like one of what is another.
+/// Converts the error of a put. A conditional update of a missing object is a failed precondition, like an update with
+/// the wrong e-tag.
 fn refused(location: &Path, mode: &PutMode, error: ClientError) -> Error {
     match (of_writing(location, error), mode) {
         (Error::NotFound { path, source }, PutMode::Update(_)) => {
@@ -81,7 +82,7 @@ fn refused(location: &Path, mode: &PutMode, error: ClientError) -> Error {
     }
 }
 
-/// What the trait tells of a finished write.
+/// Converts the report of a finished write to a `PutResult`.
 pub(crate) fn result(report: WriteReport) -> PutResult {
     PutResult {
         e_tag: report.status.digest.map(|digest| digest.to_string()),
@@ -96,14 +97,16 @@ pub(crate) async fn delete(client: &Client, location: &Path) -> Result<()> {
     client.delete(path, false).await.map_err(|error| of_reading(location, error))
 }
 
-/// Refuses what is no object. A directory that takes its place right after this would have to be empty to be deleted.
+/// Fails unless `location` is an object. If a directory replaces the object right after this check, the following
+/// non-recursive delete can remove that directory only if it is empty.
 async fn require_object(client: &Client, location: &Path) -> Result<()> {
     let status = client.stat(path_of(location)?).await;
     let status = status.map_err(|error| of_reading(location, error))?;
     if status.is_dir() { Err(no_object(location)) } else { Ok(()) }
 }
 
-/// Copies an object without its bytes coming here, with the replicas, block size and durability that it has.
+/// Copies an object within the cluster, without passing its data through this client. The copy keeps the replication
+/// factor, block size and durability of the source.
 pub(crate) async fn copy(client: &Client, from: &Path, to: &Path, overwrite: bool) -> Result<()> {
     let (source, target) = (path_of(from)?, path_of(to)?);
     let options = CopyOptions { overwrite, parents: true, shared: true, ..CopyOptions::default() };
@@ -118,7 +121,7 @@ pub(crate) async fn copy(client: &Client, from: &Path, to: &Path, overwrite: boo
     })
 }
 
-/// Moves an object in one step, once the directory it goes to is there.
+/// Renames an object atomically, first creating the target directory if it is missing.
 pub(crate) async fn rename(client: &Client, from: &Path, to: &Path, replace: bool) -> Result<()> {
     let (from_path, to_path) = (path_of(from)?, path_of(to)?);
     require_object(client, from).await?;

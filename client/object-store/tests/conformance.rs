@@ -1,4 +1,4 @@
-//! The suite of `object_store` against a cluster of real processes, and what else is promised.
+//! Runs the `object_store` test suite, and tests of this store's extra guarantees, against a cluster of real processes.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
@@ -43,7 +43,7 @@ async fn run_suite(store: &dyn ObjectStore) {
 async fn the_suite_of_the_trait_passes() {
     let cluster = Cluster::start(3).await;
     let store = store(&cluster).await;
-    // First: it wants a store without anything, directories included.
+    // This test must run first: it needs a completely empty store, without even directories.
     integration::stream_get(&store).await;
     run_suite(&store).await;
 }

@@ -1,4 +1,4 @@
-//! The blocks of one file: where each is and why, and what repair has to do with it.
+//! Explains the blocks of one file: their replica locations, placement and pending re-replication.
 
 use doldam_proto::block::LocatedBlock;
 use doldam_proto::file::FileStatus;
@@ -12,56 +12,56 @@ use crate::client::{Client, parse};
 use crate::error::ClientError;
 use crate::metadata::bad_answer;
 
-/// A file with some of its blocks.
+/// A file and the details of some of its blocks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExplainedFile {
-    /// The file.
+    /// The file's status.
     pub status: FileStatus,
-    /// The blocks that were asked for, in order.
+    /// The requested blocks, in file order.
     pub blocks: Vec<ExplainedBlock>,
-    /// By which rule new replicas are placed, for people.
+    /// A human-readable description of the placement policy for new replicas.
     pub rule: String,
 }
 
-/// A block with everything that is known of it.
+/// The details of one block: its position, hash, replicas and repair state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ExplainedBlock {
-    /// The block.
+    /// The block's id.
     pub id: BlockId,
-    /// Its generation.
+    /// The block's generation stamp.
     pub generation: Generation,
-    /// Position in the file.
+    /// Index of the block in the file.
     pub index: u32,
-    /// Where it starts in the file.
+    /// Byte offset of the block in the file.
     pub offset: u64,
-    /// Its length in bytes.
+    /// Length of the block in bytes.
     pub length: u64,
-    /// The BLAKE3 hash that its data is verified against, in hexadecimal.
+    /// The BLAKE3 hash that the block's data is verified against, in hexadecimal.
     pub value: String,
-    /// Its health.
+    /// The block's health.
     pub health: BlockHealth,
-    /// Good replicas on live nodes.
+    /// Number of good replicas on live datanodes.
     pub live: u32,
-    /// All good replicas.
+    /// Locations of all good replicas.
     pub replicas: Vec<NodeAddress>,
     /// Replicas that are known to be corrupt.
     pub bad_replicas: Vec<NodeAddress>,
     /// A description of how the good replicas are spread, and whether that meets the placement policy.
     pub placement: String,
-    /// Whether a client is appending to it.
+    /// Whether a client is appending to the block.
     pub being_written: bool,
-    /// Description of its problem; `None` if it is healthy.
+    /// Why the block is waiting for repair; `None` if it is healthy.
     pub waiting: Option<WaitingBlock>,
-    /// Its active transfers.
+    /// The active re-replication transfers of the block.
     pub copies: Vec<RunningCopy>,
 }
 
 impl Client {
-    /// Up to so many blocks (256 at most) of the file at `path`, from the one at position `first_block` on, with what
-    /// repair has to do with them. Cancel-safe.
+    /// Returns the locations and repair state of up to `blocks_max` blocks (at most 256) of the file at `path`,
+    /// starting at index `first_block`. Cancel-safe.
     ///
     /// # Errors
-    /// If there is no such file, or no namenode answers.
+    /// Fails if the file does not exist or no namenode responds.
     pub async fn explain(
         &self,
         path: impl AsRef<str>,

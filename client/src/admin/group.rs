@@ -22,27 +22,27 @@ pub enum MemberRole {
     Learner,
 }
 
-/// A namenode, as the one that responded sees it.
+/// A namenode of the group, as seen by the namenode that responded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Member {
-    /// Its `HOST:PORT`.
+    /// The member's `HOST:PORT`.
     pub address: String,
-    /// Its role.
+    /// The member's role.
     pub role: MemberRole,
-    /// Its id, in hexadecimal; all zeros for a lone namenode.
+    /// The member's id, in hexadecimal; all zeros for a lone namenode.
     pub id: String,
-    /// Its `HOST:PORT` for clients that cannot reach `address`.
+    /// The member's `HOST:PORT` for clients that cannot reach `address`.
     pub external_address: Option<String>,
-    /// Whether the responding namenode heard from it recently, or is this member.
+    /// Whether the responding namenode heard from this member recently, or is this member.
     pub reachable: bool,
-    /// Time since the responding namenode last heard from it.
+    /// Time since the responding namenode last heard from this member.
     pub silent_ms: u64,
-    /// The index of the last log entry that it reported as applied.
+    /// The index of the last log entry that the member reported as applied.
     pub applied_index: u64,
-    /// The number of committed log entries that it lacks.
+    /// The number of committed log entries that the member lacks.
     pub lag: u64,
-    /// Its release; empty if unknown.
+    /// The member's software version; empty if unknown.
     pub version: String,
 }
 
@@ -79,17 +79,17 @@ pub struct RemovedMember {
 }
 
 impl Group {
-    /// The leader, if one is known.
+    /// Returns the leader, if one is known.
     pub fn leader(&self) -> Option<&Member> {
         self.members.iter().find(|member| member.role == MemberRole::Leader)
     }
 
-    /// The number of members that vote: the leader and the followers. A majority of them is a quorum.
+    /// Returns the number of voting members: the leader and the followers. A majority of them is a quorum.
     pub fn voters(&self) -> usize {
         self.voting_members().count()
     }
 
-    /// The number of voters that are reachable.
+    /// Returns the number of voters that are reachable.
     pub fn reachable_voters(&self) -> usize {
         self.voting_members().filter(|member| member.reachable).count()
     }
@@ -100,33 +100,35 @@ impl Group {
 }
 
 impl Client {
-    /// The namenodes as the leader sees them or, if no leader responds, the newest view of any member. Cancel-safe.
+    /// Lists the namenodes as the leader sees them or, if no leader responds, from the newest view of any member.
+    /// Cancel-safe.
     ///
     /// Connecting requires a leader. To inspect a group without one, use
     /// [`ClientBuilder::members`](crate::ClientBuilder::members).
     ///
     /// # Errors
-    /// If no namenode responds.
+    /// Fails if no namenode responds.
     pub async fn members(&self) -> Result<Group, ClientError> {
         Ok(self.metadata().members(self.config().operation_timeout).await?.into())
     }
 
-    /// Moves the leadership to the member with the address or external address `to`, or to the most up-to-date
-    /// follower. If the future is dropped, the leadership may still move.
+    /// Moves the leadership to the member with the address or external address `to`, or by default to the most
+    /// up-to-date follower. If the future is dropped, the leadership may still move.
     ///
     /// # Errors
-    /// If the caller is not a superuser, the address is not a member's, or no suitable follower can take over.
+    /// Fails if the caller is not a superuser, the address is not a member's, or no suitable follower can take over.
     pub async fn handover(&self, to: Option<&str>) -> Result<Handover, ClientError> {
         let response =
             self.metadata().handover(&to.map(namenode_address).unwrap_or_default()).await?;
         Ok(Handover { from: response.from, to: response.to })
     }
 
-    /// Permanently removes the member with this address or external address. A leader hands over first. If the future
-    /// is dropped, the member may still be removed.
+    /// Permanently removes the member with this address or external address. If that member is the leader, it first
+    /// hands over the leadership. If the future is dropped, the member may still be removed.
     ///
     /// # Errors
-    /// If the caller is not a superuser, the address is not a member's, or the remaining members would have no quorum.
+    /// Fails if the caller is not a superuser, the address is not a member's, or the remaining members would have no
+    /// quorum.
     pub async fn remove_member(&self, address: &str) -> Result<RemovedMember, ClientError> {
         let response = self.metadata().remove_member(&namenode_address(address)).await?;
         Ok(RemovedMember { address: response.address, voters: response.voters })
@@ -148,7 +150,7 @@ impl From<wire::Member> for Member {
         let role = match member.role() {
             wire::MemberRole::Leader => MemberRole::Leader,
             wire::MemberRole::Follower => MemberRole::Follower,
-            // A role of a newer release must not count towards the quorum.
+            // An unknown role, sent by a newer release, must not count towards the quorum.
             wire::MemberRole::Learner | wire::MemberRole::Unspecified => MemberRole::Learner,
         };
         Self {

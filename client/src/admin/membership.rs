@@ -1,4 +1,4 @@
-//! Which datanodes belong to the cluster: refused and replaced datanodes, and those that will not return.
+//! Datanode membership: lists refused and replaced datanodes, and removes those that will not return.
 
 use doldam_proto::id::{NodeId, NodeUuid};
 use doldam_proto::node::NodeAddress;
@@ -21,29 +21,29 @@ pub struct ClusterStatus {
     pub refused_datanodes: Vec<RefusedDatanode>,
     /// Offline datanodes whose address another datanode has taken, usually after a disk replacement.
     pub replaced_datanodes: Vec<ReplacedDatanode>,
-    /// The namenodes. It has no members if the namenode is of a release without groups.
+    /// The namenodes. The group has no members if the namenode's release does not support groups.
     pub group: Group,
 }
 
-/// A datanode process that may not register.
+/// A datanode process whose registration the namenode refuses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct RefusedDatanode {
-    /// The `HOST:PORT` that it advertises.
+    /// The `HOST:PORT` that the datanode advertises.
     pub address: String,
-    /// The identity stored in its data directories, in hexadecimal.
+    /// The identity stored in the datanode's data directories, in hexadecimal.
     pub uuid: String,
-    /// Why it is refused: `duplicate_identity`, `address_in_use`, `foreign_cluster` or `other`.
+    /// Why the datanode is refused: `duplicate_identity`, `address_in_use`, `foreign_cluster` or `other`.
     pub cause: RefusalCause,
-    /// The cause in words, with the other datanode or cluster.
+    /// A description of the cause, which names the conflicting datanode or cluster.
     pub reason: String,
-    /// What the administrator should do.
+    /// The recommended action for the administrator.
     pub next_step: String,
-    /// Time since its first refused attempt.
+    /// Time since the first refused registration attempt.
     pub refused_ms: u64,
 }
 
-/// Why a datanode may not register.
+/// Why the namenode refuses a datanode's registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -52,7 +52,7 @@ pub enum RefusalCause {
     DuplicateIdentity,
     /// Another datanode has the same address.
     AddressInUse,
-    /// Its data directories belong to another cluster.
+    /// The datanode's data directories belong to another cluster.
     ForeignCluster,
     /// A cause that only a newer namenode knows.
     Other,
@@ -62,13 +62,13 @@ pub enum RefusalCause {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ReplacedDatanode {
-    /// The former datanode.
+    /// The id of the replaced datanode.
     pub id: NodeId,
-    /// Its last `HOST:PORT`.
+    /// The last `HOST:PORT` of the replaced datanode.
     pub address: String,
     /// The datanode that registered at that address.
     pub replaced_by: NodeId,
-    /// Its replicas that are not yet re-replicated.
+    /// Number of the replaced datanode's replicas that are not yet re-replicated.
     pub replicas: u64,
 }
 
@@ -76,30 +76,31 @@ pub struct ReplacedDatanode {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ForgottenDatanode {
-    /// Its id, address, rack and state.
+    /// The datanode's id, address, rack and liveness state.
     #[serde(flatten)]
     pub node: NodeAddress,
-    /// Its replicas that are not yet re-replicated; 0 unless it was forgotten by force.
+    /// Number of the datanode's replicas that are not yet re-replicated; 0 unless it was forgotten by force.
     pub replicas: u64,
 }
 
 impl Client {
-    /// As [`report`](Self::report), with the datanodes that were refused or replaced. Cancel-safe.
+    /// Returns the same data as [`report`](Self::report), plus the datanodes that were refused or replaced.
+    /// Cancel-safe.
     ///
     /// # Errors
-    /// If no namenode responds.
+    /// Fails if no namenode responds.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
         self.metadata().cluster_status().await
     }
 
     /// Removes an offline datanode, named by id, address or host, from reports, metrics and alarms.
     ///
-    /// No data is deleted. If the datanode starts again, it rejoins in service with its id and its replicas.
-    /// The call is idempotent: repeat it if the future was dropped.
+    /// No data is deleted. If the datanode starts again, it rejoins in service with its id and its replicas. The call
+    /// is idempotent: repeat it if the future was dropped.
     ///
     /// # Errors
-    /// If the datanode is unknown or connected, if the caller is not a superuser, or, without `force`, if replicas on
-    /// it are not yet re-replicated.
+    /// Fails if the datanode is unknown or connected, or if the caller is not a superuser. Without `force`, it also
+    /// fails if some of the datanode's replicas are not yet re-replicated.
     pub async fn forget_datanode(
         &self,
         node: &str,
@@ -111,12 +112,13 @@ impl Client {
         Ok(ForgottenDatanode { node: node.try_into()?, replicas: response.replicas })
     }
 
-    /// Ends a repair pause, and returns the missing datanodes that caused it; none if repair was not paused.
+    /// Resumes paused re-replication, and returns the missing datanodes that caused the pause. The list is empty if
+    /// re-replication was not paused.
     ///
     /// The call is idempotent: repeat it if the future was dropped.
     ///
     /// # Errors
-    /// If no namenode responds, or the caller is not a superuser.
+    /// Fails if no namenode responds or the caller is not a superuser.
     pub async fn resume_repair(&self) -> Result<Vec<NodeAddress>, ClientError> {
         let missing = self.metadata().resume_repair().await?.missing;
         missing.into_iter().map(|node| Ok(node.try_into()?)).collect()
@@ -124,7 +126,7 @@ impl Client {
 }
 
 impl From<ClusterReport> for ClusterStatus {
-    /// The status of a cluster without refused or replaced datanodes.
+    /// Builds the status of a cluster without refused or replaced datanodes.
     fn from(report: ClusterReport) -> Self {
         Self {
             report,

@@ -1,4 +1,4 @@
-//! What administrators do: take datanodes out of service and back, and balance.
+//! Administrative operations: re-replication status, decommissioning, maintenance and the balancer.
 
 use std::time::Duration;
 
@@ -9,10 +9,11 @@ use crate::client::Client;
 use crate::error::ClientError;
 
 impl Client {
-    /// What repair does and what waits, with up to so many blocks and copies one by one (1000 at most). Cancel-safe.
+    /// Returns the state of re-replication, listing up to `blocks_max` waiting blocks and `copies_max` active transfers
+    /// (at most 1000). Cancel-safe.
     ///
     /// # Errors
-    /// If no namenode answers.
+    /// Fails if no namenode responds.
     pub async fn repair(
         &self,
         blocks_max: u32,
@@ -22,15 +23,16 @@ impl Client {
         self.metadata().repair(request).await
     }
 
-    /// Begins to empty a datanode, named by its id, its address, or its host if it alone runs there. It goes on serving
-    /// until [`DatanodeReport::safe_to_stop`]. Asking again changes nothing.
+    /// Starts decommissioning a datanode. It keeps serving reads while its replicas move elsewhere, and can be stopped
+    /// once [`DatanodeReport::safe_to_stop`] is set.
     ///
-    /// With `force` also if some blocks can then not have all their replicas.
+    /// `node` is the datanode's id, its address, or its host if no other datanode runs there. With `force`,
+    /// decommissioning starts even if it leaves some blocks under-replicated.
     ///
-    /// If the future is dropped half-way, it is open whether this has begun.
+    /// The call is idempotent: repeat it if the future was dropped.
     ///
     /// # Errors
-    /// If the datanode is unknown, or too few others are in service and it is not forced.
+    /// Fails if the datanode is unknown or, without `force`, if too few other datanodes are in service.
     pub async fn decommission(
         &self,
         node: &str,
@@ -41,23 +43,25 @@ impl Client {
         self.metadata().set_node_mode(request).await
     }
 
-    /// Takes a datanode that is draining or in maintenance back into service.
+    /// Returns a datanode that is draining or in maintenance to service.
     ///
-    /// If the future is dropped half-way, it is open whether this was done; doing it again does no harm.
+    /// The call is idempotent: repeat it if the future was dropped.
     ///
     /// # Errors
-    /// If the datanode is unknown.
+    /// Fails if the datanode is unknown.
     pub async fn recommission(&self, node: &str) -> Result<DatanodeReport, ClientError> {
         self.metadata().set_node_mode(mode_request(node, wire::NodeMode::Unspecified)).await
     }
 
-    /// Lets a datanode be away for `duration` from now without its replicas being made elsewhere, as long as each of
-    /// its blocks has a live replica elsewhere; it may go when it is [`DatanodeReport::safe_to_stop`].
+    /// Puts a datanode into maintenance for `duration`. During that time it may be offline without causing
+    /// re-replication, as long as each of its blocks has a live replica elsewhere.
     ///
-    /// If the future is dropped half-way, it is open whether this was done; if it is done again, the time begins anew.
+    /// The datanode can be stopped once [`DatanodeReport::safe_to_stop`] is set.
+    ///
+    /// If the future is dropped, maintenance may or may not have started. Repeating the call restarts the period.
     ///
     /// # Errors
-    /// If the datanode is unknown or the duration is 0 or more than a year.
+    /// Fails if the datanode is unknown, or if the duration is 0 or more than a year.
     pub async fn enter_maintenance(
         &self,
         node: &str,
@@ -71,7 +75,7 @@ impl Client {
     /// The former name of [`enter_maintenance`](Self::enter_maintenance).
     ///
     /// # Errors
-    /// As [`enter_maintenance`](Self::enter_maintenance).
+    /// Fails in the same cases as [`enter_maintenance`](Self::enter_maintenance).
     #[deprecated(note = "renamed to `enter_maintenance`")]
     pub async fn maintain(
         &self,
@@ -81,13 +85,15 @@ impl Client {
         self.enter_maintenance(node, duration).await
     }
 
-    /// Begins to move blocks until the used share of each datanode is within `threshold_ppm` millionths of the share
-    /// of all together; a balancing that is under way goes on with these settings. It ends with the namenode's process.
+    /// Starts the balancer, which moves blocks until each datanode's utilization is within `threshold_ppm` millionths
+    /// of the cluster's.
     ///
-    /// If the future is dropped half-way, it is open whether this was done; doing it again does no harm.
+    /// A running balancer continues with the new settings. The balancer stops when the namenode process exits.
+    ///
+    /// The call is idempotent: repeat it if the future was dropped.
     ///
     /// # Errors
-    /// If the threshold makes no sense or no namenode answers.
+    /// Fails if the threshold is out of range or no namenode responds.
     pub async fn start_balance(
         &self,
         threshold_ppm: u32,
@@ -98,33 +104,35 @@ impl Client {
         self.metadata().balance(wire::BalanceRequest { action, threshold_ppm, bytes_per_sec }).await
     }
 
-    /// Begins no more moves; those under way end by themselves.
+    /// Stops the balancer. No new moves start, and those in progress run to completion.
     ///
-    /// If the future is dropped half-way, it is open whether this was done; doing it again does no harm.
+    /// The call is idempotent: repeat it if the future was dropped.
     ///
     /// # Errors
-    /// If no namenode answers.
+    /// Fails if no namenode responds.
     pub async fn stop_balance(&self) -> Result<BalanceReport, ClientError> {
         let action = wire::balance_request::Action::Stop as i32;
         self.metadata().balance(wire::BalanceRequest { action, ..Default::default() }).await
     }
 
-    /// How far the latest balancing is. Cancel-safe.
+    /// Returns the progress of the current or most recent balancer run. Cancel-safe.
     ///
     /// # Errors
-    /// If no namenode answers.
+    /// Fails if no namenode responds.
     pub async fn balance(&self) -> Result<BalanceReport, ClientError> {
         self.metadata().balance(wire::BalanceRequest::default()).await
     }
 
-    /// Gives up replicas that are kept although no file has their blocks, since the namenode was started from an old
-    /// copy of its folder: what was written after that copy is lost for good. Datanodes drop them in the background.
-    /// Returns how many were known of.
+    /// Permanently deletes the orphaned replicas left after restoring the namenode from a backup, and returns how many
+    /// were known.
     ///
-    /// If the future is dropped half-way, it is open whether this was done; doing it again does no harm.
+    /// These replicas belong to no file, and hold data written after the backup. That data cannot be recovered
+    /// afterwards. The datanodes delete the replicas in the background.
+    ///
+    /// The call is idempotent: repeat it if the future was dropped.
     ///
     /// # Errors
-    /// If no namenode answers, or the caller is no superuser.
+    /// Fails if no namenode responds or the caller is not a superuser.
     pub async fn discard_unknown(&self) -> Result<u64, ClientError> {
         self.metadata().discard_unknown().await
     }

@@ -14,12 +14,12 @@ use crate::error::ClientError;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct CheckedFile {
-    /// Its health, which does not depend on placement.
+    /// The file's health, which does not depend on placement.
     #[serde(flatten)]
     pub file: FsckFile,
     /// Number of blocks whose replicas are all on one host or in one rack, although a datanode elsewhere is live.
     pub misreplicated: u32,
-    /// These blocks, as far as `blocks` lists them.
+    /// The mis-replicated blocks among those listed in `blocks`.
     pub misreplicated_blocks: Vec<MisreplicatedBlock>,
 }
 
@@ -27,14 +27,14 @@ pub struct CheckedFile {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct MisreplicatedBlock {
-    /// The block.
+    /// The block's id.
     pub id: BlockId,
-    /// Where all its replicas are: `host NAME` or `rack NAME`.
+    /// The failure domain that holds all replicas of the block: `host NAME` or `rack NAME`.
     pub shared_domain: String,
 }
 
 impl Client {
-    /// As [`fsck`](Self::fsck), but mis-replicated blocks are findings too. Dropping the stream ends the check.
+    /// Like [`fsck`](Self::fsck), but also reports mis-replicated blocks. Dropping the stream ends the check.
     pub fn fsck_with_placement(
         &self,
         path: impl AsRef<str>,

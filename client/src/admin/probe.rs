@@ -1,4 +1,4 @@
-//! One try to reach one server, step by step, for those who look for what is wrong.
+//! Connectivity diagnostics: tries once to reach a server, and reports which step failed.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::builder::secured;
 use crate::client::Client;
 use crate::metadata::{bearer, cause_of, service, within_deadline};
 
-/// No block has this id: the answer is that there is none.
+/// An id that no block has. A datanode responds to a read of it with "not found".
 const NO_BLOCK: BlockId = BlockId(u64::MAX);
 
 /// The result of one attempt to reach a server.
@@ -37,17 +37,17 @@ pub struct Probe {
     pub address: String,
     /// The result of resolving the host, as `IP:PORT`.
     pub resolved: Vec<String>,
-    /// How long it took to connect, in microseconds.
+    /// Time taken to connect, in microseconds.
     pub connect_us: Option<u64>,
     /// Round-trip time of a small request, in microseconds.
     pub answer_us: Option<u64>,
     /// For a namenode, its version.
     pub version: Option<String>,
-    /// For a namenode, the approximate offset of its wall clock ahead of this machine's.
+    /// For a namenode, approximately how far its wall clock is ahead of this machine's.
     pub clock_ahead_ms: Option<i64>,
-    /// For the leader, whether it listens beyond loopback without requiring credentials.
+    /// For the leader, whether it listens on a non-loopback address without requiring credentials.
     pub exposed: bool,
-    /// Which step failed, if one did.
+    /// The failed step and its cause, if the server was not reached.
     pub failure: Option<ProbeFailure>,
 }
 
@@ -60,25 +60,25 @@ pub struct ProbeFailure {
     pub cause: String,
 }
 
-/// What is done to reach a server, in this order.
+/// The steps of reaching a server, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProbeStep {
-    /// Its name is looked up.
+    /// Resolving the host name.
     Resolve,
-    /// A connection is made.
+    /// Opening a connection.
     Connect,
-    /// It proves to be what it should be, and answers.
+    /// Checking that the expected server is listening and responds to a request.
     Handshake,
 }
 
 impl Probe {
-    /// Tries to reach the namenode at `address`. No step takes longer than `within`. Cancel-safe.
+    /// Tries to reach the namenode at `address`, with the timeout `within` for each step. Cancel-safe.
     pub async fn namenode(address: &str, within: Duration, seams: &Seams) -> Self {
         Self::namenode_with_key(address, None, within, seams).await
     }
 
-    /// As [`namenode`](Self::namenode), over TLS.
+    /// Like [`namenode`](Self::namenode), but connects over TLS with `credentials`.
     pub async fn secured_namenode(
         address: &str,
         credentials: &Credentials,
@@ -115,7 +115,7 @@ impl Probe {
         }
     }
 
-    /// Tries to reach the datanode of `cluster` at `address`. No step takes longer than `within`. Cancel-safe.
+    /// Tries to reach a datanode of `cluster` at `address`, with the timeout `within` for each step. Cancel-safe.
     pub async fn datanode(
         address: &str,
         cluster: ClusterId,
@@ -125,7 +125,7 @@ impl Probe {
         Self::datanode_with_id(address, None, cluster, within, seams).await
     }
 
-    /// With `expected`, the handshake fails if another datanode responds.
+    /// Probes a datanode. If `expected` is set, the handshake fails when a datanode with another id responds.
     async fn datanode_with_id(
         address: &str,
         expected: Option<NodeId>,
@@ -166,7 +166,7 @@ impl Probe {
         probe
     }
 
-    /// Whether it was reached, and answered as it should.
+    /// Returns whether the server was reached and responded correctly.
     pub fn is_reached(&self) -> bool {
         self.failure.is_none()
     }
@@ -182,7 +182,8 @@ impl Probe {
         }
     }
 
-    /// Greets a namenode twice: the first time may include a connection, the second is measured.
+    /// Sends the handshake request to a namenode twice and times the second, because the first may include connection
+    /// setup.
     async fn greet(
         &mut self,
         key: Option<&AccessKey>,
@@ -191,7 +192,7 @@ impl Probe {
     ) -> Result<(), String> {
         let channel = grpc::channel(Arc::clone(&seams.net), &self.address, within);
         let channel = channel.map_err(|bad| bad.to_string())?;
-        // Only a leader accepts the greeting, so any other member of a group is probed through its view.
+        // Only a leader accepts `Hello`, so any other member of a group is probed with a `Members` request.
         let mut members = MemberServiceClient::new(channel.clone());
         for round in 0..2 {
             let started = seams.clock.now();
@@ -281,7 +282,7 @@ fn signed<Q>(message: Q, key: Option<&AccessKey>) -> tonic::Request<Q> {
     request
 }
 
-/// Any answer will do.
+/// Requests a block that does not exist. Any response proves that the datanode is serving.
 async fn ask_for_nothing(connection: &mut BlockConnection) -> Result<(), StreamError> {
     let operation = BlockOperation::Read(ReadBlock {
         id: NO_BLOCK,
@@ -314,7 +315,8 @@ fn micros_since(started: Uptime, seams: &Seams) -> u64 {
     u64::try_from(seams.clock.now().saturating_sub(started).as_micros()).unwrap_or(u64::MAX)
 }
 
-/// How far their clock is ahead of what ours showed halfway; `None` if an older namenode does not say.
+/// Returns how far the namenode's clock is ahead of ours at the midpoint of the round trip, in milliseconds. Returns
+/// `None` for an older namenode, which does not report its time.
 fn clock_ahead(theirs: u64, asked: u64, answered: u64) -> Option<i64> {
     let ours = asked / 2 + answered / 2;
     let limited = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);

@@ -1,4 +1,4 @@
-//! What is at risk, what is done about it, and how far nodes and balancing are.
+//! Reports on re-replication, datanode admin states and the balancer.
 
 use doldam_proto::id::BlockId;
 use doldam_proto::node::NodeAddress;
@@ -13,11 +13,11 @@ use crate::metadata::bad_answer;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeMode {
-    /// Nothing.
+    /// Normal operation.
     InService,
-    /// It is being decommissioned: it serves reads, gets no new replicas, and its replicas move elsewhere.
+    /// The datanode is being decommissioned: it serves reads, gets no new replicas, and its replicas move elsewhere.
     Draining,
-    /// It may be offline until a given time without its blocks being re-replicated.
+    /// The datanode may be offline until a given time without its blocks being re-replicated.
     Maintenance,
 }
 
@@ -39,7 +39,7 @@ impl TryFrom<i32> for NodeMode {
 pub struct RepairReport {
     /// Whether re-replication is paused because too many datanodes went offline together.
     pub paused: bool,
-    /// Why it is paused and what to do; empty if it is not.
+    /// The reason for the pause and the recommended action; empty if re-replication is not paused.
     pub alarm: String,
     /// Under-replicated blocks, counted by their number of good replicas on live datanodes, fewest first.
     pub at_risk: Vec<AtRisk>,
@@ -53,9 +53,9 @@ pub struct RepairReport {
     pub blocks: Vec<WaitingBlock>,
     /// Total size of the waiting and active transfers.
     pub todo_bytes: u64,
-    /// Bytes of copies that were confirmed within the last minute.
+    /// Total size of the transfers that were confirmed within the last minute.
     pub minute_bytes: u64,
-    /// Copies that were confirmed within the last minute.
+    /// Number of transfers that were confirmed within the last minute.
     pub minute_copies: u64,
     /// Time to copy `todo_bytes` at the rate of the last minute; `None` if it is unknown or nothing is waiting.
     pub estimate_ms: Option<u64>,
@@ -69,25 +69,25 @@ pub struct RepairReport {
     pub drops_waiting: u64,
     /// Number of abandoned files whose lease recovery is stuck.
     pub stuck: u64,
-    /// A sample of these files.
+    /// A sample of the files whose lease recovery is stuck.
     pub stuck_files: Vec<StuckFile>,
 }
 
-/// A file whose writer is gone, and of whose end no datanode that answered has what readers see.
+/// An abandoned file whose lease recovery is stuck, because no responding datanode has all of its flushed data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct StuckFile {
-    /// The file.
+    /// Path of the file.
     pub path: String,
     /// Datanodes that may have the flushed data but did not respond. Empty if even the synced data is missing.
     pub missing: Vec<String>,
 }
 
-/// A number of blocks that have too few replicas.
+/// The number of under-replicated blocks that have a given number of live replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct AtRisk {
-    /// Good replicas on live nodes.
+    /// Number of good replicas on live datanodes.
     pub live: u32,
-    /// Number of blocks with that many.
+    /// Number of blocks with that many replicas.
     pub blocks: u64,
 }
 
@@ -95,7 +95,7 @@ pub struct AtRisk {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CopyReason {
-    /// There are too few replicas.
+    /// The block is under-replicated.
     Repair,
     /// A datanode with a replica is draining.
     Drain,
@@ -103,14 +103,14 @@ pub enum CopyReason {
     Maintenance,
     /// All replicas are on one host or in one rack.
     Spread,
-    /// A datanode is fuller than others.
+    /// The balancer is moving the replica off a datanode that is fuller than others.
     Balance,
 }
 
 /// A re-replication transfer in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RunningCopy {
-    /// The block.
+    /// The id of the block being copied.
     pub block: BlockId,
     /// The sending datanode.
     pub source: NodeAddress,
@@ -118,9 +118,9 @@ pub struct RunningCopy {
     pub target: NodeAddress,
     /// Size in bytes.
     pub bytes: u64,
-    /// Time since the namenode requested it.
+    /// Time since the namenode requested the transfer.
     pub age_ms: u64,
-    /// Its purpose.
+    /// The reason for the transfer.
     pub reason: CopyReason,
     /// Whether the target has stored the replica, which the namenode is about to record.
     pub stored: bool,
@@ -129,15 +129,15 @@ pub struct RunningCopy {
 /// A block that waits for repair.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct WaitingBlock {
-    /// The block.
+    /// The block's id.
     pub block: BlockId,
-    /// The path of its file; empty if the file no longer has one.
+    /// The path of the block's file; empty if the file no longer has a path.
     pub path: String,
-    /// Good replicas on live nodes.
+    /// Number of good replicas on live datanodes.
     pub live: u32,
-    /// The replication factor of its file.
+    /// The replication factor of the block's file.
     pub wanted: u32,
-    /// Why it waits.
+    /// The reason why the block has not been repaired yet.
     pub why: String,
     /// The reason why each candidate datanode cannot be used; at most 100.
     pub nodes: Vec<NodeReason>,
@@ -147,12 +147,12 @@ pub struct WaitingBlock {
     pub retry_ms: Option<u64>,
 }
 
-/// What stands against a datanode.
+/// A datanode that cannot be used to repair a block, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct NodeReason {
-    /// The datanode, by its address.
+    /// The datanode's address.
     pub node: String,
-    /// The reason why it cannot be used.
+    /// The reason why the datanode cannot be used.
     pub reason: String,
 }
 
@@ -170,7 +170,7 @@ pub struct BalanceReport {
     pub mean_ppm: u32,
     /// The largest difference between a datanode's utilization and the cluster's.
     pub farthest_ppm: u32,
-    /// Bytes to be moved until every datanode is within the threshold.
+    /// Bytes that must still be moved to bring every datanode within the threshold.
     pub left_bytes: u64,
     /// Number of active moves.
     pub moves_running: u64,
@@ -178,9 +178,9 @@ pub struct BalanceReport {
     pub moved_blocks: u64,
     /// Bytes moved so far.
     pub moved_bytes: u64,
-    /// Time since the start, or the total duration if it has ended.
+    /// Time since the run started, or its total duration if it has ended.
     pub elapsed_ms: u64,
-    /// The outcome; empty while it runs or if it has never run.
+    /// The outcome of the run; empty while the balancer is running or if it has never run.
     pub ended: String,
 }
 

@@ -1,4 +1,4 @@
-//! Asks a datanode to make a replica of a new block of bytes that the cluster has.
+//! Asks a datanode to build a replica of a new block from data that is already in the cluster.
 
 use doldam_proto::block::BlockCommit;
 use doldam_proto::convert::block_stream::{BlockOperation, BlockRequest};
@@ -14,7 +14,7 @@ use super::{StreamFailure, Streams, retry_while_busy};
 use crate::engine::write_pipeline::BUSY_TIMEOUT;
 use crate::write::driver::OpenWrite;
 
-/// A block to be made.
+/// The identity of the block to build.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NewBlock {
     pub(crate) id: BlockId,
@@ -22,7 +22,7 @@ pub(crate) struct NewBlock {
     pub(crate) index: u32,
 }
 
-/// Lets `node` make `block` of `pieces`; what it says of it is what the namenode is to be told.
+/// Asks `node` to build `block` from `pieces`, and returns the commit to send to the namenode.
 pub(crate) async fn compose_block(
     streams: &Streams,
     write: &OpenWrite,
@@ -42,7 +42,7 @@ async fn try_compose(
 ) -> Result<BlockCommit, StreamFailure> {
     let length: u64 = pieces.iter().map(|piece| piece.length).sum();
     let token = streams.token(block.id, Some(block.generation)).await?;
-    // With their tokens, fewer pieces fit into a message.
+    // Fewer pieces fit into a message when each carries a block token.
     let per_message = if token.is_empty() { BLOCK_PIECES_MAX } else { BLOCK_PIECES_MAX / 8 };
     let mut batches = pieces.chunks(per_message).peekable();
     let mut told = 0;
@@ -59,7 +59,8 @@ async fn try_compose(
         generation: block.generation,
         file_offset: u64::from(block.index) * write.block_bytes.get(),
         block_bytes: write.block_bytes,
-        // Each is asked by itself and may be the only one that is done in time: where one is to sync, all do.
+        // Each datanode builds its replica independently and may be the only one to finish in time. So all of them sync
+        // if the durability requires even one synced replica.
         sync: write.durability.syncs_at(0),
         pieces: first,
     });
@@ -75,7 +76,7 @@ async fn try_compose(
         .expecting(node.id)
         .request::<wire::BlockResponse>(&node.address, &request)
         .await?;
-    // It tells how far it is; at the end it may be busy with its disk.
+    // The datanode reports progress while it copies, but its final disk sync may take as long as `sync_timeout`.
     connection.halves().0.set_progress_deadline(streams.sync_timeout);
     loop {
         match response.kind {

@@ -1,8 +1,9 @@
-//! Finds out which datanode of a silent pipeline is the one that is stuck.
+//! Finds the stuck datanode in an unresponsive pipeline.
 //!
-//! A pipeline may be silent for a good reason (a slow disk syncs a block) or because a node in it is frozen or cut
-//! off, and its first node may know no better. So each is connected to once more: who does not greet though others do
-//! is to blame ([`stall_detector`](crate::engine::stall_detector)), and if all do, waiting goes on.
+//! A pipeline may be silent for a good reason, such as a slow disk sync, or because one of its datanodes is frozen or
+//! partitioned. Its first datanode may not know which. So the client opens a new connection to each datanode. A
+//! datanode that does not complete the handshake while the others do is blamed
+//! ([`stall_detector`](crate::engine::stall_detector)). If all of them respond, the client keeps waiting.
 
 use doldam_proto::block::AllocatedBlock;
 use doldam_proto::node::NodeAddress;
@@ -13,7 +14,8 @@ use tokio::time::{Instant, timeout_at};
 use super::{StreamFailure, Streams, with_causes};
 use crate::engine::stall_detector::Answers;
 
-/// The first datanode of the block's pipeline that turns out not to answer; `None` if all do, or it cannot be told.
+/// Probes all datanodes of the block's pipeline, and returns a failure for the first unresponsive one. Returns `None`
+/// if all respond or the result is inconclusive.
 pub(super) async fn find_stuck(streams: &Streams, block: &AllocatedBlock) -> Option<StreamFailure> {
     let asked_at = Instant::now();
     let mut answers = Answers::default();
@@ -42,19 +44,20 @@ fn stuck(node: &NodeAddress, cause: String) -> StreamFailure {
     StreamFailure { node: Some(node.id), cause, stuck: true, ..StreamFailure::default() }
 }
 
-/// A datanode greets whoever connects, also while a disk holds up the threads that carry blocks.
+/// Checks that a datanode completes the connection handshake, which it does even while a slow disk blocks its data
+/// transfer threads.
 ///
 /// # Errors
-/// If it cannot be reached.
+/// Fails if the datanode cannot be reached.
 async fn probe(streams: &Streams, node: &NodeAddress) -> Result<(), String> {
     let asked = streams.pool.ping(&node.address);
     match asked.await {
-        // That says nothing about the datanode.
+        // This process has run out of file descriptors, which is not the datanode's fault.
         Err(error) if error.is_out_of_descriptors() => Ok(()),
         Err(error @ (StreamError::Connect { .. } | StreamError::TimedOut { .. })) => {
             Err(with_causes(&error))
         }
-        // It may refuse to talk, but it is alive.
+        // The datanode may have rejected the handshake, but it is alive.
         Ok(()) | Err(_) => Ok(()),
     }
 }

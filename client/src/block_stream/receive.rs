@@ -1,8 +1,8 @@
-//! Receives a range of a block from one replica and verifies every byte of it.
+//! Receives a range of a block from one replica and verifies every byte.
 //!
-//! The datanode grows the range to whole groups and sends the values that tie these to the block's value
-//! (`doldam_proto::digest::proof`). The block's value, length and place come from the namenode, so a replica that is
-//! rotten, stale, swapped or cut short cannot pass.
+//! The datanode extends the range to whole groups (64 KiB checksum chunks), and sends the hashes that link these groups
+//! to the block's hash (`doldam_proto::digest::proof`). The block's hash, length and file offset come from the
+//! namenode, so a corrupt, stale, swapped or truncated replica cannot pass verification.
 
 use std::ops::Range;
 
@@ -21,7 +21,7 @@ use doldam_runtime::pool::PooledConnection;
 
 use super::{StreamFailure, Streams, retry_while_busy};
 
-/// The verified values of some groups of a block.
+/// The verified hashes of consecutive groups (64 KiB checksum chunks) of a block.
 #[derive(Debug, Default)]
 pub(crate) struct GroupValues {
     first: usize,
@@ -29,7 +29,7 @@ pub(crate) struct GroupValues {
 }
 
 impl GroupValues {
-    /// The values of `groups`; nothing unless all of them are here.
+    /// Returns the hashes of `groups`, or an empty slice if any of them is missing.
     pub(crate) fn of(&self, groups: Range<usize>) -> &[ChainingValue] {
         let (start, end) =
             (groups.start.checked_sub(self.first), groups.end.checked_sub(self.first));
@@ -37,21 +37,22 @@ impl GroupValues {
     }
 }
 
-/// A range of a block on its way. Hands out verified bytes only.
+/// An open read of a range of a block. It returns only verified bytes.
 #[derive(Debug)]
 pub(crate) struct VerifiedStream {
     connection: PooledConnection,
     values: GroupValues,
-    /// Whether the replica is of another generation than the one that was asked for.
+    /// Whether the replica's generation stamp differs from the requested one.
     foreign: bool,
     file_offset: u64,
-    /// In the block, at group bounds, `end` also at the block's.
+    /// The offsets in the block that remain to be read. Both are group boundaries, except that `end` may also be the
+    /// end of the block.
     position: u64,
     end: u64,
 }
 
 impl VerifiedStream {
-    /// Asks `node` for `range` of `block`, and checks what it announces.
+    /// Requests `range` of `block` from `node`, and verifies the response header and the hash proof.
     pub(crate) async fn open(
         streams: &Streams,
         node: &NodeAddress,
@@ -68,15 +69,15 @@ impl VerifiedStream {
         Ok(Self { connection, values, foreign, file_offset, position: start, end })
     }
 
-    /// Where the next bytes are in the block.
+    /// Returns the offset in the block of the next bytes.
     pub(crate) fn position(&self) -> u64 {
         self.position
     }
 
-    /// The next bytes, verified; `None` at the end. `buffer` is room to be used again: it is not allocated anew if
-    /// what was handed out before has been dropped.
+    /// Returns the next verified bytes, or `None` at the end of the range. The allocation of `buffer` is reused if the
+    /// previously returned bytes have been dropped.
     ///
-    /// Not cancel-safe: if dropped half-way, drop the stream too.
+    /// Not cancel-safe: if the future is dropped, drop the stream too.
     pub(crate) async fn next(
         &mut self,
         buffer: &mut BytesMut,
@@ -119,17 +120,17 @@ impl VerifiedStream {
         Ok(())
     }
 
-    /// Whether all of the range was handed out.
+    /// Returns whether the whole range has been returned.
     pub(crate) fn has_ended(&self) -> bool {
         self.position == self.end
     }
 
-    /// The values it was verified against.
+    /// Returns the group hashes that the data is verified against.
     pub(crate) fn values(&self) -> &GroupValues {
         &self.values
     }
 
-    /// Keeps the connection for the next exchange, if this one has ended.
+    /// Returns the connection to the pool if the whole range was read, and yields the group hashes.
     pub(crate) fn finish(self) -> GroupValues {
         if self.has_ended() {
             self.connection.put_back();
@@ -138,8 +139,10 @@ impl VerifiedStream {
     }
 }
 
-/// Asks for `range` of `block`, or with `values_only` for the proof of it; also tells whether the replica is of
-/// another generation than the block: then it proves itself or not, and if not that says nothing against it.
+/// Requests `range` of `block` or, with `values_only`, just its hash proof.
+///
+/// Also returns whether the replica has a different generation stamp than the block. Such a replica is usable if it
+/// passes verification, but a mismatch does not mean that it is corrupt.
 async fn request(
     streams: &Streams,
     node: &NodeAddress,
@@ -170,9 +173,9 @@ async fn request(
             responded => Ok(responded),
         }
     };
-    // Meanwhile a hedged read tries another replica.
+    // While this waits for a busy datanode, a hedged read tries another replica.
     let (mut connection, response) = retry_while_busy(streams.read_timeout, send).await?;
-    // It may have served a write before, with other deadlines.
+    // A pooled connection may still have the timeouts of an earlier write.
     connection.halves().0.set_progress_deadline(streams.read_timeout);
     match response.kind {
         Some(Kind::Read(read)) => {
@@ -186,7 +189,7 @@ async fn request(
     }
 }
 
-/// The verified values of the groups of `range`, which is at group bounds, without their bytes.
+/// Fetches and verifies the group hashes of `range` without the data. `range` must be aligned to group boundaries.
 pub(crate) async fn receive_values(
     streams: &Streams,
     node: &NodeAddress,
@@ -250,7 +253,7 @@ async fn receive_proof(
     }
 }
 
-/// Makes of a frame that is not the one that is due what there is to be said.
+/// Converts an unexpected frame to a failure, decoding the datanode's error if it is an error frame.
 async fn receive_failure(
     connection: &mut PooledConnection,
     header: FrameHeader,

@@ -1,11 +1,11 @@
-//! Sends one block to its pipeline, from its start or behind what the pipeline has of it.
+//! Sends one block to its pipeline, either from the start or from the length that the pipeline already has.
 //!
-//! Frames of 1 MiB are hashed group by group just before they go out, and nothing is copied on the way. At most
-//! [`WRITE_WINDOW_BYTES`](doldam_proto::limits::WRITE_WINDOW_BYTES) are unacknowledged. The acknowledgements are
-//! received side by side in the same task, so that a failure is noticed while sending. The datanodes' value of the
-//! block must equal ours.
+//! Frames of 1 MiB are hashed group by group just before they are sent, and the data is not copied. At most
+//! [`WRITE_WINDOW_BYTES`](doldam_proto::limits::WRITE_WINDOW_BYTES) are unacknowledged. The same task receives
+//! acknowledgements concurrently, so it notices a failure while it is sending. The block hash that the datanodes
+//! compute must equal the client's.
 //!
-//! The tree of a block is kept over all tries ([`SentBlock`]): what was acknowledged is not hashed again.
+//! The block's hash tree is kept across attempts ([`SentBlock`]), so acknowledged bytes are not hashed again.
 
 mod acknowledgements;
 mod frames;
@@ -37,12 +37,12 @@ use acknowledgements::receive_done;
 use frames::send_frames;
 use window::Window;
 
-/// How long to wait for the reason after a datanode stopped taking data.
+/// How long to wait for an error message after a datanode stops accepting data.
 const REASON_WAIT: Duration = Duration::from_secs(1);
-/// How often is looked whether anything was heard, within the time after which a silent pipeline is looked into.
+/// How many times the pipeline's progress is checked per `probe_after` interval.
 const LOOKS_PER_WAIT: u32 = 4;
 
-/// A block and where it goes.
+/// A block to send, with its pipeline and write settings.
 #[derive(Debug)]
 pub(crate) struct Outgoing {
     pub(crate) block: AllocatedBlock,
@@ -50,7 +50,7 @@ pub(crate) struct Outgoing {
     pub(crate) block_bytes: BlockBytes,
     pub(crate) durability: Durability,
     pub(crate) trace: String,
-    /// Told when the pipeline is to be left as soon as it owes nothing, as if the source had stalled.
+    /// Notified to close the pipeline once all sent data is acknowledged, as if the source had stalled.
     pub(crate) leave: Arc<Notify>,
 }
 
@@ -59,23 +59,23 @@ impl Outgoing {
         u64::from(self.block.index) * self.block_bytes.get()
     }
 
-    /// Bytes of the block before the first that is sent.
+    /// Returns the offset in the block of the first byte to send.
     fn start(&self) -> u64 {
         self.resume.as_ref().map_or(0, |resume| resume.length)
     }
 }
 
-/// What is known of a block over all tries.
+/// The state of a block that is kept across send attempts.
 #[derive(Debug)]
 pub(crate) struct SentBlock {
-    /// Over everything that was sent; at least over what was acknowledged.
+    /// The hash tree of the bytes sent so far. It covers at least all acknowledged bytes.
     pub(crate) tree: BlockTree,
-    /// Bytes all of the pipeline has, in the last try.
+    /// The length that the whole pipeline acknowledged in the last attempt.
     pub(crate) acknowledged: u64,
 }
 
 impl SentBlock {
-    /// Goes back to the first `length` bytes; returns their value, if there are any.
+    /// Rewinds to the first `length` bytes and returns their hash, or `None` if `length` is 0.
     fn go_back(
         &mut self,
         length: u64,
@@ -93,11 +93,11 @@ impl SentBlock {
 /// Why a block was not sent.
 #[derive(Debug)]
 pub(crate) enum SendFailure {
-    /// The pipeline failed: elsewhere it may succeed.
+    /// The pipeline failed. Another pipeline may succeed.
     Pipeline(StreamFailure),
-    /// The source had nothing to send for too long, or the pipeline was to be left; nobody is to blame.
+    /// The source had nothing to send for too long, or the pipeline was closed on request. No datanode is at fault.
     Stalled,
-    /// The source has given up the bytes that were to be sent.
+    /// The source has already released the bytes to send. It retains only those from `kept_from` onwards.
     Gone { kept_from: u64 },
     /// The source cannot be read.
     Source(ClientError),
@@ -112,19 +112,21 @@ impl From<SourceFailure> for SendFailure {
     }
 }
 
-/// Told how a block is getting on.
+/// Receives progress notifications while a block is sent.
 pub(crate) trait SendWatch: Send + Sync {
-    /// All bytes below this offset of the block are acknowledged.
+    /// Called when the first `bytes` bytes of the block are acknowledged.
     fn acknowledged(&self, bytes: u64);
-    /// All of the pipeline has what a flush waits for, with `synced` on stable storage.
+    /// Called when the whole pipeline has the bytes that a flush is waiting for. `synced` is set if they are on stable
+    /// storage.
     fn reached(&self, commit: BlockCommit, synced: bool);
-    /// All bytes are on their way.
+    /// Called when the last byte of the block has been sent.
     fn all_sent(&self);
 }
 
-/// Sends `outgoing` from `source`; returns what to commit. `sent` then tells how far it got, in any case.
+/// Sends the block `outgoing` from `source`, and returns its commit for the namenode. On both success and failure,
+/// `sent` records how much was acknowledged.
 ///
-/// Dropping the future closes the connection; the datanodes keep what they have for a while.
+/// Dropping the future closes the connection. The datanodes keep their partial replicas for some time.
 pub(crate) async fn send_block(
     streams: &Streams,
     outgoing: &Outgoing,
@@ -216,7 +218,7 @@ async fn send_over(
     outcome
 }
 
-/// Connects to the first datanode, unless one of the pipeline turns out to be stuck meanwhile.
+/// Connects to the first datanode. Fails early if any datanode of the pipeline is found to be stuck meanwhile.
 async fn connect(
     streams: &Streams,
     outgoing: &Outgoing,
@@ -229,8 +231,8 @@ async fn connect(
     }
 }
 
-/// Ends when a datanode of the pipeline turns out to be stuck. `heard` tells how far all of it has got, and whether
-/// answers are owed.
+/// Resolves when a datanode of the pipeline is found to be stuck. `heard` returns the pipeline's progress counter and
+/// whether any acknowledgement is outstanding.
 async fn watch_silence(
     streams: &Streams,
     outgoing: &Outgoing,
@@ -250,7 +252,8 @@ async fn watch_silence(
     }
 }
 
-/// Ends when the pipeline is to be left and owes nothing: what was sent is acknowledged, and the end is not sent.
+/// Resolves once closing the pipeline has been requested, all sent data is acknowledged, and the end of the block has
+/// not been sent.
 async fn until_left(streams: &Streams, outgoing: &Outgoing, window: &Window) {
     outgoing.leave.notified().await;
     while window.is_owed() {
@@ -258,7 +261,7 @@ async fn until_left(streams: &Streams, outgoing: &Outgoing, window: &Window) {
     }
 }
 
-/// Sends and receives side by side.
+/// Sends frames and receives acknowledgements concurrently.
 #[expect(
     clippy::too_many_arguments,
     reason = "the parts of one stream, each used by one of the halves"
@@ -276,14 +279,14 @@ async fn exchange(
     let send = std::pin::pin!(send_frames(streams, writer, outgoing, source, tree, window, watch));
     let receive = std::pin::pin!(receive_done(streams, reader, outgoing, window, watch));
     match select(receive, send).await {
-        // What was acknowledged must be all that is sent: see `check_done`.
+        // Let the sender finish, so that `check_done` can verify that the acknowledgement covers all sent data.
         Either::Left((Ok(done), send)) => {
             send.await?;
             Ok(done)
         }
         Either::Right((Ok(()), receive)) => receive.await,
         Either::Right((Err(Failure::Stream(error)), receive)) => {
-            // It stopped taking data; most likely it has said why, and that names the node at fault.
+            // The datanode stopped accepting data. It has probably sent an error that names the datanode at fault.
             match timeout(REASON_WAIT, receive).await {
                 Ok(Err(Failure::Other(reason))) => Err(Failure::Other(reason)),
                 _ => Err(Failure::Stream(error)),
@@ -320,7 +323,7 @@ fn write_request(
     BlockRequest { trace: outgoing.trace.clone(), operation }.into()
 }
 
-/// What the namenode is to know of the block as far as it is sent.
+/// Builds the namenode commit for the part of the block that has been sent so far.
 fn commit_of(outgoing: &Outgoing, tree: &BlockTree) -> Result<BlockCommit, SendFailure> {
     let block = &outgoing.block;
     let Some(digest) = tree.digest() else {
@@ -336,7 +339,7 @@ fn commit_of(outgoing: &Outgoing, tree: &BlockTree) -> Result<BlockCommit, SendF
     })
 }
 
-/// Believes an acknowledgement only if it says what was asked for.
+/// Verifies that the final acknowledgement has the expected length, hash, datanodes and durability.
 fn check_done(
     outgoing: &Outgoing,
     tree: &BlockTree,

@@ -1,4 +1,4 @@
-//! `concat`: files joined to one, which they are then a part of.
+//! `concat`: appends files to a target file and deletes them.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,12 +20,12 @@ use crate::write::driver::OpenWrite;
 use crate::write::put::check_parallel;
 use crate::write::writer::WriteReport;
 
-/// How files are joined.
+/// Options for concatenating files.
 #[derive(Clone)]
 pub struct ConcatOptions {
-    /// Blocks made at the same time, 1 to 64. Default 4.
+    /// The number of blocks built concurrently, 1 to 64. Default 4.
     pub parallel: usize,
-    /// Told of the bytes of every finished block.
+    /// Called with the length of each finished block.
     pub progress: Option<Progress>,
 }
 
@@ -56,7 +56,7 @@ pub(crate) async fn concat(
         replication: Some(status.replication),
         block_bytes: Some(status.block_bytes),
         durability: status.durability.unwrap_or_default(),
-        // It takes the target's path, so that nobody else does meanwhile.
+        // This reserves the target's path, so that no other client can write it meanwhile.
         overwrite: true,
         permissions: Some(status.permissions),
         ..WriteOptions::default()
@@ -70,7 +70,7 @@ pub(crate) async fn concat(
     joined
 }
 
-/// Refuses early what the namenode would refuse in the end.
+/// Rejects invalid sources before any block is built. The namenode would reject them only at the final step.
 fn check_sources(target: &FsPath, sources: &[FsPath]) -> Result<(), ClientError> {
     let refuse = |why| Err(ClientError::InvalidOption { option: "sources", why });
     if sources.len() > CONCAT_SOURCES_MAX {

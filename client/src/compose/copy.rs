@@ -1,4 +1,4 @@
-//! `copy`: a copy of a file within the cluster.
+//! `copy`: copies a file within the cluster.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,25 +21,25 @@ use crate::write::driver::OpenWrite;
 use crate::write::put::check_parallel;
 use crate::write::writer::WriteReport;
 
-/// How a file is copied within the cluster. What is left out is as with the source.
+/// Options for copying a file within the cluster. Settings that are `None` are taken from the source file.
 #[derive(Clone)]
 pub struct CopyOptions {
-    /// Replicas of each block, 1 to 16.
+    /// The replication factor, 1 to 16.
     pub replication: Option<u32>,
-    /// Block size: a power of two from 64 KiB to 1 GiB. With another one than the source's all bytes are copied between
-    /// datanodes, which else share most of them.
+    /// The block size: a power of two from 64 KiB to 1 GiB. With the source's block size, the copy shares most of its
+    /// data with the source. With any other, all data is copied between datanodes.
     pub block_bytes: Option<u64>,
-    /// How many replicas are on stable storage before a block is acknowledged.
+    /// How many replicas must be on stable storage before a block is acknowledged.
     pub durability: Option<Durability>,
-    /// Replace a file at the target, in one step when the copy is complete. Default no.
+    /// Whether to replace an existing file at the target, atomically when the copy is complete. Default false.
     pub overwrite: bool,
-    /// Create missing directories above the target. Default no.
+    /// Whether to create missing parent directories of the target. Default false.
     pub parents: bool,
-    /// Let others write the target meanwhile: who is complete last has it. Default no.
+    /// Whether other clients may write the target concurrently. The last one to finish wins. Default false.
     pub shared: bool,
-    /// Blocks made at the same time, 1 to 64. Default 4.
+    /// The number of blocks built concurrently, 1 to 64. Default 4.
     pub parallel: usize,
-    /// Told of the bytes of every finished block.
+    /// Called with the length of each finished block.
     pub progress: Option<Progress>,
 }
 
@@ -88,7 +88,7 @@ pub(crate) async fn copy(
         durability: options.durability.or(status.durability).unwrap_or_default(),
         overwrite: options.overwrite,
         parents: options.parents,
-        // What is private stays so.
+        // Inherit the source's permissions, so that the copy of a private file is private too.
         permissions: Permissions::new(status.permissions.bits() & 0o777 & !inner.config.umask),
         shared: options.shared,
         ..WriteOptions::default()
@@ -117,7 +117,7 @@ async fn copy_blocks(
     let made = make_blocks(write, &planner, parallel, progress).await?;
     let Made { commits, digest, rewritten } = made;
     if digest != file.status.digest {
-        // Not one byte that fails verification is copied: these are of another file.
+        // Corrupt data is never copied, so a different digest means that the source file changed.
         return Err(FsError::FileChanged { path: file.path().to_string() }.into());
     }
     let bytes = planner.lock().await.length();

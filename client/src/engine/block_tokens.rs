@@ -12,18 +12,18 @@ use doldam_runtime::clock::Uptime;
 /// dropped locates its file again.
 const TOKENS_KEPT: usize = 16 << 10;
 
-/// A block, and its generation stamp if it is written.
+/// The purpose of a token: the block and, for a write, its generation stamp.
 pub(crate) type Use = (BlockId, Option<Generation>);
 
-/// A token, by its age.
+/// The result of looking up a token, classified by the token's age.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Found {
-    /// The cluster is open, or the token was dropped.
+    /// There is no token: the cluster is not secured, or the token was evicted.
     None,
     Fresh(Bytes),
-    /// Half of its lifetime has passed.
+    /// Half of the token's lifetime has passed.
     Aging(Bytes),
-    /// It has expired, or may before it arrives.
+    /// The token has expired, or may expire before it reaches the datanode.
     Expired(Bytes),
 }
 
@@ -41,13 +41,14 @@ pub(crate) struct BlockTokens {
 }
 
 impl BlockTokens {
-    /// Keeps a token that arrived at `now`. A malformed one is left out, and the datanode reports it as missing.
+    /// Caches a token that arrived at `now`. A malformed token is ignored, and the datanode later reports it as
+    /// missing.
     pub(crate) fn learn(&mut self, token: &Bytes, now: Uptime) {
         let Ok(decoded) = Token::decode(token) else { return };
         let claims = decoded.claims();
         let generation = Some(Generation(claims.generation));
         let generation = generation.filter(|_| claims.operation() != Operation::Read);
-        // A copy, because the token is a slice of a whole response.
+        // Copy the token, because it is a slice that would keep the whole response in memory.
         let (token, lifetime) =
             (Bytes::copy_from_slice(token), Duration::from_millis(claims.lifetime_ms));
         self.keep((BlockId(claims.block_id), generation), Held { token, received: now, lifetime });

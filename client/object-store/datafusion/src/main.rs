@@ -1,4 +1,4 @@
-//! Writes a table to a cluster as Parquet, and asks it a question in SQL.
+//! Writes a table to a cluster as Parquet, and runs a SQL query on it.
 //!
 //! `cargo run --manifest-path client/object-store/datafusion/Cargo.toml -- 127.0.0.1:8020`
 
@@ -10,8 +10,8 @@ use datafusion::prelude::{ParquetReadOptions, SessionContext};
 use doldam_client::Client;
 use doldam_object_store::DoldamStore;
 
-/// Where the table is: `doldam://` and any name for the cluster, then the path there. It is one file, which appears in
-/// one step and replaces what an earlier run has left.
+/// The URL of the table: `doldam://`, an arbitrary name for the cluster, and the path. The table is a single file,
+/// which atomically replaces the file of an earlier run.
 const EVENTS: &str = "doldam://cluster/tables/events.parquet";
 
 #[tokio::main]

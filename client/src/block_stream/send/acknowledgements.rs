@@ -1,4 +1,4 @@
-//! The receiving half of a stream.
+//! The receiving half of a block write: processes the pipeline's acknowledgements.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::{Failure, Outgoing, SendWatch, pipeline};
 use crate::block_stream::{StreamFailure, Streams};
 use crate::engine::slow_node::{SlowNode, SlowNodeWatch, Timing};
 
-/// Receives until the pipeline has acknowledged the block, or one of its nodes is to be left out.
+/// Receives responses until the pipeline acknowledges the whole block, or one of its datanodes fails or is too slow.
 pub(super) async fn receive_done(
     streams: &Streams,
     reader: &mut ConnectionReader,
@@ -65,7 +65,7 @@ pub(super) async fn receive_done(
     }
 }
 
-/// Timings of others than the pipeline are none.
+/// Returns the datanode that is too slow, if any. Ignores timings that do not list exactly the pipeline's datanodes.
 fn find_slow(
     watch: &mut SlowNodeWatch,
     now: Duration,

@@ -1,4 +1,4 @@
-//! The sending half of a stream.
+//! The sending half of a block write: hashes the data and sends it in frames.
 
 use bytes::{BufMut, BytesMut};
 use doldam_proto::digest::{BlockTree, VALUE_BYTES};
@@ -15,7 +15,7 @@ use crate::write::source::{BlockSource, Mark, Next, Payload};
 const HEAD_BYTES: usize =
     HEADER_BYTES + FRAME_PAYLOAD_BYTES.div_ceil(GROUP_BYTES as usize) * VALUE_BYTES;
 
-/// Sends what comes behind the bytes of `tree`, to the end of the block.
+/// Sends the rest of the block, starting after the bytes that `tree` already covers.
 pub(super) async fn send_frames(
     streams: &Streams,
     writer: &mut ConnectionWriter,
@@ -45,7 +45,7 @@ pub(super) async fn send_frames(
             if let Some(mark) = mark {
                 window.note(mark, commit_of(outgoing, tree)?);
             }
-            // Over all groups, so only once.
+            // Computing the block hash visits every group, so it is done only for the last frame.
             let value =
                 if last { tree.digest().map(|digest| digest.chaining_value.0) } else { None };
             window.sending(tree.length(), frame.sync);
@@ -67,7 +67,8 @@ pub(super) async fn send_frames(
     }
 }
 
-/// No acknowledgement is due while nothing is sent, so then the wait for the source must be the shorter one.
+/// Waits up to `stall_timeout` for the source's next bytes. An idle pipeline sends no acknowledgements, so this timeout
+/// must be shorter than the acknowledgement timeout.
 async fn next(
     streams: &Streams,
     source: &BlockSource,
@@ -79,16 +80,17 @@ async fn next(
     loop {
         match timeout(streams.stall_timeout, source.next(position, noted, scratch)).await {
             Ok(next) => return Ok(next.map_err(SendFailure::from)?),
-            // The datanodes are busy yet; they have deadlines of their own.
+            // Acknowledgements are still outstanding, and those have their own timeouts.
             Err(_elapsed) if window.is_owed() => {}
             Err(_elapsed) => return Err(SendFailure::Stalled.into()),
         }
     }
 }
 
-/// A frame to be.
+/// A frame that is about to be sent.
 struct Frame {
-    /// Where the bytes before it end, and where it starts: at the start of a group, if that is cut.
+    /// The length sent before this frame. The frame itself begins at `start`, which is `position` rounded down to a
+    /// group boundary.
     position: u64,
     start: u64,
     payload_bytes: usize,
@@ -106,8 +108,8 @@ impl Frame {
     ) -> Self {
         let start = position - position % GROUP_BYTES;
         let new = start + payload_bytes as u64 > position;
-        // A pipeline that has something from before, and nothing new to acknowledge, says that it has it when it is
-        // asked to sync.
+        // A resumed pipeline with no new bytes to acknowledge confirms that it has the earlier bytes only in response
+        // to a sync, so request one.
         let ask = |mark: Mark| mark.sync || (!new && !window.is_confirmed());
         Self { position, start, payload_bytes, last, sync: !last && mark.is_some_and(ask) }
     }
@@ -125,7 +127,7 @@ impl Frame {
         }
     }
 
-    /// Hashes the payload, and appends the values of its groups to `head`. A group that was cut gives way.
+    /// Hashes the payload and appends the hashes of its groups to `head`. A partial last group in `tree` is replaced.
     fn push(&self, tree: &mut BlockTree, payload: &[u8], head: &mut BytesMut) {
         if self.start < self.position {
             tree.keep_groups((self.start / GROUP_BYTES) as usize);

@@ -1,4 +1,4 @@
-//! What the sender and the receiver of one stream share.
+//! The send window: the state shared by the sending and receiving halves of one block write.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -11,28 +11,31 @@ use tokio::sync::Notify;
 use crate::block_stream::StreamFailure;
 use crate::write::source::Mark;
 
-/// How far a stream is. All lengths are of the block, with what came before this stream.
+/// The progress of a block write. All lengths count from the start of the block, including bytes that earlier streams
+/// wrote.
 pub(super) struct Window {
-    /// Where the stream went on.
+    /// The block offset at which this stream started.
     start: u64,
     sent: AtomicU64,
     acknowledged: AtomicU64,
-    /// Up to where stable storage was asked for, and is told of.
+    /// The length up to which a sync was requested. `synced` is the length up to which it was confirmed.
     sync_sent: AtomicU64,
     synced: AtomicU64,
     all_sent: AtomicBool,
-    /// Bytes that the last node of the pipeline has said it stored, those included that it is brought up to date with.
+    /// The number of bytes that the pipeline's last datanode reports as stored, including those it received to catch
+    /// up.
     arrived: AtomicU64,
-    /// What a flush waits for.
+    /// The length that a flush is waiting for, and the block's commit at that length.
     noted: Mutex<Option<(Mark, BlockCommit)>>,
-    /// The sender waits here for acknowledgements.
+    /// Wakes the sender when an acknowledgement frees space in the window.
     opened: Notify,
-    /// The receiver waits here, beside the socket, for a change of what is owed.
+    /// Wakes the receiver, which also waits on the socket, when a sync or the final acknowledgement becomes
+    /// outstanding.
     pub(super) owed: Notify,
 }
 
 impl Window {
-    /// For a stream that goes on behind `start` bytes.
+    /// Creates the window of a stream that starts at block offset `start`.
     pub(super) fn new(start: u64) -> Self {
         Self {
             start,
@@ -56,15 +59,19 @@ impl Window {
         self.sent.load(Ordering::Acquire)
     }
 
-    /// Changes with every sign that *all* of the pipeline is alive. Not any response is one: the nodes before a stuck
-    /// one go on to report what they themselves did, each half a second after the one behind it.
+    /// Returns a counter that changes whenever the *whole* pipeline shows that it is alive.
+    ///
+    /// Not every response counts: the datanodes upstream of a stuck one keep reporting their own work, each half a
+    /// second after its successor.
     pub(super) fn heard(&self) -> u64 {
         let acknowledged = self.acknowledged() + self.synced.load(Ordering::Acquire);
         acknowledged.wrapping_add(self.arrived.load(Ordering::Acquire))
     }
 
-    /// Whether all of this pipeline has what comes before the stream: it has more, or has put it on stable storage.
-    /// Until then a node may still be given it by another, whatever is acknowledged of it.
+    /// Returns whether every datanode of this pipeline is known to have the bytes before `start`, because the pipeline
+    /// has acknowledged later bytes or synced the earlier ones.
+    ///
+    /// Until then, a datanode may still be copying those bytes from another, even if they are acknowledged.
     pub(super) fn is_confirmed(&self) -> bool {
         let synced = self.synced.load(Ordering::Acquire);
         self.acknowledged() > self.start || (self.start > 0 && synced >= self.start)
@@ -74,18 +81,19 @@ impl Window {
         self.all_sent.load(Ordering::Acquire)
     }
 
-    /// Whether stable storage is waited for.
+    /// Returns whether a sync is outstanding. Sending the end of the block counts as requesting one.
     pub(super) fn is_syncing(&self) -> bool {
         self.is_all_sent()
             || self.sync_sent.load(Ordering::Acquire) > self.synced.load(Ordering::Acquire)
     }
 
-    /// Whether stable storage is waited for and nothing else: all bytes have arrived everywhere.
+    /// Returns whether only the disks are being waited for: a sync is outstanding, and every datanode has received all
+    /// bytes.
     pub(super) fn is_at_disks(&self) -> bool {
         self.is_syncing() && self.acknowledged() >= self.sent()
     }
 
-    /// Whether the datanodes have something to answer.
+    /// Returns whether any acknowledgement or sync is outstanding.
     pub(super) fn is_owed(&self) -> bool {
         self.is_syncing() || self.sent() > self.acknowledged()
     }
@@ -102,7 +110,7 @@ impl Window {
         }
     }
 
-    /// Everything below `length` is about to be sent, with `sync` to be put on stable storage.
+    /// Records that the first `length` bytes are about to be sent, and with `sync` that a sync is requested for them.
     pub(super) fn sending(&self, length: u64, sync: bool) {
         self.sent.store(length, Ordering::Release);
         if sync {
@@ -111,25 +119,26 @@ impl Window {
         }
     }
 
-    /// The block is sent.
+    /// Records that the whole block has been sent.
     pub(super) fn ended(&self) {
         self.all_sent.store(true, Ordering::Release);
         self.owed.notify_one();
     }
 
-    /// Takes note of what a pipeline of so many `nodes` says of the work of each, first to last.
+    /// Records the progress of the last datanode from `timings`, which must list all `nodes` datanodes in pipeline
+    /// order.
     pub(super) fn worked(&self, timings: &[NodeTiming], nodes: usize) {
         if let Some(last) = timings.last().filter(|_| timings.len() == nodes) {
             self.arrived.fetch_max(last.bytes, Ordering::AcqRel);
         }
     }
 
-    /// Takes note of what the datanodes say they have.
+    /// Records an acknowledgement. Fails if its lengths decrease or exceed the length sent.
     pub(super) fn progress(&self, progress: &WriteProgress) -> Result<(), StreamFailure> {
         let (before, synced) = (self.acknowledged(), self.synced.load(Ordering::Acquire));
         let sent = self.sent();
         let due = |found: u64, before: u64| (before..=sent).contains(&found);
-        // Without a sync nothing is said of one.
+        // `synced` stays 0 until a sync is requested.
         if !due(progress.received, before) || !due(progress.synced, synced) {
             return Err(StreamFailure::protocol(format!(
                 "acknowledged {} bytes ({} of them on stable storage) after {before} ({synced}), of {sent} sent",
@@ -142,12 +151,13 @@ impl Window {
         Ok(())
     }
 
-    /// A flush waits for what `commit` tells.
+    /// Records that a flush is waiting for `mark`. `commit` describes the block at that length.
     pub(super) fn note(&self, mark: Mark, commit: BlockCommit) {
         *self.noted.lock() = Some((mark, commit));
     }
 
-    /// What a flush waited for, once all of the pipeline has it, and whether it is on stable storage.
+    /// Takes the commit of the pending flush once the whole pipeline has its bytes. Also returns whether they are on
+    /// stable storage.
     pub(super) fn take_reached(&self) -> Option<(BlockCommit, bool)> {
         let synced = |mark: &Mark| self.synced.load(Ordering::Acquire) >= mark.length;
         let mut noted = self.noted.lock();

@@ -1,4 +1,4 @@
-//! What acknowledgements are believed, and when a flush has what it waits for.
+//! Tests which acknowledgements are accepted, and when a flush is satisfied.
 
 use doldam_proto::digest::ChainingValue;
 use doldam_proto::id::{BlockId, Generation, NodeId};
@@ -66,7 +66,7 @@ fn a_sync_waits_for_stable_storage() {
 fn a_pipeline_that_acknowledges_only_what_it_goes_on_behind_has_confirmed_nothing() {
     let window = Window::new(50);
     noted(&window, 50, false);
-    // As while one of its nodes is given what comes before by another.
+    // The pipeline sends this while one datanode is still copying the earlier bytes from another.
     window.progress(&progress(50, 0)).unwrap();
     assert_eq!((window.is_confirmed(), window.take_reached()), (false, None));
     let synced = Window::new(50);
