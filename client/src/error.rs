@@ -1,4 +1,4 @@
-//! What can go wrong for a user of the library, sorted by what to do next.
+//! The library's errors, classified by how the caller should react.
 
 use std::fmt;
 use std::io;
@@ -13,71 +13,70 @@ use doldam_proto::id::BlockId;
 use doldam_proto::node::NodeAddress;
 use doldam_proto::path::PathError;
 
-/// The next step when a group has no leader.
+/// The suggested next step when a namenode group has no leader.
 const RESTORE_QUORUM: &str =
     "start or reconnect a majority of the namenodes (see `doldam admin members`)";
 
-/// A try to reach a namenode that failed.
+/// A failed attempt to reach a namenode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamenodeFailure {
-    /// `HOST:PORT` as configured, or as another namenode named it.
+    /// The namenode's `HOST:PORT`, as configured or as reported by another namenode.
     pub address: String,
-    /// The last causes, for people.
+    /// A human-readable description of the most recent failures.
     pub cause: String,
 }
 
-/// A try to read or write a block at a datanode that failed.
+/// A failed attempt to read or write a block at a datanode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeFailure {
-    /// The datanode; `None` if no datanode could be chosen at all.
+    /// The datanode, or `None` if no datanode could be chosen.
     pub node: Option<NodeAddress>,
-    /// The cause, for people.
+    /// A human-readable description of the failure.
     pub cause: String,
-    /// Whether what it sent was wrong or it called its own replica bad, rather than it not answering.
+    /// Whether the datanode sent corrupt data or reported its replica as bad, as opposed to not responding.
     pub bad_data: bool,
 }
 
-/// Why an operation did not succeed.
+/// The error of a client operation.
 ///
-/// [`kind`](Self::kind) sorts errors by what to do next:
+/// [`kind`](Self::kind) classifies errors by how the caller should react:
 ///
-/// | kind | what to do |
+/// | Kind | Action |
 /// |---|---|
-/// | [`Request`](ErrorKind::Request) | change the request: the path, an option, or what is in its way |
-/// | [`Unavailable`](ErrorKind::Unavailable) | try again later; it was tried for as long as the settings allow |
-/// | [`Denied`](ErrorKind::Denied) | ask whoever owns the file, or an administrator, for the permission |
-/// | [`Stale`](ErrorKind::Stale) | open the file again: it was replaced, or this writer was |
-/// | [`Mismatch`](ErrorKind::Mismatch) | check which cluster is meant, and its release |
-/// | [`Damaged`](ErrorKind::Damaged) | tell an administrator: no good copy was found |
+/// | [`Request`](ErrorKind::Request) | Fix the request: the path, an option, or a conflicting file. |
+/// | [`Unavailable`](ErrorKind::Unavailable) | Retry later. The client has already retried until its timeout. |
+/// | [`Denied`](ErrorKind::Denied) | Ask the file's owner or an administrator for permission. |
+/// | [`Stale`](ErrorKind::Stale) | Open the file again: it was replaced, or another writer took over. |
+/// | [`Mismatch`](ErrorKind::Mismatch) | Check that this is the intended cluster, and check its version. |
+/// | [`Damaged`](ErrorKind::Damaged) | Notify an administrator: no good replica was found. |
 ///
-/// [`next_step`](Self::next_step) says it in words for a person, [`refusal`](Self::refusal) has the namenode's reason
-/// to match on, and the cause, where there is one, follows as [`source`](std::error::Error::source). As an
-/// [`io::Error`], which is what the traits of `tokio::io` return, it has the kind that a local file system would give,
-/// and is the inner error.
+/// [`next_step`](Self::next_step) returns a human-readable suggestion, [`refusal`](Self::refusal) returns the
+/// namenode's error for pattern matching, and [`source`](std::error::Error::source) returns the underlying cause, if
+/// any. The `tokio::io` traits wrap this error in an [`io::Error`] with the kind that a local file system would report.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// The namenode refused.
+    /// The namenode refused the request.
     #[error(transparent)]
     Refused(#[from] FsError),
-    /// The path breaks a rule; nothing was sent.
+    /// The path is invalid. No request was sent.
     #[error("invalid cluster path {path:?}")]
     InvalidPath {
-        /// As given.
+        /// The path as the caller gave it.
         path: String,
-        /// Which rule.
+        /// The rule that the path violates.
         source: PathError,
     },
-    /// An option or setting is out of range; nothing was sent.
+    /// An option or setting is out of range. No request was sent.
     #[error("{option}: {why}")]
     InvalidOption {
-        /// Its name.
+        /// The name of the option.
         option: &'static str,
-        /// The rule, with both numbers.
+        /// Why the value is invalid, including the value and its limit.
         why: String,
     },
-    /// No namenode answered in time, or none could say what became of a try whose answer was lost. A change that was
-    /// asked for may or may not have been made.
+    /// No namenode responded in time, or none could report the outcome of an attempt whose response was lost. A
+    /// requested change may or may not have been applied.
     #[error(
         "{operation}: no {} responded within {}: {}{}",
         if lacks_quorum(tried) { "leader" } else { "namenode" },
@@ -86,11 +85,11 @@ pub enum ClientError {
         outcome_note(operation)
     )]
     Unreachable {
-        /// What was asked for.
+        /// The name of the operation.
         operation: &'static str,
-        /// Every address that was tried, with its last causes.
+        /// Every address that was tried, with its most recent failures.
         tried: Vec<NamenodeFailure>,
-        /// How long.
+        /// How long the client kept trying.
         waited: Duration,
     },
     /// The cluster is secured, and the credentials are missing, expired, revoked or unknown.
@@ -99,86 +98,87 @@ pub enum ClientError {
         /// The namenode's reason.
         why: String,
     },
-    /// A peer answered with something the protocol does not allow.
+    /// A server's response violated the protocol.
     #[error("{peer} violated the protocol: {what}")]
     BadAnswer {
-        /// Who.
+        /// The server that sent the response.
         peer: String,
-        /// Which rule.
+        /// A description of the violation.
         what: String,
     },
     /// No replica of a block could be read.
     #[error("{path}: block {block} (from byte {offset}) cannot be read: {}", ListNodes(tried))]
     BlockUnreadable {
-        /// The file.
+        /// The path of the file.
         path: String,
-        /// The block.
+        /// The id of the block.
         block: BlockId,
-        /// The first byte of the file that is missing.
+        /// The file offset of the first byte that could not be read.
         offset: u64,
-        /// Every replica with what happened there; empty if no datanode holds a good one.
+        /// The failure at each replica; empty if no datanode holds a good replica.
         tried: Vec<NodeFailure>,
     },
-    /// No pipeline took a block.
+    /// No pipeline could write a block.
     #[error("{path}: block {index} cannot be written: {}", ListNodes(tried))]
     BlockUnwritable {
-        /// The file.
+        /// The path of the file.
         path: String,
-        /// Position of the block in the file.
+        /// The index of the block in the file.
         index: u32,
-        /// Every pipeline that was tried, with what happened there.
+        /// The failure of each pipeline that was tried.
         tried: Vec<NodeFailure>,
     },
-    /// The cluster's digest is not that of the bytes handed in or out. The file is not to be trusted.
+    /// The cluster's digest of the file differs from the digest of the bytes that were written or read. Do not trust
+    /// the file.
     #[error(
         "{path}: digest mismatch: the cluster has {cluster}, but the transferred bytes have {local}"
     )]
     DigestMismatch {
-        /// The file.
+        /// The path of the file.
         path: String,
-        /// As the namenode has it.
+        /// The digest recorded by the namenode.
         cluster: FileDigest,
-        /// Of the bytes that went through this client.
+        /// The digest of the bytes that this client transferred.
         local: FileDigest,
     },
-    /// A local file was changed while it was stored; nothing is visible in the cluster.
+    /// A local file changed while it was being uploaded. The upload does not become visible.
     #[error("{}: changed while it was being read: {what}", path.display())]
     SourceChanged {
-        /// The local file.
+        /// The path of the local file.
         path: PathBuf,
-        /// How it shows.
+        /// A description of the detected change.
         what: String,
     },
-    /// A local file is there already.
+    /// The local target file already exists.
     #[error("{}: already exists", path.display())]
     LocalExists {
-        /// The local file.
+        /// The path of the local file.
         path: PathBuf,
     },
-    /// A local file or folder cannot be used.
+    /// An operation on a local file or directory failed.
     #[error("cannot {action} {}", path.display())]
     Local {
-        /// "read", "create", ...
+        /// The operation that failed, such as "read" or "create".
         action: &'static str,
-        /// The local file.
+        /// The path of the local file.
         path: PathBuf,
-        /// What the operating system says.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The writer failed before; this is why.
+    /// The writer has already failed with this error.
     #[error(transparent)]
     Earlier(Arc<ClientError>),
-    /// The background task of an operation ended without a result: it panicked, or the runtime is going down.
+    /// The operation's background task ended without a result, because it panicked or the runtime is shutting down.
     #[error("{operation} was stopped before it finished")]
     Stopped {
-        /// What was under way.
+        /// The name of the operation.
         operation: &'static str,
     },
 }
 
 impl ClientError {
-    /// What the caller does next: [`ErrorKind::Request`] says that the request is at fault and that a retry is
-    /// useless, the others that the cluster is.
+    /// Classifies the error. [`ErrorKind::Request`] means that the request is at fault and retrying is useless. The
+    /// other kinds point to the state of the cluster.
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Refused(refusal) => refusal.kind(),
@@ -201,7 +201,7 @@ impl ClientError {
         }
     }
 
-    /// A suggested next step, as one line for the user.
+    /// Returns a suggested next step, as one line for the user.
     pub fn next_step(&self) -> Option<String> {
         match self {
             Self::Refused(refusal) => refusal_next_step(refusal),
@@ -255,7 +255,7 @@ impl ClientError {
         }
     }
 
-    /// The namenode's refusal, if that is what this is.
+    /// Returns the namenode's error, if the namenode refused the request.
     pub fn refusal(&self) -> Option<&FsError> {
         match self {
             Self::Refused(refusal) => Some(refusal),
@@ -264,14 +264,14 @@ impl ClientError {
         }
     }
 
-    /// Whether nothing is at the path.
+    /// Returns whether the error means that the path does not exist.
     pub fn is_not_found(&self) -> bool {
         matches!(self.refusal(), Some(FsError::NotFound { .. }))
     }
 }
 
 impl From<ClientError> for io::Error {
-    /// For the `AsyncRead` and `AsyncWrite` traits. The [`ClientError`] is the inner error.
+    /// Converts the error for the `AsyncRead` and `AsyncWrite` traits. The [`ClientError`] becomes the inner error.
     fn from(error: ClientError) -> Self {
         let kind = match error.refusal() {
             Some(FsError::NotFound { .. }) => io::ErrorKind::NotFound,
@@ -375,13 +375,14 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
     Some(step)
 }
 
-/// Whether a member reported that it cannot reach a quorum.
+/// Returns whether any member reported that it cannot reach a quorum.
 fn lacks_quorum(tried: &[NamenodeFailure]) -> bool {
     let no_quorum = FsError::NotLeader { leader: String::new() }.to_string();
     tried.iter().any(|failure| failure.cause.contains(&no_quorum))
 }
 
-/// The final step of a write may have been applied although its response did not arrive.
+/// Returns a note for operations that may have been applied although no response arrived, such as the final step of a
+/// write.
 fn outcome_note(operation: &str) -> &'static str {
     match operation {
         "complete" | "concat" | "rename" | "handover" | "remove member" => {

@@ -48,14 +48,14 @@ impl Client {
         self.with_metadata(self.inner.metadata.forwarding_for(caller))
     }
 
-    /// Returns a client whose calls are checked and audited as those of `user`. An open cluster believes the name.
-    /// A secured one accepts it only from a namenode: see [`with_access_key`](Self::with_access_key).
+    /// Returns a client whose calls are checked and audited as those of `user`. An unsecured cluster trusts the name. A
+    /// secured cluster accepts it only from a namenode: see [`with_access_key`](Self::with_access_key).
     ///
     /// The new client shares its connections, lease and request ids with this one, so it is cheap to create one per
     /// request. Combine it with [`with_own_lease`](Self::with_own_lease) if several callers may write the same path.
     ///
     /// # Errors
-    /// If `user` is not a valid user name, or this client has the access key of another user.
+    /// Fails if `user` is not a valid user name, or this client has the access key of another user.
     pub fn acting_as(&self, user: &str) -> Result<Self, ClientError> {
         if let Some(own) = self.inner.config.user.as_ref().filter(|own| *own != user)
             && self.inner.metadata.has_access_key()
@@ -70,17 +70,18 @@ impl Client {
     /// Returns a client that authenticates each call with `key`. It shares its connections with this one, and has its
     /// [own lease](Self::with_own_lease), so reuse it for the same key.
     ///
-    /// This client must use TLS, through its credentials or a server's network. Otherwise the key is sent in clear.
+    /// This client must use TLS, through its credentials or a server's network. Otherwise the key is sent unencrypted.
     ///
     /// # Errors
-    /// If the key's user name is invalid.
+    /// Fails if the key's user name is invalid.
     pub fn with_access_key(&self, key: &AccessKey) -> Result<Self, ClientError> {
         let (user, credentials) = (Some(key.user.clone()), None);
         let config = ClientConfig { user, credentials, ..self.inner.config.clone() };
         Ok(self.with(self.inner.metadata.with_access_key(key, config.user_name()?), config))
     }
 
-    /// Returns a client that shares its connections with this one, but is another writer to the namenode.
+    /// Returns a client that shares its connections with this one, but that the namenode treats as a separate lease
+    /// holder.
     ///
     /// A client that creates a path again aborts its own unfinished write of that path. Between clients with different
     /// leases, the second write fails with [`FsError::LeaseHeld`](crate::FsError::LeaseHeld) instead. The namenode
@@ -90,11 +91,11 @@ impl Client {
         self.with_metadata(self.inner.metadata.with_own_lease())
     }
 
-    /// Makes one call of Hadoop's `ClientProtocol`, such as `getFileInfo`, with the encoded request message `body`.
-    /// It is retried and fails over like every other metadata operation.
+    /// Makes one call of Hadoop's `ClientProtocol`, such as `getFileInfo`, with the encoded request message `body`. It
+    /// is retried and fails over like every other metadata operation.
     ///
     /// # Errors
-    /// If no leader responds in time. A Java exception is a response, not an error.
+    /// Fails if no leader responds in time. A Java exception is returned as a response, not as an error.
     pub async fn hadoop_call(
         &self,
         kind: HadoopCallKind,

@@ -1,20 +1,20 @@
 //! The client library of Doldam.
 //!
-//! What it guarantees:
+//! It guarantees:
 //!
-//! * **Nothing half-written is ever visible.** A file appears under its path whole, when
-//!   [`FileWriter::close`] succeeds, or not at all; the same holds when it replaces an older one, and for what is
-//!   appended to one. Only [`FileWriter::flush`] shows a part, up to exactly where it was called.
-//! * **Acknowledged is kept.** When `close` returns, the file is as durable as its [`Durability`] promises,
-//!   and the cluster's digest of it equals the one computed here from the bytes that were handed in.
-//! * **No byte is handed out unverified.** What a datanode sends is checked against the value of the block
-//!   that the *namenode* gave, for a whole file as for one byte of it. A replica that fails is reported and the
-//!   read goes on from another, without the caller noticing; [`Verification`] tells afterwards.
-//! * **A replica that is late does not hold up a read.** Another one is asked beside it, and who delivers first is read
-//!   on; see [`ClientConfig::hedged_reads`].
-//! * **A failover is only a pause.** The client learns all namenodes of a group from any one of them, and repeats an
-//!   interrupted call at the new leader, where it is applied at most once; see [`ClientBuilder::namenodes`].
-//! * **Every wait has a deadline**, every buffer a bound: see [`ClientConfig`].
+//! - **Partial writes are never visible.** A file appears at its path with its complete content when
+//!   [`FileWriter::close`] succeeds, or not at all. The same holds for overwrites and appends. Only
+//!   [`FileWriter::flush`] exposes part of a write: exactly the bytes written before the call.
+//! - **Acknowledged writes are durable.** When `close` returns, the file is as durable as its [`Durability`] specifies,
+//!   and the cluster's digest of the file equals the digest that the client computed from the written bytes.
+//! - **Every byte read is verified.** Data from a datanode is checked against the block hash stored by the *namenode*,
+//!   whether the read covers a whole file or a single byte. A corrupt replica is reported to the namenode, and the read
+//!   transparently fails over to another. [`Verification`] records these events.
+//! - **A slow replica does not block a read.** The client sends a hedged request to a second replica, and continues
+//!   with whichever delivers first. See [`ClientConfig::hedged_reads`].
+//! - **A namenode failover is only a pause.** The client learns all namenodes of a group from any one of them, and
+//!   retries an interrupted call at the new leader. The call is applied at most once. See [`ClientBuilder::namenodes`].
+//! - **Every wait has a timeout**, and every buffer has a size limit. See [`ClientConfig`].
 //!
 //! ```no_run
 //! use doldam_client::Client;
@@ -43,29 +43,32 @@
 //! # }
 //! ```
 //!
-//! # For those who know `tokio::fs`
+//! # Comparison with `tokio::fs`
 //!
-//! | there | here |
+//! | `tokio::fs` | This library |
 //! |---|---|
 //! | `read`, `write` | [`Client::read`], [`Client::write`] |
 //! | `File::open` | [`Client::open`]: a [`FileReader`] is `AsyncRead`, `AsyncBufRead` and `AsyncSeek` |
 //! | `File::create_new` | [`Client::create`]: a [`FileWriter`] is `AsyncWrite` |
-//! | `File::create` | the same with [`overwrite`](CreateOptions::overwrite) |
+//! | `File::create` | `Client::create` with [`overwrite`](CreateOptions::overwrite) |
 //! | `OpenOptions::append`, `File::set_len` | [`Client::append`], [`Client::truncate`] |
 //! | `metadata`, `try_exists` | [`Client::stat`], [`Client::try_stat`] |
-//! | `read_dir` | [`Client::list`]; [`Client::walk`] for all that is below |
+//! | `read_dir` | [`Client::list`], or [`Client::walk`] to list recursively |
 //! | `create_dir`, `create_dir_all` | [`Client::mkdir`] |
 //! | `rename`, `remove_file`, `remove_dir_all` | [`Client::rename`], [`Client::delete`] |
 //!
-//! What differs: a file is visible when it is **closed**, so end a write with [`FileWriter::close`] or `shutdown`.
-//! Dropping the writer gives the write up. Bytes in the middle of a file never change.
+//! Unlike a local file, a new file becomes visible when it is **closed**, so end each write with [`FileWriter::close`]
+//! or `shutdown`. Dropping the writer aborts the write. Existing bytes cannot be overwritten in place.
 //!
-//! Beside these there are ranges at any offset, many at once ([`FileReader::read_at`], [`FileReader::read_ranges`]),
-//! or as a stream of [`Bytes`](bytes::Bytes) ([`FileReader::stream`]), and whole local files, several blocks at a time
-//! ([`Client::put_file`], [`Client::get_file`]). [`ClientError`] is sorted by what to do next.
+//! The library also offers:
 //!
-//! Calls may be made from any task of a tokio runtime; [`Client`] is cheap to clone and all clones share
-//! connections. What comes of a future that is dropped half-way is said at [`Client`], and at each method.
+//! - Positioned reads of one or many ranges: [`FileReader::read_at`] and [`FileReader::read_ranges`].
+//! - A range as a stream of [`Bytes`](bytes::Bytes): [`FileReader::stream`].
+//! - Uploads and downloads of local files, several blocks at a time: [`Client::put_file`] and [`Client::get_file`].
+//! - Errors that are classified by how to react: [`ClientError`].
+//!
+//! Calls may be made from any task of a tokio runtime. [`Client`] is cheap to clone, and all clones share their
+//! connections. The effect of dropping a future before it completes is documented on [`Client`] and on each method.
 
 pub mod admin;
 mod block_stream;
@@ -122,8 +125,9 @@ pub use write::create::{CreateOptions, WriteOptions};
 pub use write::put::{PutOptions, SourcePrefix};
 pub use write::writer::{FileWriter, WriteReport};
 
-/// Told how many more bytes of a transfer are done, from any thread; must return quickly.
+/// A progress callback, which receives the number of newly transferred bytes. It may be called from any thread and must
+/// return quickly.
 ///
-/// Bytes count when they are acknowledged (put), verified and written (get), or found to be there already; a block that
-/// has to be written again counts once.
+/// Bytes count when they are acknowledged (upload), verified and written (download), or found to be at the target
+/// already. A block that has to be written again counts only once.
 pub type Progress = std::sync::Arc<dyn Fn(u64) + Send + Sync>;

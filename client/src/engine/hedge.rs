@@ -1,57 +1,60 @@
-//! When a second replica is asked for what the first one owes, and how often that may happen.
+//! Decides when to start a hedged read (a request to a second replica when the first is slow), and limits how often
+//! that happens.
 //!
-//! A replica is *late* once it has been silent for three times as long as nineteen of twenty pieces took lately, but
-//! never before the shortest delay nor after the longest one that was set. First pieces, which bring connecting and
-//! seeking with them, and pieces in the middle of a stream are told apart.
+//! A *piece* is one frame of data from a replica. A replica is *late* once it has sent nothing for three times the 95th
+//! percentile of recent waits for a piece, clamped to the configured minimum and maximum delay. First pieces, which
+//! include connecting and seeking, are measured separately from pieces in the middle of a stream.
 //!
-//! Each hedge spends what twenty pieces that came in time have earned, and little can be saved up. So hedges are at
-//! most a twentieth of the load, and where everything is slow alike, and hedging helps nobody, they end.
+//! Each hedge spends the credit earned by twenty pieces that arrived on time, and only a little credit can accumulate.
+//! So hedges are at most 5% of the load. They stop when all datanodes are equally slow, where hedging would not help.
 
 use std::time::Duration;
 
-/// Pieces that have to come in time for one hedge: its share of the load is one in so many.
+/// The number of on-time pieces that earn one hedged read. This limits hedges to that fraction of the load.
 const PIECES_PER_HEDGE: u32 = 20;
-/// Hedges that can be saved up: as many as a get of a tree has blocks in flight when a node dies.
+/// The maximum number of hedged reads that can be saved up: the number of blocks that a recursive download has in
+/// flight when a datanode dies.
 const SAVED_HEDGES_MAX: u32 = 32;
-/// How many times the wait that nineteen of twenty stay below.
+/// A replica is late after this multiple of the 95th percentile of recent waits.
 const LATE_FACTOR: u32 = 3;
 
-/// From when to when a hedge may begin.
+/// The bounds on the delay before a hedged read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HedgeLimits {
-    /// Not before.
+    /// The minimum delay.
     pub(crate) min: Duration,
-    /// Not after.
+    /// The maximum delay.
     pub(crate) max: Duration,
 }
 
-/// What is waited for.
+/// The kind of piece (frame of data) that a reader is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Piece {
-    /// The first one of a request: nothing has come yet.
+    /// The first piece of a request.
     First,
-    /// One in the middle of a stream.
+    /// A piece in the middle of a stream.
     Next,
 }
 
-/// Decides about all hedges of a client.
+/// The delay and budget for all hedged reads of a client.
 #[derive(Debug)]
 pub(crate) struct Hedging {
     limits: Option<HedgeLimits>,
     first: RecentWaits,
     next: RecentWaits,
-    /// In pieces.
+    /// The credit available for hedged reads, counted in on-time pieces.
     saved: u32,
 }
 
 impl Hedging {
-    /// Within `limits`, or never.
+    /// Starts with a full budget. `None` disables hedged reads.
     pub(crate) fn new(limits: Option<HedgeLimits>) -> Self {
         let saved = SAVED_HEDGES_MAX * PIECES_PER_HEDGE;
         Self { limits, first: RecentWaits::default(), next: RecentWaits::default(), saved }
     }
 
-    /// After how long a replica that owes such a piece is late; `None`: it never is.
+    /// Returns how long to wait for this kind of piece before the replica is late, or `None` if hedged reads are
+    /// disabled.
     pub(crate) fn delay(&self, piece: Piece) -> Option<Duration> {
         let HedgeLimits { min, max } = self.limits?;
         let waits = match piece {
@@ -62,7 +65,7 @@ impl Hedging {
         Some(delay.clamp(min, max))
     }
 
-    /// A piece has come, `took` after it was first asked for.
+    /// Records that a piece arrived `took` after it was first requested.
     pub(crate) fn delivered(&mut self, piece: Piece, took: Duration) {
         if self.delay(piece).is_some_and(|late| took <= late) {
             self.saved = (self.saved + 1).min(SAVED_HEDGES_MAX * PIECES_PER_HEDGE);
@@ -73,7 +76,7 @@ impl Hedging {
         }
     }
 
-    /// Spends a hedge, if there is one to spend.
+    /// Spends the credit for one hedged read. Returns false if the budget is exhausted or hedged reads are disabled.
     pub(crate) fn take(&mut self) -> bool {
         let left = self.saved.checked_sub(PIECES_PER_HEDGE);
         self.saved = left.unwrap_or(self.saved);
@@ -81,18 +84,18 @@ impl Hedging {
     }
 }
 
-/// The last waits, and what nineteen of twenty of them stay below.
+/// A ring buffer of recent waits, and their 95th percentile (`usual`).
 #[derive(Debug, Default)]
 struct RecentWaits {
     waits: Vec<Duration>,
-    /// Where the next one goes, once there are enough.
+    /// The index to overwrite next, once the buffer is full.
     oldest: usize,
     usual: Option<Duration>,
 }
 
 impl RecentWaits {
     const KEPT: usize = 64;
-    /// Fewer tell nothing.
+    /// The minimum number of samples for a meaningful percentile.
     const ENOUGH: usize = 16;
 
     fn add(&mut self, wait: Duration) {
@@ -102,7 +105,7 @@ impl RecentWaits {
             self.waits[self.oldest] = wait;
         }
         self.oldest = (self.oldest + 1) % Self::KEPT;
-        // Sorting costs more than it tells after every single one.
+        // Recompute only on every eighth sample, because sorting each time is not worth the cost.
         if self.waits.len() >= Self::ENOUGH && self.oldest.is_multiple_of(8) {
             let mut sorted = self.waits.clone();
             sorted.sort_unstable();

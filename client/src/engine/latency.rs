@@ -1,14 +1,14 @@
-//! What each datanode has shown of itself to this client, and the order in which replicas are tried.
+//! Tracks the latency and failures that this client has observed for each datanode, and orders replicas for reading.
 //!
-//! Glossary: the *cost* of a node is the time it is expected to take for its first byte and a MiB after it; its
-//! *class* says how much that is above the best of the replicas at hand: 0 up to twice as much, then one more with
-//! each doubling. Nodes of one class are equal, and the order of the namenode (at random) decides, or all readers
-//! would press upon the one node that was fastest once.
+//! A datanode's *cost* is its expected time to deliver the first byte and one more MiB. Its *class* compares that cost
+//! with the best among the block's replicas: 0 for up to twice the best, then one more for each doubling. Datanodes of
+//! the same class keep the namenode's random order. Otherwise, all readers would overload the one datanode that was
+//! once the fastest.
 //!
-//! A node that was slow once gets another chance: what it costs above the best halves with every [`HALF_LIFE`] in
-//! which nothing was read from it. One that failed or fell silent is *held*: tried last, for a time that doubles while
-//! it goes on like that. One that does not even answer a writer that asks is *shunned* for as long: it gets no new
-//! blocks.
+//! A datanode that was slow gets another chance: its cost above the best halves for every [`HALF_LIFE`] in which
+//! nothing was read from it. A datanode that failed or became unresponsive is *held*: it is tried last, for a period
+//! that doubles with each consecutive failure. A datanode that does not even respond to a writer's probe is also
+//! *shunned* for that period: it gets no new blocks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,44 +17,44 @@ use doldam_proto::id::NodeId;
 use doldam_proto::node::{Locality, NodeAddress, NodeState};
 use doldam_runtime::clock::Uptime;
 
-/// Nodes remembered; beyond these the one heard of least lately is forgotten.
+/// The maximum number of datanodes tracked. Beyond it, the least recently observed one is evicted.
 const NODES_MAX: usize = 1024;
-/// In how much time half of what a node costs more than others is forgiven.
+/// The time after which half of a datanode's excess cost is forgotten.
 const HALF_LIFE: Duration = Duration::from_secs(15);
-/// How long a node that failed is tried last, at first and at the most.
+/// The initial and the maximum period for which a failed datanode is tried last.
 const HOLD_MIN: Duration = Duration::from_secs(10);
 const HOLD_MAX: Duration = Duration::from_secs(80);
-/// Less than this makes no difference between nodes.
+/// Cost differences up to this value do not affect the order of datanodes.
 const SLACK_MICROS: u64 = 1_000;
-/// A new sample counts for one part in so many.
+/// A new sample has a weight of one over this value in the moving average.
 const SAMPLE_SHARE: u64 = 4;
-/// Shorter pieces say nothing about throughput.
+/// The minimum size of a piece for it to count as a throughput sample.
 const PIECE_BYTES_MIN: u64 = 256 << 10;
 
-/// What is known of all nodes.
+/// The observed performance of all datanodes.
 #[derive(Debug, Default)]
 pub(crate) struct Latencies {
     nodes: BTreeMap<NodeId, Seen>,
 }
 
-/// What is known of one node; times in microseconds.
+/// The observed performance of one datanode. Averages are in microseconds.
 #[derive(Debug, Clone, Copy, Default)]
 struct Seen {
-    /// From the request to the first byte of the answer.
+    /// The average time from a request to the first byte of its response.
     first_byte: Option<u64>,
-    /// For a MiB, once it flows.
+    /// The average time to receive one MiB in the middle of a stream.
     mebibyte: Option<u64>,
-    /// Of the last sample.
+    /// The time of the last observation.
     at: Uptime,
-    /// Failures since it last delivered.
+    /// The number of failures since the datanode last delivered data.
     failures: u32,
-    /// Tried last until then.
+    /// The datanode is tried last until this time.
     held_until: Uptime,
-    /// Gets no new blocks until then.
+    /// The datanode gets no new blocks until this time.
     excluded_until: Uptime,
 }
 
-/// What decides the order, the first field first.
+/// The sort key of a replica. Earlier fields take precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     held: bool,
@@ -64,13 +64,14 @@ struct Rank {
 }
 
 impl Latencies {
-    /// `node` answered a request: its first byte came after `took`.
+    /// Records that the first byte of a response from `node` arrived after `took`.
     pub(crate) fn answered(&mut self, node: NodeId, took: Duration, now: Uptime) {
         let seen = self.seen(node, now);
         add_sample(&mut seen.first_byte, micros(took));
     }
 
-    /// `node` delivered `bytes` verified bytes; of a piece in the middle of a stream also how long it was waited for.
+    /// Records that `node` delivered `bytes` verified bytes, which clears its failures. `took` is the wait for the
+    /// piece, and is set only in the middle of a stream.
     pub(crate) fn delivered(
         &mut self,
         node: NodeId,
@@ -85,7 +86,7 @@ impl Latencies {
         }
     }
 
-    /// `node` failed, or was silent for longer than others are.
+    /// Records that `node` failed or was late, so that it is tried last for some time.
     pub(crate) fn failed(&mut self, node: NodeId, now: Uptime) {
         let seen = self.seen(node, now);
         let doubled = HOLD_MIN.saturating_mul(1 << seen.failures.min(16));
@@ -93,25 +94,26 @@ impl Latencies {
         seen.held_until = now + doubled.min(HOLD_MAX);
     }
 
-    /// `node` did not even answer when a writer asked whether it is alive.
+    /// Records that `node` did not respond to a writer's probe, so that it also gets no new blocks for some time.
     pub(crate) fn stuck(&mut self, node: NodeId, now: Uptime) {
         self.failed(node, now);
         let seen = self.seen(node, now);
         seen.excluded_until = seen.held_until;
     }
 
-    /// Nodes that did not answer a short time ago, and have delivered nothing since.
+    /// Returns the datanodes to exclude from new blocks: those that recently failed a probe and have delivered no data
+    /// since.
     pub(crate) fn shunned(&self, now: Uptime) -> Vec<NodeId> {
         let shunned = self.nodes.iter().filter(|(_, seen)| now < seen.excluded_until);
         shunned.map(|(node, _)| *node).collect()
     }
 
-    /// Whether `node` failed or fell silent a short time ago.
+    /// Returns whether `node` recently failed or was late, and is therefore tried last.
     pub(crate) fn is_held(&self, node: NodeId, now: Uptime) -> bool {
         self.nodes.get(&node).is_some_and(|seen| now < seen.held_until)
     }
 
-    /// Sorts the replicas of a block, the best first; where nothing speaks for either of two, as they were.
+    /// Sorts the replicas of a block, best first. Replicas of equal rank keep their order.
     pub(crate) fn order(
         &self,
         replicas: &mut [NodeAddress],
@@ -126,7 +128,7 @@ impl Latencies {
         let best = first_byte + mebibyte;
         let class = |node: &NodeAddress| {
             let Some(seen) = known(node) else { return 0 };
-            // What was never measured is taken to be good.
+            // A missing measurement is assumed to equal the best one.
             let cost = seen.first_byte.unwrap_or(first_byte) + seen.mebibyte.unwrap_or(mebibyte);
             let excess = cost.saturating_sub(best);
             let halvings = now.saturating_sub(seen.at).as_micros() / HALF_LIFE.as_micros();
@@ -141,7 +143,7 @@ impl Latencies {
         });
     }
 
-    /// What is known of `node`, which is heard of now.
+    /// Returns the entry of `node`, creating it if necessary, and marks it as observed at `now`.
     fn seen(&mut self, node: NodeId, now: Uptime) -> &mut Seen {
         if self.nodes.len() >= NODES_MAX && !self.nodes.contains_key(&node) {
             let oldest = self.nodes.iter().min_by_key(|(_, seen)| seen.at).map(|(id, _)| *id);
@@ -153,14 +155,15 @@ impl Latencies {
     }
 }
 
-/// 0 up to twice the best (or the best and some slack), one more with each doubling from there.
+/// Returns the class for a cost that is `excess` above `best`: 0 for up to twice the best (or the best plus
+/// `SLACK_MICROS`), then one more for each doubling.
 fn class_of(excess: u64, best: u64) -> u32 {
     let tolerated = best.max(SLACK_MICROS);
     if excess <= tolerated { 0 } else { 1 + (excess / tolerated).ilog2() }
 }
 
 fn micros(time: Duration) -> u64 {
-    // Longer than any deadline: an hour is as bad as a year, and sums stay in range.
+    // Cap at one hour, which exceeds every timeout, so that sums cannot overflow.
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX).min(3_600_000_000)
 }
 

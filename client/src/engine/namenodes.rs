@@ -12,7 +12,8 @@ use doldam_proto::wire::{GroupView, Member, MemberRole};
 #[cfg(test)]
 mod tests;
 
-/// Views without a leader that one member must report, while no leader responds, to show that there is no quorum.
+/// How many leaderless views one member must report, while no leader responds, before the client concludes that there
+/// is no quorum.
 const LEADERLESS_REPORTS: u8 = 2;
 
 /// The known namenodes of one cluster.
@@ -22,7 +23,7 @@ pub(crate) struct Namenodes {
     known: Vec<Known>,
     current: usize,
     is_confirmed: bool,
-    /// Set by the first greeting.
+    /// The cluster id, set by the first `Hello` handshake.
     cluster: Option<ClusterId>,
     /// The newest view of the group; `None` for a lone namenode.
     view: Option<GroupView>,
@@ -33,7 +34,7 @@ pub(crate) struct Namenodes {
 struct Known {
     address: String,
     is_configured: bool,
-    /// The member that responded here since the last failure; 0 is a lone namenode.
+    /// The id of the member that has responded at this address since the last failure; 0 for a lone namenode.
     responder: Option<u64>,
     leaderless_reports: u8,
 }
@@ -41,9 +42,9 @@ struct Known {
 /// Why a namenode must not be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Foreign {
-    /// It does not belong to the cluster `ours`.
+    /// The namenode does not belong to the cluster `ours`.
     Cluster { ours: ClusterId },
-    /// A recovery or a restore replaced its group.
+    /// A recovery or a restore has replaced the namenode's group.
     RetiredGroup,
 }
 
@@ -53,12 +54,12 @@ impl Known {
     }
 }
 
-/// The leader that `view` names.
+/// Returns the leader that `view` names.
 pub(crate) fn leader_of(view: &GroupView) -> Option<&Member> {
     view.members.iter().find(|member| member.role() == MemberRole::Leader)
 }
 
-/// The member that has `address` as its address or external address.
+/// Returns the member whose address or external address is `address`.
 pub(crate) fn member_at<'a>(view: &'a GroupView, address: &str) -> Option<&'a Member> {
     view.members.iter().find(|member| addresses_of(member).any(|known| known == address))
 }
@@ -68,7 +69,7 @@ fn addresses_of(member: &Member) -> impl Iterator<Item = &str> {
 }
 
 impl Namenodes {
-    /// Starts with the first of `configured`; `None` if there is none.
+    /// Starts with the first address in `configured`. Returns `None` if the list is empty.
     pub(crate) fn new(configured: Vec<String>) -> Option<Self> {
         let known: Vec<Known> = configured.into_iter().map(|text| Known::new(text, true)).collect();
         let (cluster, view, retired) = (None, None, Vec::new());
@@ -82,12 +83,12 @@ impl Namenodes {
         })
     }
 
-    /// The address to contact next.
+    /// Returns the address to contact next.
     pub(crate) fn current(&self) -> &str {
         &self.known[self.current].address
     }
 
-    /// The confirmed address of the leader. If there is one, it is also the current address.
+    /// Returns the confirmed address of the leader. If there is one, it is also the current address.
     pub(crate) fn leader(&self) -> Option<&str> {
         self.is_confirmed.then(|| self.current())
     }
@@ -96,7 +97,8 @@ impl Namenodes {
         self.known.iter().map(|known| known.address.as_str())
     }
 
-    /// The addresses worth polling: all but the untested ones of members that respond at another.
+    /// Returns the addresses worth polling. An untested address is skipped if its member already responds at another
+    /// address.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = &str> {
         let is_redundant = |known: &Known| {
             let member = self.view.as_ref().and_then(|view| member_at(view, &known.address));
@@ -111,25 +113,25 @@ impl Namenodes {
         self.position(address).is_some_and(|index| self.known[index].is_configured)
     }
 
-    /// The newest view of the group; `None` if no group is known.
+    /// Returns the newest view of the group, or `None` if no group is known.
     pub(crate) fn view(&self) -> Option<&GroupView> {
         self.view.as_ref()
     }
 
-    /// A member that has reported a lack of quorum since a leader last responded.
+    /// Returns the address of a member that has reported a lack of quorum since a leader last responded.
     pub(crate) fn leaderless(&self) -> Option<&str> {
         let found = self.known.iter().find(|known| known.leaderless_reports >= LEADERLESS_REPORTS);
         found.map(|known| known.address.as_str())
     }
 
-    /// Records that `address` responded to a greeting, which only a leader does. A lone namenode has no `view`.
+    /// Records that `address` accepted a `Hello` handshake, which only a leader does. A lone namenode has no `view`.
     pub(crate) fn handle_greeting(
         &mut self,
         address: &str,
         cluster: ClusterId,
         view: Option<GroupView>,
     ) -> Result<(), Foreign> {
-        // A learned address must lead to the cluster that named it, also before the first greeting.
+        // A learned address must belong to the cluster whose view named it, even before the first handshake.
         let named_by = self.view.as_ref().filter(|_| !self.is_configured(address));
         let ours = self.cluster.or_else(|| ClusterId::from_slice(&named_by?.cluster_id));
         if let Some(ours) = ours.filter(|ours| *ours != cluster) {
@@ -158,7 +160,7 @@ impl Namenodes {
         Ok(())
     }
 
-    /// Records the response of `address` to `Members`. Returns whether it is a namenode of ours.
+    /// Records the response of `address` to `Members`. Returns whether that namenode belongs to our cluster and group.
     pub(crate) fn handle_view(&mut self, address: &str, view: GroupView) -> bool {
         let is_ours = self.accept(&view);
         let Some(index) = self.position(address) else { return false };
@@ -188,8 +190,9 @@ impl Namenodes {
         true
     }
 
-    /// Follows the redirect of `asked` to `leader`, which is empty if it knows none. Returns whether the current
-    /// address is now a promising one. An address that is neither configured nor a member's is never contacted.
+    /// Follows a redirect from `asked` to `leader`, which is empty if that namenode knows no leader. Returns whether
+    /// the current address is then likely to be the leader's. An address that is neither configured nor a member's is
+    /// never contacted.
     pub(crate) fn handle_redirect(&mut self, asked: &str, leader: &str) -> bool {
         if let Some(index) = self.position(asked) {
             self.known[index].leaderless_reports =
@@ -225,13 +228,13 @@ impl Namenodes {
 
     /// Records that `asked` did not respond to `Members`.
     pub(crate) fn handle_failed_poll(&mut self, asked: &str) {
-        // A lone namenode keeps its identity, so that a slow one is not abandoned for a copy of it.
+        // Keep a lone namenode's identity, so that the client does not switch from a slow namenode to a copy of it.
         if let Some(index) = self.position(asked).filter(|_| self.view.is_some()) {
             self.known[index].responder = None;
         }
     }
 
-    /// Moves on, unless a concurrent call has already done so.
+    /// Advances from `asked` to the next address, unless a concurrent call has already done so.
     fn leave(&mut self, asked: &str) {
         if asked == self.current() {
             self.current = (self.current + 1) % self.known.len();
@@ -244,7 +247,8 @@ impl Namenodes {
         self.known.iter_mut().for_each(|known| known.leaderless_reports = 0);
     }
 
-    /// Whether `view` is of our cluster and of its present group. Forgets a group that `view` retires.
+    /// Returns whether `view` belongs to our cluster and its current group. Forgets any group that `view` lists as
+    /// retired.
     fn accept(&mut self, view: &GroupView) -> bool {
         let ours = self.cluster.or_else(|| ClusterId::from_slice(&self.view.as_ref()?.cluster_id));
         let cluster = ClusterId::from_slice(&view.cluster_id);
@@ -265,7 +269,7 @@ impl Namenodes {
             }
         }
         self.retired.drain(..self.retired.len().saturating_sub(RETIRED_GROUPS_MAX));
-        // The addresses remain until the next view or greeting: the successor may be at one of them.
+        // Keep the addresses until the next view or handshake, because the successor group may be at one of them.
         self.view.take_if(|known| self.retired.contains(&known.group_id));
     }
 
@@ -286,7 +290,7 @@ impl Namenodes {
         }
     }
 
-    /// Keeps the configured addresses, the members' addresses, and the confirmed one.
+    /// Replaces the view, and drops all addresses except the configured ones, the members' and the confirmed one.
     fn set_view(&mut self, view: Option<GroupView>) {
         let (current, is_confirmed) = (self.current().to_owned(), self.is_confirmed);
         self.known.retain(|known| {
@@ -307,13 +311,14 @@ impl Namenodes {
         self.known.iter().position(|known| known.address == address)
     }
 
-    /// The address at which `member` responds; preferably the current one.
+    /// Returns the index of an address at which `member` responds, preferring the current one.
     fn responding(&self, member: u64) -> Option<usize> {
         let mut indexes = std::iter::once(self.current).chain(0..self.known.len());
         indexes.find(|index| self.known[*index].responder == Some(member))
     }
 
-    /// Whether this client seems to be outside the members' network: none has responded at its own address.
+    /// Returns whether this client seems to be outside the members' network, because no member has responded at its
+    /// internal address.
     fn uses_external_addresses(&self) -> bool {
         !self.view.iter().flat_map(|view| &view.members).any(|member| {
             self.position(&member.address).is_some_and(|at| self.known[at].responder.is_some())

@@ -1,17 +1,17 @@
-//! Cuts ranges of a file at its blocks, and joins ranges that are close enough to be read together.
+//! Splits byte ranges of a file at block boundaries, and merges nearby ranges so that they are read together.
 
 use std::ops::Range;
 
 /// The part of a range that lies in one block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Segment {
-    /// Position of the block in the file.
+    /// The index of the block in the file.
     pub(crate) index: u32,
-    /// The part, in bytes of the block.
+    /// The byte range, relative to the start of the block.
     pub(crate) range: Range<u64>,
 }
 
-/// Cuts `range` of a file at its blocks; nothing for an empty range.
+/// Splits `range` of a file at block boundaries. An empty range yields no segments.
 pub(crate) fn segments(range: Range<u64>, block_bytes: u64) -> impl Iterator<Item = Segment> {
     let mut position = range.start;
     std::iter::from_fn(move || {
@@ -28,17 +28,17 @@ pub(crate) fn segments(range: Range<u64>, block_bytes: u64) -> impl Iterator<Ite
     })
 }
 
-/// A range to fetch, and which of the ranges asked for lie in it.
+/// A merged range to fetch, and the requested ranges that it contains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Joined {
-    /// What to fetch.
+    /// The byte range to fetch.
     pub(crate) range: Range<u64>,
-    /// Positions in the list of what was asked for.
+    /// The indexes of the contained ranges in the caller's list.
     pub(crate) parts: Vec<usize>,
 }
 
-/// Joins `ranges` that overlap or are at most `gap` bytes apart, as long as the whole stays within `bytes_max`
-/// (a single range may be larger). Empty ranges are left out.
+/// Merges `ranges` that overlap or are at most `gap` bytes apart, as long as the merged range stays within `bytes_max`
+/// (a single range may be larger). Empty ranges are skipped.
 pub(crate) fn join(ranges: &[Range<u64>], gap: u64, bytes_max: u64) -> Vec<Joined> {
     let mut order: Vec<usize> = (0..ranges.len()).filter(|&at| !ranges[at].is_empty()).collect();
     order.sort_by_key(|&at| (ranges[at].start, ranges[at].end, at));

@@ -1,16 +1,19 @@
-//! Decides which replica of a block is read next, which one is asked beside it when it is silent, and when there is
-//! none left to try.
+//! Decides which replica of a block to read next, which one to use for a hedged read, and when to fail because none is
+//! left.
 //!
-//! Replicas come in the order in which they are to be tried ([`super::latency`]). One that fails without having
-//! delivered anything since it was last turned to is out; one that delivered first goes to the end of the line, since
-//! a connection may break for a reader that paused. So every turn either makes progress or shortens the line, and the
-//! plan always ends. When the line is empty the locations are asked for again. The first time those that failed get
-//! a second turn, later only nodes that were never tried. The plan gives up, with the cause at each node, when an
-//! answer names nobody to try. So the namenode has the last word: replicas that are gone because their file was deleted
-//! or their block moved a moment ago are not taken for lost.
+//! Replicas wait in a queue (`line`), in order of preference ([`super::latency`]). A replica that fails without
+//! delivering any data in its turn is removed. A replica that fails after delivering data goes to the back of the
+//! queue, because a connection may break while the reader is paused. So every turn either makes progress or shortens
+//! the queue, and the plan always terminates.
 //!
-//! While a piece is waited for, a *second* replica may be asked beside the *current* one. The first that delivers is
-//! the current one from there on, and the other goes back into the line. There are never more than these two.
+//! When the queue is empty, the locations are fetched from the namenode again. The first time, failed replicas get a
+//! second turn. After that, only datanodes that were never tried are queued. The plan fails, with the cause for each
+//! datanode, when the namenode's response contains no replica to try. So the namenode is always consulted last, and
+//! replicas that are gone because the file was just deleted or the block just moved are not mistaken for data loss.
+//!
+//! While the reader waits for data, a hedged request may go to a *second* replica in addition to the *current* one. The
+//! first to deliver becomes the current replica, and the other returns to the queue. At most these two requests are in
+//! flight.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -20,40 +23,41 @@ use doldam_proto::node::NodeAddress;
 
 use crate::error::NodeFailure;
 
-/// What to do next.
+/// The next step of a block read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ReadStep {
-    /// Read on from this replica.
+    /// Continue reading from this replica.
     Read(NodeAddress),
-    /// Ask the namenode where the block is now, then [`ReadPlan::relocate`].
+    /// Fetch the block's current locations from the namenode, then call [`ReadPlan::relocate`].
     Relocate,
     /// No replica is left.
     GiveUp(Vec<NodeFailure>),
 }
 
-/// Which of the replicas that are asked at the same time.
+/// Identifies one of the two replicas in a hedged read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
-    /// The one being read.
+    /// The replica being read.
     Current,
-    /// The one asked beside it.
+    /// The replica that received the hedged request.
     Second,
 }
 
-/// What to do about a replica that is late.
+/// The action to take when a replica is late.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LateStep {
-    /// Ask this one as well.
+    /// Send a hedged request to this replica.
     Hedge(NodeAddress),
-    /// Both that are asked are late: give up the current one, go on with the second, and ask this one beside it.
+    /// Both replicas are late: abandon the current one, make the second one current, and send a hedged request to this
+    /// one.
     Replace(NodeAddress),
-    /// Give up the current one and turn to the next: it is known not to answer, and no hedge is left.
+    /// Abandon the current replica for the next one: it is known to be unresponsive, and the hedge budget is exhausted.
     Leave,
-    /// Go on waiting.
+    /// Keep waiting.
     Wait,
 }
 
-/// Why a replica is given up that did nothing wrong but say nothing.
+/// Returns the failure message for a replica that is abandoned only because it sent nothing for `silent_for`.
 pub(crate) fn silence(silent_for: Duration) -> String {
     format!("sent nothing within {silent_for:?}")
 }
@@ -65,18 +69,18 @@ pub(crate) struct ReadPlan {
     current: Option<Turn>,
     second: Option<Turn>,
     failures: Vec<NodeFailure>,
-    /// Whose data was wrong: never tried again, whatever the namenode says.
+    /// The datanodes that have a corrupt replica. They are never retried, even if the namenode lists them again.
     bad: BTreeSet<NodeId>,
     relocated: bool,
-    /// The last answer of the namenode named nobody to try.
+    /// Whether the namenode's last response contained no replica to try.
     exhausted: bool,
 }
 
-/// A replica that was turned to.
+/// One attempt to read from a replica.
 #[derive(Debug, Clone)]
 struct Turn {
     node: NodeAddress,
-    /// Whether it has delivered since.
+    /// Whether the replica has delivered any data in this attempt.
     progressed: bool,
 }
 
@@ -87,7 +91,7 @@ impl Turn {
 }
 
 impl ReadPlan {
-    /// A plan for a block with these `replicas`, best first.
+    /// Creates a plan for a block with `replicas`, ordered best first.
     pub(crate) fn new(replicas: Vec<NodeAddress>) -> Self {
         let mut plan = Self {
             line: VecDeque::new(),
@@ -109,12 +113,12 @@ impl ReadPlan {
         let failed: BTreeSet<NodeId> =
             self.failures.iter().filter_map(|failure| Some(failure.node.as_ref()?.id)).collect();
         line.retain(|node| !self.relocated || !failed.contains(&node.id));
-        // Stable: the order that was given otherwise.
+        // Move failed datanodes to the back. The sort is stable, so the given order is otherwise kept.
         line.sort_by_key(|node| failed.contains(&node.id));
         self.line = line.into();
     }
 
-    /// What to do, now that nothing is being read.
+    /// Returns the next step. Call this when no replica is being read.
     pub(crate) fn next(&mut self) -> ReadStep {
         if let Some(node) = self.line.pop_front() {
             self.current = Some(Turn::to(node.clone()));
@@ -126,12 +130,12 @@ impl ReadPlan {
         ReadStep::Relocate
     }
 
-    /// The replica that is being read, if it has not failed.
+    /// Returns the replica being read, or `None` if it has failed.
     pub(crate) fn current(&self) -> Option<&NodeAddress> {
         self.current.as_ref().map(|turn| &turn.node)
     }
 
-    /// One of those that are asked.
+    /// Returns the current or the second (hedged) replica.
     pub(crate) fn node(&self, side: Side) -> Option<&NodeAddress> {
         let turn = match side {
             Side::Current => &self.current,
@@ -140,14 +144,16 @@ impl ReadPlan {
         turn.as_ref().map(|turn| &turn.node)
     }
 
-    /// Those that wait for their turn, to be sorted anew by what has been seen since.
+    /// Returns the queued replicas, so that the caller can sort them again by the latest observations.
     pub(crate) fn line_mut(&mut self) -> &mut [NodeAddress] {
         self.line.make_contiguous()
     }
 
-    /// What to do when all that are asked have been silent for as long as `silent_for`. `known_silent`: the current one
-    /// has lately been so for others, and the next one has not; `take_hedge` says whether one more request may be made,
-    /// and is asked only where one would be. The last replica is never given up for being late.
+    /// Decides how to proceed when every requested replica has sent nothing for `silent_for`.
+    ///
+    /// `known_silent` means that the current datanode was recently unresponsive for other reads, and the next one was
+    /// not. `take_hedge` returns whether the budget allows another request, and is called only if one would be sent.
+    /// The last replica is never abandoned for being late.
     pub(crate) fn late(
         &mut self,
         silent_for: Duration,
@@ -173,7 +179,7 @@ impl ReadPlan {
         }
     }
 
-    /// One of those that are asked delivered bytes that were verified. Returns the other, whose request ends here.
+    /// Records that the replica `side` delivered verified bytes. Returns the other replica, whose request is cancelled.
     pub(crate) fn delivered(&mut self, side: Side) -> Option<NodeAddress> {
         let other = match (side, self.second.take()) {
             (Side::Second, Some(second)) => self.current.replace(second),
@@ -184,22 +190,22 @@ impl ReadPlan {
         }
         let other = other?.node;
         match side {
-            // It was asked last and had the least time: nothing speaks against it.
+            // The hedged replica was requested last and had the least time, so it is not penalized.
             Side::Current => self.line.push_front(other.clone()),
             Side::Second => self.line.push_back(other.clone()),
         }
         Some(other)
     }
 
-    /// Nobody waits for the second replica any more.
+    /// Cancels the hedged request, and returns its replica to the front of the queue.
     pub(crate) fn call_off(&mut self) {
         if let Some(second) = self.second.take() {
             self.line.push_front(second.node);
         }
     }
 
-    /// One of those that are asked failed; `bad_data` if what it sent was wrong or it calls its own replica bad. If
-    /// another is asked, that is the current one now.
+    /// Records that the replica `side` failed. `bad_data` means that it sent corrupt data or reported itself as bad. If
+    /// the other replica has a request in flight, it is the current one afterwards.
     pub(crate) fn failed(&mut self, side: Side, cause: String, bad_data: bool) {
         let failed = match side {
             Side::Current => std::mem::replace(&mut self.current, self.second.take()),
@@ -220,20 +226,20 @@ impl ReadPlan {
         self.failures.push(NodeFailure { node: Some(node), cause, bad_data });
     }
 
-    /// Whether some node failed in a way that time may mend, and will get another turn.
+    /// Returns whether some datanode had a possibly transient failure and will be tried again.
     pub(crate) fn may_recover(&self) -> bool {
         !self.relocated && self.failures.iter().any(|failure| !failure.bad_data)
     }
 
-    /// The answer to [`ReadStep::Relocate`], best first.
+    /// Supplies the locations that [`ReadStep::Relocate`] requested, ordered best first.
     pub(crate) fn relocate(&mut self, replicas: Vec<NodeAddress>) {
         self.queue(replicas);
         (self.relocated, self.exhausted) = (true, self.line.is_empty());
     }
 }
 
-/// How much a streaming reader asks for at once: little after a seek, so that a few bytes cost little, then
-/// more and more, up to the rest of the block.
+/// The request size of a sequential reader. It is small after a seek, so that short reads are cheap, and grows with
+/// each request, up to the rest of the block.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReadAhead {
     next_bytes: u64,
@@ -244,14 +250,15 @@ impl ReadAhead {
     const FROM_START_BYTES: u64 = 8 << 20;
     const GROWTH: u64 = 4;
 
-    /// For a reader that starts at `position`: whoever starts at the start usually goes on.
+    /// Creates the read-ahead state for a reader at `position`. A reader at offset 0 usually reads much of the file, so
+    /// it starts with a larger request.
     pub(crate) fn starting_at(position: u64) -> Self {
         let next_bytes =
             if position == 0 { Self::FROM_START_BYTES } else { Self::AFTER_SEEK_BYTES };
         Self { next_bytes }
     }
 
-    /// How many bytes to ask for, of the `left` that the block still has.
+    /// Returns the size of the next request, at most the `left` bytes that remain in the block.
     pub(crate) fn take(&mut self, left: u64) -> u64 {
         let bytes = self.next_bytes.min(left);
         self.next_bytes = self.next_bytes.saturating_mul(Self::GROWTH);

@@ -1,35 +1,35 @@
-//! Decides whether one datanode of a pipeline is so slow that the write goes on without it.
+//! Decides whether one datanode of a pipeline is so slow that the write should continue without it.
 //!
-//! Not by a rate that somebody thinks a disk should have: by how it does beside the others of the same pipeline. Each
-//! says now and then how many bytes it has taken, how long it was busy verifying and writing them, and how long it
-//! was held up handing them to the next. From two such reports follows, for the time between them:
+//! A datanode is compared with the others in the same pipeline, not with a fixed expected disk rate. Each datanode
+//! periodically reports how many bytes it has received, how long it spent verifying and writing them, and how long it
+//! was blocked forwarding them to the next datanode. Two such reports give the following for the interval between them:
 //!
-//! * the *potential* of a node: its bytes, over the time it was busy with them, or over the time that the link to it
-//!   took if that is more. A link took as long as the node before was held up, less what the node itself did in that
-//!   time: forwarding and storing, for which it may have let the one before wait.
-//! * whether it *limits* the pipeline: it was busy, or its link was, for most of the time. A node that is slow but
-//!   mostly idle, since the application writes little, costs nothing.
+//! - A datanode's *potential* rate: its bytes, divided by the time it spent on them or by the time of its incoming
+//!   link, whichever is longer. The link's time is the time that the upstream datanode was blocked, minus the time that
+//!   this datanode spent forwarding and storing, since that work may also have blocked the upstream datanode.
+//! - Whether a datanode *limits* the pipeline: it or its incoming link was busy for most of the interval. A slow
+//!   datanode that is mostly idle, because the application writes little, does no harm.
 //!
-//! A node is to be left out if it limits the pipeline and its potential is below a fraction of the median of the
-//! others', over a whole period. Both the fraction and the period are settings.
+//! A datanode is removed if, over a whole period, it limits the pipeline and its potential rate is below a fraction of
+//! the others' median. Both the fraction and the period are configurable.
 
 use std::time::Duration;
 
 use doldam_proto::id::NodeId;
 
-/// Fewer bytes than these in a period say nothing: one frame.
+/// The minimum number of bytes (one frame) that each datanode must receive in a period for the rates to be compared.
 const BYTES_MIN: u64 = 1 << 20;
 
-/// When a node is slow.
+/// The thresholds at which a datanode counts as slow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SlowNodeLimits {
-    /// How many times slower than the median of the others; 0: no node ever is.
+    /// How many times slower than the others' median a datanode must be; 0 disables the check.
     pub(crate) factor: u32,
-    /// For how long, at least.
+    /// The minimum period over which the rates are measured.
     pub(crate) period: Duration,
 }
 
-/// What a node says of its work on one stream so far.
+/// A datanode's cumulative report for one stream: bytes received, and time spent storing and forwarding them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Timing {
     pub(crate) node: NodeId,
@@ -38,28 +38,28 @@ pub(crate) struct Timing {
     pub(crate) forward: Duration,
 }
 
-/// A node that is slow, and by how much.
+/// A datanode that was found to be slow, with the measured rates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SlowNode {
     pub(crate) node: NodeId,
-    /// Bytes a second, and the median of the others'.
+    /// The datanode's rate in bytes per second. `others` is the median rate of the other datanodes.
     pub(crate) rate: u64,
     pub(crate) others: u64,
 }
 
-/// The timings of one pipeline.
+/// Detects a slow datanode from the timing reports of one pipeline.
 #[derive(Debug)]
 pub(crate) struct SlowNodeWatch {
     limits: SlowNodeLimits,
-    /// When the period began, since the stream did, and what the nodes had done by then.
+    /// The start of the current period, relative to the start of the stream, and the timings reported at that moment.
     start: Option<(Duration, Vec<Timing>)>,
 }
 
-/// What one node did in a period.
+/// The work that one datanode did in a period.
 struct Work {
     node: NodeId,
     bytes: u64,
-    /// How long it, or the link to it, needed for them.
+    /// The time that the datanode or its incoming link needed for `bytes`, whichever is longer.
     needed: Duration,
 }
 
@@ -71,13 +71,12 @@ impl Work {
 }
 
 impl SlowNodeWatch {
-    /// Nothing is known yet.
     pub(crate) fn new(limits: SlowNodeLimits) -> Self {
         Self { limits, start: None }
     }
 
-    /// Takes what all nodes of the pipeline say, in its order, at `now` since the stream began; returns who is to be
-    /// left out.
+    /// Processes the timings of all datanodes, in pipeline order, reported at `now` after the start of the stream.
+    /// Returns the datanode to remove, if any.
     pub(crate) fn handle(&mut self, now: Duration, timings: &[Timing]) -> Option<SlowNode> {
         if self.limits.factor == 0 || timings.len() < 2 {
             return None;
@@ -118,7 +117,7 @@ fn work(before: &[Timing], after: &[Timing]) -> Vec<Work> {
     work
 }
 
-/// The slowest, if it is the one that holds the others up.
+/// Returns the slowest datanode if it limits the pipeline and is more than `factor` times slower than the others.
 fn judge(work: &[Work], elapsed: Duration, factor: u32) -> Option<SlowNode> {
     let slowest = work.iter().min_by_key(|work| work.rate())?;
     if slowest.needed * 2 < elapsed {
@@ -127,7 +126,7 @@ fn judge(work: &[Work], elapsed: Duration, factor: u32) -> Option<SlowNode> {
     let mut others: Vec<u64> =
         work.iter().filter(|work| work.node != slowest.node).map(Work::rate).collect();
     others.sort_unstable();
-    // Of two, the slower.
+    // With an even count, use the lower median.
     let median = *others.get(others.len().checked_sub(1)? / 2)?;
     let rate = slowest.rate();
     let slow = rate.saturating_mul(u64::from(factor)) < median;

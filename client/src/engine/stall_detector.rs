@@ -6,31 +6,33 @@
 
 use std::time::Duration;
 
-/// How many times longer than the slowest that answered a node may take, ...
+/// The probe timeout, as a multiple of the slowest response from the other datanodes.
 const FACTOR: u32 = 8;
-/// ... but not given up before, ...
+/// The minimum probe timeout.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// ... and not waited for longer. Where nobody answers, it may be this client that is cut off.
+/// The maximum probe timeout. It also applies if no datanode responds, when this client may be the one that is
+/// partitioned.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);
-/// How many times longer than at first the wait between two looks may grow.
+/// The maximum interval between probes, as a multiple of the first interval.
 const WAIT_GROWTH_MAX: u32 = 8;
 
-/// How long a pipeline that owes answers has been silent.
+/// Tracks how long a pipeline with outstanding acknowledgements has made no progress.
 #[derive(Debug)]
 pub(crate) struct StallDetector {
     first_wait: Duration,
     wait: Duration,
-    /// Since when nothing was heard, or since the last look, and how far it had got by then.
+    /// The time of the last progress or the last probe, and the progress counter at that time.
     since: Option<(Duration, u64)>,
 }
 
 impl StallDetector {
-    /// To be looked into after `first_wait`.
+    /// Creates a detector that requests the first probe after `first_wait` without progress.
     pub(crate) fn new(first_wait: Duration) -> Self {
         Self { first_wait, wait: first_wait, since: None }
     }
 
-    /// At `now` it was heard to have got so far, and answers are owed or not: whether to look into it.
+    /// Returns whether to probe the pipeline at `now`. `heard` is its progress counter, and `is_owed` is whether any
+    /// acknowledgement is outstanding.
     pub(crate) fn handle(&mut self, now: Duration, heard: u64, is_owed: bool) -> bool {
         let Some((since, _)) = self.since.filter(|(_, before)| is_owed && *before == heard) else {
             self.wait = self.first_wait;
@@ -46,26 +48,26 @@ impl StallDetector {
     }
 }
 
-/// What has come of asking all nodes of a pipeline at once.
+/// The response times from probing all datanodes of a pipeline concurrently.
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
     slowest: Option<Duration>,
 }
 
 impl Answers {
-    /// One of them answered after so long.
+    /// Records that a datanode responded after `took`.
     pub(crate) fn answered(&mut self, took: Duration) {
         self.slowest = self.slowest.max(Some(took));
     }
 
-    /// How long after they were asked the others count as stuck.
+    /// Returns the time after the start of the probe at which the datanodes that have not responded count as stuck.
     pub(crate) fn limit(&self) -> Duration {
         let limit = self.slowest.map_or(TIMEOUT_MAX, |slowest| slowest.saturating_mul(FACTOR));
         limit.clamp(TIMEOUT_MIN, TIMEOUT_MAX)
     }
 
-    /// Whether waiting until then proves anything: who notices much later that time is up was kept from running itself,
-    /// and the answers may lie there.
+    /// Returns whether a timeout that was noticed after `waited` shows that a datanode is stuck. If it was noticed much
+    /// too late, this process was itself paused, and the responses may be waiting unread.
     pub(crate) fn is_proof(&self, waited: Duration) -> bool {
         let limit = self.limit();
         (limit..=limit + limit / 4).contains(&waited)

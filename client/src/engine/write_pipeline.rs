@@ -1,29 +1,30 @@
-//! Decides what a write does next: which block is allocated, sent, sent again elsewhere, and when the file is
-//! complete.
+//! The state machine of a file write. It decides which block to allocate, send or resend to another pipeline, and when
+//! the file is complete.
 //!
-//! The shell tells what happened ([`WritePipeline::handle`]) and then takes what to do
-//! ([`WritePipeline::poll`]) until nothing is left. Rules:
+//! The I/O driver reports each event ([`WritePipeline::handle`]) and then takes actions ([`WritePipeline::poll`]) until
+//! none is left. The rules are:
 //!
-//! * At most one request to the namenode is under way, so commits arrive in order and none is told twice. Commits of
-//!   finished blocks ride on the next allocation, the last ones on `Complete`.
-//! * The next block starts when the bytes of the one before are *sent*, not when they are acknowledged: its
-//!   stream overlaps with the disks' sync of the one before. Its pipeline is asked for earlier, one block ahead: the
-//!   namenode syncs its journal before it answers, and a disk that is being written to takes its time.
-//! * A failed pipeline blames the node it names, else its first: that node is passed over for a while, unless no other
-//!   is left. The block is gone on with, before any new block, under a new generation: behind what all others have
-//!   acknowledged. If nothing is acknowledged, or nobody who has it is left, it is allocated anew and sent from its
-//!   start; unless a part of it was flushed or there before, which the namenode then goes back to.
-//! * A busy datanode has not failed. The block is retried after a growing pause without excluding it. Only after
+//! - At most one namenode request is in flight, so commits arrive in order and none is sent twice. The commits of
+//!   finished blocks are sent with the next allocation, and the last ones with `Complete`.
+//! - The next block starts when the previous block's bytes are *sent*, not when they are acknowledged, so its stream
+//!   overlaps with the previous block's disk sync. Its pipeline is allocated even earlier, one block ahead, because the
+//!   namenode syncs its journal before it responds, which is slow on a busy disk.
+//! - A failed pipeline blames the datanode that it names, or else its first datanode. That datanode is excluded for
+//!   some time, unless no other is left. Before any new block starts, the failed block is resumed under a new
+//!   generation stamp, from the length that all other datanodes have acknowledged. If nothing was acknowledged, or no
+//!   datanode with those bytes is left, the block is allocated again and sent from its start. But if part of it was
+//!   flushed or existed before this write, the namenode rolls the block back to that part instead.
+//! - A busy datanode has not failed. The block is retried after a growing pause without excluding it. Only after
 //!   [`BUSY_TIMEOUT`] without progress does the datanode count as failed.
-//! * Only who acknowledged has what is acknowledged. A replacement counts when something beyond what it was to be
-//!   given is acknowledged, since that comes from all of the pipeline.
-//! * A pipeline whose source has nothing to send (an application that pauses) is closed without blame, and gone on
-//!   with in the same way when there is more.
-//! * A flush is told to the namenode when all before its end is acknowledged, and only by the pipeline that the open
-//!   block has then.
-//! * Too many pipelines that fail in a row end the write. One that had a byte acknowledged that never was before begins
-//!   a new row.
-//! * A block that stays open gets back the replicas that it lost ([`renewal`]).
+//! - Only the datanodes that acknowledged bytes are known to have them. A replacement datanode counts once a byte
+//!   beyond its catch-up data is acknowledged, because that acknowledgement comes from the whole pipeline.
+//! - If the source has nothing to send because the application pauses, the pipeline is closed without blaming a
+//!   datanode. The block is resumed in the same way when there is more data.
+//! - A flush is reported to the namenode once all bytes up to its end are acknowledged, and only on the word of the
+//!   open block's current pipeline.
+//! - Too many consecutive pipeline failures fail the write. The count restarts when a pipeline acknowledges a byte that
+//!   was never acknowledged before.
+//! - A block that stays open gets replacements for the replicas that it lost ([`renewal`]).
 
 mod block;
 mod flush;
@@ -48,18 +49,21 @@ pub(crate) use messages::{
 
 use crate::error::NodeFailure;
 
-/// A node that failed is passed over for so many blocks, ...
+/// A failed datanode is excluded from new pipelines until this many more blocks are finished.
 const EXCLUSION_BLOCKS: usize = 16;
-/// ... and no longer than this: a block may stay open for days, and the node be back in a moment. The namenode offers
-/// none that it has not heard of for 3 s, so this is for those that only this writer finds wanting. If it were longer,
-/// a node that was restarted would still be missing when the next one is.
+/// The maximum time for which a failed datanode is excluded, since a block may stay open for days and the datanode may
+/// return quickly.
+///
+/// The namenode does not offer a datanode that has sent no heartbeat for 3 s, so the exclusion matters only for
+/// failures that this writer alone sees. With a longer exclusion, a restarted datanode would still be missing from the
+/// pipeline when the next one is restarted.
 const EXCLUSION_MAX: Duration = Duration::from_secs(30);
 /// How long a block waits for busy datanodes without making progress.
 pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Request {
-    /// For a pipeline of this block.
+    /// A request for a pipeline for the block at this index.
     Block(u32),
     Flush,
 }
@@ -69,11 +73,11 @@ enum Request {
 pub(crate) struct WritePipeline {
     limits: WriteLimits,
     block_bytes: u64,
-    /// Started, not acknowledged.
+    /// The blocks that are started but not fully acknowledged, by index.
     blocks: BTreeMap<u32, Block>,
-    /// The first block that is started, if there is one already.
+    /// The first block to write, if it already exists: preallocated by `create`, or the last block of an appended file.
     first: Option<Block>,
-    /// Bytes of the file before the write.
+    /// The length of the file before this write.
     behind: u64,
     next_index: u32,
     started: u32,
@@ -81,17 +85,17 @@ pub(crate) struct WritePipeline {
     filled: u64,
     length: Option<u64>,
     wanted: Option<Wanted>,
-    /// The open block, if it is on fewer nodes than it could be.
+    /// The index of the open block, if it has too few replicas and more datanodes are available.
     short: Option<u32>,
-    /// Who failed, how many blocks were finished then, and when that was.
+    /// The failed datanodes, each with the number of finished blocks and the time at its failure.
     excluded: BTreeMap<NodeId, (usize, Uptime)>,
-    /// Those of them who failed since the request under way was made.
+    /// The datanodes that have failed since the in-flight namenode request was sent.
     blamed_since: Vec<NodeId>,
-    /// Finished blocks the namenode does not know of yet.
+    /// The commits of finished blocks that have not been sent to the namenode yet.
     commits: Vec<BlockCommit>,
-    /// Those it is being told of.
+    /// The commits carried by the in-flight namenode request.
     telling: Vec<BlockCommit>,
-    /// What is under way.
+    /// The in-flight namenode request.
     request: Option<Request>,
     values: BTreeMap<u32, ChainingValue>,
     first_root: Option<FileDigest>,
@@ -102,7 +106,7 @@ pub(crate) struct WritePipeline {
 }
 
 impl WritePipeline {
-    /// A write that starts.
+    /// Creates the state of a write that begins at `start`.
     pub(crate) fn new(limits: WriteLimits, block_bytes: BlockBytes, start: WriteStart) -> Self {
         let block_bytes = block_bytes.get();
         let (behind, first) = match start {
@@ -137,17 +141,18 @@ impl WritePipeline {
         }
     }
 
-    /// Blocks that were sent again from their start because nobody was left who had a part of them.
+    /// Returns the number of blocks that were resent from their start because no datanode with their data was left.
     pub(crate) fn rewritten_blocks(&self) -> u32 {
         self.rewritten.len() as u32
     }
 
-    /// Blocks that were gone on with by other pipelines than the one that began them.
+    /// Returns the number of blocks that were resumed by another pipeline after a failure.
     pub(crate) fn recovered_blocks(&self) -> u32 {
         self.recovered.len() as u32
     }
 
-    /// Digest of the file from the values of its blocks, once all are acknowledged; `None` if some were there before.
+    /// Computes the file's digest from its block hashes, once all blocks are acknowledged. Returns `None` if earlier
+    /// blocks existed before this write, because their hashes are unknown.
     pub(crate) fn digest(&self) -> Option<FileDigest> {
         let from_the_start = self.values.keys().next().is_none_or(|first| *first == 0);
         if !from_the_start || (self.values.is_empty() && self.behind > 0) {
@@ -161,7 +166,7 @@ impl WritePipeline {
         file_digest(first.as_ref(), &rest)
     }
 
-    /// Takes note of what happened. Events about blocks that are not under way are late and change nothing.
+    /// Applies an event. An event for a block that is no longer in progress is ignored.
     pub(crate) fn handle(&mut self, now: Uptime, event: WriteEvent) {
         match event {
             WriteEvent::Available { started, whole, filled } => {
@@ -208,7 +213,7 @@ impl WritePipeline {
         }
     }
 
-    /// What to do next; call until `None`.
+    /// Returns the next action. Call this repeatedly until it returns `None`.
     pub(crate) fn poll(&mut self, now: Uptime) -> Option<WriteAction> {
         if self.over {
             return None;
@@ -231,7 +236,7 @@ impl WritePipeline {
             && self.blocks.len() < self.limits.unfinished_max
             && self.unsent() <= self.limits.sending_max
         {
-            // Whatever the first block is, only the first block that is started is it.
+            // Only the first block to start uses the existing `first` block. All later ones need an allocation.
             let block = self.first.take().unwrap_or_else(Block::waiting);
             self.blocks.insert(self.next_index, block);
             self.next_index += 1;
@@ -242,25 +247,26 @@ impl WritePipeline {
         self.blocks.values().filter(|block| block.is_unsent()).count()
     }
 
-    /// The first block that can be sent. One that is only prepared waits for those before it, also while these have no
-    /// pipeline.
+    /// Returns the `Send` action for the first block that may be sent. A block that was allocated ahead waits for
+    /// earlier blocks, even while those have no pipeline.
     fn take_ready(&mut self, now: Uptime) -> Option<WriteAction> {
         let unsent = self.blocks.values_mut().filter(|block| block.is_unsent());
         unsent.take(self.limits.sending_max).find_map(|block| block.take_ready(now))
     }
 
-    /// The block, if a pipeline has it.
+    /// Returns the block at `index` if it is being streamed to a pipeline.
     fn streaming(&mut self, index: u32) -> Option<&mut Block> {
         self.blocks.get_mut(&index).filter(|block| block.is_streaming())
     }
 
-    /// Whether there is anything to send of a block whose source had stalled.
+    /// Returns whether a block whose source had stalled has more to send, or is needed by a flush.
     fn has_more(&self, index: u32, acknowledged: u64) -> bool {
         let last = index + 1 == self.started;
         index < self.whole || (last && self.filled > acknowledged) || self.flush_waits_for(index)
     }
 
-    /// Blocks in order: what is to be gone on with comes before what is new.
+    /// Requests a pipeline for the first block that needs one. Blocks are taken in file order, so a recovery comes
+    /// before any new allocation.
     fn poll_pipeline(&mut self, now: Uptime) -> Option<WriteAction> {
         if self.request.is_some() {
             return None;
@@ -285,7 +291,8 @@ impl WritePipeline {
         Some(WriteAction::Allocate(block.allocation(index, commits, excluded, rounds)))
     }
 
-    /// The end of a pipeline that more nodes could serve, unless the block is about to end anyway.
+    /// Closes the pipeline of an open block so that it can resume with more datanodes, unless the block is about to end
+    /// anyway.
     fn poll_renewal(&mut self) -> Option<WriteAction> {
         let index = self.short.take()?;
         if index < self.whole || self.length.is_some() {
@@ -305,7 +312,7 @@ impl WritePipeline {
         Some(WriteAction::Complete { length, commits: std::mem::take(&mut self.commits) })
     }
 
-    /// The block that was asked for, if it is this one.
+    /// Ends the in-flight request and returns its block, if that request was for block `index`.
     fn answered(&mut self, index: u32) -> Option<&mut Block> {
         if self.request != Some(Request::Block(index)) {
             return None;
@@ -334,7 +341,7 @@ impl WritePipeline {
     fn none_left(&mut self) {
         let Some(Request::Block(index)) = self.request else { return };
         self.request = None;
-        // The refused request changed nothing: its commits are still to be told, before any newer ones.
+        // The refused request changed nothing, so its commits must be sent again, before any newer ones.
         let newer = std::mem::replace(&mut self.commits, std::mem::take(&mut self.telling));
         self.commits.extend(newer);
         self.excluded.clear();
@@ -388,7 +395,7 @@ impl WritePipeline {
         }
     }
 
-    /// Nobody has the start of a block any more, neither the cluster nor the source.
+    /// Fails the write because neither the datanodes nor the source still have the start of block `index`.
     fn gone(&mut self, index: u32, kept_from: u64) {
         let Some(block) = self.blocks.get_mut(&index) else { return };
         let cause = format!(

@@ -1,4 +1,4 @@
-//! In which order replicas are tried, and how long a bad impression lasts.
+//! Tests the order in which replicas are tried, and how long a slow or failed datanode is penalized.
 
 use proptest::prelude::*;
 
@@ -15,7 +15,8 @@ fn node(id: u32) -> NodeAddress {
     NodeAddress { id: NodeId(id), address, rack, state: NodeState::Live }
 }
 
-/// The order of nodes 1 to 4, of which those in `suspect` are that, for a client on `hosts` and `rack`.
+/// Returns the read order of datanodes 1 to 4 for a client on `hosts` and `rack`. The datanodes in `suspect` are marked
+/// as suspect (stale).
 fn order_for(
     latencies: &Latencies,
     suspect: &[u32],
@@ -76,7 +77,7 @@ fn a_node_counts_as_slower_from_more_than_twice_the_best_and_ranks_by_how_much()
     latencies.answered(NodeId(2), ms(21), NOW);
     latencies.answered(NodeId(3), ms(200), NOW);
     assert_eq!(order(&latencies, NOW), [1, 4, 2, 3]);
-    // Near goes before fast, but being held does not.
+    // Locality outranks speed, but a recent failure outranks locality.
     assert_eq!(order_for(&latencies, &[], ("h3", ""), NOW), [3, 1, 4, 2]);
     latencies.failed(NodeId(3), NOW);
     assert_eq!(order_for(&latencies, &[], ("h3", ""), NOW), [1, 4, 2, 3]);
@@ -111,7 +112,7 @@ fn a_node_that_was_slow_gets_another_chance_in_time_and_each_sample_counts_a_qua
     let before = second_halving.saturating_sub(ms(1));
     assert_eq!(order(&latencies, before), [2, 3, 4, 1], "20 ms above 10");
     assert_eq!(order(&latencies, second_halving), [1, 2, 3, 4], "10 ms above 10");
-    // 50, 40, 32.5, 26.8, 22.6, 19.5 ms.
+    // The moving average goes through 50, 40, 32.5, 26.8, 22.6 and 19.5 ms.
     for _ in 0..4 {
         latencies.answered(NodeId(1), ms(10), NOW);
     }

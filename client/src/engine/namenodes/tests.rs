@@ -1,4 +1,4 @@
-//! The choice of namenode, event by event.
+//! Tests how the choice of namenode changes with each event.
 
 use super::*;
 
@@ -9,7 +9,7 @@ fn configured(addresses: &[&str]) -> Namenodes {
     Namenodes::new(addresses.iter().map(|text| (*text).to_owned()).collect()).unwrap()
 }
 
-/// The view of `responder` in a group of the members 1 to 3, at `n1:1` to `n3:1`.
+/// Returns the view that `responder` reports for a group of members 1 to 3, at the addresses `n1:1` to `n3:1`.
 fn view(responder: u64, term: u64, leader: u64) -> GroupView {
     let member = |id| Member {
         id,

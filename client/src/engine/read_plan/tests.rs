@@ -1,4 +1,4 @@
-//! Which replica comes next, and that every plan ends.
+//! Tests the order in which replicas are read, and that every plan terminates.
 
 use doldam_proto::node::NodeState;
 use proptest::prelude::*;
@@ -39,7 +39,7 @@ fn replicas_are_tried_in_their_order_then_once_more_then_given_up() {
     plan.failed(Side::Current, "broke".into(), true);
     assert_eq!(plan.next(), ReadStep::Relocate);
     assert!(plan.may_recover());
-    // The one with bad data is not believed again, the other may be back; whoever is new comes first.
+    // The corrupt replica is not retried. The other failed one is, but only after the new location.
     plan.relocate(nodes(&[1, 3, 2]));
     assert_eq!(plan.next(), read(2));
     plan.failed(Side::Current, "broke".into(), false);
@@ -108,7 +108,7 @@ fn requests_grow_from_little_after_a_seek_to_the_rest_of_the_block() {
     assert_eq!(ahead.take(u64::MAX), u64::MAX);
 }
 
-/// A plan in which 1 is read and 2 asked beside it.
+/// Returns a plan that is reading the first of `ids` and has sent a hedged request to the second.
 fn hedged(ids: &[u32]) -> ReadPlan {
     let mut plan = plan(ids);
     assert_eq!(plan.next(), read(ids[0]));
@@ -199,8 +199,8 @@ fn a_hedge_goes_to_the_best_of_the_line_as_it_is_then() {
 }
 
 proptest! {
-    /// Each step of the script says what happens to a replica being read: 0 and 1 fail, 2 fails with bad data, 3 and 4
-    /// deliver and then fail; 5 is late, and the rest happens to the second, if there is one.
+    /// Each number in `script` is an event for the replica being read: 0 and 1 fail, 2 fails with corrupt data, 3 and 4
+    /// deliver and then fail. 5 makes the replica late, and the rest applies to the hedged replica, if there is one.
     #[test]
     fn a_plan_ends_after_every_replica_was_tried_and_never_reads_bad_data_twice(
         first in proptest::collection::vec(1_u32..6, 0..5),
@@ -261,7 +261,7 @@ proptest! {
                 bad.extend(plan.node(side).filter(|_| step == 2).map(|node| node.id));
                 plan.failed(side, "broke".into(), step == 2);
             }
-            // A delivery gives two another turn: who delivered, and who lost.
+            // Each delivery gives two replicas another turn: the winner and the loser of the hedged read.
             prop_assert!(reads <= first.len() + second.len() + 2 * deliveries, "it goes in circles");
         }
         let all: BTreeSet<NodeId> =

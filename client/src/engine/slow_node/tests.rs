@@ -1,4 +1,4 @@
-//! Who is left out, and both sides of every limit.
+//! Tests which datanode is judged slow, on both sides of each threshold.
 
 use super::*;
 
@@ -6,7 +6,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const LIMITS: SlowNodeLimits = SlowNodeLimits { factor: 8, period: Duration::from_secs(5) };
 const MIB: u64 = 1 << 20;
 
-/// So many MiB in so many milliseconds of storing and forwarding.
+/// Returns the report of a datanode that received `mib` MiB, with the given storing and forwarding times.
 fn timing(node: u32, mib: u64, store_ms: u64, forward_ms: u64) -> Timing {
     let (store, forward) = (Duration::from_millis(store_ms), Duration::from_millis(forward_ms));
     Timing { node: NodeId(node), bytes: mib * MIB, store, forward }
@@ -16,7 +16,7 @@ fn idle(nodes: u32) -> Vec<Timing> {
     (1..=nodes).map(|node| timing(node, 0, 0, 0)).collect()
 }
 
-/// Two reports: nothing, and `after` the time since.
+/// Returns the datanode judged slow after two reports: an idle one, and `timings` after the interval `after`.
 fn judged(limits: SlowNodeLimits, after: Duration, timings: &[Timing]) -> Option<NodeId> {
     let mut watch = SlowNodeWatch::new(limits);
     assert_eq!(watch.handle(SECOND, &idle(timings.len() as u32)), None, "one report says nothing");
@@ -25,24 +25,24 @@ fn judged(limits: SlowNodeLimits, after: Duration, timings: &[Timing]) -> Option
 
 #[test]
 fn a_disk_that_holds_the_others_up_is_left_out() {
-    // The last is busy all the time; the first two wait for it.
+    // The last datanode is busy all the time, and the first two wait for it.
     let timings = [timing(1, 50, 100, 4_800), timing(2, 50, 100, 4_800), timing(3, 50, 4_900, 0)];
     assert_eq!(judged(LIMITS, 5 * SECOND, &timings), Some(NodeId(3)));
     let slow = SlowNodeWatch { start: Some((SECOND, idle(3))), ..SlowNodeWatch::new(LIMITS) }
         .handle(6 * SECOND, &timings)
         .unwrap();
     assert_eq!((slow.rate, slow.others), (50 * MIB * 10 / 49, 500 * MIB));
-    // Wherever it is.
+    // The slow datanode is found at any position in the pipeline.
     let timings = [timing(1, 50, 4_900, 10), timing(2, 50, 100, 10), timing(3, 50, 100, 0)];
     assert_eq!(judged(LIMITS, 5 * SECOND, &timings), Some(NodeId(1)));
 }
 
 #[test]
 fn a_link_that_holds_the_others_up_costs_the_node_behind_it() {
-    // The first is held up by the second, which does nothing of note meanwhile: the bytes come slowly.
+    // The first datanode is blocked while the second is nearly idle, so the link between them is slow.
     let timings = [timing(1, 50, 100, 4_800), timing(2, 50, 100, 20), timing(3, 50, 100, 0)];
     assert_eq!(judged(LIMITS, 5 * SECOND, &timings), Some(NodeId(2)));
-    // The first two are held up: it is the link to the third, not the one to the second.
+    // The first two datanodes are both blocked, so the slow link is the one to the third, not the one to the second.
     let timings = [timing(1, 50, 100, 4_800), timing(2, 50, 100, 4_700), timing(3, 50, 100, 0)];
     assert_eq!(judged(LIMITS, 5 * SECOND, &timings), Some(NodeId(3)));
 }
@@ -109,9 +109,9 @@ fn what_was_slow_once_is_forgotten_with_its_period() {
     let quick = |mib, ms| [timing(1, mib, ms, 0), timing(2, mib, ms, 0)];
     let slow = |mib, ms| [timing(1, mib, ms, 0), timing(2, mib, ms + 4_000, 0)];
     assert_eq!(watch.handle(Duration::ZERO, &quick(0, 0)), None);
-    // Slow for three seconds of a period in which it is quick enough on the whole.
+    // The datanode is slow for three seconds, but fast enough over the whole period.
     assert_eq!(watch.handle(5 * SECOND, &quick(50, 4_000)), None);
-    // The four seconds fall into a period of their own.
+    // The extra four seconds fall into the next period, which is judged separately.
     assert_eq!(watch.handle(6 * SECOND, &slow(51, 4_010)), None);
     let found = watch.handle(10 * SECOND, &slow(55, 4_050));
     assert_eq!(found.map(|slow| slow.node), Some(NodeId(2)));

@@ -1,4 +1,4 @@
-//! One block of a write: who has how much of it, and what a failure leaves.
+//! The state of one block of a write: which datanodes have how many of its bytes, and how it continues after a failure.
 
 use std::time::Duration;
 
@@ -12,56 +12,59 @@ use super::messages::{Allocation, OpenTail, Recovery, ResumeAt, WriteAction};
 use super::replace_datanode::DatanodeReplacement;
 use crate::error::NodeFailure;
 
-/// A pipeline that breaks sooner than this broke at once.
+/// A pipeline that fails within this time counts as an immediate failure, which increases the retry backoff.
 const HASTE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// A pipeline is to be asked for as soon as the namenode is free; if the source stalled, not before it has more.
+    /// The block needs a pipeline, to be requested once no other namenode request is in flight. If the source has
+    /// stalled, the request waits for more data.
     Waiting {
         stalled: bool,
     },
     Requesting,
-    /// There is a pipeline, which is to be sent to.
+    /// A pipeline is allocated, and sending can start.
     Ready(AllocatedBlock, Option<ResumeAt>),
     Sending,
-    /// Every byte is sent, the acknowledgement is awaited.
+    /// All bytes are sent, and the final acknowledgement is outstanding.
     Sent,
 }
 
-/// What a flush may tell the namenode of an open block.
+/// The part of an open block that the whole pipeline has, and that a flush may report to the namenode.
 #[derive(Debug, Clone)]
 pub(super) struct Reached {
     pub(super) commit: BlockCommit,
     pub(super) synced: bool,
 }
 
-/// A block that was started and is not acknowledged.
+/// A block that is started but not fully acknowledged.
 #[derive(Debug, Clone)]
 pub(super) struct Block {
     pub(super) stage: Stage,
-    /// The attempt under way, or the last one.
+    /// The allocation of the current attempt, or of the last one.
     pub(super) current: Option<AllocatedBlock>,
-    /// Bytes that all of `holders` have.
+    /// The number of bytes that every datanode in `holders` has.
     pub(super) acknowledged: u64,
-    /// In the order of the pipeline; excluding who failed.
+    /// The datanodes that have the acknowledged bytes, in pipeline order, without those that failed.
     holders: Vec<NodeId>,
-    /// Bytes the namenode knows of: what was flushed, or there before.
+    /// The length that the namenode has recorded: bytes that were flushed or existed before this write.
     pub(super) flushed: u64,
     pub(super) reached: Option<Reached>,
-    /// The most that was ever acknowledged.
+    /// The greatest length that any pipeline has acknowledged.
     furthest: u64,
-    /// Since that grew: the pipelines that failed, and how often all nodes had.
+    /// The pipeline failures since `furthest` last grew. `rounds` counts how often all datanodes were exhausted in that
+    /// time.
     pub(super) tried: Vec<NodeFailure>,
     pub(super) rounds: u32,
-    /// When the pipeline was begun.
+    /// When the current pipeline started.
     began: Uptime,
-    /// Pipelines that broke at once, in a row, whatever they got done.
+    /// The number of consecutive pipelines that failed immediately, whether or not they made progress.
     hasty: u32,
     /// When a datanode was first busy since the last progress, and how many pipelines were refused since.
     busy: Option<(Uptime, u32)>,
     pub(super) renewal: DatanodeReplacement,
-    /// Whether it went on behind what survivors had, and whether it started again.
+    /// Whether the block was resumed on surviving datanodes after a failure. `resent` is whether it restarted from its
+    /// first byte.
     pub(super) recovered: bool,
     pub(super) resent: bool,
 }
@@ -87,17 +90,17 @@ impl Block {
         }
     }
 
-    /// One that is still to be allocated.
+    /// Returns a block that still needs to be allocated.
     pub(super) fn waiting() -> Self {
         Self::new(Stage::Waiting { stalled: false })
     }
 
-    /// One that is allocated already.
+    /// Returns a block that is already allocated.
     pub(super) fn allocated(block: AllocatedBlock) -> Self {
         Self::new(Stage::Ready(block, None))
     }
 
-    /// One whose start is there already, and known to the namenode.
+    /// Returns the last block of an appended file, whose existing bytes the namenode has already recorded.
     pub(super) fn tail(tail: OpenTail) -> Self {
         let OpenTail { block, resume } = tail;
         let (length, holders) = (resume.length, resume.holders.clone());
@@ -105,17 +108,17 @@ impl Block {
         Self { acknowledged: length, holders, flushed: length, ..Self::new(stage) }
     }
 
-    /// Whether it has bytes that are still to be sent.
+    /// Returns whether the block still has bytes to send.
     pub(super) fn is_unsent(&self) -> bool {
         self.stage != Stage::Sent
     }
 
-    /// Whether a pipeline has it.
+    /// Returns whether the block is being streamed to a pipeline or awaits its final acknowledgement.
     pub(super) fn is_streaming(&self) -> bool {
         matches!(self.stage, Stage::Sending | Stage::Sent)
     }
 
-    /// The pipeline it is to be sent to, if there is one now.
+    /// Starts sending and returns the `Send` action, if the block has a pipeline ready.
     pub(super) fn take_ready(&mut self, now: Uptime) -> Option<WriteAction> {
         if !matches!(self.stage, Stage::Ready(..)) {
             return None;
@@ -128,14 +131,15 @@ impl Block {
         Some(WriteAction::Send { block, resume })
     }
 
-    /// For how many rounds to wait before the next pipeline. One that gets a little further each time before it breaks
-    /// may be tried without end, but not without a pause.
+    /// Returns the number of backoff rounds to wait before the next pipeline. Pipelines that each make a little
+    /// progress before failing are retried indefinitely, but with a pause.
     pub(super) fn pause_rounds(&self, attempts_max: u32) -> u32 {
         let refused = self.busy.map_or(0, |(_, refused)| refused);
         self.rounds.max(refused).max((self.hasty + 1).saturating_sub(attempts_max))
     }
 
-    /// A new generation and pipeline if anybody, or the namenode, knows of a part of it; `None`: it starts (again).
+    /// Returns the request for a new generation stamp and pipeline, if a datanode or the namenode knows of part of the
+    /// block. Returns `None` if the block must be sent from its start.
     pub(super) fn recovery(
         &self,
         index: u32,
@@ -146,7 +150,7 @@ impl Block {
         if self.acknowledged == 0 {
             return None;
         }
-        // Who failed with another block and not with this one has this one.
+        // A datanode that failed only for another block still has this block's bytes, so do not exclude it.
         excluded.retain(|node| !self.holders.contains(node));
         Some(Recovery {
             index,
@@ -159,7 +163,7 @@ impl Block {
         })
     }
 
-    /// The block from its start.
+    /// Returns the allocation request for sending the block from its start.
     pub(super) fn allocation(
         &self,
         index: u32,
@@ -171,14 +175,14 @@ impl Block {
         Allocation { index, commits, replaces, excluded, rounds }
     }
 
-    /// A pipeline for the block from its start.
+    /// Sets a pipeline that receives the block from its start.
     pub(super) fn start(&mut self, block: AllocatedBlock) {
         self.resent |= !self.tried.is_empty();
         (self.acknowledged, self.holders, self.reached) = (0, Vec::new(), None);
         self.stage = Stage::Ready(block, None);
     }
 
-    /// A pipeline for the block behind its first `length` bytes.
+    /// Sets a pipeline that resumes the block after its first `length` bytes.
     pub(super) fn go_on(&mut self, block: AllocatedBlock, length: u64, holders: Vec<NodeId>) {
         if length == 0 {
             return self.start(block);
@@ -188,32 +192,33 @@ impl Block {
         self.stage = Stage::Ready(block, Some(ResumeAt { length, holders }));
     }
 
-    /// The namenode knows of its first `length` bytes.
+    /// Records that a flush has reported the block's first `length` bytes to the namenode.
     pub(super) fn flushed(&mut self, length: u64) {
         self.flushed = self.flushed.max(length);
         if self.acknowledged < self.flushed {
-            // It lost everybody while the namenode was being told, who knows by now who has this much.
+            // All of the block's datanodes failed during the flush. The namenode has recorded which ones have these
+            // bytes.
             (self.acknowledged, self.holders) = (self.flushed, Vec::new());
         }
     }
 
-    /// All of its pipeline has what a flush waits for.
+    /// Records that the whole pipeline has the bytes that a flush is waiting for.
     pub(super) fn reached(&mut self, commit: BlockCommit, synced: bool) {
-        // Of an earlier pipeline it says nothing about this one.
+        // Ignore a report from an earlier pipeline, which proves nothing about the current one.
         let current = self.current.as_ref().map(|current| (current.id, current.generation));
         if current == Some((commit.id, commit.generation)) {
             self.reached = Some(Reached { commit, synced });
         }
     }
 
-    /// Its pipeline ended before its time, with so much acknowledged.
+    /// Records that the pipeline ended before the block was finished, with `acknowledged` bytes acknowledged.
     fn ended(&mut self, acknowledged: u64) {
-        // Whatever is acknowledged beyond what the pipeline went on behind, all of it has.
+        // An acknowledgement beyond the resume point means that every datanode of the pipeline has those bytes.
         if acknowledged > self.acknowledged {
             self.acknowledged = acknowledged;
             self.holders = self.targets().iter().map(|target| target.id).collect();
         }
-        // It got on, so what failed before is not in a row with what comes. That can be said once for each byte.
+        // Progress resets the count of consecutive failures. Each byte can do so only once, so retries are bounded.
         if acknowledged > self.furthest {
             self.furthest = acknowledged;
             (self.rounds, self.tried, self.busy) = (0, Vec::new(), None);
@@ -221,14 +226,15 @@ impl Block {
         self.reached = None;
     }
 
-    /// The pipeline was left, without blame.
+    /// Records that the pipeline was closed without a failure.
     pub(super) fn stalled(&mut self, acknowledged: u64) {
         self.ended(acknowledged);
         (self.hasty, self.busy) = (0, None);
         self.stage = Stage::Waiting { stalled: true };
     }
 
-    /// A datanode of the pipeline is busy. Returns whether the block waits for it; if not, the pipeline has failed.
+    /// Records that a datanode of the pipeline is busy. Returns true to wait and retry, or false if the pipeline counts
+    /// as failed.
     pub(super) fn wait(&mut self, now: Uptime, acknowledged: u64) -> bool {
         self.ended(acknowledged);
         let (since, refused) = self.busy.take().unwrap_or((now, 0));
@@ -240,7 +246,7 @@ impl Block {
         waits
     }
 
-    /// The pipeline failed; returns who is to blame.
+    /// Records a pipeline failure, and returns the datanode to blame.
     pub(super) fn failed(
         &mut self,
         now: Uptime,
@@ -267,7 +273,8 @@ impl Block {
         id
     }
 
-    /// `node` failed with another block: this one gets another pipeline if that node is in the one that waits for it.
+    /// Requests a new pipeline if this block's allocated but unused pipeline contains `node`, which failed for another
+    /// block.
     pub(super) fn avoid(&mut self, node: NodeId) {
         if let Stage::Ready(block, None) = &self.stage
             && block.targets.iter().any(|target| target.id == node)

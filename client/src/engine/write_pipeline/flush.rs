@@ -1,4 +1,4 @@
-//! When a flush may be told to the namenode.
+//! Decides when a flush may be reported to the namenode.
 
 use doldam_runtime::clock::Uptime;
 
@@ -6,7 +6,7 @@ use super::WritePipeline;
 use super::block::Reached;
 use super::messages::{Flush, WriteAction};
 
-/// What the application waits for.
+/// A flush that the application is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub(super) length: u64,
@@ -14,12 +14,14 @@ pub(super) struct Wanted {
 }
 
 impl WritePipeline {
-    /// The block that ends with the flush, and how much of it; 0 if it ends with the block before.
+    /// Returns the block index and the offset in that block at which the flush ends. The offset is 0 if the flush ends
+    /// with the previous block.
     fn end_of(&self, wanted: Wanted) -> (u32, u64) {
         ((wanted.length / self.block_bytes) as u32, wanted.length % self.block_bytes)
     }
 
-    /// Whether a flush waits for bytes of this block, or for them to be on stable storage.
+    /// Returns whether the pending flush ends exactly at this block's acknowledged length, and so needs a pipeline to
+    /// confirm or sync those bytes.
     pub(super) fn flush_waits_for(&self, index: u32) -> bool {
         self.wanted
             .is_some_and(|wanted| self.end_of(wanted) == (index, self.acknowledged_of(index)))
@@ -29,10 +31,10 @@ impl WritePipeline {
         self.blocks.get(&index).map_or(0, |block| block.acknowledged)
     }
 
-    /// The flush that is wanted, once everything before its end is acknowledged.
+    /// Returns the action for the pending flush, once all bytes up to its end are acknowledged.
     pub(super) fn poll_flush(&mut self, now: Uptime) -> Option<WriteAction> {
         let wanted = self.wanted?;
-        // The end of the file tells more.
+        // If the file has ended, completing it supersedes the flush.
         if self.request.is_some() || self.length.is_some() {
             return None;
         }
@@ -60,7 +62,7 @@ impl WritePipeline {
         Some(WriteAction::Flush(Flush { length, sync, commits, open, ask_for_nodes }))
     }
 
-    /// The namenode knows of all that a flush told.
+    /// Records that the namenode has applied the flush and its commits.
     pub(super) fn flushed(&mut self, length: u64, sync: bool, more_nodes: bool) {
         if self.request != Some(super::Request::Flush) {
             return;

@@ -1,151 +1,156 @@
-//! What the shell of a write tells the engine, and what the engine asks of it.
+//! The events that the write driver reports to the state machine, and the actions that it receives in return.
 
 use doldam_proto::block::{AllocatedBlock, BlockCommit};
 use doldam_proto::id::{BlockId, Generation, NodeId};
 
 use crate::error::NodeFailure;
 
-/// Bounds of one write.
+/// The concurrency and retry limits of one write.
 #[derive(Debug, Clone, Copy)]
 #[expect(clippy::struct_field_names, reason = "bounds are called so everywhere")]
 pub(crate) struct WriteLimits {
-    /// Blocks whose bytes are being sent at the same time.
+    /// The maximum number of blocks that are sent concurrently.
     pub(crate) sending_max: usize,
-    /// Blocks that were started and are not acknowledged yet.
+    /// The maximum number of blocks that are started but not fully acknowledged.
     pub(crate) unfinished_max: usize,
-    /// Pipelines of one block that fail in a row; those without blame do not count.
+    /// The maximum number of consecutive pipeline failures for one block. Pipelines that close without a failure do not
+    /// count.
     pub(crate) attempts_max: u32,
 }
 
 /// Where a write starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WriteStart {
-    /// At the first byte of a new file; with block 0, if the namenode gave it along.
+    /// At the first byte of a new file. `first` is block 0, if the namenode allocated it with the file.
     New { first: Option<AllocatedBlock> },
-    /// Behind `length` bytes that are in the file already; inside the block `tail`, or at a block's bound.
+    /// After the first `length` bytes of an existing file. `tail` is the partial last block, or `None` at a block
+    /// boundary.
     Behind { length: u64, tail: Option<OpenTail> },
 }
 
-/// The block that a write goes on inside of.
+/// The partial last block of a file, which an append continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct OpenTail {
     pub(crate) block: AllocatedBlock,
     pub(crate) resume: ResumeAt,
 }
 
-/// Where in its block a pipeline goes on.
+/// The point in a block at which a new pipeline resumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ResumeAt {
-    /// Bytes before, not 0.
+    /// The number of bytes that are already written; never 0.
     pub(crate) length: u64,
-    /// Who has them: the first of the pipeline.
+    /// The datanodes that have these bytes. They come first in the pipeline.
     pub(crate) holders: Vec<NodeId>,
 }
 
-/// What happened.
+/// An input to the write state machine, from the data source, the namenode or a pipeline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WriteEvent {
-    /// The source has the start of `started` blocks, all of the first `whole` of them, and the first `filled` bytes
-    /// of the last one that was started.
+    /// The source has data for `started` blocks. The first `whole` of them are complete, and the last has `filled`
+    /// bytes.
     Available { started: u32, whole: u32, filled: u64 },
     /// The source has ended.
     Ended { length: u64 },
-    /// The application waits for the first `length` bytes of the file, which are all so far, to be visible; with
-    /// `sync` on stable storage, too.
+    /// The application is waiting for the file's first `length` bytes, which are all that it has written, to become
+    /// visible. With `sync`, they must also reach stable storage.
     FlushWanted { length: u64, sync: bool },
-    /// The namenode gave a block.
+    /// The namenode allocated a block.
     Allocated { block: AllocatedBlock },
-    /// The namenode gave a block that was begun a new generation and pipeline. `holders` have its first `length`
-    /// bytes; none and 0 if it starts again.
+    /// The namenode assigned a new generation stamp and pipeline to a partially written block. `holders` have its first
+    /// `length` bytes. If the block must restart, `holders` is empty and `length` is 0.
     Recovered { block: AllocatedBlock, length: u64, holders: Vec<NodeId> },
-    /// The namenode found no datanode beyond those excluded; the request changed nothing.
+    /// The namenode found no datanode other than the excluded ones. The request changed nothing.
     NoneLeft,
-    /// The namenode made the first `length` bytes visible. With `more_nodes` the open block is on fewer nodes than it
-    /// is to be, and there are others.
+    /// The namenode made the first `length` bytes visible. `more_nodes` means that the open block has too few replicas
+    /// and other datanodes are available.
     Flushed { length: u64, sync: bool, more_nodes: bool },
-    /// All bytes of a block were handed to its pipeline.
+    /// All bytes of a block were sent to its pipeline.
     Sent { index: u32 },
-    /// All of the pipeline has the block so far, as far as a flush needs it; with `synced` on stable storage.
+    /// The whole pipeline has the bytes of the block that a flush is waiting for. With `synced`, they are on stable
+    /// storage.
     Reached { index: u32, commit: BlockCommit, synced: bool },
-    /// The pipeline of a block acknowledged all of it.
+    /// The pipeline acknowledged the whole block.
     Done { index: u32, commit: BlockCommit },
-    /// The pipeline of a block failed at `node`, or at its first if that is not known. All of it had `acknowledged`
-    /// bytes, or what it went on behind if that is more.
+    /// The pipeline of a block failed at `node`, or at its first datanode if `node` is `None`. The whole pipeline had
+    /// `acknowledged` bytes, or the length at which it resumed if that is greater.
     Failed { index: u32, node: Option<NodeId>, cause: String, acknowledged: u64 },
-    /// As [`Failed`](Self::Failed), but `node` is only busy.
+    /// Like [`Failed`](Self::Failed), but `node` is only busy.
     Busy { index: u32, node: Option<NodeId>, cause: String, acknowledged: u64 },
-    /// The pipeline was left, without blame: the source had nothing to send for too long, or [`WriteAction::Leave`]
-    /// asked for it. Everything that was sent was acknowledged.
+    /// The pipeline was closed without a failure, because the source had nothing to send for too long or
+    /// [`WriteAction::Leave`] requested it. All sent bytes were acknowledged.
     Stalled { index: u32, acknowledged: u64 },
-    /// The source does not have the bytes from where the block is to be gone on with: its first is `kept_from`.
+    /// The source has released the bytes needed to resume the block. It retains only those from offset `kept_from`
+    /// onwards.
     Gone { index: u32, kept_from: u64 },
 }
 
-/// What to do.
+/// An action that the write driver must perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WriteAction {
-    /// Ask the namenode for a block.
+    /// Ask the namenode to allocate a block.
     Allocate(Allocation),
-    /// Ask the namenode for a new generation and pipeline for a block that was begun.
+    /// Ask the namenode for a new generation stamp and pipeline for a partially written block.
     Recover(Recovery),
-    /// Send a block to its pipeline, from its first byte or behind what is there.
+    /// Send a block to its pipeline, from its first byte or from the `resume` point.
     Send { block: AllocatedBlock, resume: Option<ResumeAt> },
-    /// End the pipeline of a block as soon as it owes nothing, which is told by [`WriteEvent::Stalled`]. If it never
-    /// comes to that, the pipeline goes on to its own end.
+    /// Close a block's pipeline once no acknowledgement is outstanding, and report that with [`WriteEvent::Stalled`].
+    /// If the pipeline never becomes idle, it continues to the end of the block.
     Leave { index: u32 },
-    /// Ask the namenode to make what there is visible.
+    /// Ask the namenode to make the bytes written so far visible.
     Flush(Flush),
-    /// Ask the namenode to make the file visible.
+    /// Ask the namenode to complete the file, which makes all of it visible.
     Complete { length: u64, commits: Vec<BlockCommit> },
-    /// Give the whole write up: no pipeline takes this block.
+    /// Abort the whole write, because no pipeline accepts this block.
     Fail { index: u32, tried: Vec<NodeFailure> },
 }
 
-/// A request for a block.
+/// A request to allocate a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Allocation {
-    /// Position of the block in the file.
+    /// The index of the block in the file.
     pub(crate) index: u32,
-    /// Finished blocks the namenode does not know of yet.
+    /// The commits of finished blocks that have not been sent to the namenode yet.
     pub(crate) commits: Vec<BlockCommit>,
-    /// The attempt this one replaces.
+    /// The block of the failed attempt that this allocation replaces.
     pub(crate) replaces: Option<BlockId>,
-    /// Nodes that failed.
+    /// The failed datanodes, which the namenode must not choose.
     pub(crate) excluded: Vec<NodeId>,
-    /// Grows while all nodes fail, a node is busy, or all pipelines break at once: the shell waits the longer before it
-    /// asks.
+    /// The backoff level: the driver waits longer before the request as it grows. It grows while all datanodes fail, a
+    /// datanode is busy, or pipelines keep failing immediately.
     pub(crate) rounds: u32,
 }
 
-/// A request for a new generation and pipeline.
+/// A pipeline recovery request: asks for a new generation stamp and pipeline for a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Recovery {
-    /// Position of the block in the file.
+    /// The index of the block in the file.
     pub(crate) index: u32,
     pub(crate) block: BlockId,
-    /// The generation that broke.
+    /// The generation stamp of the pipeline that ended.
     pub(crate) generation: Generation,
-    /// Bytes that every survivor has.
+    /// The number of bytes that every surviving datanode has.
     pub(crate) acknowledged: u64,
-    /// Who is left, in the order of the pipeline; nobody: what the namenode knows of the block is gone back to.
+    /// The surviving datanodes, in pipeline order. If it is empty, the block rolls back to the length that the namenode
+    /// has recorded.
     pub(crate) survivors: Vec<NodeId>,
-    /// Nodes that failed.
+    /// The failed datanodes, which the namenode must not choose.
     pub(crate) excluded: Vec<NodeId>,
-    /// As in [`Allocation`].
+    /// The backoff level, as in [`Allocation`].
     pub(crate) rounds: u32,
 }
 
-/// A request to make what there is visible.
+/// A request to make the bytes written so far visible.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Flush {
-    /// Of the file.
+    /// The file length to make visible.
     pub(crate) length: u64,
-    /// Whether it is on stable storage.
+    /// Whether these bytes are on stable storage.
     pub(crate) sync: bool,
-    /// Finished blocks the namenode does not know of yet.
+    /// The commits of finished blocks that have not been sent to the namenode yet.
     pub(crate) commits: Vec<BlockCommit>,
-    /// The block that is open, if the file does not end with a finished one.
+    /// The flushed part of the open block; `None` if the flush ends at a block boundary.
     pub(crate) open: Option<BlockCommit>,
-    /// Whether the namenode is to say if other nodes could take the open block, too.
+    /// Whether the namenode should report if more datanodes are available for the open block.
     pub(crate) ask_for_nodes: bool,
 }

@@ -1,5 +1,5 @@
-//! Random failures at random points, against a namenode and datanodes that are too simple to be wrong and believe
-//! nothing: whoever is said to have bytes must have them.
+//! Injects random failures into a write, against trivially simple models of the namenode and datanodes. The models
+//! check every claim: a datanode that is reported to have bytes must really have them.
 
 use doldam_proto::id::{BlockId, Generation};
 use doldam_proto::node::NodeAddress;
@@ -9,25 +9,25 @@ use super::tests::{BLOCK, commit, node};
 use super::*;
 
 const NODES: u32 = 6;
-/// Replicas of each block.
+/// The replication factor.
 const WANTED: usize = 3;
-/// Bytes move in pieces of this size.
+/// The number of bytes that are written or acknowledged in one step.
 const PIECE: u64 = BLOCK / 4;
 const STEPS_MAX: usize = 5_000;
 
-/// What a datanode has of a block: under which generation, and how much.
+/// The generation stamp and length of each replica, by block and datanode.
 type Replicas = BTreeMap<(BlockId, NodeId), (Generation, u64)>;
 
-/// A pipeline that is being sent to.
+/// An active pipeline.
 #[derive(Debug)]
 struct Pipe {
     block: AllocatedBlock,
     acknowledged: u64,
-    /// It is to end as soon as it owes nothing.
+    /// Whether the pipeline must close once no acknowledgement is outstanding.
     left: bool,
 }
 
-/// What the namenode knows of an open block.
+/// The namenode's record of an open block.
 #[derive(Debug)]
 struct Open {
     id: BlockId,
@@ -42,7 +42,7 @@ struct Model {
     sending_max: usize,
     script: Box<dyn Iterator<Item = u8>>,
     length: u64,
-    /// Written by the application so far.
+    /// The number of bytes that the application has written so far.
     written: u64,
     replicas: Replicas,
     pipes: BTreeMap<u32, Pipe>,
@@ -61,7 +61,7 @@ impl Model {
             pipeline: WritePipeline::new(limits, BlockBytes::new(BLOCK).unwrap(), start),
             now: Uptime::ZERO,
             sending_max: limits.sending_max,
-            // After the script all goes well.
+            // After the script ends, no more failures are injected.
             script: Box::new(script.into_iter().chain(std::iter::repeat(0))),
             length,
             written: 0,
@@ -84,7 +84,7 @@ impl Model {
         self.pipeline.handle(self.now, event);
     }
 
-    /// Runs the write; returns its commits, in the order in which they were told.
+    /// Runs the write, and returns its commits in the order in which the namenode received them.
     fn run(mut self) -> Vec<BlockCommit> {
         for _ in 0..STEPS_MAX {
             self.write();
@@ -122,7 +122,7 @@ impl Model {
         self.pipes.keys().nth(at).copied()
     }
 
-    /// Time passes. The application writes a piece, or waits for a flush, or ends.
+    /// Advances the clock and runs one step of the application: it writes a piece, waits for a flush, or ends the file.
     fn write(&mut self) {
         let step = self.step();
         self.now += Duration::from_secs(u64::from(step % 16));
@@ -143,7 +143,7 @@ impl Model {
         }
     }
 
-    /// Bytes of a block that are there to be sent, and whether that is all of it.
+    /// Returns how many bytes of a block the application has written, and whether the block is complete.
     fn available(&self, index: u32) -> (u64, bool) {
         let there = self.written.saturating_sub(u64::from(index) * BLOCK).min(BLOCK);
         let ended = self.written == self.length && self.wanted.is_none();
@@ -164,7 +164,7 @@ impl Model {
         assert!(self.pipes.len() <= self.sending_max);
     }
 
-    /// Something happens to a pipeline.
+    /// Runs the next scripted step of the pipeline of block `index`: progress, a failure or a stall.
     fn advance(&mut self, index: u32) {
         let (available, all) = self.available(index);
         let pipe = self.pipes.get_mut(&index).unwrap();
@@ -174,7 +174,7 @@ impl Model {
         let acknowledged = pipe.acknowledged;
         let some_target = targets[usize::from(step) % targets.len()];
         if step % 7 == 3 {
-            // The nodes before the one that fails may have more than is acknowledged.
+            // The datanodes upstream of the failed one may have more bytes than were acknowledged.
             self.replicas.insert((id, targets[0]), (generation, available.max(acknowledged)));
             let node = (step.is_multiple_of(2)).then_some(some_target);
             let cause = "broke".to_owned();
@@ -194,7 +194,7 @@ impl Model {
         } else if all {
             let done = BlockCommit { length: acknowledged, ..commit_of(&pipe.block) };
             assert!(acknowledged > 0);
-            // Who is fed has it by then.
+            // A replacement datanode has caught up by the time the block is done.
             let replica = (generation, acknowledged);
             self.replicas.extend(targets.iter().map(|target| ((id, *target), replica)));
             self.pipes.remove(&index);
@@ -202,7 +202,7 @@ impl Model {
         } else if self.wanted.is_some() {
             let (_, sync) = self.wanted.unwrap();
             let reached = BlockCommit { length: acknowledged, ..commit_of(&pipe.block) };
-            // An empty sync: all of the pipeline has it, fed or not.
+            // After an empty sync frame, every datanode of the pipeline has the bytes, including a replacement.
             let replica = (generation, acknowledged);
             self.replicas.extend(targets.iter().map(|target| ((id, *target), replica)));
             self.handle(WriteEvent::Reached { index, commit: reached, synced: sync });
@@ -224,7 +224,8 @@ impl Model {
         }
     }
 
-    /// Some nodes that are not excluded, behind those that must be among them; sometimes fewer than wanted.
+    /// Chooses a pipeline: `holders` first, then datanodes that are not excluded. It is sometimes shorter than the
+    /// replication factor.
     fn targets(&mut self, holders: &[NodeId], excluded: &[NodeId]) -> Vec<NodeAddress> {
         let first = u32::from(self.step());
         let most = if first % 4 == 3 { WANTED - 1 } else { WANTED };
@@ -313,7 +314,7 @@ impl Model {
         }
     }
 
-    /// Who commits a block has it, under that generation.
+    /// Asserts that every datanode in `commit` has the block's bytes under that generation stamp.
     fn check(&self, commit: &BlockCommit) {
         for node in &commit.nodes {
             let (generation, length) = self.replicas[&(commit.id, *node)];

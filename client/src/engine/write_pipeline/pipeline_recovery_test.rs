@@ -1,4 +1,4 @@
-//! A block that is gone on with: after failures, stalls and flushes, and behind what was there before.
+//! Tests resuming a block after failures, stalls and flushes, and when appending.
 
 use doldam_proto::id::{BlockId, Generation};
 
@@ -19,7 +19,7 @@ pub(super) fn filled(bytes: u64) -> WriteEvent {
     WriteEvent::Available { started: 1, whole: 0, filled: bytes }
 }
 
-/// Block 0, attempted under this generation.
+/// Returns an allocation of block 0 with the given generation stamp.
 fn under(generation: u64, nodes: &[u32]) -> AllocatedBlock {
     AllocatedBlock { generation: Generation(generation), ..block(0, 7, nodes) }
 }
@@ -104,11 +104,11 @@ fn a_replacement_survives_only_once_something_new_is_acknowledged() {
         after(&mut pipeline, [whole(1), broke(2, 50), recovered(2, &[1, 4], 50, &[1])]);
         pipeline
     };
-    // It fails without a word: node 4 need not have what node 1 has; nobody else does.
+    // Nothing new was acknowledged, so only node 1 is known to have the bytes. The replacement, node 4, may lack them.
     assert_eq!(after(&mut resumed(), [broke(4, 50)]), [recover(2, 50, &[1], &[2, 4])]);
     let again = Allocation { replaces: Some(BlockId(7)), excluded: ids(&[1, 2]), ..allocation(0) };
     assert_eq!(after(&mut resumed(), [broke(1, 50)]), [WriteAction::Allocate(again)]);
-    // Beyond it whatever is acknowledged, all have.
+    // Once a byte beyond the resume point is acknowledged, every datanode of the pipeline has the data.
     assert_eq!(after(&mut resumed(), [broke(1, 51)]), [recover(2, 51, &[4], &[1, 2])]);
 }
 
@@ -135,8 +135,8 @@ fn any_number_of_failures_up_to_the_bound_is_survived() {
     assert_eq!(after(&mut pipeline, [broke(3, 10)]), [WriteAction::Fail { index: 0, tried }]);
 }
 
-/// Pipelines of two nodes break after so many seconds each, each one byte further; returns for how many rounds the
-/// shell is to wait before each of the next.
+/// Fails one two-node pipeline after each duration in `lasted` (in seconds), each one byte further into the block.
+/// Returns the backoff rounds before each following pipeline.
 fn rounds_after(lasted: &[u64]) -> Vec<u32> {
     let mut pipeline = new_file(LIMITS, &[1, 2]);
     after(&mut pipeline, [whole(1)]);
@@ -189,7 +189,7 @@ fn a_namenode_that_knows_of_less_is_followed_to_the_start_if_need_be() {
     after(&mut pipeline, [whole(1), broke(1, 50)]);
     let events = [recovered(2, &[3], 20, &[3])];
     assert_eq!(after(&mut pipeline, events), [go_on(2, &[3], 20, &[3])]);
-    // What is acknowledged is now what node 3 has.
+    // The acknowledged length has been rolled back to the 20 bytes that node 3 has.
     assert_eq!(after(&mut pipeline, [broke(9, 20)]).len(), 1);
     let mut pipeline = new_file(MANY, &[1, 2]);
     after(&mut pipeline, [whole(1), broke(1, 50)]);
@@ -226,7 +226,7 @@ fn a_flush_is_told_when_all_before_its_end_is_acknowledged() {
     let found = after(&mut pipeline, [reached(1, 50, false)]);
     assert_eq!(found, [flush(50, false, Some(part(1, 50)))]);
     assert_eq!(after(&mut pipeline, [flushed(50, false)]), []);
-    // Nothing is told twice.
+    // The same flush is not sent to the namenode twice.
     assert_eq!(after(&mut pipeline, [reached(1, 50, false)]), []);
 }
 
@@ -248,7 +248,7 @@ fn a_flush_at_the_bound_of_a_block_waits_for_it_and_tells_its_commit() {
     let commits = vec![part(1, BLOCK)];
     let expected = Flush { length: BLOCK, sync: true, commits, open: None, ask_for_nodes: false };
     assert_eq!(after(&mut pipeline, [done]), [WriteAction::Flush(expected)]);
-    // Told is told.
+    // The commit that the flush carried is not sent again with `Complete`.
     let events = [flushed(BLOCK, true), WriteEvent::Ended { length: BLOCK }];
     let complete = WriteAction::Complete { length: BLOCK, commits: vec![] };
     assert_eq!(after(&mut pipeline, events), [complete]);
@@ -265,7 +265,7 @@ fn an_empty_file_is_flushed_without_a_block() {
 fn a_pipeline_that_broke_tells_no_flush() {
     let mut pipeline = new_file(MANY, &[1, 2]);
     after(&mut pipeline, [filled(50)]);
-    // The next block's request keeps the namenode busy meanwhile? There is none: only the failure comes first.
+    // The pipeline reports the flushed length and then fails, before the flush can be sent to the namenode.
     pipeline.handle(Uptime::ZERO, reached(1, 50, true));
     pipeline.handle(Uptime::ZERO, broke(1, 50));
     pipeline.handle(Uptime::ZERO, WriteEvent::FlushWanted { length: 50, sync: true });
@@ -327,7 +327,7 @@ fn bytes_that_nobody_has_any_more_end_the_write_and_it_says_so() {
     assert!(tried[1].cause.contains("first 40 acknowledged bytes"), "{tried:?}");
 }
 
-/// A file of a block and 100 bytes that is written on.
+/// Returns an append to a file of one full block and 100 more bytes.
 fn appended() -> WritePipeline {
     let block = AllocatedBlock { generation: Generation(5), ..block(1, 9, &[1, 2, 3]) };
     let resume = ResumeAt { length: 100, holders: ids(&[1, 2]) };

@@ -13,15 +13,16 @@ use doldam_runtime::clock::Uptime;
 
 use super::EXCLUSION_MAX;
 
-/// First pause before a flush asks: by then whoever failed may serve again.
+/// The initial interval before a flush asks for replacement datanodes. By then, the exclusion of a failed datanode has
+/// expired.
 const PAUSE_MIN: Duration = EXCLUSION_MAX;
-/// Longest pause, if pipelines are left in vain.
+/// The maximum interval, reached if closing the pipeline repeatedly gains no replica.
 const PAUSE_MAX: Duration = Duration::from_hours(1);
 
-/// For one block.
+/// Schedules the requests for replacement datanodes for one block.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DatanodeReplacement {
-    /// When its pipeline was begun, or the namenode was asked.
+    /// When the pipeline started, or when the namenode was last asked for more datanodes.
     since: Uptime,
     pause: Duration,
 }
@@ -31,12 +32,12 @@ impl DatanodeReplacement {
         Self { since: Uptime::ZERO, pause: PAUSE_MIN }
     }
 
-    /// A pipeline is begun.
+    /// Records that a new pipeline has started.
     pub(super) fn begun(&mut self, now: Uptime) {
         self.since = now;
     }
 
-    /// Whether the namenode is to be asked now; it then counts as asked.
+    /// Returns whether it is time to ask the namenode for more datanodes, and if so restarts the interval.
     pub(super) fn take_due(&mut self, now: Uptime) -> bool {
         let is_due = now.saturating_sub(self.since) >= self.pause;
         if is_due {
@@ -45,12 +46,14 @@ impl DatanodeReplacement {
         is_due
     }
 
-    /// The pipeline is left. Whether that was worth it only time can tell: until then the pauses grow.
+    /// Records that the pipeline was closed to add datanodes. It is not yet known whether that helps, so the interval
+    /// doubles.
     pub(super) fn left(&mut self) {
         self.pause = (self.pause * 2).min(PAUSE_MAX);
     }
 
-    /// The pipeline broke after it had `lasted` for so long.
+    /// Records that the pipeline failed after running for `lasted`. A pipeline that ran long enough resets the
+    /// interval.
     pub(super) fn broke(&mut self, lasted: Duration) {
         if lasted >= PAUSE_MIN {
             self.pause = PAUSE_MIN;

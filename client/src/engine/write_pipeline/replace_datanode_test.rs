@@ -1,4 +1,4 @@
-//! A block that stays open and lost a node: when others are asked for, and what may come in between.
+//! Tests when an open block that lost a datanode requests a replacement, and the events that can interleave with that.
 
 use super::pipeline_recovery_test::{
     broke, filled, go_on, new_file, part, reached, recover, recovered,
@@ -6,18 +6,18 @@ use super::pipeline_recovery_test::{
 use super::tests::{LIMITS, after, after_at, whole};
 use super::*;
 
-/// The first pause, in seconds.
+/// The initial interval between requests for replacement datanodes, in seconds.
 const PAUSE: u64 = 30;
 
-/// A file whose pipeline went on with nodes 1 and 2 at the start, behind 10 bytes.
+/// Returns a write that lost node 3 at time 0, and resumed on nodes 1 and 2 after 10 bytes.
 fn short() -> WritePipeline {
     let mut pipeline = new_file(LIMITS, &[1, 2, 3]);
     after(&mut pipeline, [filled(10), broke(3, 10), recovered(2, &[1, 2], 10, &[1, 2])]);
     pipeline
 }
 
-/// Writes up to `length` and flushes it, which the namenode answers with `more_nodes`; returns whether it was asked,
-/// and what is to be done then.
+/// Writes and flushes up to `length`, with `more_nodes` as the namenode's response. Returns whether the flush asked for
+/// more datanodes, and the actions that follow.
 fn flush_at(
     secs: u64,
     pipeline: &mut WritePipeline,
@@ -54,11 +54,11 @@ fn a_pipeline_that_could_have_more_nodes_is_left_and_gone_on_with_by_all() {
     let mut pipeline = short();
     assert_eq!(flush_at(PAUSE, &mut pipeline, (2, 20), true), (true, vec![LEAVE]));
     assert_eq!(after_at(PAUSE, &mut pipeline, [stalled(20)]), [], "there is nothing to send");
-    // The namenode knows who has what was flushed; node 3 is no longer passed over.
+    // The namenode knows which datanodes have the flushed bytes, and node 3 is no longer excluded.
     assert_eq!(after_at(PAUSE, &mut pipeline, [filled(21)]), [recover(2, 20, &[], &[])]);
     let events = [recovered(3, &[1, 2, 3], 20, &[1, 2]), reached(2, 21, false)];
     assert_eq!(after_at(PAUSE, &mut pipeline, events), [go_on(3, &[1, 2, 3], 20, &[1, 2])]);
-    // What the old pipeline says late tells no flush.
+    // The late report from the old pipeline did not trigger a flush.
     assert_eq!(flush_at(PAUSE, &mut pipeline, (3, 21), false), (false, vec![]));
     assert_eq!(pipeline.rewritten_blocks(), 0);
 }
@@ -124,7 +124,7 @@ fn pauses_grow_while_pipelines_are_left_in_vain_and_not_after_one_that_lasted() 
         assert_eq!(flush_at(secs, pipeline, (generation, length + 1), true), (true, vec![LEAVE]));
         generation += 1;
         length += 2;
-        // Node 3 breaks the new pipeline before it has anything.
+        // Node 3 fails the new pipeline before it has received any data.
         let next = recovered(generation, &[1, 2, 3], length - 1, &[1, 2]);
         after_at(secs, pipeline, [stalled(length - 1), filled(length), next]);
         generation += 1;

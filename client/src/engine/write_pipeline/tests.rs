@@ -1,4 +1,4 @@
-//! Exact actions for events, and both sides of every bound.
+//! Tests the exact actions that follow each event, on both sides of each limit.
 
 use doldam_proto::digest::BlockTree;
 use doldam_proto::id::{BlockId, Generation};
@@ -45,7 +45,7 @@ pub(super) fn actions(pipeline: &mut WritePipeline) -> Vec<WriteAction> {
     after_at(0, pipeline, [])
 }
 
-/// Hands over events one by one and returns all that is to be done.
+/// Applies `events` one at a time, and returns all resulting actions.
 pub(super) fn after(
     pipeline: &mut WritePipeline,
     events: impl IntoIterator<Item = WriteEvent>,
@@ -53,7 +53,7 @@ pub(super) fn after(
     after_at(0, pipeline, events)
 }
 
-/// The same, so many seconds after the start.
+/// Like `after`, but at `secs` seconds after the start.
 pub(super) fn after_at(
     secs: u64,
     pipeline: &mut WritePipeline,
@@ -122,7 +122,8 @@ fn the_next_block_is_prepared_ahead_and_starts_when_the_one_before_is_sent() {
     let sent = [send(1, 8, &[2]), WriteAction::Allocate(allocation(2))];
     assert_eq!(after(&mut pipeline, [WriteEvent::Sent { index: 0 }]), sent);
     assert_eq!(after(&mut pipeline, [allocated(2, 9, &[1])]), []);
-    // Three are unfinished: the fourth has to wait for the first, though the second is sent.
+    // Three blocks are unfinished, so the fourth must wait for the first to be acknowledged, although the second is
+    // sent.
     assert_eq!(after(&mut pipeline, [WriteEvent::Sent { index: 1 }]), [send(2, 9, &[1])]);
     let expected = Allocation { commits: vec![commit(7)], ..allocation(3) };
     assert_eq!(
@@ -194,13 +195,13 @@ fn exclusions_hold_for_later_blocks_and_are_dropped_when_nobody_is_left() {
     let limits = WriteLimits { attempts_max: 9, ..LIMITS };
     let mut pipeline = pipeline(limits, Some(block(0, 7, &[1])));
     after(&mut pipeline, [whole(1), failed(0, None), allocated(0, 8, &[2])]);
-    // Block 1 is asked for without node 1, with the commit of block 0.
+    // The allocation of block 1 excludes node 1 and carries the commit of block 0.
     let expected =
         Allocation { commits: vec![commit(8)], excluded: vec![NodeId(1)], ..allocation(1) };
     let done = WriteEvent::Done { index: 0, commit: commit(8) };
     let found = after(&mut pipeline, [done, whole(2)]);
     assert_eq!(found, [WriteAction::Allocate(expected.clone())]);
-    // None is left: everybody may serve again, after a pause, and the commit is told once more.
+    // No datanode is left, so the exclusions are cleared after a pause, and the commit is sent again.
     let again = Allocation { excluded: vec![], rounds: 1, ..expected };
     assert_eq!(after(&mut pipeline, [WriteEvent::NoneLeft]), [WriteAction::Allocate(again)]);
     assert_eq!(after(&mut pipeline, [allocated(1, 9, &[1])]), [send(1, 9, &[1])]);
@@ -230,7 +231,7 @@ fn commits_of_a_refused_request_stay_in_order_before_newer_ones() {
     after(&mut pipeline, [allocated(2, 9, &[1]), failed(2, None)]);
     after(&mut pipeline, [WriteEvent::NoneLeft, allocated(2, 10, &[1])]);
     after(&mut pipeline, [WriteEvent::Done { index: 0, commit: commit(7) }, failed(2, None)]);
-    // The request for block 2 carries commit 7 while block 1 ends.
+    // Block 1 finishes while the request for block 2, which carries commit 7, is in flight.
     let events = [WriteEvent::Done { index: 1, commit: commit(8) }, WriteEvent::NoneLeft];
     let found = after(&mut pipeline, events);
     let [WriteAction::Allocate(allocation)] = &found[..] else { panic!("{found:?}") };
