@@ -17,9 +17,9 @@ use crate::error::ClientError;
 use crate::read::open_file::OpenFile;
 use crate::write::source::LocalFile;
 
-/// How the names of partial files end; they start with a dot.
+/// The suffix of partial file names, which also start with a dot.
 const PARTIAL_SUFFIX: &str = ".doldam-part";
-/// What one processor hashes of a local file at a time; a power of two, as the tree needs it.
+/// The number of bytes of a local file that one thread hashes at a time. The hash tree requires a power of two.
 const PIECE_BYTES: usize = 16 << 20;
 
 /// Whether an interrupted transfer leaves a partial file, and whether a transfer resumes from one.
@@ -38,7 +38,8 @@ pub enum Resume {
     Now,
 }
 
-/// What the part that there is of `name` is called.
+/// Returns the name of the partial file for a target called `name`. A name that is too long or not UTF-8 is replaced by
+/// its hash.
 pub(crate) fn partial_name(name: &[u8]) -> String {
     let longest = NAME_BYTES_MAX - PARTIAL_SUFFIX.len() - 1;
     match std::str::from_utf8(name) {
@@ -50,14 +51,15 @@ pub(crate) fn partial_name(name: &[u8]) -> String {
     }
 }
 
-/// Whether a file of this name is what a transfer left that broke off, or one under way.
+/// Returns whether `name` is the name of a partial file, which belongs to a running or interrupted transfer.
 pub fn is_partial(name: &str) -> bool {
     name.starts_with('.') && name.ends_with(PARTIAL_SUFFIX)
 }
 
-/// The blocks of `file` in order: each with its digest if `local` has the same bytes at the same place.
+/// Compares each block of `file` with the same range of `local`, in order. Yields the block's digest if the bytes
+/// match, and `None` otherwise.
 ///
-/// Hashed on all processors.
+/// Blocks are hashed in parallel on all processors.
 pub(crate) fn common_blocks(
     file: &Arc<OpenFile>,
     local: &Arc<LocalFile>,
@@ -79,7 +81,7 @@ async fn common_block(
     }
     let block = file.block(index).await?;
     if block.length != length {
-        // It has grown since the file was opened, and its value is that of more bytes.
+        // The block has grown since the file was opened, so its hash covers more bytes.
         return Ok(None);
     }
     let hashed = run_blocking(move || block_digest(&local, offset, length)).await;
@@ -87,7 +89,7 @@ async fn common_block(
     Ok(digest.filter(|digest| digest.chaining_value == block.chaining_value))
 }
 
-/// The digest of a part of a local file at its place there; `None` if it is empty.
+/// Hashes a range of a local file at its position in the file's hash tree. Returns `None` for an empty range.
 fn block_digest(
     local: &LocalFile,
     offset: u64,
@@ -105,7 +107,7 @@ fn block_digest(
     Ok(tree.digest())
 }
 
-/// Whether `local` has all of the content of `file`, and no more.
+/// Returns whether `local` has exactly the same content as `file`.
 pub(crate) async fn has_same_content(
     file: &Arc<OpenFile>,
     local: &Arc<LocalFile>,
@@ -122,15 +124,15 @@ pub(crate) async fn has_same_content(
     Ok(true)
 }
 
-/// What `b3sum` prints for a local file; hashed on all processors. Cancel-safe.
+/// Computes the BLAKE3 digest of a local file, as `b3sum` prints it, using all processors. Cancel-safe.
 ///
 /// # Errors
-/// If it cannot be read, or becomes shorter meanwhile.
+/// Fails if the file cannot be read, or shrinks while it is being hashed.
 pub async fn local_digest(path: &Path) -> Result<FileDigest, ClientError> {
     digest_of(&Arc::new(LocalFile::open(path.to_owned())?)).await
 }
 
-/// The digest of as many bytes of `local` as it had when it was opened.
+/// Computes the digest of `local`, up to the length that it had when it was opened.
 pub(crate) async fn digest_of(local: &Arc<LocalFile>) -> Result<FileDigest, ClientError> {
     let pieces = (0..local.bytes()).step_by(PIECE_BYTES);
     let digest = |offset: u64| {

@@ -18,7 +18,7 @@ use crate::admin::{ClusterReport, ClusterStatus};
 use crate::client::Client;
 use crate::error::ClientError;
 
-/// A change to a user. What it does not set stays as it is.
+/// A change to a user. Fields that are not set leave the user unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UserChange {
     /// Create the user if necessary.
@@ -56,7 +56,7 @@ pub enum SecurityAction {
     reason = "each fails as the module says, or with the namenode's reason"
 )]
 impl Client {
-    /// The authenticated user.
+    /// Returns the authenticated user.
     pub async fn who_am_i(&self) -> Result<WhoAmI, ClientError> {
         let query = self.metadata().query_security(
             "authenticate",
@@ -66,7 +66,8 @@ impl Client {
         Ok(query.await?.into())
     }
 
-    /// As [`report`](Self::report), but for any user of a secured cluster. Only a superuser's lists the servers.
+    /// Like [`report`](Self::report), but available to any user of a secured cluster. The servers are listed only for a
+    /// superuser.
     pub async fn cluster_totals(&self) -> Result<ClusterReport, ClientError> {
         if !self.metadata().has_access_key() || self.who_am_i().await?.superuser {
             return self.report().await;
@@ -79,7 +80,7 @@ impl Client {
         Ok(ClusterStatus::try_from(query.await?)?.report)
     }
 
-    /// The mode, the CAs and the enrolled servers.
+    /// Returns the security mode, the CAs and the enrolled servers.
     pub async fn security_status(&self) -> Result<SecurityStatus, ClientError> {
         let request = wire::SecurityStatusRequest {};
         let query = self.metadata().query_security(
@@ -90,7 +91,7 @@ impl Client {
         Ok(query.await?.into())
     }
 
-    /// The next users in name order after `start_after`. An empty page is the last.
+    /// Returns the next page of users, in name order after `start_after`. An empty page marks the end.
     pub async fn list_users(&self, start_after: &str) -> Result<Vec<User>, ClientError> {
         let request = wire::ListUsersRequest { start_after: start_after.to_owned() };
         let query = self.metadata().query_security(
@@ -101,7 +102,7 @@ impl Client {
         Ok(query.await?.users.into_iter().map(Into::into).collect())
     }
 
-    /// Creates or changes a user. It applies to the user's next call.
+    /// Creates or changes a user. The change applies from the user's next call.
     pub async fn set_user(&self, name: &str, change: UserChange) -> Result<(), ClientError> {
         let UserChange { create, superuser, disabled, add_groups, remove_groups } = change;
         let name = name.to_owned();
@@ -126,7 +127,8 @@ impl Client {
         Ok(Credentials { cluster: self.cluster_id(), namenodes, key, roots })
     }
 
-    /// Revokes the key of `user` with this `id`, or all of them. It applies to the next call.
+    /// Revokes the key of `user` with this `id`, or all of the user's keys if `id` is `None`. This applies from the
+    /// next call.
     pub async fn revoke_access_key(&self, user: &str, id: Option<&str>) -> Result<(), ClientError> {
         if id == Some("") {
             return Err(ClientError::InvalidOption {
@@ -168,7 +170,8 @@ impl Client {
             .map(drop)
     }
 
-    /// Changes the mode or a key. Each server follows within about a second: see [`Server::is_current`].
+    /// Changes the security mode or rotates a key. Each server applies the change within about a second: see
+    /// [`Server::is_current`].
     pub async fn change_security(&self, action: SecurityAction) -> Result<(), ClientError> {
         let action = match action {
             SecurityAction::Require => Action::Require,
@@ -189,7 +192,7 @@ impl Client {
     }
 }
 
-/// At least 1, because 0 means unlimited.
+/// Converts a lifetime to milliseconds, at least 1, because 0 means unlimited.
 fn milliseconds(lifetime: Duration) -> u64 {
     u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX).max(1)
 }

@@ -1,4 +1,4 @@
-//! Files that fit into memory, in one call.
+//! Reads or writes a whole file in one call, for files that fit in memory.
 
 use bytes::Bytes;
 
@@ -8,24 +8,26 @@ use crate::write::create::WriteOptions;
 use crate::write::writer::WriteReport;
 
 impl Client {
-    /// All bytes of the file at `path`, verified. For files that fit into memory; [`open`](Self::open) reads others.
+    /// Reads and verifies the whole file at `path`. For files that do not fit in memory, use [`open`](Self::open).
     /// Cancel-safe.
     ///
     /// # Errors
-    /// If nothing or a directory is there, or no replica of a block can be read.
+    /// Fails if the path does not exist or is a directory, or if no replica of a block can be read.
     pub async fn read(&self, path: impl AsRef<str>) -> Result<Bytes, ClientError> {
         self.open(path).await?.read_at(0, usize::MAX).await
     }
 
-    /// Stores `content` at `path`, in the place of the file that is there, if one is: readers see the old one or the
-    /// new one, whole. [`create`](Self::create) has options, and takes what does not fit into memory.
+    /// Writes `content` to `path`, atomically replacing any existing file: readers see either the complete old file or
+    /// the complete new one.
     ///
-    /// If the future is dropped half-way the write is given up in the background; only if that happens at its last step
-    /// it is open whether the file becomes visible, whole.
+    /// Use [`create`](Self::create) to set options, or to write data that does not fit in memory.
+    ///
+    /// If the future is dropped, the write is aborted in the background. Only if the file was already being completed
+    /// may it still become visible, with its whole content.
     ///
     /// # Errors
-    /// If the directory is missing, a directory is at `path`, another client writes there, or no datanodes take the
-    /// blocks.
+    /// Fails if the parent directory does not exist, `path` is a directory, another client is writing it, or no
+    /// datanodes accept the blocks.
     pub async fn write(
         &self,
         path: impl AsRef<str>,

@@ -1,4 +1,4 @@
-//! The calls of administrators.
+//! The namenode's administration calls.
 
 use std::pin::pin;
 
@@ -28,7 +28,7 @@ fn service(endpoint: &Endpoint) -> AdminServiceClient<Channel> {
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
 }
 
-/// The next message, or `None` if the namenode has marked the stream as complete.
+/// Returns the next message, or `None` if the namenode has marked the stream as complete.
 async fn next_message<A>(messages: &mut tonic::Streaming<A>) -> Result<Option<A>, Status> {
     let message = messages.message().await?;
     if message.is_none() && messages.trailers().await?.is_none() {
@@ -134,7 +134,7 @@ impl Metadata {
         Retry::for_change(self, operation, self.timeouts())
     }
 
-    /// Makes one call, again after failures that may pass: none of them does harm if it is made twice.
+    /// Makes an administration call and retries it after transient failures. All of these calls are idempotent.
     async fn ask<Q: Clone, A, F>(
         &self,
         mut retry: Retry<'_>,
@@ -155,7 +155,7 @@ impl Metadata {
         }
     }
 
-    /// Starts a walk; each file of it has to come within the deadline of one try.
+    /// Starts an `fsck` walk. Each file's result must arrive within `operation_timeout`.
     pub(crate) async fn fsck(
         &self,
         path: &FsPath,

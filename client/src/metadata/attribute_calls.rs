@@ -1,4 +1,4 @@
-//! The calls about owners, permissions and extended attributes.
+//! The namenode calls for owners, permissions and extended attributes.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::Metadata;
 use super::calls::{call, change};
 use crate::error::ClientError;
 
-/// What is to change; what is empty, absent or 0 stays.
+/// The attributes to change. A field that is empty, `None` or 0 is left unchanged.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Attributes<'a> {
     pub(crate) permissions: Option<Permissions>,
@@ -69,7 +69,7 @@ impl Metadata {
         Ok(())
     }
 
-    /// All attributes, or only `name` if that is not empty.
+    /// Returns all extended attributes of `path`, or only `name` if it is not empty.
     pub(crate) async fn xattrs(
         &self,
         path: &FsPath,

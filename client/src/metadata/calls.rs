@@ -1,4 +1,4 @@
-//! The calls, each with what it means: typed arguments in, checked answers out.
+//! Typed wrappers for the namenode's client calls. Each builds the request and validates the response.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::error::ClientError;
 use crate::namespace::policy::PolicyChange;
 use crate::write::create::WriteOptions;
 
-/// A write that was begun.
+/// The result of creating a file for writing.
 #[derive(Debug)]
 pub(crate) struct Created {
     pub(crate) inode: InodeId,
@@ -28,7 +28,7 @@ pub(crate) struct Created {
     pub(crate) first: Option<AllocatedBlock>,
 }
 
-/// A page of a directory.
+/// One page of a directory listing.
 #[derive(Debug)]
 pub(crate) struct Page {
     pub(crate) entries: Vec<FileStatus>,
@@ -36,21 +36,21 @@ pub(crate) struct Page {
     pub(crate) directory: InodeId,
 }
 
-/// A file and some of its blocks.
+/// A file's status and the locations of some of its blocks.
 #[derive(Debug)]
 pub(crate) struct Located {
     pub(crate) status: FileStatus,
     pub(crate) blocks: Vec<LocatedBlock>,
-    /// How often bytes that readers saw of the file were taken away.
+    /// How many times the file has lost visible bytes, through truncation or the loss of flushed data.
     pub(crate) cuts: u32,
 }
 
-/// How long a report of a bad replica may hold up a read.
+/// The maximum time that reporting a corrupt replica may delay a read.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long giving up a write may hold up the error that is the reason.
+/// The maximum time that aborting a failed write may delay returning its error.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Makes one call of `ClientService` that changes no file or directory.
+/// Makes a `ClientService` call that does not modify the namespace.
 macro_rules! call {
     ($self:ident.$method:ident($operation:literal, $timeouts:expr, $trace:expr, $request:expr)) => {
         $self.call(
@@ -62,7 +62,7 @@ macro_rules! call {
     };
 }
 
-/// Makes one call of `ClientService` that changes some: its request has an id.
+/// Makes a `ClientService` call that modifies the namespace. Its request must carry a request id.
 macro_rules! change {
     ($self:ident.$method:ident($operation:literal, $timeouts:expr, $trace:expr, $request:expr)) => {
         $self.call(
@@ -77,7 +77,7 @@ macro_rules! change {
 pub(super) use call;
 pub(super) use change;
 
-/// An answer that breaks the protocol.
+/// Returns the error for a namenode response that violates the protocol.
 pub(crate) fn bad_answer(what: impl Into<String>) -> ClientError {
     ClientError::BadAnswer { peer: "the namenode".to_owned(), what: what.into() }
 }
@@ -88,7 +88,7 @@ impl From<BadMessage> for ClientError {
     }
 }
 
-/// The status that an answer must have.
+/// Converts the file status of a response. Fails if the response has none.
 pub(super) fn status(status: Option<wire::FileStatus>) -> Result<FileStatus, ClientError> {
     Ok(status.ok_or_else(|| bad_answer("a response without a status"))?.try_into()?)
 }
@@ -146,7 +146,7 @@ impl Metadata {
         self.allocate_near(inode, allocation, None, trace).await
     }
 
-    /// The same; with `near` only on nodes that have that block.
+    /// Allocates a block. With `near`, the namenode chooses only datanodes that hold that block.
     pub(crate) async fn allocate_near(
         &self,
         inode: InodeId,
@@ -357,7 +357,7 @@ impl Metadata {
         Ok(())
     }
 
-    /// Answers where it is in the trash.
+    /// Moves `path` to the trash, and returns its new path there.
     pub(crate) async fn trash(
         &self,
         path: &FsPath,
@@ -454,12 +454,14 @@ impl Metadata {
         Ok(())
     }
 
-    /// With nodes excluded, having none left is an answer: the caller then does with less.
+    /// Returns the timeouts for a block allocation. If datanodes are excluded, a `NoDatanodes` refusal is not retried,
+    /// because the caller then retries with fewer exclusions.
     pub(super) fn timeouts_excluding(&self, excluded: &[NodeId]) -> Timeouts {
         if excluded.is_empty() { self.placement_timeouts() } else { self.timeouts() }
     }
 
-    /// A block needs datanodes: right after a start they may take a moment to register.
+    /// Returns timeouts that keep retrying while no datanode is available, because datanodes take a moment to register
+    /// after a start.
     fn placement_timeouts(&self) -> Timeouts {
         Timeouts { placement: self.config.placement_timeout, ..self.timeouts() }
     }

@@ -1,4 +1,4 @@
-//! The connections to the known namenodes, kept in step with the [`Namenodes`] that chooses among them.
+//! The connections to the known namenodes, kept in sync with the [`Namenodes`] that chooses among them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ pub(super) struct Endpoint {
     pub(super) address: String,
     channels: Vec<Channel>,
     turn: AtomicUsize,
-    /// Whether it has proved to be our leader since it last failed or redirected a call.
+    /// Whether a `Hello` handshake has confirmed this namenode as our leader since it last failed or redirected a call.
     pub(super) greeted: AtomicBool,
-    /// From its last greeting; 0 for a lone namenode.
+    /// The epoch from the last handshake; 0 for a lone namenode.
     pub(super) epoch: AtomicU64,
-    /// The version of the membership that it last stated; 0 for a lone namenode.
+    /// The membership version that this namenode last reported; 0 for a lone namenode.
     pub(super) membership: AtomicU64,
-    /// It is not polled again before this time.
+    /// The earliest time at which this endpoint may be polled again.
     pub(super) next_poll: Mutex<Option<Instant>>,
 }
 
@@ -94,7 +94,7 @@ impl Endpoints {
         Route { endpoint, addresses: endpoints.len(), is_group: namenodes.view().is_some() }
     }
 
-    /// The endpoints worth polling.
+    /// Returns the endpoints worth polling.
     pub(super) fn candidates(&self) -> Vec<Arc<Endpoint>> {
         let State { namenodes, endpoints } = &*self.state.lock();
         namenodes.candidates().map(|address| Arc::clone(&endpoints[address])).collect()
@@ -118,7 +118,7 @@ impl Endpoints {
         result
     }
 
-    /// Clears each address in `view` for which there can be no endpoint.
+    /// Clears each address in `view` that is not a valid endpoint address.
     pub(super) fn without_invalid_addresses(&self, mut view: wire::GroupView) -> wire::GroupView {
         for member in &mut view.members {
             for address in [&mut member.address, &mut member.external_address] {
@@ -130,7 +130,7 @@ impl Endpoints {
         view
     }
 
-    /// Returns whether an endpoint was missing. Does not connect.
+    /// Creates an endpoint, without connecting, for each address that lacks one. Returns whether any was added.
     fn add_missing(&self, state: &mut State) -> Result<bool, BadAddress> {
         let before = state.endpoints.len();
         for address in state.namenodes.addresses() {

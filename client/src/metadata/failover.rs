@@ -1,6 +1,6 @@
-//! Finds a new leader while a call is late or waits for its next try.
+//! Finds a new leader while a call is slow or is waiting to be retried.
 //!
-//! A frozen or partitioned leader does not close its connections, and a slow one must not be abandoned. So a late call
+//! A frozen or partitioned leader does not close its connections, and a slow one must not be abandoned. So a slow call
 //! keeps running while the known namenodes are polled with `Members`. All waiting calls share these polls.
 
 use std::pin::{Pin, pin};
@@ -15,9 +15,9 @@ use tonic::{Code, Status};
 use super::retry::Attempt;
 use super::{Endpoint, Metadata, timed_out, within_deadline};
 
-/// How long a first try may take before the namenodes are polled.
+/// How long a first attempt may take before the namenodes are polled for a new leader.
 pub(super) const LATE_AFTER: Duration = Duration::from_millis(300);
-/// How often a waiting call polls.
+/// How often a waiting call polls the namenodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum time between two polls of one address, however many calls wait.
 const POLL_GAP: Duration = Duration::from_millis(80);
@@ -63,7 +63,8 @@ impl Metadata {
         }
     }
 
-    /// Requests the view of `endpoint` in the background, unless a request is running or was sent just now.
+    /// Requests the group view of `endpoint` in the background, unless a request is in flight or was sent very
+    /// recently.
     pub(super) fn poll(&self, endpoint: Arc<Endpoint>) {
         let now = Instant::now();
         let mut next_poll = endpoint.next_poll.lock();
@@ -79,7 +80,8 @@ impl Metadata {
         }));
     }
 
-    /// Requests the view of `endpoint` and records it. Returns `None` if the namenode is not one of ours.
+    /// Requests the group view of `endpoint` and records it. Returns `None` if the namenode belongs to another cluster
+    /// or group.
     pub(super) async fn request_view(
         &self,
         endpoint: &Endpoint,

@@ -1,4 +1,4 @@
-//! Keeps the lease of this client while it is writing.
+//! Renews this client's lease while it has files open for writing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use tokio::task::JoinHandle;
 use super::calls::call;
 use super::{Metadata, Timeouts};
 
-/// Whatever the namenode says, renewals leave time for other things.
+/// The minimum renewal interval, so that a tiny lease period from the namenode cannot cause a busy loop.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// How many writes are open, and the task that renews for all of them.
+/// The number of open writes, and the task that renews the lease for all of them.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     state: Mutex<State>,
@@ -26,20 +26,20 @@ struct State {
     renewal: Option<JoinHandle<()>>,
 }
 
-/// A write that is open: while it is held the lease is renewed.
+/// A guard for one open write. The lease is renewed as long as any guard exists.
 #[derive(Debug)]
 pub(crate) struct Lease {
     metadata: Arc<Metadata>,
 }
 
 impl Lease {
-    /// Counts one more open write; must be called within a runtime, which then also renews.
+    /// Registers an open write, and starts the renewal task if necessary. Must be called within a tokio runtime.
     pub(crate) fn hold(metadata: &Arc<Metadata>) -> Self {
         let mut state = metadata.leases.state.lock();
         state.writes += 1;
-        // The runtime that renewed so far may have ended.
+        // The runtime that ran the previous renewal task may have shut down.
         if state.renewal.as_ref().is_none_or(JoinHandle::is_finished) {
-            // In a box, as it would be copied several times on its way, for each file that is written.
+            // Boxed, because spawning would otherwise copy this large future several times for each written file.
             let renew = Box::pin(renew(Arc::clone(metadata)));
             state.renewal = Some(spawn_detached("lease renewal", renew));
         }
@@ -71,7 +71,7 @@ async fn renew(metadata: Arc<Metadata>) {
         let trace = metadata.new_trace();
         let renewed = call!(metadata.renew_lease("renew lease", timeouts, &trace, request)).await;
         if let Err(error) = renewed {
-            // The writes themselves learn of it from the namenode if the lease is lost.
+            // If the lease is lost, each write gets that error from its next namenode call.
             tracing::warn!(%error, "the lease could not be renewed");
         }
     }

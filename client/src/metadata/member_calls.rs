@@ -20,11 +20,11 @@ use crate::error::{ClientError, NamenodeFailure};
 
 /// How long to wait for the leader's view once another member has responded.
 const LEADER_WAIT: Duration = Duration::from_secs(1);
-/// The pause after no namenode responded.
+/// The pause before retrying when no namenode responded.
 const SURVEY_PAUSE: Duration = Duration::from_millis(200);
 
 impl Metadata {
-    /// The leader's view, or the newest view of any member if no leader responds.
+    /// Returns the leader's view of the group, or the newest view of any member if no leader responds.
     pub(crate) async fn members(&self, within: Duration) -> Result<wire::GroupView, ClientError> {
         let (started, mut causes) = (Instant::now(), BTreeMap::new());
         loop {
@@ -86,7 +86,8 @@ impl Metadata {
         }
     }
 
-    /// The view of one namenode. A release without groups is described as a lone namenode.
+    /// Returns one namenode's view of the group. A namenode whose release does not support groups is described as a
+    /// lone namenode.
     async fn view_of(
         &self,
         endpoint: &Arc<Endpoint>,
@@ -118,13 +119,14 @@ impl Metadata {
     pub(crate) async fn handover(&self, to: &str) -> Result<wire::HandoverResponse, ClientError> {
         let trace = self.new_trace();
         let mut retry = Retry::for_change(self, "handover", self.timeouts());
-        // The leader that received the first try with an unknown outcome.
+        // The leader that received the first attempt whose outcome is unknown.
         let mut former: Option<String> = None;
         loop {
             let attempt = self.next_attempt(&mut retry, &trace).await?;
             let leader =
                 self.endpoints.read(|known| Some(leader_of(known.view()?)?.address.clone()));
-            // If the leadership has moved since that try, name the new leader, so that it does not move again.
+            // If the leadership has moved since that attempt, name the new leader as the target, so that it does not
+            // move again.
             let moved = leader.clone().filter(|new| former.as_ref().is_some_and(|old| old != new));
             let to = moved.filter(|_| to.is_empty()).unwrap_or_else(|| to.to_owned());
             let request = self.addressed(wire::HandoverRequest { to }, &attempt, &trace);
@@ -156,7 +158,8 @@ impl Metadata {
                 Err(error) => break error,
             }
         };
-        // The request has no id. After a lost try, "unknown address" may mean that this try removed the member.
+        // The request has no id. After a lost response, "unknown address" may mean that the earlier attempt removed the
+        // member.
         let is_unknown = matches!(error.refusal(), Some(FsError::InvalidArgument { .. }));
         let member = member_at(&before, address).filter(|_| is_unknown && retry.is_open());
         let Some(member) = member else { return Err(error) };
@@ -173,7 +176,8 @@ impl Metadata {
         })
     }
 
-    /// The view in a new greeting of the leader, which a quorum confirms. It is empty for a lone namenode.
+    /// Returns the group view from a new handshake with the leader, which a quorum confirms. The view is empty for a
+    /// lone namenode.
     async fn confirmed_view(&self, trace: &TraceId) -> Result<wire::GroupView, ClientError> {
         let retry = Retry::new(self, "remove member", self.timeouts());
         Ok(self.greet_leader(retry, trace).await?.1.group.unwrap_or_default())

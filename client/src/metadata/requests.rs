@@ -1,4 +1,4 @@
-//! Numbers the changing requests of this client, so that none is ever applied twice.
+//! Assigns ids to this client's modifying requests, so that the namenode's retry cache applies each at most once.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,7 +9,7 @@ use doldam_proto::wire;
 use doldam_runtime::random::Random;
 use parking_lot::{Mutex, MutexGuard};
 
-/// Hands out request ids, and knows which are still waited for.
+/// Issues request ids, and tracks which requests still await a response.
 pub(super) struct RequestIds {
     random: Arc<dyn Random>,
     state: Mutex<State>,
@@ -18,7 +18,7 @@ pub(super) struct RequestIds {
 #[derive(Debug)]
 struct State {
     client: ClientId,
-    /// The process that drew `client`.
+    /// The id of the process that generated `client`.
     process: u32,
     next: u64,
     waiting: BTreeSet<u64>,
@@ -31,12 +31,12 @@ impl RequestIds {
         Self { random, state: Mutex::new(state) }
     }
 
-    /// Who sends these requests.
+    /// Returns the client id that these requests carry.
     pub(super) fn client(&self) -> ClientId {
         self.state().client
     }
 
-    /// A new request, which counts as waited for until the guard is dropped.
+    /// Issues a new request id. The request counts as pending until the guard is dropped.
     pub(super) fn begin(&self) -> RequestGuard<'_> {
         let mut state = self.state();
         let sequence = state.next;
@@ -46,8 +46,8 @@ impl RequestIds {
         RequestGuard { ids: self, client: state.client, sequence, answered_below }
     }
 
-    /// A client that was copied by `fork` takes a new id. With the old one, the namenode would take its requests for
-    /// retries of another process's requests, and return their stored outcomes.
+    /// Locks the state, first generating a new client id if the process has forked. With the parent's id, the namenode
+    /// would mistake this process's requests for retries, and return the parent's stored outcomes.
     fn state(&self) -> MutexGuard<'_, State> {
         let (mut state, process) = (self.state.lock(), std::process::id());
         if state.process != process {
@@ -64,7 +64,7 @@ impl fmt::Debug for RequestIds {
     }
 }
 
-/// A request under way. When it is dropped nobody waits for the outcome any more.
+/// A pending request. Dropping the guard allows the namenode to discard the request's stored outcome.
 #[derive(Debug)]
 pub(super) struct RequestGuard<'a> {
     ids: &'a RequestIds,
@@ -74,8 +74,8 @@ pub(super) struct RequestGuard<'a> {
 }
 
 impl RequestGuard<'_> {
-    /// The id to send, the same with every try.
-    // An `Option` because every request message has the field as one.
+    /// Returns the request id, which is the same for every attempt.
+    // This is an `Option` to match the field type in the request messages.
     #[expect(clippy::unnecessary_wraps, reason = "the shape of the field it fills")]
     pub(super) fn id(&self) -> Option<wire::RequestId> {
         Some(wire::RequestId {

@@ -1,4 +1,4 @@
-//! When a call is made again, and where; and when no longer.
+//! The retry policy for namenode calls: when to retry, at which namenode, and when to stop.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,12 +15,12 @@ use crate::error::{ClientError, NamenodeFailure};
 
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The longest pause while a group is known, or a namenode has redirected the call.
+/// The maximum retry pause when the namenodes are known to form a group, or one has redirected the call.
 const GROUP_PAUSE_MAX: Duration = Duration::from_millis(150);
-/// The redirects that are followed without a pause, beyond one try for each address.
+/// The number of redirects that are followed without a pause, in addition to one attempt per address.
 const EXTRA_REDIRECTS: usize = 2;
 
-/// One try of a call.
+/// One attempt of a namenode call.
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) endpoint: Arc<Endpoint>,
@@ -29,27 +29,27 @@ pub(super) struct Attempt {
     pub(super) poll_after: Option<Duration>,
 }
 
-/// When the next try starts.
+/// When the next attempt starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Pace {
-    /// Immediately, unless every address has had its turn since the last pause.
+    /// Immediately, unless every address has been tried since the last pause.
     Rotate,
-    /// Immediately, unless the redirects go in a circle.
+    /// Immediately, unless the redirects form a loop.
     Follow,
     /// After a pause.
     Wait,
 }
 
-/// What a failed try means.
+/// The classification of a failed attempt.
 #[derive(Debug)]
 enum Verdict {
-    /// The answer; trying again would give the same.
+    /// A permanent error. A retry would fail in the same way.
     Final(ClientError),
-    /// Ask the namenode named instead.
+    /// Retry at the namenode `leader`.
     Redirect { leader: String, refusal: FsError },
-    /// The namenode is well and cannot right now.
+    /// The namenode is reachable but temporarily cannot serve the request.
     Later(FsError),
-    /// It was not reached, or it is unknown what became of the call.
+    /// The namenode was not reached, or the outcome of the call is unknown.
     Lost { failure: Failure, cause: String },
 }
 
@@ -83,7 +83,8 @@ fn judge(address: &str, status: &Status) -> Verdict {
     }
 }
 
-/// The innermost cause, which is the one that helps: "connection refused" rather than "transport error".
+/// Returns the innermost cause of `status`, which is the most useful: "connection refused" rather than "transport
+/// error".
 pub(crate) fn cause_of(status: &Status) -> String {
     let mut cause = std::error::Error::source(status);
     let mut innermost = None;
@@ -94,25 +95,25 @@ pub(crate) fn cause_of(status: &Status) -> String {
     innermost.unwrap_or_else(|| status.message().to_owned())
 }
 
-/// How a try ends after which there may be another.
+/// The ways in which a retryable attempt can fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Failure {
-    /// With a refusal.
+    /// The namenode refused the request.
     Refused,
-    /// With the end of the namenode, which had accepted the request.
+    /// The namenode accepted the request, but stopped serving before it could report the outcome.
     Unanswered,
-    /// Without a connection, or with its end.
+    /// The connection could not be opened, or was lost.
     Lost,
-    /// With the time it had.
+    /// The attempt timed out.
     Silent,
 }
 
-/// What the tries at one namenode came to.
+/// The failed attempts at one namenode.
 #[derive(Debug)]
 struct Tried {
     address: String,
-    /// The last cause of each kind, in the order in which they came. None hides another: often there was just no time
-    /// left for a last try, and behind a refusal one before it may be what left the outcome open.
+    /// The most recent cause of each kind of failure, in order of occurrence. All kinds are kept, because the last
+    /// attempt often fails only for lack of time, and an attempt before a refusal may have left the outcome unknown.
     causes: Vec<(Failure, String)>,
 }
 
@@ -123,7 +124,7 @@ impl From<Tried> for NamenodeFailure {
     }
 }
 
-/// The tries of one call.
+/// The retry state of one namenode call.
 pub(super) struct Retry<'a> {
     metadata: &'a Metadata,
     operation: &'static str,
@@ -134,17 +135,18 @@ pub(super) struct Retry<'a> {
     tries: usize,
     tries_since_pause: usize,
     pace: Pace,
-    /// The endpoint of the last failed try.
+    /// The endpoint of the last failed attempt.
     last: Option<Arc<Endpoint>>,
     was_redirected: bool,
-    /// The error of a namenode that was skipped because it is not ours.
+    /// The error of a namenode that was skipped because it belongs to another cluster or group.
     foreign: Option<ClientError>,
     tried: Vec<Tried>,
-    /// The last answer, if the last try had one.
+    /// The refusal of the last attempt, if that attempt got a response.
     refusal: Option<FsError>,
-    /// Whether something is to be changed.
+    /// Whether the call modifies state on the namenode.
     is_change: bool,
-    /// A try may have changed it, and no answer since says whether it did.
+    /// Whether the outcome is unknown: an attempt may have applied the change, and no later response says whether it
+    /// did.
     is_open: bool,
 }
 
@@ -170,7 +172,7 @@ impl<'a> Retry<'a> {
         }
     }
 
-    /// The same for a call that changes something: a try without an answer may have done so.
+    /// Creates the retry state of a modifying call, where an attempt without a response may still have been applied.
     pub(super) fn for_change(
         metadata: &'a Metadata,
         operation: &'static str,
@@ -179,10 +181,11 @@ impl<'a> Retry<'a> {
         Self { is_change: true, ..Self::new(metadata, operation, timeouts) }
     }
 
-    /// Whom to ask next and how long to wait for the answer; pauses when everybody was asked once more.
+    /// Returns the namenode and timeout for the next attempt. Pauses first if all namenodes have been tried since the
+    /// last pause.
     ///
     /// # Errors
-    /// If the time is up: what the tries came to.
+    /// Fails with the outcome of the earlier attempts once the total timeout has expired.
     pub(super) async fn next(&mut self) -> Result<Attempt, ClientError> {
         if let Some(last) = self.last.take() {
             // Boxed to keep the future of every call small.
@@ -193,7 +196,8 @@ impl<'a> Retry<'a> {
             return Err(self.give_up());
         }
         let route = self.metadata.endpoints.route();
-        // A namenode that does not even refuse must leave time for the others. In a group, polls find the leader.
+        // Divide the timeout, so that an unresponsive namenode leaves time for the others. In a group, polling finds
+        // the leader instead.
         let untried =
             if route.is_group { 1 } else { route.addresses.saturating_sub(self.tries).max(1) };
         let within = (left / untried as u32).min(self.metadata.config.attempt_timeout);
@@ -230,15 +234,15 @@ impl<'a> Retry<'a> {
         Ok(())
     }
 
-    /// Whether a try may have made the change without a response that says so.
+    /// Returns whether the outcome is unknown, because an attempt without a response may have applied the change.
     pub(super) fn is_open(&self) -> bool {
         self.is_open
     }
 
-    /// Takes note of a failed try.
+    /// Records a failed attempt.
     ///
     /// # Errors
-    /// If trying again is useless.
+    /// Fails if the error is permanent, so that a retry is useless.
     pub(super) fn failed(
         &mut self,
         endpoint: &Arc<Endpoint>,
@@ -247,17 +251,18 @@ impl<'a> Retry<'a> {
         let verdict = judge(&endpoint.address, status);
         match &verdict {
             Verdict::Lost { .. } => self.is_open = self.is_change,
-            // Callers act on this answer. What asks for a block shows nothing to readers, whether it was done or not.
+            // Callers act on this refusal, so treat it as definite. An allocation is invisible to readers even if it
+            // was applied.
             Verdict::Later(FsError::NoDatanodes { .. }) => self.is_open = false,
             Verdict::Later(_) | Verdict::Redirect { .. } | Verdict::Final(_) => {}
         }
         self.handle(endpoint, verdict)
     }
 
-    /// Takes note of a try that ended with the greeting: the request itself was not sent.
+    /// Records an attempt that failed in the `Hello` handshake, before the request itself was sent.
     ///
     /// # Errors
-    /// If trying again is useless.
+    /// Fails if the error is permanent, so that a retry is useless.
     pub(super) fn greeting_failed(
         &mut self,
         endpoint: &Arc<Endpoint>,
@@ -271,7 +276,7 @@ impl<'a> Retry<'a> {
                 self.foreign = Some(error);
                 Ok(())
             }
-            // That this one is not ours, or not any more, says nothing of a request that was sent before.
+            // A refused handshake says nothing about a request that was sent earlier, so its outcome stays unknown.
             Verdict::Final(error) if self.is_open => {
                 self.note(&endpoint.address, Failure::Refused, error.to_string());
                 Err(self.give_up())
@@ -280,7 +285,7 @@ impl<'a> Retry<'a> {
         }
     }
 
-    /// Whether other addresses remain after a refused greeting. A learned address may lead to any server.
+    /// Returns whether to try other addresses after a refused handshake. A learned address may belong to any server.
     fn may_skip(&self, endpoint: &Endpoint, error: &ClientError) -> bool {
         let is_foreign = matches!(error.refusal(), Some(FsError::WrongCluster { .. }));
         self.metadata.endpoints.read(|known| {
@@ -318,7 +323,7 @@ impl<'a> Retry<'a> {
         Ok(())
     }
 
-    /// There was no answer: what became of the call is open, whatever was said before.
+    /// Records an attempt without a response. The outcome is then unknown, so any earlier refusal is discarded.
     fn lose(&mut self, endpoint: &Endpoint, failure: Failure, cause: String) {
         let address = &endpoint.address;
         tracing::debug!(namenode = %address, operation = self.operation, %cause, "lost");
@@ -343,13 +348,14 @@ impl<'a> Retry<'a> {
         }
     }
 
-    /// A refusal means that nothing was done, so it is none while that is open.
+    /// Returns the final error of the call. A refusal implies that nothing was changed, so it is reported as
+    /// `Unreachable` instead while the outcome is unknown.
     fn give_up(&mut self) -> ClientError {
         let (leaderless, is_group) = self
             .metadata
             .endpoints
             .read(|known| (known.leaderless().map(str::to_owned), known.view().is_some()));
-        // The last try often ends at a dead member or with the timeout, which must not hide the lack of a quorum.
+        // The last attempt often hits a dead member or the timeout, which must not hide the lack of a quorum.
         if let Some(address) = leaderless
             && matches!(self.refusal, None | Some(FsError::NotLeader { .. }))
         {
@@ -357,7 +363,7 @@ impl<'a> Retry<'a> {
             self.note(&address, Failure::Refused, refusal.to_string());
             self.refusal = Some(refusal);
         }
-        // A redirect to a leader that does not respond explains less than the list of all tries.
+        // A redirect to an unresponsive leader is less informative than the list of all attempts.
         self.refusal.take_if(
             |refusal| matches!(refusal, FsError::NotLeader { leader } if !leader.is_empty()),
         );
@@ -384,7 +390,7 @@ mod tests {
         Metadata::new(vec!["a:1".to_owned()], ClientConfig::default(), Seams::system()).unwrap()
     }
 
-    /// What a call comes to whose tries end so until the time is up.
+    /// Returns the final error of a call whose attempts fail with `tries` before it times out.
     fn end(mut retry: Retry<'_>, tries: &[Status]) -> ClientError {
         let metadata = retry.metadata;
         // Clears a report of a missing quorum from an earlier call.
@@ -411,10 +417,10 @@ mod tests {
             let follower = FsError::NotLeader { leader: String::new() };
             let open = end(change(), &[lost.clone(), refuse(&busy), refuse(&follower)]);
             assert!(matches!(open, ClientError::Unreachable { .. }), "{open:?}");
-            // Nothing is open where nothing was to be changed, ...
+            // The outcome of a read-only call is never unknown.
             let read = Retry::new(&metadata, "stat", timeouts);
             assert_eq!(end(read, &[lost.clone(), refuse(&busy)]).refusal(), Some(&busy));
-            // ... nor after an answer.
+            // A `NoDatanodes` response settles the outcome of the lost attempt.
             let nobody = FsError::NoDatanodes { path: "/a".into(), refusals: Vec::new() };
             let settled = end(change(), &[lost, refuse(&nobody), refuse(&busy)]);
             assert_eq!(settled.refusal(), Some(&busy));

@@ -20,14 +20,15 @@ use crate::error::ClientError;
 const RENEWAL_WAIT: Duration = Duration::from_secs(1);
 
 impl Metadata {
-    /// Keeps the tokens of a response. Those of an open cluster are empty.
+    /// Caches the block tokens of a response. An unsecured cluster sends empty tokens.
     pub(super) fn learn_tokens<'a>(&self, tokens: impl IntoIterator<Item = &'a Bytes>) {
         for token in tokens.into_iter().filter(|token| !token.is_empty()) {
             self.tokens.lock().learn(token, self.seams.clock.now());
         }
     }
 
-    /// The token for a request to a datanode, renewed if necessary. It is empty if this client has none.
+    /// Returns the block token for a request to a datanode, renewing it if necessary. The token is empty if this client
+    /// has none.
     pub(crate) async fn block_token(&self, wanted: Use) -> Result<Bytes, ClientError> {
         if self.bearer.is_none() && !self.is_acting {
             return Ok(Bytes::new());
@@ -36,7 +37,7 @@ impl Metadata {
         match found {
             Found::None => Ok(Bytes::new()),
             Found::Fresh(token) => Ok(token),
-            // Reads continue while no leader responds.
+            // Fall back to the old, still valid token, so that reads continue while no leader responds.
             Found::Aging(token) => {
                 let renewed = timeout(RENEWAL_WAIT, Box::pin(self.renew(token.clone()))).await;
                 renewed.unwrap_or(Ok(token))

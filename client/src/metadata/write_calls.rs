@@ -1,4 +1,4 @@
-//! The calls of a write that goes on: recovery of a block, flush, append.
+//! The namenode calls that continue a write: pipeline recovery, flush, append and concat.
 
 use doldam_proto::block::{AllocatedBlock, BlockBytes, BlockCommit, LocatedBlock};
 use doldam_proto::digest::FileDigest;
@@ -13,28 +13,29 @@ use super::calls::{bad_answer, change, status};
 use crate::engine::write_pipeline::{Flush, OpenTail, Recovery, ResumeAt};
 use crate::error::ClientError;
 
-/// A block that was given a new generation and pipeline.
+/// A block that received a new generation stamp and pipeline.
 #[derive(Debug)]
 pub(crate) struct Recovered {
     pub(crate) block: AllocatedBlock,
-    /// Bytes that the holders have.
+    /// The number of bytes that the datanodes in `holders` have.
     pub(crate) length: u64,
     pub(crate) holders: Vec<NodeId>,
 }
 
-/// A file that is written on.
+/// The result of opening a file for append or truncate.
 #[derive(Debug)]
 pub(crate) struct Appended {
     pub(crate) inode: InodeId,
     pub(crate) block_bytes: BlockBytes,
     pub(crate) durability: Durability,
-    /// Before the write.
+    /// The file's status before this write.
     pub(crate) status: FileStatus,
-    /// The write goes on here.
+    /// The file offset at which the write continues.
     pub(crate) length: u64,
-    /// Bytes behind that are to be written again first: a snapshot keeps the block they are in.
+    /// The number of bytes after `length` that must first be rewritten into a new block, because a snapshot still needs
+    /// their current block.
     pub(crate) again: u64,
-    /// The block it goes on inside of, and how that is.
+    /// The partial last block that the write continues: its new pipeline, and its current replicas.
     pub(crate) tail: Option<(OpenTail, LocatedBlock)>,
 }
 
@@ -84,7 +85,8 @@ impl Metadata {
         Ok(Recovered { block, length: answer.length, holders })
     }
 
-    /// Also says, if that is asked, whether other datanodes could take the open block as well.
+    /// Makes the flushed bytes visible. With `ask_for_nodes`, returns whether more datanodes are available for the open
+    /// block.
     pub(crate) async fn flush(
         &self,
         inode: InodeId,
@@ -111,7 +113,7 @@ impl Metadata {
         Ok(answer.more_nodes)
     }
 
-    /// Ends a write by joining files.
+    /// Completes a write by appending its blocks to `target` and deleting `sources`.
     pub(crate) async fn concat(
         &self,
         inode: InodeId,
@@ -133,7 +135,7 @@ impl Metadata {
         Ok((status(answer.status)?, answer.under_replicated_blocks))
     }
 
-    /// Opens a file to be written on; with `truncate_to` behind so many bytes of it.
+    /// Opens a file for append. With `truncate_to`, the write continues from that length instead of the end.
     pub(crate) async fn append(
         &self,
         path: &FsPath,
@@ -179,7 +181,7 @@ impl Metadata {
     }
 }
 
-/// A file as it was when it was opened, which its path is from, too.
+/// Describes a file by the path, inode, length and digest that it had when it was opened.
 fn as_opened(status: &FileStatus) -> wire::ConcatFile {
     wire::ConcatFile {
         path: status.path.clone(),
@@ -215,7 +217,7 @@ fn check_tail(
     Ok((OpenTail { block, resume: ResumeAt { length: tail.length, holders } }, before))
 }
 
-/// The holders are the first of the pipeline, and there are some if there is anything to hold.
+/// Checks that `holders` are the first datanodes of the pipeline, and that the list is empty exactly if `length` is 0.
 fn check_holders(
     block: &AllocatedBlock,
     length: u64,

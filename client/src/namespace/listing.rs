@@ -18,24 +18,24 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::error::ClientError;
 use crate::metadata::{Metadata, Page};
 
-/// Some entries of a directory, in byte order of their names; each entry's `path` is its name only.
+/// One page of a directory listing, in byte order of the names. Each entry's `path` contains only its name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListPage {
-    /// The entries.
+    /// The entries of this page.
     pub entries: Vec<FileStatus>,
-    /// Whether there are others behind the last of them.
+    /// Whether more entries follow this page.
     pub more: bool,
 }
 
-/// The entries of a directory in byte order of their names; each entry's `path` is its name only.
+/// A stream of the entries of a directory, in byte order of their names. Each entry's `path` contains only its name.
 ///
-/// Pages are fetched as the stream is read, the next one while the current one is consumed; memory is bounded by
-/// two pages. The listing is not one moment's picture: entries that come or go while it is read may or may
-/// not be in it, all others are, once.
+/// Pages are fetched on demand, and the next page is prefetched, so at most two pages are in memory. The listing is not
+/// a snapshot: entries that are created or deleted meanwhile may or may not appear. All other entries appear exactly
+/// once.
 pub struct ListStream(BoxStream<'static, Result<FileStatus, ClientError>>);
 
 impl ListStream {
-    /// The entries of the directory at `path`.
+    /// Lists the directory at `path`.
     pub(crate) fn new(metadata: Arc<Metadata>, path: FsPath) -> Self {
         let trace = metadata.new_trace();
         let lister = Arc::new(Lister { metadata, path, trace });
@@ -43,7 +43,7 @@ impl ListStream {
         Self(pages.map_ok(|entries| stream::iter(entries).map(Ok)).try_flatten().boxed())
     }
 
-    /// No entries, but the reason.
+    /// Returns a stream that yields only `error`.
     pub(crate) fn failed(error: ClientError) -> Self {
         Self(stream::iter([Err(error)]).boxed())
     }
@@ -61,10 +61,10 @@ impl Lister {
     }
 }
 
-/// The page to come.
+/// The state of the next page of a listing.
 enum Next {
     First(Arc<Lister>),
-    /// On its way already, and of this directory.
+    /// The page is being prefetched. It must come from the directory with this inode.
     Fetching(Arc<Lister>, InodeId, AbortOnDropHandle<Result<Page, ClientError>>),
     None,
 }

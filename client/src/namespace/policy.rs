@@ -1,30 +1,33 @@
-//! Quotas of directories, and what files below them are created with.
+//! Directory policies: quotas, and default settings for new files.
 
 use crate::client::{Client, parse};
 use crate::error::ClientError;
 
-/// What to change of a directory's [`DirectoryPolicy`](crate::DirectoryPolicy): `None` leaves it as it is, 0 takes it
-/// away.
+/// A change to a directory's [`DirectoryPolicy`](crate::DirectoryPolicy). For each field, `None` keeps the current
+/// value and 0 clears it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PolicyChange {
-    /// Most files, directories and unfinished writes below it.
+    /// The name quota: the maximum number of files, directories and unfinished writes under the directory.
     pub names_quota: Option<u64>,
-    /// Most bytes below it, all wanted replicas counted.
+    /// The space quota: the maximum number of bytes under the directory, counting each file times its replication
+    /// factor.
     pub space_quota: Option<u64>,
-    /// Replicas of a new file whose creator does not choose.
+    /// The default replication factor of new files.
     pub replication: Option<u32>,
-    /// Block size of a new file whose creator does not choose.
+    /// The default block size of new files.
     pub block_bytes: Option<u64>,
 }
 
 impl Client {
-    /// Sets quotas and defaults of the directory at `path`, for all that is below it. A quota may be less than what is
-    /// used: then nothing more fits until there is less.
+    /// Sets the quotas and file defaults of the directory at `path`, which apply to its whole subtree.
     ///
-    /// If the future is dropped half-way, it is open whether this was done; doing it again does no harm.
+    /// A quota may be set below the current usage. Operations that would increase the usage then fail until it drops
+    /// below the quota.
+    ///
+    /// The call is idempotent: repeat it if the future was dropped.
     ///
     /// # Errors
-    /// If nothing or a file is there, or a value is out of range.
+    /// Fails if the path does not exist or is a file, or if a value is out of range.
     pub async fn set_policy(
         &self,
         path: impl AsRef<str>,

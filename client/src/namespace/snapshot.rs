@@ -4,13 +4,14 @@ use crate::client::{Client, parse};
 use crate::error::ClientError;
 
 impl Client {
-    /// Makes a snapshot of the directory at `path`: at once, whatever is below it. Nothing is copied.
+    /// Creates a snapshot of the directory at `path`. No data is copied, so this is instant regardless of the
+    /// directory's size.
     ///
-    /// If the future is dropped half-way, it is open whether it was made. If it was, doing it again fails, as the name
-    /// is taken.
+    /// If the future is dropped, the snapshot may or may not have been created. If it was, repeating the call fails
+    /// because the name is taken.
     ///
     /// # Errors
-    /// If nothing or a file is there, or it has a snapshot `name` already.
+    /// Fails if the path does not exist, is a file, or already has a snapshot called `name`.
     pub async fn create_snapshot(
         &self,
         path: impl AsRef<str>,
@@ -19,12 +20,13 @@ impl Client {
         self.metadata().create_snapshot(&parse(path.as_ref())?, name).await
     }
 
-    /// Deletes a snapshot of the directory at `path`. What only it had is freed in the background.
+    /// Deletes a snapshot of the directory at `path`. Data that only this snapshot referenced is freed in the
+    /// background.
     ///
-    /// If the future is dropped half-way, it is open whether this was done. If it was, doing it again fails.
+    /// If the future is dropped, the snapshot may or may not have been deleted. If it was, repeating the call fails.
     ///
     /// # Errors
-    /// If there is no such snapshot.
+    /// Fails if the snapshot does not exist.
     pub async fn delete_snapshot(
         &self,
         path: impl AsRef<str>,

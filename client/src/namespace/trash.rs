@@ -1,4 +1,4 @@
-//! The trash: what was deleted and can be had back for a while.
+//! The trash, which keeps deleted files for some time so that they can be restored.
 
 use std::fmt;
 use std::pin::Pin;
@@ -16,31 +16,34 @@ use crate::client::{Client, parse};
 use crate::error::ClientError;
 use crate::metadata::{Metadata, bad_answer};
 
-/// Something in the trash.
+/// A file or directory in the trash.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeletedFile {
-    /// Where it was.
+    /// The path before the deletion.
     pub original: FsPath,
-    /// Where it is. To have it back, [rename](Client::rename) it.
+    /// The current path in the trash. To restore the entry, [rename](Client::rename) it.
     pub path: FsPath,
-    /// When it was deleted, in milliseconds since the Unix epoch.
+    /// The time of the deletion, in milliseconds since the Unix epoch.
     pub deleted_ms: u64,
-    /// What it is.
+    /// The status of the deleted file or directory.
     pub status: FileStatus,
 }
 
-/// What this client's user has in the trash, in the order of the paths there: the oldest first, as far as the
-/// namenode's wall clock did not jump. Fetched page by page while it is read.
+/// A stream of the entries in the current user's trash, fetched page by page. They are ordered by trash path, which is
+/// oldest first unless the namenode's wall clock jumped.
 pub struct TrashStream(BoxStream<'static, Result<DeletedFile, ClientError>>);
 
 impl Client {
-    /// Moves a file or directory to the trash of this client's user, with `recursive` everything below it, in one step.
-    /// Returns where it is there. It is deleted for good when the namenode has kept it for long enough.
+    /// Atomically moves a file or directory to the trash of this client's user, and returns its path there. A non-empty
+    /// directory requires `recursive`.
     ///
-    /// If the future is dropped half-way, it is open whether this was done: [`list_trash`](Self::list_trash) tells.
+    /// The namenode deletes the entry permanently when the trash retention period has passed.
+    ///
+    /// If the future is dropped, the entry may or may not have been moved. Check with [`list_trash`](Self::list_trash).
     ///
     /// # Errors
-    /// As [`delete`](Self::delete); also if it is in the trash already, or its path would be too long there.
+    /// Fails in the same cases as [`delete`](Self::delete). Also fails if the path is already in the trash, or its path
+    /// in the trash would be too long.
     pub async fn trash(
         &self,
         path: impl AsRef<str>,
@@ -50,7 +53,7 @@ impl Client {
         parse(&moved)
     }
 
-    /// What this client's user has in the trash; errors arrive as items.
+    /// Streams the entries in the trash of this client's user. Errors are returned as items.
     pub fn list_trash(&self) -> TrashStream {
         let metadata = Arc::clone(&self.inner().metadata);
         let pages = stream::try_unfold(Some((metadata, String::new())), next_page);

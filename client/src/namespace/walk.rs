@@ -1,4 +1,4 @@
-//! Everything below a directory as a stream.
+//! Recursive directory listings as a stream.
 
 use std::fmt;
 use std::pin::Pin;
@@ -13,21 +13,23 @@ use crate::error::ClientError;
 use crate::metadata::Metadata;
 use crate::namespace::listing::ListStream;
 
-/// All files and directories below a directory, each with its whole path: see [`Client::walk`](crate::Client::walk).
+/// A stream of all files and directories under a directory, each with its full path. See
+/// [`Client::walk`](crate::Client::walk).
 ///
-/// A directory comes before what is in it, names in byte order. As with a [`ListStream`], what comes or goes meanwhile
-/// may or may not be seen. Memory is bounded by two pages for each level. After an error in one directory the walk goes
-/// on with what follows it. Dropping a future that waits for the next item loses nothing.
+/// A directory comes before its contents, and names are in byte order. As with a [`ListStream`], entries that are
+/// created or deleted meanwhile may or may not appear. At most two pages per directory level are in memory. After an
+/// error in one directory, the walk continues with the entry that follows that directory. Waiting for the next item is
+/// cancel-safe.
 pub struct WalkStream {
     metadata: Arc<Metadata>,
     open: Vec<(FsPath, ListStream)>,
-    /// Returned last, and entered when more is asked for.
+    /// The directory that was returned last. It is entered when the next item is requested.
     next: Option<FsPath>,
     refusal: Option<ClientError>,
 }
 
 impl WalkStream {
-    /// What is below the directory at `path`, or why that is none.
+    /// Walks the directory at `path`. If `path` is an error, the stream yields only that error.
     pub(crate) fn new(metadata: Arc<Metadata>, path: Result<FsPath, ClientError>) -> Self {
         let (next, refusal) = match path {
             Ok(path) => (Some(path), None),
@@ -36,12 +38,12 @@ impl WalkStream {
         Self { metadata, open: Vec::new(), next, refusal }
     }
 
-    /// Leaves out what is below the directory that was returned last. Does nothing after a file.
+    /// Skips the contents of the directory that was returned last. Has no effect if the last entry was a file.
     pub fn skip_directory(&mut self) {
         self.next = None;
     }
 
-    /// How far below the start the entry that was returned last is: 1 for what is in the directory itself.
+    /// Returns the depth of the entry that was returned last: 1 for a direct child of the starting directory.
     pub fn depth(&self) -> usize {
         self.open.len()
     }

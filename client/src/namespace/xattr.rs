@@ -1,4 +1,4 @@
-//! Extended attributes: what users note about files and directories.
+//! Extended attributes: user-defined names and values on files and directories.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,15 @@ use doldam_proto::wire;
 use crate::client::{Client, parse};
 use crate::error::ClientError;
 
-/// Whether a set attribute may be new, or may be there.
+/// Whether setting an extended attribute may create it, replace it, or both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum XattrMode {
-    /// Both.
+    /// Creates the attribute or replaces its value.
     #[default]
     Any,
-    /// Refused if it is there.
+    /// Fails if the attribute already exists.
     Create,
-    /// Refused if it is not.
+    /// Fails if the attribute does not exist.
     Replace,
 }
 
@@ -32,15 +32,17 @@ impl From<XattrMode> for wire::XattrMode {
 }
 
 impl Client {
-    /// Notes `value` under `name` at a file or directory. It stays there when that is renamed, and goes with it.
+    /// Sets the extended attribute `name` of a file or directory. Attributes survive a rename and are deleted with the
+    /// file.
     ///
-    /// Names start with `user.` and have at most 255 bytes, values have at most 64 KiB, and there are at most 32.
+    /// Names must start with `user.` and are limited to 255 bytes. Values are limited to 64 KiB, and each file or
+    /// directory to 32 attributes.
     ///
-    /// If the future is dropped half-way, it is open whether this was done; with [`XattrMode::Any`] doing it again does
-    /// no harm.
+    /// If the future is dropped, the attribute may or may not have been set. With [`XattrMode::Any`], the call is
+    /// idempotent.
     ///
     /// # Errors
-    /// If nothing is at the path, a limit is passed, or `mode` says so.
+    /// Fails if the path does not exist, a limit is exceeded, or the condition of `mode` is not met.
     pub async fn set_xattr(
         &self,
         path: impl AsRef<str>,
@@ -52,20 +54,20 @@ impl Client {
         self.metadata().set_xattr(&path, name, value.into(), mode.into()).await
     }
 
-    /// Removes the attribute `name`.
+    /// Removes the extended attribute `name`.
     ///
-    /// If the future is dropped half-way, it is open whether this was done. If it was, doing it again fails.
+    /// If the future is dropped, the attribute may or may not have been removed. If it was, repeating the call fails.
     ///
     /// # Errors
-    /// If nothing is at the path, or it has no such attribute.
+    /// Fails if the path or the attribute does not exist.
     pub async fn remove_xattr(&self, path: impl AsRef<str>, name: &str) -> Result<(), ClientError> {
         self.metadata().remove_xattr(&parse(path.as_ref())?, name).await
     }
 
-    /// The value of the attribute `name`, if it is there. Cancel-safe.
+    /// Returns the value of the extended attribute `name`, or `None` if it is not set. Cancel-safe.
     ///
     /// # Errors
-    /// If nothing is at the path.
+    /// Fails if the path does not exist.
     pub async fn xattr(
         &self,
         path: impl AsRef<str>,
@@ -75,10 +77,10 @@ impl Client {
         Ok(self.metadata().xattrs(&path, name).await?.remove(name))
     }
 
-    /// All attributes of a file or directory. Cancel-safe.
+    /// Returns all extended attributes of a file or directory. Cancel-safe.
     ///
     /// # Errors
-    /// If nothing is at the path.
+    /// Fails if the path does not exist.
     pub async fn xattrs(
         &self,
         path: impl AsRef<str>,

@@ -1,5 +1,5 @@
-//! Reads a range of one block, from whichever replica proves its bytes, and goes on elsewhere from the exact byte
-//! where one failed or is late.
+//! Reads a range of one block from any replica whose data passes verification. If a replica fails or is slow, the read
+//! continues on another from the exact same byte.
 
 mod race;
 
@@ -18,33 +18,33 @@ use crate::error::ClientError;
 use crate::read::buffer_pool::BufferPool;
 use crate::read::open_file::OpenFile;
 
-/// Before the locations are asked for again: a datanode that is being restarted may be back by then.
+/// The pause before the block's locations are fetched again, which gives a restarting datanode time to return.
 const RELOCATE_PAUSE: Duration = Duration::from_secs(1);
 
-/// A range of a block being read.
+/// Reads a range of one block, failing over between its replicas.
 #[derive(Debug)]
 pub(crate) struct BlockReader {
     file: Arc<OpenFile>,
     block: Arc<LocatedBlock>,
     plan: ReadPlan,
     stream: Option<VerifiedStream>,
-    /// Of the stream before.
+    /// The group hashes of the last stream that finished.
     values: GroupValues,
     failed_over: bool,
-    /// In the block.
+    /// The offset in the block of the next byte to read.
     position: u64,
     end: u64,
 }
 
 impl BlockReader {
-    /// Reads `range` (bytes of the block, not beyond it) of the block at `index`.
+    /// Starts reading `range` of the block at `index`. The range is relative to the block and must lie within it.
     pub(crate) async fn open(
         file: &Arc<OpenFile>,
         index: u32,
         range: Range<u64>,
     ) -> Result<Self, ClientError> {
         let block = file.block(index).await?;
-        let plan = ReadPlan::new(block.replicas.clone()); // Sorted when the first one is turned to.
+        let plan = ReadPlan::new(block.replicas.clone()); // Sorted when the first read starts.
         let block = Arc::new(block);
         file.note_block();
         let file = Arc::clone(file);
@@ -53,25 +53,25 @@ impl BlockReader {
         Ok(Self { file, block, plan, stream, values, failed_over, position, end })
     }
 
-    /// The next byte to be read, in the block.
+    /// Returns the offset in the block of the next byte to read.
     pub(crate) fn position(&self) -> u64 {
         self.position
     }
 
-    /// Reads on up to `end`, once all of the range before is read.
+    /// Extends the range to `end`. Call this only after the previous range has been read completely.
     pub(crate) fn extend(&mut self, end: u64) {
         self.end = end;
     }
 
-    /// The block's value in the file's tree.
+    /// Returns the block's hash in the file's hash tree.
     pub(crate) fn chaining_value(&self) -> ChainingValue {
         self.block.chaining_value
     }
 
-    /// The next bytes, verified, as many as came at once; `None` at the end of the range. See
-    /// [`VerifiedStream::next`] for `buffer`.
+    /// Returns the next verified piece of data, or `None` at the end of the range. See [`VerifiedStream::next`] for how
+    /// `buffer` is reused.
     ///
-    /// Cancel-safe: nothing is lost but a connection.
+    /// Cancel-safe: dropping the future closes a connection but loses no data.
     pub(crate) async fn next(
         &mut self,
         buffer: &mut BytesMut,
@@ -86,7 +86,7 @@ impl BlockReader {
         Ok(None)
     }
 
-    /// [`next`](Self::next) in one of the `buffer_pool`.
+    /// Like [`next`](Self::next), but takes the buffer from `buffer_pool`.
     pub(crate) async fn next_in(
         &mut self,
         buffer_pool: &mut BufferPool,
@@ -97,14 +97,14 @@ impl BlockReader {
         next
     }
 
-    /// The values of the groups that begin in `start..position`, which was read last.
+    /// Returns the hashes of the groups that begin in `start..position`, which must be the range that was just read.
     pub(crate) fn group_values(&self, start: u64) -> &[ChainingValue] {
         let values = self.stream.as_ref().map_or(&self.values, VerifiedStream::values);
         let group = |offset: u64| offset.div_ceil(GROUP_BYTES) as usize;
         values.of(group(start)..group(self.position))
     }
 
-    /// Cuts off what was read only to verify the rest.
+    /// Advances the position, and trims the bytes outside the requested range that were read only for verification.
     fn accept(&mut self, start: u64, mut bytes: Bytes) -> Bytes {
         self.file.note_verified(bytes.len() as u64);
         bytes.advance((self.position - start) as usize);
@@ -113,7 +113,8 @@ impl BlockReader {
         bytes
     }
 
-    /// Makes sure that there is a replica being read; false if the locations had to be asked for again.
+    /// Selects a replica to read if there is none. Returns false if the block's locations had to be fetched again
+    /// instead.
     async fn turn_to_replica(&mut self) -> Result<bool, ClientError> {
         if self.plan.current().is_some() {
             return Ok(true);

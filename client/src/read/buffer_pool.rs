@@ -4,22 +4,23 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 
-/// Most buffers that are kept: more than a consumer holds that writes one piece while the next ones come.
+/// The maximum number of pooled buffers. It exceeds the number held by a consumer that writes one piece while the next
+/// ones arrive.
 const ROOMS_MAX: usize = 6;
 
-/// Buffers whose pieces were handed out. One whose piece was dropped since is used again: else its memory is
-/// given back to the system and fetched anew, page by page.
+/// Buffers whose contents were returned to the caller. A buffer is reused once the caller has dropped its bytes, which
+/// avoids freeing the memory and faulting it in again page by page.
 #[derive(Debug, Default)]
 pub(crate) struct BufferPool(VecDeque<BytesMut>);
 
 impl BufferPool {
-    /// A buffer that nobody uses, or a new one.
+    /// Returns a buffer that is no longer in use, or a new one.
     pub(crate) fn take(&mut self) -> BytesMut {
         let free = self.0.iter_mut().position(|room| room.try_reclaim(1));
         free.and_then(|index| self.0.remove(index)).unwrap_or_default()
     }
 
-    /// Keeps a buffer of which a piece may have been split off.
+    /// Returns a buffer to the pool. Bytes that were split off from it may still be in use.
     pub(crate) fn put_back(&mut self, room: BytesMut) {
         if self.0.len() == ROOMS_MAX {
             self.0.pop_front();
@@ -34,7 +35,7 @@ mod tests {
 
     use super::*;
 
-    /// Reads a piece, as a stream does.
+    /// Simulates how a stream reads one piece into a pooled buffer.
     fn read(buffer_pool: &mut BufferPool) -> Bytes {
         let mut room = buffer_pool.take();
         room.clear();

@@ -1,4 +1,4 @@
-//! A range of a file as a stream of its bytes.
+//! Streams a byte range of a file.
 
 use std::fmt;
 use std::ops::Range;
@@ -16,14 +16,15 @@ use crate::read::block_reader::BlockReader;
 use crate::read::buffer_pool::BufferPool;
 use crate::read::open_file::OpenFile;
 
-/// The bytes of a range, verified, as they arrive: see [`FileReader::stream`](crate::FileReader::stream).
+/// A stream of the verified bytes of a file range, in pieces as they arrive. See
+/// [`FileReader::stream`](crate::FileReader::stream).
 ///
-/// Holds no more than the piece that is handed out and what the connection holds. An error is the last item. Dropping
-/// a future that waits for the next item loses nothing.
+/// It buffers only the current piece and the data in the connection. An error ends the stream. Waiting for the next
+/// item is cancel-safe.
 pub struct ByteStream(BoxStream<'static, Result<Bytes, ClientError>>);
 
 impl ByteStream {
-    /// Reads `range`, which does not go beyond the end of the file.
+    /// Streams `range`, which must not extend beyond the end of the file.
     pub(crate) fn new(file: Arc<OpenFile>, range: Range<u64>) -> Self {
         let parts = segments(range, file.status.block_bytes);
         let start = (file, parts, None::<BlockReader>, BufferPool::default());

@@ -1,4 +1,4 @@
-//! `get_file`: fetches a file of the cluster into a local one.
+//! `get_file`: downloads a file from the cluster to a local file.
 
 mod part_file;
 mod write_behind;
@@ -37,21 +37,22 @@ use crate::write::source::LocalFile;
 use part_file::{PartFile, preserve};
 use write_behind::WriteBehind;
 
-/// How a file is fetched.
+/// Options for downloading a file.
 #[derive(Clone)]
 pub struct GetOptions {
     /// Blocks fetched at the same time, 1 to 64. Each is verified by its own task. Default: one per processor, at least
     /// 2 and at most 4.
     pub parallel: usize,
-    /// Replace the local file if it exists. Default no.
+    /// Whether to replace an existing local file. Default false.
     pub overwrite: bool,
-    /// Put the local file on stable storage before it is given its name. Default no, as with `cp`.
+    /// Whether to sync the local file to stable storage before it is renamed to the target. Default false, as with
+    /// `cp`.
     pub sync: bool,
-    /// Give the local file the permissions and the time of the last change that it has in the cluster. Default no.
+    /// Whether to copy the permissions and modification time to the local file. Default false.
     pub preserve: bool,
-    /// Whether it may leave a part beside the target and go on with one. Default no.
+    /// Whether the download may leave a partial file next to the target, and resume from one. Default `Never`.
     pub resume: Resume,
-    /// Told of every byte that was verified and written.
+    /// Called with the number of bytes that were newly verified and written.
     pub progress: Option<Progress>,
 }
 
@@ -81,20 +82,20 @@ impl fmt::Debug for GetOptions {
     }
 }
 
-/// What was fetched.
+/// The result of a download.
 #[derive(Debug, Clone)]
 pub struct ReadReport {
-    /// The file as it was when it was opened.
+    /// The status of the source file when it was opened.
     pub status: FileStatus,
-    /// What was verified, and what went wrong on the way.
+    /// Statistics on verified bytes, failovers and corrupt replicas.
     pub verification: Verification,
-    /// Bytes that were there already, and were compared with the namenode's values instead of fetched.
+    /// The number of bytes that were not downloaded, because the local data already matched the namenode's hashes.
     pub kept_bytes: u64,
 }
 
-/// Fetches a file; the bytes go to one beside the target, which gets the target's name at the end.
+/// Downloads a file to a temporary file next to the target, and renames it to the target at the end.
 ///
-/// If the future is dropped half-way, that file is removed, or kept to be gone on with, and the target is as it was.
+/// If the future is dropped, the target is unchanged, and the temporary file is either removed or kept for resuming.
 pub(crate) async fn get_file(
     inner: &Arc<Inner>,
     source: FsPath,
@@ -124,7 +125,7 @@ pub(crate) async fn get_file(
     if options.preserve {
         part.protect(&file.status)?;
     }
-    // Its owner keeps read and write access for now, so that a later transfer can resume it.
+    // The owner keeps read and write access during the download, so that a later transfer can resume the partial file.
     part.inherit(replaced.as_ref(), 0o600)?;
     let kept =
         if resume == Resume::Now { kept_blocks(&file, &part).await? } else { BTreeMap::new() };
@@ -140,7 +141,7 @@ pub(crate) async fn get_file(
     Ok(ReadReport { verification: file.verification(), ..fetched })
 }
 
-/// What there is to report if `kept_bytes` are there already, which counts as progress.
+/// Builds the report for a download that reuses `kept_bytes` of local data, and reports those bytes as progress.
 fn report(file: &OpenFile, options: &GetOptions, kept_bytes: u64) -> ReadReport {
     if let Some(progress) = options.progress.as_ref().filter(|_| kept_bytes > 0) {
         progress(kept_bytes);
@@ -148,7 +149,7 @@ fn report(file: &OpenFile, options: &GetOptions, kept_bytes: u64) -> ReadReport 
     ReadReport { status: file.status.clone(), verification: file.verification(), kept_bytes }
 }
 
-/// The blocks that an earlier transfer left, as far as they are those of the file.
+/// Returns the digests of the blocks in the partial file that match the source and can be reused.
 async fn kept_blocks(
     file: &Arc<OpenFile>,
     part: &PartFile,
@@ -164,7 +165,7 @@ async fn kept_blocks(
     Ok(kept)
 }
 
-/// Fetches all blocks but those that are `kept`; returns the digests of all.
+/// Downloads all blocks except those in `kept`, and returns the digests of all blocks.
 async fn fetch_blocks(
     file: &Arc<OpenFile>,
     part: &Arc<PartFile>,
@@ -196,7 +197,7 @@ async fn fetch_blocks(
         match worker.unwrap_or(Err(ClientError::Stopped { operation: "get" })) {
             Ok(blocks) => values.extend(blocks),
             Err(error) => {
-                // When this returns nobody writes any more.
+                // Stop all workers and pending writes, so that the file is not written after this function returns.
                 workers.iter().for_each(AbortOnDropHandle::abort);
                 while workers.next().await.is_some() {}
                 writes.close();
@@ -208,7 +209,7 @@ async fn fetch_blocks(
     Ok(values)
 }
 
-/// Where the file really goes: links are followed, and only a regular file is ever replaced.
+/// Returns the real path of the target, following symbolic links. Only a regular file may be replaced.
 fn resolve_target(target: &Path, overwrite: bool) -> Result<PathBuf, ClientError> {
     let failed =
         |source| ClientError::Local { action: "write to", path: target.to_owned(), source };
@@ -225,7 +226,8 @@ fn resolve_target(target: &Path, overwrite: bool) -> Result<PathBuf, ClientError
     }
 }
 
-/// Checks that the blocks, each of which was verified, are all of this file: their values lead to its digest.
+/// Checks that the individually verified blocks belong to the same version of the file: their hashes must combine to
+/// its digest.
 fn check_digest(file: &OpenFile, values: &BTreeMap<u32, BlockDigest>) -> Result<(), ClientError> {
     let mut blocks = values.values();
     let first = blocks.next();
@@ -239,18 +241,18 @@ fn check_digest(file: &OpenFile, values: &BTreeMap<u32, BlockDigest>) -> Result<
     }
 }
 
-/// What the workers of one transfer share.
+/// The state shared by the workers of one download.
 struct Fetch {
     file: Arc<OpenFile>,
     part: Arc<PartFile>,
-    /// Blocks that are there.
+    /// The indexes of the blocks that the partial file already has.
     kept: BTreeSet<u32>,
     next: AtomicU32,
     progress: Option<Progress>,
 }
 
 impl Fetch {
-    /// Takes one block after the other until none is left.
+    /// Runs one worker, which downloads the next unclaimed block until none is left.
     async fn run(
         self: Arc<Self>,
         mut writer: WriteBehind,
@@ -297,7 +299,7 @@ impl Fetch {
         }
         writer.drain().await?;
         if let Some((&chaining_value, rest)) = groups.split_first() {
-            // The tree of a file of one block is the tree of its groups.
+            // The digest of a single-block file is computed directly from the hashes of its groups.
             root_value = file_digest(Some(&BlockDigest { chaining_value, root_value }), rest);
         }
         Ok(BlockDigest { chaining_value: reader.chaining_value(), root_value })

@@ -1,4 +1,4 @@
-//! A file that is open for reading: where its blocks are, and what reading it has shown so far.
+//! The shared state of a file that is open for reading: its block locations and read statistics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,24 +18,25 @@ use crate::error::ClientError;
 use crate::metadata::{Located, bad_answer};
 use crate::read::reader::{BadReplica, Verification};
 
-/// Blocks asked for at once.
+/// The number of block locations that are fetched in one namenode call.
 const PAGE_BLOCKS: u32 = 256;
-/// Blocks whose locations are kept; beyond these the first ones are forgotten.
+/// The maximum number of cached block locations. The cache is cleared when it would exceed this.
 const KEPT_BLOCKS_MAX: usize = 4 * PAGE_BLOCKS as usize;
 
-/// Shared by everything that reads one open file.
+/// The state shared by all readers of one open file.
 #[derive(Debug)]
 pub(crate) struct OpenFile {
     pub(crate) inner: Arc<Inner>,
     pub(crate) status: FileStatus,
-    /// As told with `status`: as long as this number stands, the file has only grown.
+    /// The file's truncation count when it was opened. While the count is unchanged, the file has only been appended
+    /// to.
     cuts: u32,
     pub(crate) trace: TraceId,
     path: FsPath,
     blocks: Mutex<BTreeMap<u32, LocatedBlock>>,
-    /// A block is known only as it is now, longer than it was when the file was opened.
+    /// Whether some block was located after an append, so that its length and hash cover more bytes than at open time.
     grown: AtomicBool,
-    /// Held while a page is fetched, so that nobody fetches the same.
+    /// Held while block locations are fetched, so that concurrent readers do not fetch the same page.
     fetching: tokio::sync::Mutex<()>,
     seen: Mutex<Verification>,
 }
@@ -64,23 +65,23 @@ impl OpenFile {
         Ok(Arc::new(file))
     }
 
-    /// The path it was opened by.
+    /// Returns the path with which the file was opened.
     pub(crate) fn path(&self) -> &FsPath {
         &self.path
     }
 
-    /// Number of blocks.
+    /// Returns the number of blocks.
     pub(crate) fn block_count(&self) -> u32 {
         self.status.length.div_ceil(self.status.block_bytes.max(1)) as u32
     }
 
-    /// Bytes of the block at `index`.
+    /// Returns the length of the block at `index`, as of when the file was opened.
     pub(crate) fn block_length(&self, index: u32) -> u64 {
         let start = u64::from(index) * self.status.block_bytes;
         self.status.length.saturating_sub(start).min(self.status.block_bytes)
     }
 
-    /// Where a block is, as far as is known.
+    /// Returns the locations of the block at `index`, from the cache if possible.
     pub(crate) async fn block(&self, index: u32) -> Result<LocatedBlock, ClientError> {
         if let Some(block) = self.blocks.lock().get(&index) {
             return Ok(block.clone());
@@ -92,7 +93,7 @@ impl OpenFile {
         self.fetch(index, PAGE_BLOCKS).await
     }
 
-    /// Where a block is now.
+    /// Fetches the current locations of the block at `index` from the namenode.
     pub(crate) async fn relocate(&self, index: u32) -> Result<LocatedBlock, ClientError> {
         self.fetch(index, 1).await
     }
@@ -104,8 +105,8 @@ impl OpenFile {
         let located =
             metadata.locate(&self.path, offset, max_blocks, expected, &self.trace).await?;
         let Located { status, blocks, cuts } = located;
-        // It may have grown meanwhile; what it had when it was opened is there, and is read. What stands behind a cut
-        // is not what it had there, however long it is.
+        // An append is harmless, because the bytes from open time are still there. After a truncation they may differ,
+        // even if the file has grown back to its old length.
         let is_another = status.inode != self.status.inode || cuts != self.cuts;
         if is_another || status.length < self.status.length {
             return Err(FsError::FileChanged { path: self.path.to_string() }.into());
@@ -115,7 +116,7 @@ impl OpenFile {
         found.ok_or_else(|| bad_answer(format!("{}: no block {index}", self.path)))
     }
 
-    /// Whether the blocks may be known with other values than the file had when it was opened.
+    /// Returns whether an append may have changed some block hashes since the file was opened.
     pub(crate) fn has_grown(&self) -> bool {
         self.grown.load(Ordering::Relaxed)
     }
@@ -129,7 +130,7 @@ impl OpenFile {
             let due =
                 (u64::from(block.index) * self.status.block_bytes, self.block_length(block.index));
             if due.1 == 0 {
-                continue; // Behind the end as it was.
+                continue; // This block was appended after the file was opened.
             }
             if block.offset != due.0 || block.length < due.1 {
                 return Err(bad_answer(format!(
@@ -137,7 +138,7 @@ impl OpenFile {
                     self.path, block.index, block.length, block.offset, due.1, due.0
                 )));
             }
-            // What is known of its content stays what it was, whatever it grew to.
+            // Keep the length and hash that were cached first, even if the block has grown since.
             if let Some(known) = blocks.get(&block.index)
                 && known.id == block.id
             {
@@ -151,19 +152,19 @@ impl OpenFile {
         Ok(())
     }
 
-    /// The replicas of a block, the best first.
+    /// Returns the replicas of a block, best first.
     pub(crate) fn ordered(&self, block: &LocatedBlock) -> Vec<NodeAddress> {
         let mut replicas = block.replicas.clone();
         self.order(&mut replicas);
         replicas
     }
 
-    /// Sorts replicas, the best first.
+    /// Sorts replicas, best first.
     pub(crate) fn order(&self, replicas: &mut [NodeAddress]) {
         self.inner.choice.order(replicas, |node| self.inner.metadata.nearness(node));
     }
 
-    /// What has been verified so far.
+    /// Returns the read statistics so far.
     pub(crate) fn verification(&self) -> Verification {
         self.seen.lock().clone()
     }
@@ -180,19 +181,19 @@ impl OpenFile {
         self.seen.lock().failovers += 1;
     }
 
-    /// A second replica was asked for what another one owed.
+    /// Counts a hedged read.
     pub(crate) fn note_hedge(&self) {
         self.seen.lock().hedges += 1;
     }
 
-    /// It was the first to deliver.
+    /// Counts a hedged read in which the second replica delivered first.
     pub(crate) fn note_hedge_won(&self) {
         let mut seen = self.seen.lock();
         seen.hedges_won += 1;
         seen.failovers += 1;
     }
 
-    /// Takes note of a replica that failed, and reports it to the namenode if its data is at fault.
+    /// Records a replica's failure, and reports the replica to the namenode if it is corrupt or missing.
     pub(crate) async fn note_failure(
         &self,
         block: &LocatedBlock,
@@ -214,7 +215,7 @@ impl OpenFile {
         let reported =
             metadata.report_bad_replica(block.id, block.generation, node.id, cause, &self.trace);
         if let Err(error) = reported.await {
-            // The read goes on; the datanode's own scrubber finds the replica in time.
+            // The read continues. The datanode's scrubber will find the corrupt replica eventually.
             tracing::warn!(block = %block.id, %node, %error, "a bad replica could not be reported");
         }
     }

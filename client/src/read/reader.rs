@@ -1,4 +1,4 @@
-//! Reading a file: streaming, ranges, and what was verified.
+//! `FileReader`: sequential and positioned reads of a file, and their verification statistics.
 
 use std::fmt;
 use std::io;
@@ -25,54 +25,56 @@ use crate::read::buffer_pool::BufferPool;
 use crate::read::byte_stream::ByteStream;
 use crate::read::open_file::OpenFile;
 
-/// Ranges at most this far apart are fetched together: whole groups are sent in any case.
+/// Ranges at most this far apart are fetched together, because datanodes send whole groups anyway.
 const JOIN_GAP_BYTES: u64 = GROUP_BYTES;
-/// Ranges are fetched together up to this many bytes.
+/// The maximum size of a merged range.
 const JOINED_BYTES_MAX: u64 = 8 << 20;
 
-/// A replica that was found bad and reported to the namenode.
+/// A corrupt or missing replica that a reader found and reported to the namenode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BadReplica {
-    /// The block.
+    /// The id of the block.
     pub block: BlockId,
-    /// Who holds the replica.
+    /// The datanode that holds the replica.
     pub node: NodeAddress,
-    /// What was wrong with it.
+    /// A description of the problem.
     pub what: String,
 }
 
-/// What a reader has verified so far. Every byte it handed out is among `bytes_verified`.
+/// A reader's verification and failover statistics. Every byte that the reader returned is counted in `bytes_verified`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Verification {
-    /// Bytes checked against the namenode's values.
+    /// The number of bytes verified against the namenode's block hashes.
     pub bytes_verified: u64,
-    /// Blocks read from, each time it was turned to.
+    /// The number of block reads. A block is counted each time it is opened.
     pub blocks: u64,
-    /// How often the read went on from another replica.
+    /// How many times the read switched to another replica.
     pub failovers: u64,
-    /// How often a second replica was asked because the first one was late, and ...
+    /// The number of hedged reads: requests to a second replica because the first was slow.
     pub hedges: u64,
-    /// ... how often that one was faster. Each of these is a failover, too.
+    /// The number of hedged reads in which the second replica was faster. Each also counts as a failover.
     pub hedges_won: u64,
-    /// Replicas that were found bad, and reported.
+    /// The corrupt or missing replicas that were found and reported.
     pub bad_replicas: Vec<BadReplica>,
 }
 
-/// A file open for reading.
+/// A file open for reading. Every byte that it returns is verified.
 ///
-/// It has a position, as a local file has: [`AsyncRead`], [`AsyncBufRead`] (for `lines()`), [`AsyncSeek`] and
-/// [`read_chunk`](Self::read_chunk) go on from there, and read ahead by what the connection holds, after a seek by
-/// little. [`read_at`](Self::read_at), [`read_ranges`](Self::read_ranges) and [`stream`](Self::stream) go beside it,
-/// as many at once as wanted.
+/// Like a local file, it has a current position, which [`AsyncRead`], [`AsyncBufRead`] (for `lines()`), [`AsyncSeek`]
+/// and [`read_chunk`](Self::read_chunk) use. They read ahead as much as the connection buffers, but only a little after
+/// a seek. [`read_at`](Self::read_at), [`read_ranges`](Self::read_ranges) and [`stream`](Self::stream) do not use the
+/// position, and any number of them may run concurrently.
 ///
-/// Reading sees the file as it was when it was opened; if it is replaced meanwhile, reading fails with
-/// [`FsError::FileChanged`](crate::FsError::FileChanged) where the old blocks are gone, and never mixes the two.
+/// The reader sees the file as it was when it was opened. If the file is replaced meanwhile, a read fails with
+/// [`FsError::FileChanged`](crate::FsError::FileChanged) when it reaches a deleted block, and never mixes old and new
+/// data.
 pub struct FileReader {
     file: Arc<OpenFile>,
-    /// Verified bytes at `position`.
+    /// Buffered, verified bytes that start at `position`.
     chunk: Bytes,
     position: u64,
-    // Only ever locked through `get_mut`: the lock makes the reader `Sync`, so that `read_at` may be shared.
+    // Accessed only through `get_mut`. The mutex exists to make the reader `Sync`, so that tasks can share it for
+    // `read_at`.
     state: Mutex<State>,
 }
 
@@ -81,7 +83,7 @@ type NextChunk = Result<Option<Bytes>, ClientError>;
 enum State {
     Idle(Box<Stream>),
     Busy(BoxFuture<'static, (Box<Stream>, NextChunk)>),
-    /// Between the two.
+    /// A placeholder during the transition between `Idle` and `Busy`.
     Turning,
 }
 
@@ -91,30 +93,32 @@ impl FileReader {
         Self { file, chunk: Bytes::new(), position: 0, state }
     }
 
-    /// The file as it was when it was opened.
+    /// Returns the status that the file had when it was opened.
     pub fn status(&self) -> &FileStatus {
         &self.file.status
     }
 
-    /// What has been verified so far.
+    /// Returns this reader's verification and failover statistics so far.
     pub fn verification(&self) -> Verification {
         self.file.verification()
     }
 
-    /// The bytes from `offset`, at most `length`; fewer only at the end of the file. The position of the stream
-    /// stays where it is, and several calls may run at once. Cancel-safe.
+    /// Reads `length` bytes at `offset`, or fewer only at the end of the file. The current position does not change,
+    /// and several calls may run concurrently. Cancel-safe.
     ///
     /// # Errors
-    /// If no replica of a block can be read, or the file was replaced.
+    /// Fails if no replica of a block can be read, or the file was replaced.
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, ClientError> {
         self.read_range(offset..offset.saturating_add(length as u64)).await
     }
 
-    /// The bytes of each range, in the order asked for; cut at the end of the file. Close ranges are fetched
-    /// together, and some at the same time. Cancel-safe.
+    /// Reads several ranges and returns their bytes in the same order. Ranges are clipped to the end of the file.
+    /// Cancel-safe.
+    ///
+    /// Nearby ranges are merged into one request, and several requests run concurrently.
     ///
     /// # Errors
-    /// If any of them cannot be read.
+    /// Fails if any range cannot be read.
     pub async fn read_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, ClientError> {
         let ranges: Vec<Range<u64>> = ranges.iter().map(|range| self.clip(range.clone())).collect();
         let joined = join(&ranges, JOIN_GAP_BYTES, JOINED_BYTES_MAX);
@@ -136,8 +140,8 @@ impl FileReader {
         Ok(found)
     }
 
-    /// The bytes of `range` (`..` for all) as a stream of pieces as they arrive; cut at the end of the file. It borrows
-    /// nothing, so it can be handed to whoever sends the bytes on.
+    /// Streams the bytes of `range` (`..` for the whole file) in pieces as they arrive. The range is clipped to the end
+    /// of the file. The stream does not borrow the reader, so it can be moved to another task.
     pub fn stream(&self, range: impl RangeBounds<u64>) -> ByteStream {
         let start = match range.start_bound() {
             Bound::Included(&first) => first,
@@ -152,11 +156,11 @@ impl FileReader {
         ByteStream::new(Arc::clone(&self.file), self.clip(start..end))
     }
 
-    /// The next bytes from the position on as they arrived, without a copy; `None` at the end of the file. Drop them
-    /// before the next call and their memory is used again. Cancel-safe.
+    /// Returns the next piece of data at the current position without copying it, or `None` at the end of the file. If
+    /// the piece is dropped before the next call, its memory is reused. Cancel-safe.
     ///
     /// # Errors
-    /// If no replica of the block can be read, or the file was replaced. Another call tries again.
+    /// Fails if no replica of the block can be read, or the file was replaced. Calling it again retries the read.
     pub async fn read_chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
         if self.chunk.is_empty() {
             let next = std::future::poll_fn(|context| self.poll_chunk(context)).await?;
@@ -167,10 +171,10 @@ impl FileReader {
         Ok((!chunk.is_empty()).then_some(chunk))
     }
 
-    /// Makes sure that there are bytes at the position, unless the file ends there.
+    /// Fills `chunk` with bytes at the current position, unless that is the end of the file.
     fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<Result<(), ClientError>> {
         if self.chunk.is_empty() {
-            // Lets go of the last chunk's memory before the next one is read.
+            // Release the previous chunk's memory, so that the next read can reuse it.
             self.chunk = Bytes::new();
             self.chunk = ready!(self.poll_chunk(context))?.unwrap_or_default();
         }
@@ -223,7 +227,7 @@ impl FileReader {
         }
     }
 
-    /// Moves the stream; what was read ahead is kept if the way leads forward into it.
+    /// Sets the position. Buffered data is kept if the new position is a forward seek within it.
     fn move_to(&mut self, position: u64) {
         let ahead = position.checked_sub(self.position);
         if let Some(ahead) = ahead.filter(|ahead| *ahead <= self.chunk.len() as u64) {
@@ -274,7 +278,7 @@ impl AsyncBufRead for FileReader {
 }
 
 impl AsyncSeek for FileReader {
-    /// To anywhere from 0 on, also beyond the end, where reading finds the end.
+    /// Seeks to any non-negative offset. Reading beyond the end of the file returns end of file.
     fn start_seek(mut self: Pin<&mut Self>, position: io::SeekFrom) -> io::Result<()> {
         let target = match position {
             io::SeekFrom::Start(offset) => Some(offset),
@@ -335,17 +339,17 @@ impl Stream {
         Ok(None)
     }
 
-    /// Where the first request to a block ends.
+    /// Returns the end offset of the first request to block `index`, which starts at `start`.
     fn request_end(&mut self, index: u32, start: u64) -> u64 {
         if matches!(&self.block, Some((at, _)) if *at == index) {
-            return 0; // It is under way.
+            return 0; // Unused: the block is already being read.
         }
         let length = self.file.block_length(index);
         round_up(start + self.ahead.take(length - start), length)
     }
 }
 
-/// A request ends with a group, so that none is asked for twice.
+/// Rounds `end` up to a group boundary, at most `length`, so that no group is requested twice.
 fn round_up(end: u64, length: u64) -> u64 {
     end.next_multiple_of(GROUP_BYTES).min(length)
 }

@@ -1,5 +1,5 @@
-//! What this client has seen of the datanodes, for all of its readers: which replica to turn to, when one is late,
-//! and whether another may be asked beside it.
+//! Replica selection shared by all readers of a client. It uses observed datanode performance to order replicas, to
+//! decide when one is late, and to limit hedged reads.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,26 +14,25 @@ use crate::config::ClientConfig;
 use crate::engine::hedge::{HedgeLimits, Hedging, Piece};
 use crate::engine::latency::Latencies;
 
-/// The engines behind one lock: it is held for as long as it takes to note a figure.
+/// The latency tracker and the hedging policy behind one lock, which is held only briefly.
 pub(crate) struct ReplicaChoice {
     clock: Arc<dyn Clock>,
     seen: Mutex<(Latencies, Hedging)>,
 }
 
 impl ReplicaChoice {
-    /// Nothing is known yet.
     pub(crate) fn new(config: &ClientConfig, clock: Arc<dyn Clock>) -> Self {
         let limits = HedgeLimits { min: config.hedge_delay_min, max: config.hedge_delay_max };
         let hedging = Hedging::new(config.hedged_reads.then_some(limits));
         Self { clock, seen: Mutex::new((Latencies::default(), hedging)) }
     }
 
-    /// Monotonic time.
+    /// Returns the monotonic time.
     pub(crate) fn now(&self) -> Uptime {
         self.clock.now()
     }
 
-    /// Sorts replicas, the best first.
+    /// Sorts replicas, best first.
     pub(crate) fn order(
         &self,
         replicas: &mut [NodeAddress],
@@ -42,17 +41,18 @@ impl ReplicaChoice {
         self.seen.lock().0.order(replicas, nearness, self.now());
     }
 
-    /// After how long a replica that owes such a piece is late, if ever.
+    /// Returns how long to wait for this kind of piece before a hedged read, or `None` if hedged reads are disabled.
     pub(crate) fn late_after(&self, piece: Piece) -> Option<Duration> {
         self.seen.lock().1.delay(piece)
     }
 
-    /// Whether one more hedge may be made; it counts as made.
+    /// Spends the budget for one hedged read. Returns false if none is left.
     pub(crate) fn take_hedge(&self) -> bool {
         self.seen.lock().1.take()
     }
 
-    /// A node answered a request, if `answered_after` says so, and delivered `bytes` within `took` of being asked.
+    /// Records that `node` delivered `bytes` within `took`. `answered_after` is the time to the first byte, if this was
+    /// a new request.
     pub(crate) fn delivered(
         &self,
         node: NodeId,
@@ -71,27 +71,27 @@ impl ReplicaChoice {
         }
     }
 
-    /// A reader waited for so long until such a piece came from anywhere.
+    /// Records how long a reader waited until any replica delivered a piece.
     pub(crate) fn waited(&self, piece: Piece, waited: Duration) {
         self.seen.lock().1.delivered(piece, waited);
     }
 
-    /// A node failed or was late.
+    /// Records that a datanode failed or was late.
     pub(crate) fn failed(&self, node: NodeId) {
         self.seen.lock().0.failed(node, self.now());
     }
 
-    /// A node did not answer a writer that asked whether it is alive.
+    /// Records that a datanode did not respond to a writer's probe.
     pub(crate) fn stuck(&self, node: NodeId) {
         self.seen.lock().0.stuck(node, self.now());
     }
 
-    /// Nodes that are not to get new blocks for now.
+    /// Returns the datanodes that are temporarily excluded from new blocks.
     pub(crate) fn shunned(&self) -> Vec<NodeId> {
         self.seen.lock().0.shunned(self.now())
     }
 
-    /// Whether a node failed or was late a short time ago.
+    /// Returns whether a datanode recently failed or was late.
     pub(crate) fn is_held(&self, node: NodeId) -> bool {
         self.seen.lock().0.is_held(node, self.now())
     }

@@ -1,4 +1,4 @@
-//! What a secured cluster reports about its users and servers. Times are in milliseconds since the Unix epoch.
+//! The reports of a secured cluster on its users and servers. Times are in milliseconds since the Unix epoch.
 
 use doldam_proto::security::short_id;
 use doldam_proto::wire;
@@ -42,9 +42,9 @@ pub struct User {
 pub struct Key {
     /// The key's public name.
     pub id: String,
-    /// When it was created.
+    /// When the key was created.
     pub created_ms: u64,
-    /// When it expires, if it does.
+    /// When the key expires, if it does.
     pub expires_ms: Option<u64>,
 }
 
@@ -54,7 +54,7 @@ pub struct Key {
 pub struct SecurityStatus {
     /// Whether the cluster refuses plain connections; false in permissive mode.
     pub required: bool,
-    /// The leader's clock.
+    /// The current time on the leader's clock.
     pub time_ms: u64,
     /// The number of trusted CAs. It is more than 1 during a rotation.
     pub trusted_cas: usize,
@@ -80,17 +80,17 @@ pub struct SecurityStatus {
 pub struct Server {
     /// `namenode`, `datanode` or `gateway`.
     pub role: String,
-    /// The address that it reported last.
+    /// The address that the server reported last.
     pub address: String,
     /// The id of a datanode.
     pub node_id: Option<u32>,
-    /// The public name of its key.
+    /// The public name of the server's key.
     pub key_id: String,
-    /// When its certificate expires; absent until it has confirmed the certificate.
+    /// When the server's certificate expires; absent until the server has confirmed the certificate.
     pub expires_ms: Option<u64>,
-    /// Whether it is revoked.
+    /// Whether the server is revoked.
     pub revoked: bool,
-    /// Whether it has stored the cluster's current mode, CAs and keys.
+    /// Whether the server has stored the cluster's current mode, CAs and keys.
     pub is_current: bool,
 }
 
@@ -98,11 +98,11 @@ pub struct Server {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct PlainCaller {
-    /// The name that it claimed.
+    /// The user name that the caller claimed.
     pub user: String,
-    /// The host that it called from.
+    /// The host that the calls came from.
     pub host: String,
-    /// The time of its last call.
+    /// The time of the last call.
     pub last_seen_ms: u64,
 }
 

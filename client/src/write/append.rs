@@ -1,4 +1,4 @@
-//! Writing on behind the end of a file, and cutting one.
+//! Appending to a file, and truncating a file.
 
 mod tail;
 
@@ -19,7 +19,7 @@ use crate::write::writer::{FileWriter, WriteReport};
 pub(crate) use tail::Tail;
 use tail::read_tail;
 
-/// A file about to be written on: see [`Client::append`].
+/// A builder for appending to a file. See [`Client::append`].
 #[derive(Debug, Clone)]
 #[must_use = "nothing is opened before `open`"]
 pub struct AppendOptions {
@@ -32,16 +32,16 @@ impl AppendOptions {
         Self { client, path }
     }
 
-    /// Opens the file to be written on. Readers see it as it was until [`FileWriter::flush`] or
-    /// [`FileWriter::close`]; if the writer is dropped before either, it stays as it was.
+    /// Opens the file for appending. Readers see the old content until [`FileWriter::flush`] or [`FileWriter::close`].
+    /// If the writer is dropped before either, the file is unchanged.
     ///
-    /// Costs one read of at most 64 KiB. Nothing that is there is copied. If the future is dropped half-way, the
-    /// file may stay reserved, as with [`CreateOptions::open`](crate::CreateOptions::open).
+    /// This reads at most 64 KiB of the file and copies no existing data. If the future is dropped, the file may stay
+    /// reserved, as with [`CreateOptions::open`](crate::CreateOptions::open).
     ///
     /// # Errors
-    /// If nothing or a directory is there, another client writes the file
-    /// ([`FsError::LeaseHeld`](crate::FsError::LeaseHeld) says for how long at most), or no replica of its last block
-    /// can be read.
+    /// Fails if the path does not exist or is a directory, or if no replica of its last block can be read. If another
+    /// client is writing the file, it fails with [`FsError::LeaseHeld`](crate::FsError::LeaseHeld), which states the
+    /// maximum time until that lease expires.
     pub async fn open(self) -> Result<FileWriter, ClientError> {
         open(self.client.inner(), parse(&self.path)?, None).await.map(|(writer, _)| writer)
     }
@@ -68,7 +68,7 @@ async fn open(
     Ok((writer, appended))
 }
 
-/// Writes what is left of a block that was cut, and that a snapshot keeps as it is, into another.
+/// Copies the remaining bytes of a truncated block into a new block, because a snapshot still needs the original.
 async fn write_again(
     inner: &Arc<Inner>,
     path: FsPath,
@@ -85,13 +85,13 @@ async fn write_again(
         let bytes = file.read_at(at, length).await?;
         at += bytes.len() as u64;
         if writer.write_all(&bytes).await.is_err() {
-            break; // The cause shows when the file is closed.
+            break; // Closing the file returns the error.
         }
     }
     Ok(())
 }
 
-/// Cuts a file.
+/// Truncates the file at `path` to `length` bytes.
 pub(crate) async fn truncate(
     inner: &Arc<Inner>,
     path: FsPath,

@@ -14,15 +14,15 @@ use crate::error::ClientError;
 use crate::write::driver::BlockProvider;
 use crate::write::source::{BlockSource, Buffers, RetainedBlock};
 
-/// Blocks that were written and are not acknowledged.
+/// Holds the blocks that the application has written until they are acknowledged.
 #[derive(Debug)]
 pub(crate) struct WriteBuffer {
     state: Mutex<State>,
     changed: Notify,
     buffers: Buffers,
-    /// The bound on what is retained; closed when nobody takes anything up any more.
+    /// Limits the retained memory. It is closed when the driver has ended.
     permits: Arc<Semaphore>,
-    /// The application waits for memory.
+    /// Whether the application is blocked waiting for memory.
     pressed: AtomicBool,
 }
 
@@ -32,7 +32,8 @@ struct State {
     started: u32,
     whole: u32,
     length: Option<u64>,
-    /// What the application waits for, and what is done of it.
+    /// The length and sync flag of the flush that the application is waiting for. `flushed` is the last completed
+    /// flush.
     wanted: Option<(u64, bool)>,
     flushed: Option<(u64, bool)>,
     waiting: Option<Waker>,
@@ -40,7 +41,8 @@ struct State {
 }
 
 impl WriteBuffer {
-    /// Bounded by `permits`; the first block is the one at `first_index`. So much is visible already.
+    /// Creates a buffer that is limited by `permits` and starts at block `first_index`. `visible` is the length that
+    /// readers already see, when appending.
     pub(crate) fn new(permits: Arc<Semaphore>, first_index: u32, visible: Option<u64>) -> Self {
         let state = State {
             blocks: BTreeMap::new(),
@@ -57,12 +59,12 @@ impl WriteBuffer {
         Self { state, changed, buffers, permits, pressed }
     }
 
-    /// Buffers of acknowledged blocks, to be used again.
+    /// Returns the pool of reusable buffers from acknowledged blocks.
     pub(crate) fn buffers(&self) -> &Buffers {
         &self.buffers
     }
 
-    /// The next block has its first piece.
+    /// Adds the next block, which has received its first piece of data.
     pub(crate) fn start(&self, block: Arc<RetainedBlock>) {
         let mut state = self.state.lock();
         let index = state.started;
@@ -72,12 +74,12 @@ impl WriteBuffer {
         self.changed.notify_one();
     }
 
-    /// The block that was started last has another piece.
+    /// Notifies the driver that the last block has more data.
     pub(crate) fn grown(&self) {
         self.changed.notify_one();
     }
 
-    /// The block that was started last is whole.
+    /// Marks the last block as complete.
     pub(crate) fn whole(&self) {
         let mut state = self.state.lock();
         state.whole = state.started;
@@ -85,24 +87,24 @@ impl WriteBuffer {
         self.changed.notify_one();
     }
 
-    /// The application has written all it wants.
+    /// Marks the end of the file at `length` bytes.
     pub(crate) fn end(&self, length: u64) {
         self.state.lock().length = Some(length);
         self.changed.notify_one();
     }
 
-    /// The application gives up; no effect once the driver has ended.
+    /// Tells the driver to abort the write. Has no effect once the driver has ended.
     pub(crate) fn abandon(&self) {
         self.state.lock().abandoned = true;
         self.changed.notify_one();
     }
 
-    /// Whether the first `length` bytes are visible, with `sync` also on stable storage.
+    /// Returns whether the first `length` bytes are visible and, with `sync`, on stable storage.
     pub(crate) fn is_flushed(&self, length: u64, sync: bool) -> bool {
         self.state.lock().is_flushed(length, sync)
     }
 
-    /// The application waits for the first `length` bytes, which are all so far, to be flushed.
+    /// Requests a flush of the first `length` bytes, which are all that have been written so far.
     pub(crate) fn want_flush(&self, length: u64, sync: bool) {
         let mut state = self.state.lock();
         if state.wanted != Some((length, sync)) {
@@ -112,7 +114,7 @@ impl WriteBuffer {
         }
     }
 
-    /// Resolves when so much is flushed, or the driver has ended.
+    /// Resolves when the first `length` bytes are flushed, or the driver has ended.
     pub(crate) fn poll_flushed(
         &self,
         context: &mut Context<'_>,
@@ -127,15 +129,17 @@ impl WriteBuffer {
         Poll::Pending
     }
 
-    /// The application waits for memory: from now on what is acknowledged is given up as far as it must be.
+    /// Signals that the application is waiting for memory, so that acknowledged data is released as needed.
     pub(crate) fn press(&self) {
         self.pressed.store(true, Ordering::SeqCst);
         self.give_up();
     }
 
-    /// Gives up one piece. A block that is whole ends by itself and then gives all its memory back, and can until
-    /// then be sent again even if all its datanodes are lost: so that is waited for. Only a block that does not fit
-    /// the bound has to lose its start, and once it has, a little more makes no difference.
+    /// Releases one acknowledged piece, if that is the only way to free memory.
+    ///
+    /// A complete block frees all its memory when it finishes, and until then can be resent even if all its datanodes
+    /// fail, so it is better to wait for it. Only a block that exceeds the memory limit must release its start. Once it
+    /// has, releasing more of it costs nothing.
     fn give_up(&self) {
         let state = self.state.lock();
         let filling = |index: u32| index >= state.whole && state.blocks.len() == 1;
@@ -147,7 +151,7 @@ impl WriteBuffer {
         }
     }
 
-    /// The driver has ended: whoever waits to write is told.
+    /// Marks the driver as ended, and wakes a writer that is waiting for memory or a flush.
     pub(crate) fn close(&self) {
         self.permits.close();
         let mut state = self.state.lock();
@@ -157,7 +161,7 @@ impl WriteBuffer {
         }
     }
 
-    /// Whether the driver has ended.
+    /// Returns whether the driver has ended.
     pub(crate) fn is_closed(&self) -> bool {
         self.permits.is_closed()
     }
@@ -219,7 +223,7 @@ impl BlockProvider for WriteBuffer {
 
     fn flushed(&self, length: u64, sync: bool) {
         let mut state = self.state.lock();
-        // What was on stable storage before still is.
+        // Bytes that were already synced stay synced, even if this flush did not request a sync.
         let synced =
             sync || state.flushed.is_some_and(|(before, synced)| synced && before >= length);
         state.flushed = Some((length, synced));

@@ -1,4 +1,4 @@
-//! Creating a file: what it is to be like.
+//! The options for creating a file.
 
 use doldam_proto::block::BlockBytes;
 use doldam_proto::digest::FileDigest;
@@ -11,37 +11,40 @@ use crate::error::ClientError;
 use crate::write::driver::OpenWrite;
 use crate::write::writer::FileWriter;
 
-/// What a new file is like.
+/// The settings of a new file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WriteOptions {
-    /// Replicas of each block, 1 to 16; `None`: the cluster's default.
+    /// The replication factor, 1 to 16. `None` uses the cluster's default.
     pub replication: Option<u32>,
-    /// Block size: a power of two from 64 KiB to 1 GiB; `None`: the cluster's default.
+    /// The block size: a power of two from 64 KiB to 1 GiB. `None` uses the cluster's default.
     pub block_bytes: Option<u64>,
-    /// How many replicas are on stable storage before a write is acknowledged. Default all.
+    /// How many replicas must be on stable storage before a write is acknowledged. Default all.
     pub durability: Durability,
-    /// Replace a file at the path, in one step when the new one is complete. Default no.
+    /// Whether to replace an existing file, atomically when the new one is complete. Default false.
     pub overwrite: bool,
-    /// Create missing directories above it. Default no.
+    /// Whether to create missing parent directories. Default false.
     pub parents: bool,
-    /// Who may do what with it; `None`: 0666 without the client's [`umask`](crate::ClientConfig::umask), and
-    /// without what a replaced file denies to its group and to others.
+    /// The permission bits. `None` means 0666 minus the client's [`umask`](crate::ClientConfig::umask), and minus any
+    /// group and other bits that a replaced file lacks.
     pub permissions: Option<Permissions>,
-    /// Let others write the same path meanwhile: who closes last has it. Default no: a second writer is refused.
+    /// Whether other clients may write the same path concurrently, in which case the last one to close wins. Default
+    /// false: a second writer is refused.
     pub shared: bool,
-    /// Replace only the file with this digest, and fail with [`FsError::FileChanged`](crate::FsError::FileChanged) if
-    /// another is there when this one is complete. Default none.
+    /// Replaces only a file with this digest. The write fails with
+    /// [`FsError::FileChanged`](crate::FsError::FileChanged) if a different file is at the path when it completes.
+    /// Default none.
     pub replaces: Option<FileDigest>,
 }
 
 impl WriteOptions {
-    /// The name of the file whose rights limit those of a new file at `path`; empty if there is none.
+    /// Returns the name of the replaced file whose permissions limit those of a new file at `path`, or an empty string
+    /// if there is none.
     pub(crate) fn replaced_name<'a>(&self, path: &'a doldam_proto::path::FsPath) -> &'a str {
         path.name().filter(|_| self.overwrite && self.permissions.is_none()).unwrap_or_default()
     }
 }
 
-/// A file about to be created: see [`Client::create`].
+/// A builder for a new file. See [`Client::create`].
 #[derive(Debug, Clone)]
 #[must_use = "nothing is created before `open`"]
 pub struct CreateOptions {
@@ -55,74 +58,78 @@ impl CreateOptions {
         Self { client, path, options: WriteOptions::default() }
     }
 
-    /// All options at once.
+    /// Replaces all options with `options`.
     pub fn options(mut self, options: WriteOptions) -> Self {
         self.options = options;
         self
     }
 
-    /// Replicas of each block, 1 to 16. Default: the cluster's.
+    /// Sets the replication factor, 1 to 16. Defaults to the cluster's setting.
     pub fn replication(mut self, replicas: u32) -> Self {
         self.options.replication = Some(replicas);
         self
     }
 
-    /// Block size: a power of two from 64 KiB to 1 GiB. Default: the cluster's.
+    /// Sets the block size: a power of two from 64 KiB to 1 GiB. Defaults to the cluster's setting.
     pub fn block_bytes(mut self, bytes: u64) -> Self {
         self.options.block_bytes = Some(bytes);
         self
     }
 
-    /// How many replicas are on stable storage before a write is acknowledged. Default all.
+    /// Sets how many replicas must be on stable storage before a write is acknowledged. Default all.
     pub fn durability(mut self, durability: Durability) -> Self {
         self.options.durability = durability;
         self
     }
 
-    /// Replace a file at the path, in one step when the new one is complete. Default no.
+    /// Sets whether to replace an existing file, atomically when the new one is complete. Default false.
     pub fn overwrite(mut self, overwrite: bool) -> Self {
         self.options.overwrite = overwrite;
         self
     }
 
-    /// Create missing directories above it. Default no.
+    /// Sets whether to create missing parent directories. Default false.
     pub fn parents(mut self, parents: bool) -> Self {
         self.options.parents = parents;
         self
     }
 
-    /// Let others write the same path meanwhile: who closes last has it. Default no: a second writer is refused.
+    /// Sets whether other clients may write the same path concurrently, in which case the last one to close wins.
+    /// Default false: a second writer is refused.
     pub fn shared(mut self, shared: bool) -> Self {
         self.options.shared = shared;
         self
     }
 
-    /// Replace a file at the path, but only the one whose content has this digest: what somebody else made of it since
-    /// it was read is not lost. Decided in one step when the new one is complete, and at the start, so that no byte is
-    /// sent in vain.
+    /// Replaces the file at the path only if its content has this digest, so that changes by another writer since it
+    /// was read are not lost.
     ///
-    /// The write fails with [`FsError::FileChanged`](crate::FsError::FileChanged) if another file is there, and with
-    /// [`FsError::NotFound`](crate::FsError::NotFound) if none is.
+    /// The condition is checked atomically when the new file is complete. It is also checked at the start, to avoid
+    /// sending data for a write that cannot succeed.
+    ///
+    /// The write fails with [`FsError::FileChanged`](crate::FsError::FileChanged) if the file has another digest, and
+    /// with [`FsError::NotFound`](crate::FsError::NotFound) if it does not exist.
     pub fn replacing(mut self, digest: FileDigest) -> Self {
         self.options.overwrite = true;
         self.options.replaces = Some(digest);
         self
     }
 
-    /// Who may do what with it. Default: 0666 without the client's [`umask`](crate::ClientConfig::umask).
+    /// Sets the permission bits. Defaults to 0666 minus the client's [`umask`](crate::ClientConfig::umask), and minus
+    /// any group and other bits that a replaced file lacks.
     pub fn permissions(mut self, permissions: Permissions) -> Self {
         self.options.permissions = Some(permissions);
         self
     }
 
-    /// Starts the write. Nothing is visible at the path until [`FileWriter::close`] or [`FileWriter::flush`].
+    /// Starts the write. The file is not visible until [`FileWriter::close`] or [`FileWriter::flush`].
     ///
-    /// If the future is dropped half-way, the path may stay reserved: until this client creates a file there again, or
-    /// has written nothing else for as long as its lease lasts.
+    /// If the future is dropped, the path may stay reserved until this client creates it again, or has no open writes
+    /// for a whole lease period.
     ///
     /// # Errors
-    /// If the namenode refuses (the path exists, its parent does not, another client writes there), or an
-    /// option is out of range.
+    /// Fails if an option is out of range or the namenode refuses, for example because the path exists, its parent does
+    /// not, or another client is writing it.
     pub async fn open(self) -> Result<FileWriter, ClientError> {
         let path = parse(&self.path)?;
         check_options(&self.options)?;
@@ -132,7 +139,7 @@ impl CreateOptions {
     }
 }
 
-/// Checks options before anything is sent.
+/// Validates `options` before any request is sent.
 pub(crate) fn check_options(options: &WriteOptions) -> Result<(), ClientError> {
     let refuse = |option, why| Err(ClientError::InvalidOption { option, why });
     if let Some(replicas) = options.replication

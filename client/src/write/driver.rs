@@ -40,29 +40,29 @@ use crate::write::source::BlockSource;
 use crate::write::writer::WriteReport;
 use tracked::{Tracked, Watch};
 
-/// First and longest pause before a block is sent again although every node has failed already.
+/// The first and the longest backoff pause before a block is retried, for example after all datanodes have failed.
 const ROUND_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
 
-/// Where the driver gets the blocks from.
+/// The source of the blocks that the write driver sends.
 pub(crate) trait BlockProvider: Send + Sync {
-    /// How far the source is, as events for the engine; an error if it was given up.
+    /// Returns the source's progress as events for the state machine. Fails if the write must be aborted.
     fn poll_events(&self) -> Result<Vec<WriteEvent>, ClientError>;
-    /// Resolves when [`poll_events`](Self::poll_events) may have something new. Cancel-safe.
+    /// Resolves when [`poll_events`](Self::poll_events) may have new events. Cancel-safe.
     fn changed(&self) -> BoxFuture<'_, ()>;
-    /// The bytes of a block that was reported as available.
+    /// Returns the data of a block that was reported as available.
     fn block(&self, index: u32) -> Option<BlockSource>;
-    /// The first `bytes` of a block are acknowledged.
+    /// Called when the first `bytes` bytes of a block are acknowledged.
     fn acknowledged(&self, _index: u32, _bytes: u64) {}
-    /// The block is acknowledged: its bytes are not needed again.
+    /// Called when a whole block is acknowledged, so that its data can be released.
     fn release(&self, index: u32);
-    /// The first `length` bytes of the file are visible, with `sync` also on stable storage.
+    /// Called when the file's first `length` bytes are visible and, with `sync`, on stable storage.
     fn flushed(&self, _length: u64, _sync: bool) {}
-    /// The last chance to object before the file becomes visible.
+    /// Validates the source one last time before the file is completed.
     fn check(&self) -> Result<(), ClientError>;
 }
 
-/// A file that the namenode keeps for this writer. If it is dropped before it is complete it is abandoned in the
-/// background; if even that is lost, when the lease ends.
+/// A file that is open for writing on the namenode. Dropping it before completion aborts the write in the background.
+/// If that request is lost, the write ends when the lease expires.
 #[derive(Debug)]
 pub(crate) struct OpenWrite {
     pub(crate) inner: Arc<Inner>,
@@ -77,7 +77,7 @@ pub(crate) struct OpenWrite {
 }
 
 impl OpenWrite {
-    /// Begins a write; also returns block 0 if `allocate_first`.
+    /// Creates the file on the namenode. With `allocate_first`, also allocates and returns block 0.
     pub(crate) async fn create(
         inner: &Arc<Inner>,
         path: FsPath,
@@ -88,7 +88,8 @@ impl OpenWrite {
         Self::create_replacing(inner, path, (options, &replaced), allocate_first).await
     }
 
-    /// As [`create`](Self::create). The file gets no more rights than the named file in its directory has.
+    /// Like [`create`](Self::create), but limits the new file's permissions to those of the named file in the same
+    /// directory.
     pub(crate) async fn create_replacing(
         inner: &Arc<Inner>,
         path: FsPath,
@@ -97,13 +98,14 @@ impl OpenWrite {
     ) -> Result<(Self, Option<AllocatedBlock>), ClientError> {
         let trace = inner.metadata.new_trace();
         let lease = Lease::hold(&inner.metadata);
-        // With a minimum, a node that may not respond is better than a pipeline that is certainly too short.
+        // With a minimum replication above 1, a possibly unresponsive datanode is better than a pipeline that is
+        // certainly too short.
         let may_exclude = allocate_first && inner.config.min_replication == 1;
         let shunned = if may_exclude { inner.choice.shunned() } else { Vec::new() };
         let create =
             |excluded| inner.metadata.create(&path, options, allocate_first, excluded, &trace);
         let created = match create(&shunned).await {
-            // Better one that may not answer than none.
+            // Retry without exclusions: a possibly unresponsive datanode is better than none.
             Err(ClientError::Refused(FsError::NoDatanodes { .. })) if !shunned.is_empty() => {
                 create(&[]).await?
             }
@@ -114,7 +116,7 @@ impl OpenWrite {
         Ok((write, first))
     }
 
-    /// Begins to write on behind the end of a file, or behind its first `truncate_to` bytes.
+    /// Opens a file for writing at its end, or after its first `truncate_to` bytes.
     pub(crate) async fn append(
         inner: &Arc<Inner>,
         path: FsPath,
@@ -152,7 +154,7 @@ impl OpenWrite {
         }
     }
 
-    /// Gives the write up.
+    /// Aborts the write on the namenode.
     pub(crate) async fn abandon(mut self) -> Result<(), ClientError> {
         let abandoned = self.inner.metadata.abandon(self.inode, &self.trace).await;
         self.settled = true;
@@ -167,7 +169,7 @@ impl Drop for OpenWrite {
         }
         let (inner, inode, trace) = (Arc::clone(&self.inner), self.inode, self.trace.clone());
         let unfinished = self.unfinished.clone();
-        // Runs to its end unless the runtime ends first; the lease then does the same, later.
+        // If the runtime shuts down before this task finishes, the lease's expiry aborts the write later.
         drop(spawn_detached("abandon write", async move {
             let _unfinished = unfinished;
             if let Err(error) = inner.metadata.abandon(inode, &trace).await {
@@ -184,22 +186,22 @@ pub(crate) struct WriteDriver<S> {
     write: OpenWrite,
     supply: Arc<S>,
     pipeline: WritePipeline,
-    /// Bytes of the file before the write.
+    /// The length of the file before this write.
     behind: u64,
-    /// Senders of blocks under way, and how they are told to leave their pipeline.
+    /// The sender task of each active block, and the signal that tells it to close its pipeline.
     senders: BTreeMap<u32, (AbortOnDropHandle<()>, Arc<Notify>)>,
     blocks: BTreeMap<u32, Arc<Tracked>>,
     events: (mpsc::Sender<WriteEvent>, mpsc::Receiver<WriteEvent>),
     fatal: (mpsc::Sender<ClientError>, mpsc::Receiver<ClientError>),
-    /// Some block has what a flush waits for.
+    /// Notified when a pipeline has the bytes that a flush is waiting for.
     reached: Arc<Notify>,
-    /// The request to the namenode that is under way.
+    /// The in-flight namenode request.
     request: Option<Answer>,
     progress: Option<Progress>,
 }
 
 impl<S: BlockProvider + 'static> WriteDriver<S> {
-    /// `tree` is that of the bytes before `start`, if it is inside a block.
+    /// Creates the driver. If `start` is inside a block, `tree` is the hash tree of that block's existing bytes.
     pub(crate) fn new(
         write: OpenWrite,
         start: WriteStart,
@@ -226,7 +228,7 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
             behind,
             senders: BTreeMap::new(),
             blocks: blocks.into_iter().collect(),
-            // Each sender has at most two events waiting: all sent, and its end.
+            // Each sender queues at most two events: `Sent` and its final result.
             events: mpsc::channel(2 * limits.unfinished_max),
             reached: Arc::default(),
             fatal: mpsc::channel(1),
@@ -235,7 +237,7 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
         }
     }
 
-    /// Runs the write to its end. Whatever goes wrong, the write is given up before the error is returned.
+    /// Runs the write to completion. On any error, the write is aborted before the error is returned.
     pub(crate) async fn run(self) -> Result<WriteReport, ClientError> {
         let span = request_span(&self.write.trace, "write file");
         self.run_inside().instrument(span).await
@@ -289,7 +291,7 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
         self.write.inner.choice.now()
     }
 
-    /// Waits for whatever comes first, and tells the engine.
+    /// Waits for the next event from a sender, the namenode or the source, and passes it to the state machine.
     async fn wait(&mut self) -> Result<(), ClientError> {
         let request = async {
             match &mut self.request {
@@ -298,7 +300,7 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
             }
         };
         tokio::select! {
-            biased; // One history of inputs has one outcome; no arm below is ready for ever.
+            biased; // A fixed order keeps runs deterministic. No arm stays ready, so none starves.
             Some(event) = self.events.1.recv() => self.ended(event),
             Some(error) = self.fatal.1.recv() => return Err(error),
             answer = request => {
@@ -358,8 +360,8 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
         }));
     }
 
-    /// Other writes of this client may have found nodes that do not answer: no new replica goes there, unless there are
-    /// no others.
+    /// Adds the datanodes that other writes of this client found unresponsive to `excluded`, unless there are no
+    /// alternatives.
     fn shun(&self, rounds: u32, excluded: &mut Vec<NodeId>, survivors: &[NodeId]) {
         if rounds == 0 && self.write.inner.config.min_replication == 1 {
             let shunned = self.write.inner.choice.shunned();
@@ -397,7 +399,7 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
         let index = block.index;
         self.write.check_replicas(index, block.targets.len())?;
         let Some(source) = self.supply.block(index) else {
-            // The engine starts only what the supply has announced.
+            // Should not happen: the state machine starts only blocks that the provider has announced.
             return Err(ClientError::Stopped { operation: "write" });
         };
         let file_offset = u64::from(index) * self.write.block_bytes.get();
@@ -470,7 +472,7 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
             return Err(bad_answer(format!("{path} has {} bytes, not {length}", status.length)));
         }
         match (status.digest, local) {
-            // Of blocks that were there before the values are not known here.
+            // `local` is `None` after an append, because the hashes of the earlier blocks are unknown.
             (Some(cluster), Some(local)) if cluster != local => {
                 Err(ClientError::DigestMismatch { path, cluster, local })
             }
@@ -486,17 +488,18 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
     }
 }
 
-/// Waits the longer before a request, the more often every node has failed.
+/// Sleeps before a namenode request, with a backoff that grows with `rounds`.
 async fn pause(inner: &Inner, rounds: u32) {
     let mut backoff = Backoff::new(ROUND_PAUSE.0, ROUND_PAUSE.1);
     let random = &*inner.metadata.seams.random;
-    // A sleep of no time lasts until the timer's next tick.
+    // Skip the sleep for 0 rounds, because even a zero sleep lasts until the timer's next tick.
     if let Some(pause) = (0..rounds).map(|_| backoff.next_pause(random)).last() {
         tokio::time::sleep(pause).await;
     }
 }
 
-/// With nodes excluded, having none left is an answer.
+/// Converts a `NoDatanodes` error to the `NoneLeft` event if datanodes were excluded, so that the write retries without
+/// exclusions.
 fn unless_none_left(
     answer: Result<WriteEvent, ClientError>,
     excluded: &[NodeId],

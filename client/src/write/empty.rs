@@ -1,4 +1,4 @@
-//! `create_empty`: stores a file without content, without asking for a block.
+//! `create_empty`: creates an empty file without allocating a block.
 
 use std::sync::Arc;
 
@@ -13,14 +13,14 @@ use crate::write::source::BlockSource;
 use crate::write::writer::WriteReport;
 
 impl Client {
-    /// Stores a file without content at `path`, in two round trips and without any datanode.
+    /// Creates an empty file at `path`. This takes two namenode round trips and needs no datanode.
     ///
-    /// If the future is dropped half-way, it is open whether the file is there. If it is not, the path may stay
-    /// reserved, as with [`CreateOptions::open`](crate::CreateOptions::open).
+    /// If the future is dropped, the file may or may not have been created. If it was not, the path may stay reserved,
+    /// as with [`CreateOptions::open`](crate::CreateOptions::open).
     ///
     /// # Errors
-    /// If the namenode refuses (the path exists, its parent does not, another client writes there) or an option is
-    /// out of range.
+    /// Fails if an option is out of range or the namenode refuses, for example because the path exists, its parent does
+    /// not, or another client is writing it.
     pub async fn create_empty(
         &self,
         path: impl AsRef<str>,
@@ -37,7 +37,7 @@ impl Client {
     }
 }
 
-/// A source that ends where it begins.
+/// A block provider without any data.
 struct Nothing;
 
 impl BlockProvider for Nothing {

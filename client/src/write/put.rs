@@ -1,4 +1,4 @@
-//! `put_file`: stores a local file.
+//! `put_file`: uploads a local file.
 
 mod prefix;
 mod resumed;
@@ -22,13 +22,13 @@ use crate::write::source::{BlockSource, LocalFile};
 use crate::write::writer::WriteReport;
 pub use prefix::SourcePrefix;
 
-/// How a local file is stored.
+/// Options for uploading a local file.
 #[derive(Clone)]
 pub struct PutOptions {
-    /// What the file in the cluster is like.
+    /// The settings of the new file in the cluster.
     pub create: WriteOptions,
-    /// Blocks sent concurrently, 1 to 64. The next block always starts while the previous one is being synced.
-    /// Default 2: a little faster than 1, while more only compete.
+    /// The number of blocks sent concurrently, 1 to 64. The next block always starts while the previous one is being
+    /// synced. Default 2, which is a little faster than 1. Higher values only add contention.
     pub parallel: usize,
     /// Whether the upload may leave a partial file, and resume from one. Default no. If it may, a file of more than one
     /// block is written next to the target and renamed at the end. Ignored with [`shared`](WriteOptions::shared) or
@@ -129,35 +129,40 @@ async fn send(
     Box::pin(session.run()).await
 }
 
-/// All of a local file, or what is missing of it.
+/// Provides the blocks of a local file: all of them, or those that a resumed upload still lacks.
 struct FileBlockProvider {
     file: Arc<LocalFile>,
     block_bytes: u64,
-    /// If the cluster is to keep what is finished, whatever happens: how far it has come.
+    /// For a resumable upload, tracks which finished blocks the namenode has recorded.
     kept: Option<Kept>,
     /// Whether the blocks go to a partial file. The source is then verified later, before that file is renamed.
     is_partial: bool,
 }
 
-/// What the namenode is to know of a put that may break off. It keeps the finished blocks that it knows of once a part
-/// of the file is visible. It hears of them with the request for another block; when all have been asked for, by
-/// flushes that show no more than before.
+/// Tracks the flushes that make an upload resumable.
+///
+/// Once part of a file is visible, the namenode keeps all finished blocks that it knows of, even if the upload is
+/// interrupted. It learns of finished blocks with each block allocation. After the last allocation, it learns of them
+/// through flushes that do not extend the visible length.
 struct Kept {
-    /// Bytes that are to be visible; the first new block ends there.
+    /// The length to make visible: the end of the first new block.
     shown: u64,
     is_shown: AtomicBool,
-    /// Blocks to be sent, those that are finished, and how many of these the namenode knows of.
+    /// The number of blocks to send. `finished` counts the acknowledged ones, and `told` those that a flush has
+    /// reported to the namenode.
     blocks: u32,
     finished: AtomicU32,
     told: AtomicU32,
-    /// Those that were finished when the present flush was first wanted: it may be under way when the next is.
+    /// The value of `finished` when the current flush was first requested. More blocks may finish while that flush is
+    /// in flight.
     telling: AtomicU32,
-    /// No other block will be asked for.
+    /// Whether the last block has started, so that no further allocation will carry commits.
     is_last_begun: AtomicBool,
 }
 
 impl Kept {
-    /// Behind the first `length` bytes; `None` if there is but one block more.
+    /// Creates the state for uploading a file of `bytes` bytes from offset `length`. Returns `None` if only one block
+    /// remains.
     fn behind(length: u64, bytes: u64, block_bytes: u64) -> Option<Self> {
         let shown = length + block_bytes;
         (shown < bytes).then(|| Self {
@@ -171,7 +176,7 @@ impl Kept {
         })
     }
 
-    /// What is to be told before the end of the file is, which tells everything.
+    /// Returns a flush request if one is needed to record progress. Completing the file records the remaining blocks.
     fn next(&self) -> Option<WriteEvent> {
         let finished = self.finished.load(Ordering::Acquire);
         let told = self.told.load(Ordering::Acquire);
@@ -188,7 +193,8 @@ impl Kept {
         self.told.store(self.telling.load(Ordering::Acquire), Ordering::Release);
     }
 
-    /// Not before a part is visible, also if the first block was the last to be finished: the end may fail, too.
+    /// Returns whether the file may be completed. This waits for the first flush even if all blocks are finished,
+    /// because completion may fail too.
     fn is_finished(&self) -> bool {
         self.finished.load(Ordering::Acquire) == self.blocks
             && self.is_shown.load(Ordering::Acquire)

@@ -1,5 +1,5 @@
-//! Where the bytes of a block come from, from wherever they have to be sent (again): a local file that is read again,
-//! or what an application has written, which is kept until the block is acknowledged.
+//! The sources from which a block is sent or resent: a local file, which is read again, or the application's data,
+//! which is retained until the block is acknowledged.
 
 mod retained;
 
@@ -17,42 +17,42 @@ use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use crate::error::ClientError;
 pub(crate) use retained::{Buffers, RetainedBlock, Then};
 
-/// A length of a block that a flush waits for.
+/// A flush point: a length of a block that a flush is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Mark {
-    /// In bytes.
+    /// The length in bytes, from the start of the block.
     pub(crate) length: u64,
-    /// Whether they have to be on stable storage.
+    /// Whether these bytes must reach stable storage.
     pub(crate) sync: bool,
 }
 
-/// Bytes to be sent.
+/// The data of the next frame.
 #[derive(Debug)]
 pub(crate) enum Payload {
-    /// The first so many of the scratch buffer.
+    /// This many bytes at the start of the scratch buffer.
     Scratch(usize),
-    /// Bytes that are kept for another try.
+    /// Bytes that are retained in memory for retries.
     Kept(Bytes),
 }
 
-/// What comes next of a block, at most a frame.
+/// The next part of a block to send, at most one frame.
 #[derive(Debug)]
 pub(crate) struct Next {
-    /// From the start of the group of the position on. Reaches beyond the position, unless this is about an end or a
-    /// mark that is there.
+    /// The data, starting at the group boundary at or before the position. It extends beyond the position, unless it
+    /// only signals the end of the block or a flush point there.
     pub(crate) payload: Payload,
-    /// Whether the block ends with it.
+    /// Whether this is the end of the block.
     pub(crate) last: bool,
-    /// A flush waits for the bytes up to its end.
+    /// Set if a flush is waiting for the bytes up to the end of this payload.
     pub(crate) mark: Option<Mark>,
 }
 
-/// Why there is nothing to send.
+/// Why a source cannot provide the requested bytes.
 #[derive(Debug)]
 pub(crate) enum SourceFailure {
-    /// The bytes asked for were given up; those from `kept_from` on are there.
+    /// The requested bytes were released. Only those from `kept_from` onwards are retained.
     Gone { kept_from: u64 },
-    /// They cannot be read.
+    /// The local file cannot be read.
     Unreadable(ClientError),
 }
 
@@ -62,17 +62,17 @@ impl From<ClientError> for SourceFailure {
     }
 }
 
-/// The bytes of one block.
+/// The source of one block's data.
 #[derive(Debug, Clone)]
 pub(crate) enum BlockSource {
-    /// A part of a local file.
+    /// A range of a local file.
     File { file: Arc<LocalFile>, start: u64, bytes: u64 },
-    /// What an application has written.
+    /// Data that the application has written, retained in memory.
     Retained(Arc<RetainedBlock>),
 }
 
 impl BlockSource {
-    /// Room for [`next`](Self::next), if this source needs any.
+    /// Allocates the scratch buffer for [`next`](Self::next). It is empty if this source needs none.
     pub(crate) fn scratch(&self) -> Vec<u8> {
         match self {
             Self::File { bytes, .. } => vec![0; (*bytes).min(FRAME_PAYLOAD_BYTES as u64) as usize],
@@ -80,11 +80,11 @@ impl BlockSource {
         }
     }
 
-    /// What comes behind `position` of the block, up to which it is sent; a mark that is `noted` is none any more.
-    /// Cancel-safe.
+    /// Returns the next data to send, given that the block has been sent up to `position`. The flush point `noted` is
+    /// not reported again. Cancel-safe.
     ///
-    /// A local file is read right here: copying a frame from the page cache takes less time than handing it to
-    /// another thread would.
+    /// A local file is read on the calling thread, because copying a frame from the page cache is faster than handing
+    /// the read to another thread.
     pub(crate) async fn next(
         &self,
         position: u64,
@@ -103,7 +103,7 @@ impl BlockSource {
         }
     }
 
-    /// The bytes of the group that `length` cuts, from its start to there.
+    /// Returns the partial group that ends at `length`: the bytes from the preceding group boundary to `length`.
     pub(crate) fn cut_group(&self, length: u64) -> Result<Bytes, SourceFailure> {
         match self {
             Self::File { file, start, .. } => {
@@ -123,7 +123,7 @@ pub(crate) enum Growth {
     Allowed,
 }
 
-/// A local file that is being stored.
+/// A local file that is being uploaded.
 #[derive(Debug)]
 pub(crate) struct LocalFile {
     path: PathBuf,
@@ -136,7 +136,7 @@ pub(crate) struct LocalFile {
 }
 
 impl LocalFile {
-    /// Opens a regular file and notes its size.
+    /// Opens a regular file and records its size.
     pub(crate) fn open(path: PathBuf) -> Result<Self, ClientError> {
         let failed = |source| ClientError::Local { action: "read", path: path.clone(), source };
         let file = File::open(&path).map_err(failed)?;
@@ -168,17 +168,17 @@ impl LocalFile {
         Self { growth, ..self }
     }
 
-    /// How much longer it is now than when it was opened.
+    /// Returns how many bytes the file has grown since it was opened.
     pub(crate) fn appended_bytes(&self) -> u64 {
         self.file.metadata().map_or(0, |now| now.len().saturating_sub(self.bytes))
     }
 
-    /// Whether it has grown, and its first bytes have not yet been compared with those that were sent.
+    /// Returns whether the file has grown and its original bytes have not yet been compared with those that were sent.
     pub(crate) fn has_unverified_growth(&self) -> bool {
         !self.is_verified.load(Ordering::Relaxed) && self.appended_bytes() > 0
     }
 
-    /// Its size when it was opened.
+    /// Returns the size that the file had when it was opened.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -194,7 +194,7 @@ impl LocalFile {
         })
     }
 
-    /// Fails if the file is not what it was when it was opened, as far as its size and time of change show.
+    /// Fails if the file's size or modification time has changed since it was opened.
     pub(crate) fn check_unchanged(&self) -> Result<(), ClientError> {
         let metadata = self.file.metadata().map_err(|source| {
             let path = self.path.clone();
@@ -214,8 +214,8 @@ impl LocalFile {
         Ok(())
     }
 
-    /// Fails if the file has changed since it was opened, unless it may grow and its first bytes still have the digest
-    /// of what was `sent`.
+    /// Fails if the file has changed since it was opened, unless growth is allowed and its original bytes still have
+    /// the digest `sent`.
     pub(crate) async fn verify(
         self: &Arc<Self>,
         sent: Option<FileDigest>,

@@ -1,4 +1,4 @@
-//! Writing a file: the writer, and what it reports at the end.
+//! `FileWriter`, and the report of a finished write.
 
 mod filling;
 
@@ -29,20 +29,20 @@ use crate::write::driver::{OpenWrite, WriteDriver};
 use filling::Filling;
 pub(crate) use filling::TailEnd;
 
-/// A file being written.
+/// A file open for writing. Its data becomes visible only through [`close`](Self::close) or [`flush`](Self::flush).
 ///
-/// Bytes are sent while they are written, in the background; [`close`](Self::close) makes them visible, or
-/// [`flush`](Self::flush) on the way. What is not acknowledged yet is kept, up to
-/// [`retained_bytes_max`](crate::ClientConfig::retained_bytes_max), so that a block can be gone on with, or sent again,
-/// when datanodes fail; beyond that writing waits.
+/// Data is sent in the background as it is written. Unacknowledged data is retained, so that a block can be resumed or
+/// resent when datanodes fail. Writing waits when the retained data reaches
+/// [`retained_bytes_max`](crate::ClientConfig::retained_bytes_max).
 ///
-/// * `write` is cancel-safe, `write_all` is not: some of its bytes may be written. If writing fails the file is given
-///   up, and every later call says why.
-/// * `AsyncWrite::poll_flush` is [`flush`](Self::flush): a round trip to the namenode if anything was written since the
-///   last one. [`tokio::io::copy`] flushes whenever its source has nothing to read.
-/// * `shutdown` is `close`; its report is at [`report`](Self::report), and a `close` after it returns it again.
-/// * Dropping it without either gives the write up in the background. What was never flushed is never visible then;
-///   what was flushed, or there before, stays, and the cluster closes the file there or a little behind it.
+/// - `write` is cancel-safe. `write_all` is not: some of its bytes may have been written. If a write fails, the file is
+///   aborted, and every later call returns that error.
+/// - `AsyncWrite::poll_flush` is [`flush`](Self::flush), which costs a namenode round trip if anything was written
+///   since the last flush. [`tokio::io::copy`] flushes whenever its source has no data ready.
+/// - `shutdown` is equivalent to `close`. Get its result from [`report`](Self::report) or from a later `close`.
+/// - Dropping the writer without either aborts the write in the background. A new file that was never flushed never
+///   becomes visible. Flushed and pre-existing data remains, and the cluster closes the file at that length or a little
+///   beyond it.
 pub struct FileWriter {
     path: FsPath,
     durability: Durability,
@@ -55,19 +55,19 @@ pub struct FileWriter {
 
 enum State {
     Open(JoinHandle<Result<WriteReport, ClientError>>),
-    /// All bytes are handed over, the end is awaited.
+    /// All bytes have been passed to the driver, which is completing the file.
     Closing(JoinHandle<Result<WriteReport, ClientError>>),
     Closed(Box<WriteReport>),
     Failed(Arc<ClientError>),
 }
 
 impl FileWriter {
-    /// Starts to drive a new file, keeping at most `bound` bytes.
+    /// Starts writing a new file, retaining at most `bound` bytes.
     pub(crate) fn create(write: OpenWrite, first: Option<AllocatedBlock>, bound: u64) -> Self {
         Self::start(write, WriteStart::New { first }, None, None, bound)
     }
 
-    /// Starts to drive a file that is written on, behind `length` bytes; keeps at most `bound` bytes.
+    /// Starts appending to a file of `length` bytes, retaining at most `bound` bytes.
     pub(crate) fn append(write: OpenWrite, length: u64, tail: Option<Tail>, bound: u64) -> Self {
         let (open, tree, end) = match tail {
             Some(Tail { open, tree, end }) => (Some(open), Some(tree), Some(end)),
@@ -94,7 +94,7 @@ impl FileWriter {
         let feed = Arc::new(WriteBuffer::new(Arc::clone(&permits), first_index, visible));
         let session = WriteDriver::new(write, start, tree, Arc::clone(&feed), 1, None);
         let ended = Arc::clone(&feed);
-        // In a box, which is moved in place of some kilobytes.
+        // Boxed, so that spawning moves a pointer instead of a future of several kilobytes.
         let run = Box::pin(async move {
             let outcome = session.run().await;
             ended.close();
@@ -106,22 +106,22 @@ impl FileWriter {
         Self { path, durability, feed, permits, filling, length, state }
     }
 
-    /// Where the file will be, or is.
+    /// Returns the path of the file.
     pub fn path(&self) -> &FsPath {
         &self.path
     }
 
-    /// Length of the file so far, with what was there before.
+    /// Returns the length of the file so far, including any bytes that existed before an append.
     pub fn length(&self) -> u64 {
         self.length
     }
 
-    /// Writes all of `bytes`, as `write_all` does, with an error that says what to do.
+    /// Writes all of `bytes`, like `write_all`, but returns a `ClientError` instead of an `io::Error`.
     ///
-    /// Not cancel-safe: if the future is dropped, some of the bytes are written.
+    /// Not cancel-safe: if the future is dropped, some of the bytes may have been written.
     ///
     /// # Errors
-    /// If anything failed since the writer was opened. The file is given up then.
+    /// Fails if any error has occurred since the writer was opened. The write is then aborted.
     pub async fn write_chunk(&mut self, mut bytes: &[u8]) -> Result<(), ClientError> {
         while !bytes.is_empty() {
             let taken = poll_fn(|context| self.poll_take(context, bytes)).await;
@@ -130,27 +130,31 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Makes everything written so far visible: when this returns, every reader that opens the file sees these bytes,
-    /// and a digest of them, and all datanodes of each block have them, though not necessarily on stable storage: they
-    /// survive the death of processes, and of all but one of the datanodes of each block. The first flush of a new file
-    /// gives it its path, as `close` does, and replaces what is there if that was asked for.
+    /// Makes all bytes written so far visible, like `hflush` in HDFS.
     ///
-    /// Costs a round trip to the datanodes and one to the namenode. Cancel-safe: if the future is dropped, the flush
-    /// goes on in the background, and another waits for it.
+    /// When this returns, every new reader sees these bytes and their digest. All datanodes of each block have the
+    /// bytes, though not necessarily on stable storage. The bytes survive process crashes, and the loss of all but one
+    /// datanode of each block. The first flush of a new file makes it appear at its path, as `close` does, and replaces
+    /// an existing file if overwriting was requested.
+    ///
+    /// This costs one round trip to the datanodes and one to the namenode. Cancel-safe: if the future is dropped, the
+    /// flush continues in the background, and the next flush waits for it.
     ///
     /// # Errors
-    /// If anything failed since the writer was opened. The file is given up then; what an earlier flush made visible
-    /// stays.
+    /// Fails if any error has occurred since the writer was opened. The write is then aborted, but data from earlier
+    /// flushes remains visible.
     pub async fn flush(&mut self) -> Result<(), ClientError> {
         poll_fn(|context| self.poll_flush_to(context, false)).await.map_err(ClientError::Earlier)
     }
 
-    /// [`flush`](Self::flush), and everything written so far is on stable storage on all datanodes of its block before
-    /// it is visible: it survives a loss of power of all of them. Cancel-safe in the same way.
+    /// Makes all bytes written so far durable and then visible, like `hsync` in HDFS.
+    ///
+    /// In addition to the guarantees of [`flush`](Self::flush), the bytes are on stable storage on every datanode of
+    /// their block, so they survive a power failure of all datanodes. Cancel-safe in the same way as `flush`.
     ///
     /// # Errors
-    /// As there; and, without any effect, if the file is not written with
-    /// [`Durability::All`]: blocks that were finished with less are not on stable storage.
+    /// Fails in the same cases as `flush`. Also fails, without any effect, if the file is not written with
+    /// [`Durability::All`], because earlier blocks may then not be on stable storage.
     pub async fn sync(&mut self) -> Result<(), ClientError> {
         if self.durability != Durability::All {
             let why = format!(
@@ -189,7 +193,7 @@ impl FileWriter {
         }
     }
 
-    /// What the write came to, after `shutdown`.
+    /// Returns the report of the write after a successful `shutdown`, and `None` otherwise.
     pub fn report(&self) -> Option<&WriteReport> {
         match &self.state {
             State::Closed(report) => Some(report),
@@ -197,14 +201,14 @@ impl FileWriter {
         }
     }
 
-    /// Ends the write: when this returns the file is visible and as durable as its
-    /// [`Durability`] says.
+    /// Completes the write. When this returns, the file is visible and as durable as its [`Durability`] specifies.
     ///
-    /// Not cancel-safe: if the future is dropped, it is open whether the file becomes visible, whole.
+    /// Not cancel-safe: if the future is dropped, the complete file may or may not become visible.
     ///
     /// # Errors
-    /// If anything failed since the writer was opened. Nothing is visible then, unless the error is
-    /// [`ClientError::Unreachable`]: no namenode said what became of the last step, which may have been done.
+    /// Fails if any error has occurred since the writer was opened. The file is then not completed, unless the error is
+    /// [`ClientError::Unreachable`]: in that case no namenode reported the outcome of the final step, which may have
+    /// been applied.
     pub async fn close(mut self) -> Result<WriteReport, ClientError> {
         match poll_fn(|context| self.poll_close(context)).await {
             Ok(()) => match std::mem::replace(&mut self.state, State::Failed(stopped())) {
@@ -213,7 +217,7 @@ impl FileWriter {
                     Err(ClientError::Stopped { operation: "close" })
                 }
             },
-            // Alone with its cause, as it almost always is, it is returned itself.
+            // Return the original error unwrapped if this is the only reference to it, as it almost always is.
             Err(error) => {
                 self.state = State::Failed(stopped());
                 Err(Arc::try_unwrap(error).unwrap_or_else(ClientError::Earlier))
@@ -221,11 +225,11 @@ impl FileWriter {
         }
     }
 
-    /// Gives the write up; nothing becomes visible. What was flushed, or there before, stays. If the future is dropped,
-    /// the same happens in the background.
+    /// Aborts the write without making any more data visible. Flushed and pre-existing data remains. If the future is
+    /// dropped, the abort continues in the background.
     ///
     /// # Errors
-    /// If the write had failed before, or ended with `shutdown` already.
+    /// Fails if the write had already failed, or was already completed by `shutdown`.
     pub async fn abandon(mut self) -> Result<(), ClientError> {
         self.feed.abandon();
         match std::mem::replace(&mut self.state, State::Failed(stopped())) {
@@ -242,7 +246,7 @@ impl FileWriter {
         }
     }
 
-    /// Takes as many of `bytes` as fit the piece being filled.
+    /// Accepts as many of `bytes` as fit in the current piece, and returns that count.
     fn poll_take(
         &mut self,
         context: &mut Context<'_>,
@@ -269,13 +273,13 @@ impl FileWriter {
         Poll::Ready(Ok(taken))
     }
 
-    /// Ends the block that is written on where it starts to be new, though nothing was written: what came behind is
-    /// gone then.
+    /// Ends the last block at the write's starting offset although nothing was written, which truncates the bytes after
+    /// it.
     pub(crate) fn cut(&mut self) {
         self.filling.cut();
     }
 
-    /// The driver has ended though it was not asked to: says why.
+    /// Returns the error of a driver that ended before the file was closed.
     fn poll_closed_early(
         &mut self,
         context: &mut Context<'_>,
@@ -362,7 +366,7 @@ impl AsyncWrite for FileWriter {
 
 impl Drop for FileWriter {
     fn drop(&mut self) {
-        // The driver then tells the namenode; it outlives this.
+        // The driver task outlives the writer, and aborts the write on the namenode.
         self.feed.abandon();
     }
 }
@@ -374,17 +378,17 @@ impl fmt::Debug for FileWriter {
     }
 }
 
-/// What a finished write came to.
+/// The result of a finished write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteReport {
-    /// The file as it is now, with its digest.
+    /// The status of the completed file, including its digest.
     pub status: FileStatus,
-    /// Bytes written, without what was there before.
+    /// The number of bytes written, excluding any that existed before.
     pub bytes: u64,
-    /// Blocks with fewer replicas than wanted: too few datanodes took part. Healed later by the cluster.
+    /// The number of blocks that were written with too few replicas. The cluster re-replicates them later.
     pub under_replicated_blocks: u32,
-    /// Blocks that had to be sent again from their start because no datanode was left that had a part of them.
+    /// The number of blocks that were resent from their start because no datanode with their data was left.
     pub rewritten_blocks: u32,
-    /// Blocks that other datanodes went on with because one failed or was too slow.
+    /// The number of blocks that continued on a new pipeline because a datanode failed or was too slow.
     pub recovered_blocks: u32,
 }

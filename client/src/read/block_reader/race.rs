@@ -1,7 +1,8 @@
-//! Waits for one piece of a block: from the replica being read and, when that is late, from a second one beside it.
+//! Hedged reads: waits for one piece (frame) of a block from the current replica and, if that is late, also from a
+//! second replica.
 //!
-//! The first that delivers verified bytes wins, and the other's connection is closed. What to do when is decided in
-//! [`ReadPlan`](crate::engine::read_plan::ReadPlan) and [`Hedging`](crate::engine::hedge::Hedging).
+//! The first replica to deliver verified bytes wins, and the other's connection is closed.
+//! [`ReadPlan`](crate::engine::read_plan::ReadPlan) and [`Hedging`](crate::engine::hedge::Hedging) make the decisions.
 
 use std::future::{Future, pending};
 use std::ops::Range;
@@ -20,22 +21,22 @@ use crate::engine::hedge::Piece;
 use crate::engine::read_plan::{LateStep, Side, silence};
 use crate::read::open_file::OpenFile;
 
-/// A replica that was asked for the next piece. Dropping it closes the connection.
+/// A pending request to one replica for the next piece. Dropping it closes the connection.
 type Attempt = Pin<Box<dyn Future<Output = Result<Delivery, StreamFailure>> + Send>>;
 
-/// What a replica delivered.
+/// A verified piece from a replica, with its stream and timings.
 struct Delivery {
     stream: VerifiedStream,
     bytes: Bytes,
-    /// To be used again.
+    /// The receive buffer, returned for reuse.
     buffer: BytesMut,
-    /// From the request to the first byte of its answer, if there was a request.
+    /// The time from the request to the first byte of its response; `None` if an existing stream was continued.
     answered_after: Option<Duration>,
-    /// From asking to this piece.
+    /// The time from the start of this attempt until the piece arrived.
     took: Duration,
 }
 
-/// The replicas that are asked for one piece, as in the plan.
+/// The pending requests for one piece, matching the current and second replica of the `ReadPlan`.
 #[derive(Default)]
 struct Asked {
     current: Option<Attempt>,
@@ -43,7 +44,7 @@ struct Asked {
 }
 
 impl Asked {
-    /// What comes next of either. Cancel-safe.
+    /// Waits for either request to finish. Cancel-safe.
     async fn outcome(&mut self) -> (Side, Result<Delivery, StreamFailure>) {
         async fn of(attempt: Option<&mut Attempt>) -> Result<Delivery, StreamFailure> {
             match attempt {
@@ -60,13 +61,13 @@ impl Asked {
 }
 
 impl BlockReader {
-    /// The next piece and where it starts in the block; `None` if no replica is being read any more. Each replica
-    /// has the deadlines of its connection.
+    /// Returns the next piece and its offset in the block, or `None` if all requested replicas failed. Each request is
+    /// limited by the timeouts of its connection.
     pub(super) async fn race(&mut self, buffer: &mut BytesMut) -> Option<(u64, Bytes)> {
-        self.plan.call_off(); // Of a race that was dropped half-way.
+        self.plan.call_off(); // A cancelled call may have left a hedged request in the plan.
         let file = Arc::clone(&self.file);
         let (choice, node) = (&file.inner.choice, self.plan.current()?.clone());
-        // Taken out while in use: if this future is dropped half-way, so is the stream.
+        // Take the stream out while it is in use, so that dropping this future also drops the half-read stream.
         let stream = self.stream.take();
         let piece = if stream.is_some() { Piece::Next } else { Piece::First };
         let (started, late_after) = (choice.now(), choice.late_after(piece));
@@ -90,14 +91,14 @@ impl BlockReader {
         None
     }
 
-    /// Asks `node` for what is left of the range, or for the next piece of `stream`.
+    /// Reads the next piece of `stream` or, without one, requests the rest of the range from `node`.
     fn ask(&self, node: &NodeAddress, stream: Option<VerifiedStream>, buffer: BytesMut) -> Attempt {
         let (file, block) = (Arc::clone(&self.file), Arc::clone(&self.block));
         let range = self.position..self.end;
         Box::pin(ask(file, block, node.clone(), range, stream, buffer))
     }
 
-    /// Goes on with the replica that delivered first.
+    /// Makes the replica that delivered first the current one, and returns its piece with the offset in the block.
     fn won(&mut self, side: Side, delivery: Delivery, buffer: &mut BytesMut) -> (u64, Bytes) {
         let choice = &self.file.inner.choice;
         let Delivery { stream, bytes, buffer: used, answered_after, took } = delivery;
@@ -122,9 +123,11 @@ impl BlockReader {
         (start, bytes)
     }
 
-    /// Takes note of a failure; whoever else is asked is the current one now.
+    /// Records that the replica `side` failed. If the other replica has a pending request, it is the current one
+    /// afterwards.
     async fn lost(&mut self, asked: &mut Asked, side: Side, mut failure: StreamFailure) {
-        // The end of a file that is being written moves from node to node.
+        // A missing replica is not corruption while the file is being written, because its last block moves between
+        // datanodes.
         failure.bad_data &= !(failure.missing && self.file.status.being_written);
         let second = asked.second.take();
         match side {
@@ -143,14 +146,14 @@ impl BlockReader {
         }
     }
 
-    /// Everybody who is asked has been silent for `late_after`.
+    /// Handles the case that no requested replica has sent anything for `late_after`.
     fn late(&mut self, asked: &mut Asked, late_after: Duration) {
         let Some(current) = self.plan.current().cloned() else { return };
         let file = Arc::clone(&self.file);
         let choice = &file.inner.choice;
         let line = self.plan.line_mut();
         file.order(line);
-        // To one that is no better there is no point in turning: it would be waited for from the start.
+        // Switching to a datanode that also failed recently is pointless: the wait would only start over.
         let is_better = line.first().is_some_and(|next| !choice.is_held(next.id));
         let known_silent = is_better && choice.is_held(current.id);
         match self.plan.late(late_after, known_silent, || choice.take_hedge()) {
@@ -174,7 +177,7 @@ impl BlockReader {
     }
 }
 
-/// One replica's part in a race.
+/// Reads one piece from `node`, opening a stream first if `stream` is `None`.
 async fn ask(
     file: Arc<OpenFile>,
     block: Arc<LocatedBlock>,
@@ -200,7 +203,7 @@ async fn ask(
     Ok(Delivery { stream, bytes, buffer, answered_after, took: since(started) })
 }
 
-/// For ever, if there is no time after which a replica is late.
+/// Sleeps for `late_after`, or forever if it is `None`.
 async fn sleep(late_after: Option<Duration>) {
     match late_after {
         Some(late_after) => tokio::time::sleep(late_after).await,

@@ -1,4 +1,4 @@
-//! The local file that a get writes to, before it has its name.
+//! The temporary local file that a download writes before renaming it to the target.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
@@ -19,15 +19,16 @@ use crate::client::Inner;
 use crate::error::ClientError;
 use crate::resume::{Resume, partial_name};
 
-/// How often the name may turn out to be another transfer's that just ended.
+/// How many times to retry locking a partial file that another transfer has just renamed or removed.
 const LOCK_ATTEMPTS_MAX: u32 = 8;
 
-/// Beside the target. If it never gets that name it is removed, unless a later transfer may go on with it.
+/// A partial file next to the download's target. If it is never renamed to the target, it is removed on drop, unless a
+/// later transfer can resume it.
 pub(super) struct PartFile {
     pub(super) path: PathBuf,
     file: File,
     direct: DirectIo,
-    /// It has blocks, and a name by which they are found again.
+    /// Whether to keep the file on drop, because it contains blocks and has a name that a later transfer will find.
     is_kept: AtomicBool,
     is_named_for_resuming: bool,
     is_published: AtomicBool,
@@ -35,8 +36,8 @@ pub(super) struct PartFile {
 }
 
 impl PartFile {
-    /// A new one for `bytes` bytes, with `mode` less what the umask takes; or, if `resume` says so, the one that an
-    /// earlier transfer left.
+    /// Creates a partial file for `bytes` bytes, with `mode` minus the umask. If `resume` allows it, opens the partial
+    /// file of an earlier transfer instead.
     pub(super) fn open(
         inner: &Inner,
         target: &Path,
@@ -60,7 +61,7 @@ impl PartFile {
                     return Err(failed(io::Error::new(io::ErrorKind::ResourceBusy, why)));
                 }
                 (Err(error), Resume::Now) => return Err(failed(error)),
-                // One of its own will do.
+                // Fall back to a temporary file with a unique name.
                 (Ok(None) | Err(_), Resume::Later | Resume::Never) => {}
             }
         }
@@ -87,13 +88,13 @@ impl PartFile {
         }
     }
 
-    /// Without what does not belong to a file of `bytes` bytes; without anything if nothing is resumed. From here on it
-    /// grows with its blocks, so that its length tells how far a transfer has come.
+    /// Truncates the file to at most `bytes`, or to 0 if the transfer does not resume. It then grows as blocks are
+    /// written, so its length shows the transfer's progress.
     fn reduced_to(self, bytes: u64, resume: Resume) -> Result<Self, ClientError> {
         let reduced = self.file.metadata().and_then(|metadata| {
             let length = if resume == Resume::Now { metadata.len().min(bytes) } else { 0 };
-            // Not without need: ext4 takes a file that is cut to nothing, even an empty one, for one that is being
-            // replaced, and has whoever closes it write all of it back (`auto_da_alloc`).
+            // Truncate only if necessary. ext4 treats any truncation to 0, even of an empty file, as a replacement, and
+            // then writes back all of the file's data on close (`auto_da_alloc`).
             if length < metadata.len() {
                 self.file.set_len(length)?;
             }
@@ -109,14 +110,14 @@ impl PartFile {
         ClientError::Local { action: "write to", path: self.path.clone(), source }
     }
 
-    /// Keeps it from those who may not read the file that `status` is of. Its owner may do both: a later transfer may
-    /// have to go on with it.
+    /// Restricts the partial file to the permissions in `status`. The owner keeps read and write access, because a
+    /// later transfer may have to resume it.
     pub(super) fn protect(&self, status: &FileStatus) -> Result<(), ClientError> {
         let permissions = Permissions::from_mode((status.permissions.bits() & 0o777) | 0o600);
         self.file.set_permissions(permissions).map_err(|source| self.failed(source))
     }
 
-    /// Takes over the access rights of the file that it replaces, if there is one.
+    /// Copies the access rights of the local file that will be replaced, if there is one.
     pub(super) fn inherit(
         &self,
         replaced: Option<&fs::Metadata>,
@@ -136,23 +137,23 @@ impl PartFile {
         self.direct.write_at(&self.file, &[bytes], offset).map_err(|source| self.failed(source))
     }
 
-    /// Whether direct writes have bypassed the page cache so far.
+    /// Returns whether direct writes have bypassed the page cache so far.
     pub(super) fn has_direct_io(&self) -> bool {
         !self.direct.is_unavailable()
     }
 
     /// Allocates space for a range that will be written, so that direct writes do not fragment the file.
     pub(super) fn preallocate(&self, offset: u64, bytes: u64) {
-        // The writes report a full or failed disk.
+        // Ignore errors: the writes that follow report a full or failed disk.
         _ = preallocate(&self.file, offset, bytes);
     }
 
-    /// It has a whole block of the file, or may have.
+    /// Records that the file may contain a whole block, and so is worth keeping for a later transfer.
     pub(super) fn has_block(&self) {
         self.is_kept.store(self.is_named_for_resuming, Ordering::Release);
     }
 
-    /// Gives the file its name, in one step.
+    /// Atomically gives the finished file the name `target`.
     pub(super) async fn publish(
         self: &Arc<Self>,
         target: &Path,
@@ -178,17 +179,17 @@ impl PartFile {
         let failed =
             |source| ClientError::Local { action: "create", path: target.to_owned(), source };
         if !overwrite {
-            // Unlike a rename a link never replaces anything.
+            // Unlike a rename, a hard link never replaces an existing file.
             match fs::hard_link(&self.path, target) {
                 Ok(()) => {
-                    // The other name goes when `self` does.
+                    // Dropping `self` removes the temporary name.
                     self.is_kept.store(false, Ordering::Release);
                     return Ok(());
                 }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                     return Err(ClientError::LocalExists { path: target.to_owned() });
                 }
-                // A file system without hard links: the best that is left is to look first.
+                // The file system has no hard links, so fall back to checking for the target before the rename.
                 Err(_) if target.symlink_metadata().is_ok() => {
                     return Err(ClientError::LocalExists { path: target.to_owned() });
                 }
@@ -212,7 +213,7 @@ impl Drop for PartFile {
     }
 }
 
-/// Gives the local file at `path` the permissions and the time of the last change that `status` has.
+/// Sets the permissions and modification time of the local file at `path` from `status`.
 pub(super) fn preserve(path: &Path, status: &FileStatus) -> Result<(), ClientError> {
     let set = File::open(path).and_then(|file| {
         file.set_modified(UNIX_EPOCH + Duration::from_millis(status.modified_ms))?;
@@ -222,22 +223,23 @@ pub(super) fn preserve(path: &Path, status: &FileStatus) -> Result<(), ClientErr
     set.map_err(|source| ClientError::Local { action, path: path.to_owned(), source })
 }
 
-/// For a file that has `mode` from the start: who has opened it in between reads whatever is written later.
+/// Returns options that create the file with `mode`. Restricting it later would be unsafe: a process that opened it in
+/// between could read all later data.
 fn options(mode: u32) -> OpenOptions {
     let mut options = File::options();
     options.read(true).write(true).mode(mode);
     options
 }
 
-/// Opens the file at `path`, making it with `mode` if there is none, for this process alone; `None` if another one has
-/// it.
+/// Opens and exclusively locks the file at `path`, creating it with `mode` if necessary. Returns `None` if another
+/// transfer holds the lock.
 fn lock(path: &Path, mode: u32) -> io::Result<Option<File>> {
     for _ in 0..LOCK_ATTEMPTS_MAX {
         let file = options(mode).create(true).truncate(false).open(path)?;
         if file.try_lock().is_err() {
             return Ok(None);
         }
-        // Who had it may have given it its final name before letting go.
+        // The previous lock holder may have renamed the file to its target before unlocking it.
         let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
         let locked = identity(file.metadata()?);
         if fs::symlink_metadata(path).is_ok_and(|found| identity(found) == locked) {
@@ -247,7 +249,7 @@ fn lock(path: &Path, mode: u32) -> io::Result<Option<File>> {
     Ok(None)
 }
 
-/// The folder a file is in.
+/// Returns the directory that contains `path`.
 fn folder_of(path: &Path) -> &Path {
     match path.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,

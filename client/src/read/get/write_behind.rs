@@ -19,25 +19,25 @@ use tokio_util::task::TaskTracker;
 use super::part_file::PartFile;
 use crate::error::ClientError;
 
-/// Most direct writes that one worker has in progress.
+/// The maximum number of concurrent direct writes per worker.
 const WRITES_MAX: usize = 4;
 /// A disk is slow if waiting for it takes longer than writing at this rate would.
 const SLOW_BYTES_PER_SEC: f64 = 400e6;
-/// Waiting that is tolerated in addition, so that one delayed write does not decide.
+/// An extra allowance for waiting, so that a single delayed write does not mark the disk as slow.
 const GRACE: Duration = Duration::from_millis(100);
 
-/// The writes of one worker.
+/// The local file writes of one download worker.
 pub(super) struct WriteBehind {
     part: Arc<PartFile>,
     clock: Arc<dyn Clock>,
     /// Tracks the writes of all workers, which continue if a worker is dropped.
     in_progress: TaskTracker,
     writes: VecDeque<BoxFuture<'static, Result<Result<(), ClientError>, JoinError>>>,
-    /// `None` if the page cache is used.
+    /// The disk's measured speed under direct I/O; `None` if the page cache is used.
     pace: Option<Pace>,
 }
 
-/// How well the disk keeps up with one of several `workers`.
+/// Measures how well the disk keeps up with one of several `workers`.
 struct Pace {
     workers: usize,
     bytes: u64,
@@ -52,7 +52,8 @@ impl Pace {
 }
 
 impl WriteBehind {
-    /// `direct_workers` is the number of workers if the file is to bypass the page cache.
+    /// Creates the writer of one worker. `direct_workers` is the number of workers if the file is to bypass the page
+    /// cache.
     pub(super) fn new(
         part: Arc<PartFile>,
         clock: Arc<dyn Clock>,
@@ -63,14 +64,14 @@ impl WriteBehind {
         Self { part, clock, in_progress, writes: VecDeque::new(), pace }
     }
 
-    /// Announces that `bytes` bytes from `offset` will be written.
+    /// Preallocates `bytes` bytes at `offset` if direct I/O is used.
     pub(super) fn expect(&self, offset: u64, bytes: u64) {
         if self.pace.is_some() {
             self.part.preallocate(offset, bytes);
         }
     }
 
-    /// Writes `bytes` at `offset`, or starts to.
+    /// Writes `bytes` at `offset`. A direct write continues in the background.
     pub(super) async fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), ClientError> {
         if self.writes.len() == WRITES_MAX {
             self.finish_oldest().await?;
@@ -83,7 +84,7 @@ impl WriteBehind {
         let Some((pace, mut buffer)) = direct else { return self.part.write(offset, bytes) };
         buffer[..count].copy_from_slice(bytes);
         pace.bytes += count as u64;
-        // A tuple drops its fields in order, so whoever waits for the token finds the file released.
+        // A tuple drops its fields in order, so the file is released before the token that other tasks wait for.
         let held = (Arc::clone(&self.part), self.in_progress.token());
         self.writes.push_back(Box::pin(run_blocking(move || {
             let held = held;
@@ -92,7 +93,7 @@ impl WriteBehind {
         Ok(())
     }
 
-    /// Waits until everything is written.
+    /// Waits for all background writes to finish.
     pub(super) async fn drain(&mut self) -> Result<(), ClientError> {
         while !self.writes.is_empty() {
             self.finish_oldest().await?;

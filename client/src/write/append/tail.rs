@@ -1,7 +1,7 @@
-//! Learns of the block that a write goes on inside of what is needed for that: the values of its groups, and the
-//! bytes of the last of them, since that group becomes another when it grows.
+//! Fetches the state needed to append to a partial block: the hashes of its groups (64 KiB checksum chunks), and the
+//! bytes of its last group, which must be hashed again when it grows.
 //!
-//! Both are verified against the value of the block that the namenode gave.
+//! Both are verified against the block hash from the namenode.
 
 use bytes::{Bytes, BytesMut};
 use doldam_proto::block::LocatedBlock;
@@ -19,16 +19,16 @@ use crate::metadata::bad_answer;
 use crate::write::driver::OpenWrite;
 use crate::write::writer::TailEnd;
 
-/// The block that a write goes on inside of.
+/// The partial last block that an append continues.
 #[derive(Debug)]
 pub(crate) struct Tail {
     pub(crate) open: OpenTail,
-    /// Over the bytes before the first new one.
+    /// The hash tree of the block's existing bytes.
     pub(crate) tree: BlockTree,
     pub(crate) end: TailEnd,
 }
 
-/// Reads what is needed of the block `before` the write.
+/// Reads the group hashes and the last group of the block `before`, failing over between its replicas.
 pub(super) async fn read_tail(
     write: &OpenWrite,
     status: &FileStatus,
@@ -49,7 +49,7 @@ pub(super) async fn read_tail(
             ReadStep::Relocate => {
                 let (offset, inode) = (before.offset, Some(status.inode));
                 let located = metadata.locate(&write.path, offset, 1, inode, &write.trace).await?;
-                // Nobody else writes it: only its replicas can be others by now.
+                // This client holds the lease, so only the block's locations can have changed.
                 let found = located.blocks.into_iter().find(|found| found.id == before.id);
                 let found = found.ok_or_else(|| {
                     bad_answer(format!("{}: block {} no longer exists", write.path, before.id))
@@ -81,7 +81,7 @@ pub(super) async fn read_tail(
     }
 }
 
-/// The values of all groups but the last, and its bytes, as far as the write goes on behind them.
+/// Reads the first `length` bytes of `block` as the hashes of all groups but the last, and the bytes of the last group.
 async fn read_from(
     streams: &Streams,
     node: &NodeAddress,
@@ -119,7 +119,7 @@ async fn report(
     let reported =
         metadata.report_bad_replica(block.id, block.generation, node.id, cause, &write.trace);
     if let Err(error) = reported.await {
-        // The write goes on; the datanode's own scrubber finds the replica in time.
+        // The write continues. The datanode's scrubber will find the corrupt replica eventually.
         tracing::warn!(block = %block.id, %node, %error, "a bad replica could not be reported");
     }
 }

@@ -1,4 +1,4 @@
-//! How a write ends: complete, as the end of another file, or given up.
+//! The ways to end a write: completing the file, concatenating it to another, or aborting.
 
 use doldam_proto::block::BlockCommit;
 use doldam_proto::file::FileStatus;
@@ -19,7 +19,8 @@ impl OpenWrite {
         Err(ClientError::BlockUnwritable { path: self.path.to_string(), index, tried })
     }
 
-    /// Makes the file visible with `length` bytes. Until the namenode has said so, it is open whether it is.
+    /// Completes the file with `length` bytes, which makes it visible. The outcome is unknown until the namenode
+    /// responds.
     pub(crate) async fn complete(
         &mut self,
         length: u64,
@@ -30,8 +31,8 @@ impl OpenWrite {
         completed.await.inspect_err(|error| self.settled = error.refusal().is_none())
     }
 
-    /// Makes the blocks the end of `target`, which has `length` bytes then, and deletes `sources`. Until the namenode
-    /// has said so, it is open whether it is.
+    /// Appends the written blocks to `target`, giving it `length` bytes, and deletes `sources`. The outcome is unknown
+    /// until the namenode responds.
     pub(crate) async fn concat(
         &mut self,
         target: &FileStatus,
@@ -45,7 +46,7 @@ impl OpenWrite {
         joined.await.inspect_err(|error| self.settled = error.refusal().is_none())
     }
 
-    /// Gives the write up after an error, unless it may be complete.
+    /// Aborts the write after an error, unless it may already have been completed.
     pub(crate) async fn give_up(self) {
         if !self.settled
             && let Err(error) = self.abandon().await

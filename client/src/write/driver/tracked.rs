@@ -1,4 +1,4 @@
-//! What the driver of a write keeps of a block over all tries, and hears of the one under way.
+//! The per-block state that the write driver keeps across attempts, and the observer of the current attempt.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,32 +13,32 @@ use crate::Progress;
 use crate::block_stream::send::SendWatch;
 use crate::engine::write_pipeline::WriteEvent;
 
-/// A block that is not acknowledged.
+/// The driver's state of a block that is not fully acknowledged.
 #[derive(Debug)]
 pub(super) struct Tracked {
-    /// How much was reported as progress.
+    /// The greatest length of the block that has been reported as progress.
     highest: AtomicU64,
-    /// Taken while the block is being sent.
+    /// The block's hash tree. The sender task takes it while the block is being sent.
     pub(super) tree: Mutex<Option<BlockTree>>,
-    /// The latest that a flush waited for and the driver has not taken note of.
+    /// The latest flush point that the pipeline reached, until the driver processes it.
     reached: Mutex<Option<(BlockCommit, bool)>>,
 }
 
 impl Tracked {
-    /// Of which `tree` is there already.
+    /// Creates the state of a block whose existing bytes, if any, have the hash tree `tree`.
     pub(super) fn new(tree: BlockTree) -> Self {
         let (highest, reached) = (AtomicU64::new(tree.length()), Mutex::new(None));
         Self { highest, tree: Mutex::new(Some(tree)), reached }
     }
 
-    /// What a flush waited for, as an event.
+    /// Takes the latest flush point that the pipeline reached, as a `Reached` event.
     pub(super) fn take_reached(&self, index: u32) -> Option<WriteEvent> {
         let (commit, synced) = self.reached.lock().take()?;
         Some(WriteEvent::Reached { index, commit, synced })
     }
 }
 
-/// Hears of the try under way.
+/// Forwards the progress of the current send attempt to the driver, the source and the progress callback.
 pub(super) struct Watch {
     pub(super) tracked: Arc<Tracked>,
     pub(super) supply: Arc<dyn BlockProvider>,
@@ -65,7 +65,7 @@ impl SendWatch for Watch {
     }
 
     fn all_sent(&self) {
-        // Were there no room, the next block would start a little later.
+        // If the channel is full, the event is dropped, which only delays the next block a little.
         _ = self.events.try_send(WriteEvent::Sent { index: self.index });
     }
 }

@@ -36,13 +36,14 @@ impl SourcePrefix {
 }
 
 impl Client {
-    /// Like [`put_file`](Self::put_file), but accepts a source that grows, such as a log. Stores the bytes that existed
-    /// when the source was opened.
+    /// Like [`put_file`](Self::put_file), but accepts a source that grows, such as a log. Uploads the bytes that
+    /// existed when the source was opened.
     ///
     /// A source that grew is read again, to verify that those bytes were not modified.
     ///
     /// # Errors
-    /// As `put_file`. [`ClientError::SourceChanged`] if the source shrinks or is modified in place.
+    /// Fails in the same cases as `put_file`, and with [`ClientError::SourceChanged`] if the source shrinks or is
+    /// modified in place.
     pub async fn put_prefix(
         &self,
         source: &Path,
@@ -57,13 +58,13 @@ impl Client {
         let first = PutOptions { progress: progress(), ..options.clone() };
         let stored = put_opened(self.inner(), Arc::clone(&file), target.clone(), first).await;
         let report = match stored {
-            // A direct upload reads its blocks concurrently, and stops as soon as the source changes. A sequential one
-            // knows the digest of what it sent before the file becomes visible.
+            // The concurrent upload stopped because the source grew. Retry sequentially, which yields the digest of the
+            // sent bytes, so that they can be verified before the file becomes visible.
             Err(ClientError::SourceChanged { .. }) if file.has_unverified_growth() => {
                 let mut writer =
                     self.create(&target).options(options.create.clone()).open().await?;
                 if let Err(error) = copy(&file, &mut writer, progress()).await {
-                    // If this fails too, the lease expires with the same result.
+                    // If the abort fails too, the lease's expiry has the same effect.
                     drop(writer.abandon().await);
                     return Err(error);
                 }
@@ -76,13 +77,13 @@ impl Client {
 }
 
 impl FileWriter {
-    /// Writes the bytes that the local file `source` has now. Bytes that are appended to it meanwhile are not written.
+    /// Writes the current content of the local file `source`. Bytes that are appended to it meanwhile are not written.
     ///
     /// Not cancel-safe. After an error, some of the bytes may have been written: [`abandon`](Self::abandon) the write.
     ///
     /// # Errors
-    /// If the source cannot be read or the write fails. [`ClientError::SourceChanged`] if the source shrinks or is
-    /// modified in place.
+    /// Fails if the source cannot be read or the write fails, and with [`ClientError::SourceChanged`] if the source
+    /// shrinks or is modified in place.
     pub async fn write_prefix(
         &mut self,
         source: &Path,
@@ -125,7 +126,8 @@ async fn copy(
     file.verify(tree.finish()).await
 }
 
-/// The progress callback of one attempt. It reports only the bytes beyond the `furthest` point of earlier attempts.
+/// Returns the progress callback for one attempt. It reports only the bytes beyond the `furthest` point of earlier
+/// attempts.
 fn attempt_progress(told: &Progress, furthest: &Arc<AtomicU64>) -> Progress {
     let (told, furthest, done) = (Arc::clone(told), Arc::clone(furthest), AtomicU64::new(0));
     Arc::new(move |bytes| {

@@ -41,10 +41,10 @@ pub(super) async fn put(
     let may_have_parts = file.bytes() > options.create.block_bytes.unwrap_or(BLOCK_BYTES_MIN);
     let partial = may_have_parts.then(|| partial_path(&target)).flatten();
     let Some(partial) = partial else { return put_at_once(inner, file, target, options).await };
-    // Keeps the target for this write, as any other does, and is refused now for what is wrong with it. A rename would
-    // tell late, and asks for less: not whether the file that it replaces may be written.
+    // Reserve the target like any other write, so that problems with it are reported immediately. The final rename
+    // would report them late, and does not check write permission on the file that it replaces.
     let (reserved, _) = OpenWrite::create(inner, target.clone(), &options.create, false).await?;
-    // A directory can set the block size, so it is known only now.
+    // A directory can set the default block size, so it is known only after the create call.
     let block_bytes = reserved.block_bytes.get();
     if file.bytes() <= block_bytes {
         let supply = FileBlockProvider { file, block_bytes, kept: None, is_partial: false };
@@ -62,12 +62,12 @@ pub(super) async fn put(
     Ok(WriteReport { status, ..report })
 }
 
-/// Where a part of `target` is; `None` if there is no room for its name.
+/// Returns the path of the partial file for `target`, or `None` if that path would be invalid, such as too long.
 fn partial_path(target: &FsPath) -> Option<FsPath> {
     target.parent()?.join(&partial_name(target.name()?.as_bytes())).ok()
 }
 
-/// What is at the target, if it has the content already.
+/// Returns the target's status if it already has the same content as `file`.
 async fn same_at_target(
     inner: &Arc<Inner>,
     file: &Arc<LocalFile>,
@@ -97,7 +97,7 @@ fn nothing_sent(status: FileStatus, file: &LocalFile, options: &PutOptions) -> W
     }
 }
 
-/// Brings the partial file to the content of `file`, from whatever it has.
+/// Uploads `file` to the partial file, reusing the matching blocks of an earlier upload if resuming.
 async fn put_beside(
     inner: &Arc<Inner>,
     file: Arc<LocalFile>,
@@ -140,7 +140,8 @@ async fn put_beside(
     go_on(write, WriteStart::Behind { length: proven, tail: None }, proven, file, options).await
 }
 
-/// Whether a partial file gives anyone more than the file at `target` does, as after a `chmod` of that file.
+/// Returns whether the partial file grants more access than the file at `target`, for example after a `chmod` of the
+/// target.
 async fn is_wider(
     inner: &Inner,
     partial: &FileStatus,
@@ -154,7 +155,7 @@ async fn is_wider(
     Ok(added & 0o077 != 0 || partial.group != target.group)
 }
 
-/// Sends what is missing behind `length` bytes.
+/// Uploads the rest of `file`, starting at offset `length`.
 async fn go_on(
     write: OpenWrite,
     start: WriteStart,
@@ -168,22 +169,22 @@ async fn go_on(
     send(write, start, supply, options).await
 }
 
-/// Whether an existing file has the block size, replication and durability that the writer requests.
+/// Returns whether an existing file has the block size, replication factor and durability that the writer requests.
 fn has_settings(status: &FileStatus, wanted: &WriteOptions) -> bool {
     wanted.block_bytes.is_none_or(|bytes| bytes == status.block_bytes)
         && wanted.replication.is_none_or(|replicas| replicas == status.replication)
         && status.durability == Some(wanted.durability)
 }
 
-/// What an earlier put left.
+/// The partial file of an interrupted upload.
 struct Left {
     status: FileStatus,
-    /// Bytes that it has in common with the source: whole blocks, or all of it.
+    /// The length of the prefix that matches the source: a number of whole blocks, or the entire file.
     proven: u64,
 }
 
-/// What there is to go on with. If another writer may still be at it, that is the error
-/// ([`FsError::LeaseHeld`]).
+/// Returns the partial file to resume, if there is a usable one. Fails with [`FsError::LeaseHeld`] if another writer
+/// may still be writing it.
 async fn left_over(
     inner: &Arc<Inner>,
     file: &Arc<LocalFile>,
@@ -195,7 +196,7 @@ async fn left_over(
         there => there?,
     };
     if there.status.being_written {
-        // A writer that is gone has it taken away by this; then it has all that was finished.
+        // Opening for append recovers the lease of a dead writer. The file then contains all finished blocks.
         let (write, _) = OpenWrite::append(inner, partial.clone(), None).await?;
         write.abandon().await?;
         there = OpenFile::open(inner, partial.clone()).await?;
@@ -218,7 +219,8 @@ async fn left_over(
     Ok((proven > 0).then_some(Left { status, proven }))
 }
 
-/// Names the target where an error names the file beside it, of which the caller knows nothing.
+/// Replaces the partial file's path in `error` with the target's path, because the caller does not know about the
+/// partial file.
 fn as_of_target(mut error: ClientError, partial: &FsPath, target: &FsPath) -> ClientError {
     if let ClientError::Refused(
         FsError::NotFound { path }

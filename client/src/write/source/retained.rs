@@ -1,4 +1,4 @@
-//! A block as an application writes it: kept in pieces until it is acknowledged.
+//! Retains the data that an application writes to a block, in pieces, until the block is acknowledged.
 
 use std::collections::VecDeque;
 
@@ -9,19 +9,19 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use super::{Mark, Next, Payload, SourceFailure};
 
-/// What comes behind what was written so far.
+/// The event that follows the data written so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Then {
-    /// Nothing: the block ends here.
+    /// The block ends here.
     End,
-    /// A flush waits for it.
+    /// A flush is waiting for this data.
     Flush { sync: bool },
 }
 
-/// Grows at its end, and is read from where it is to be sent (again).
+/// The retained data of one block. The application appends to it, and the sender reads from any retained offset.
 ///
-/// Each piece starts with a group, and is a whole frame unless a flush cut it. Where it was cut inside a group, the
-/// next piece has the bytes of that group again, and replaces them here as it does on the wire.
+/// Each piece starts at a group boundary and is a whole frame, unless a flush ended it early. If a piece ends inside a
+/// group, the next piece repeats that group's bytes and replaces them, both here and on the wire.
 #[derive(Debug, Default)]
 pub(crate) struct RetainedBlock {
     content: Mutex<Content>,
@@ -31,11 +31,11 @@ pub(crate) struct RetainedBlock {
 #[derive(Debug, Default)]
 struct Content {
     pieces: VecDeque<Piece>,
-    /// Bytes so far, those that were there before included.
+    /// The length of the block so far, including bytes that existed before this write.
     length: u64,
-    /// Bytes all of the pipeline has.
+    /// The length that the whole pipeline has acknowledged.
     acknowledged: u64,
-    /// Whether any piece was given up before the block was acknowledged.
+    /// Whether any piece was released before the whole block was acknowledged.
     shortened: bool,
     /// The length that a flush waits for.
     mark: Option<Mark>,
@@ -46,7 +46,7 @@ struct Content {
 struct Piece {
     offset: u64,
     bytes: Bytes,
-    /// What it takes of the bound on memory.
+    /// This piece's share of the memory limit.
     _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -57,13 +57,13 @@ impl Piece {
 }
 
 impl RetainedBlock {
-    /// Goes on behind `length` bytes that the cluster has.
+    /// Creates a block that continues after `length` bytes that the cluster already has.
     pub(crate) fn behind(length: u64) -> Self {
         let content = Content { length, acknowledged: length, ..Content::default() };
         Self { content: Mutex::new(content), grown: Notify::new() }
     }
 
-    /// Appends a piece that starts at `offset`, where the last group before it ended or starts.
+    /// Appends a piece at `offset`, which is the end of the previous piece or the start of its partial last group.
     pub(crate) fn push(
         &self,
         offset: u64,
@@ -85,18 +85,18 @@ impl RetainedBlock {
         self.grown.notify_waiters();
     }
 
-    /// Nothing is there that was not pushed before.
+    /// Signals a flush or the end of the block without adding data.
     pub(crate) fn then(&self, then: Then) {
         self.content.lock().note(Some(then));
         self.grown.notify_waiters();
     }
 
-    /// Bytes so far.
+    /// Returns the length of the block so far.
     pub(crate) fn length(&self) -> u64 {
         self.content.lock().length
     }
 
-    /// See [`BlockSource::next`](super::BlockSource::next).
+    /// Waits for the next data to send. See [`BlockSource::next`](super::BlockSource::next).
     pub(super) async fn next(
         &self,
         position: u64,
@@ -111,26 +111,27 @@ impl RetainedBlock {
         }
     }
 
-    /// The bytes of the group that `length` cuts.
+    /// Returns the partial group that ends at `length`.
     pub(super) fn cut_group(&self, length: u64) -> Result<Bytes, SourceFailure> {
         let start = length - length % GROUP_BYTES;
         let bytes = self.content.lock().bytes_at(start)?;
         Ok(bytes.slice(..((length - start) as usize).min(bytes.len())))
     }
 
-    /// All of the pipeline has the first `bytes`.
+    /// Records that the whole pipeline has the first `bytes` bytes.
     pub(crate) fn acknowledged(&self, bytes: u64) {
         let mut content = self.content.lock();
         content.acknowledged = content.acknowledged.max(bytes);
     }
 
-    /// Whether it can no longer be sent from its start, which a later piece less does not make worse.
+    /// Returns whether the start of the block has been released. It then cannot be resent from its start, so releasing
+    /// more pieces costs nothing.
     pub(crate) fn is_shortened(&self) -> bool {
         self.content.lock().shortened
     }
 
-    /// Gives up the first piece, if it is acknowledged and no group of it would have to be sent again; says whether
-    /// it was.
+    /// Releases the first piece if it is acknowledged and none of its groups would be needed to resume the block.
+    /// Returns whether it was released.
     pub(crate) fn give_up_piece(&self) -> bool {
         let mut content = self.content.lock();
         let whole = content.acknowledged - content.acknowledged % GROUP_BYTES;
@@ -139,11 +140,11 @@ impl RetainedBlock {
         given_up
     }
 
-    /// Gives the memory back; to be called when the block is acknowledged.
+    /// Returns the block's memory to `buffers`. Call this once the block is acknowledged.
     pub(crate) fn release(&self, buffers: &Buffers) {
         let pieces = std::mem::take(&mut self.content.lock().pieces);
         for piece in pieces {
-            // Still held elsewhere only if a try is being cancelled right now; then it is simply dropped there.
+            // A piece is still shared only while a send attempt is being cancelled. That task then frees it.
             if let Ok(mut buffer) = piece.bytes.try_into_mut() {
                 buffer.clear();
                 buffers.put(buffer);
@@ -161,7 +162,8 @@ impl Content {
         }
     }
 
-    /// What there is from the group of `start` on, in one piece; nothing if that is where the block ends so far.
+    /// Returns the bytes from the group boundary `start` to the end of its piece. They are empty if the block currently
+    /// ends at `start`.
     fn bytes_at(&self, start: u64) -> Result<Bytes, SourceFailure> {
         let kept_from = self.pieces.front().map_or(self.length, |piece| piece.offset);
         if start < kept_from {
@@ -185,14 +187,14 @@ impl Content {
     }
 }
 
-/// Buffers that are used again: on virtual machines memory that was given back is dear to touch again.
+/// A pool of reusable buffers. On virtual machines, touching memory again after freeing it is expensive.
 #[derive(Debug, Default)]
 pub(crate) struct Buffers {
     free: Mutex<Vec<BytesMut>>,
 }
 
 impl Buffers {
-    /// A buffer with nothing in it; small if none is free, as most files are.
+    /// Returns an empty buffer. If the pool has none, the new buffer starts small, because most files are small.
     pub(crate) fn take(&self) -> BytesMut {
         self.free.lock().pop().unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! The block that an application is filling.
+//! Collects the application's writes into the current block.
 
 use std::sync::Arc;
 
@@ -9,30 +9,31 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::write::buffer::WriteBuffer;
 use crate::write::source::{RetainedBlock, Then};
 
-/// The end of a block that is gone on with: its length and the bytes of its last group.
+/// The end of a partial block that an append continues: the block's length and the bytes of its last group.
 #[derive(Debug)]
 pub(crate) struct TailEnd {
     pub(crate) length: u64,
     pub(crate) last_group: Bytes,
 }
 
-/// Takes bytes up in pieces of a frame and hands these over, earlier if a flush wants them.
+/// Collects written bytes into frame-sized pieces, and passes each to the write buffer when it is full or a flush needs
+/// it.
 #[derive(Debug)]
 pub(super) struct Filling {
     feed: Arc<WriteBuffer>,
     block_bytes: u64,
-    /// Given to the feed with its first piece.
+    /// The current block. It is created and added to `feed` with its first piece.
     block: Option<Arc<RetainedBlock>>,
-    /// Where the block starts to be new.
+    /// The number of bytes that the block had before this write.
     behind: u64,
-    /// What is being filled, from `offset` of the block on, and its share of the bound on memory.
+    /// The piece being filled, which starts at `offset` in the block. `permit` is its share of the memory limit.
     piece: BytesMut,
     offset: u64,
     permit: Option<OwnedSemaphorePermit>,
-    /// Bytes of the block, and how many of them were handed over.
+    /// The length of the block so far. `handed_over` is how much of it was passed to the write buffer.
     filled: u64,
     handed_over: u64,
-    /// Whether this is more than the first bytes: most files are small, and take no large buffer.
+    /// Whether to allocate full-size buffers. It is false for a new file's first write, because most files are small.
     large: bool,
 }
 
@@ -54,7 +55,7 @@ impl Filling {
         }
     }
 
-    /// Whether memory has to be got before anything is taken.
+    /// Returns whether a memory permit is needed before more bytes can be accepted.
     pub(super) fn needs_permit(&self) -> bool {
         self.permit.is_none()
     }
@@ -63,7 +64,7 @@ impl Filling {
         self.permit = Some(permit);
     }
 
-    /// Takes as many of `bytes` as fit the piece being filled.
+    /// Accepts as many of `bytes` as fit in the current piece, and returns that count.
     pub(super) fn take(&mut self, bytes: &[u8]) -> usize {
         if self.piece.capacity() == 0 {
             self.piece = self.feed.buffers().take();
@@ -84,7 +85,7 @@ impl Filling {
         taken
     }
 
-    /// Ends the block where it is.
+    /// Ends the block at its current length.
     pub(super) fn end(&mut self) {
         if self.filled > self.handed_over {
             self.hand_over(Some(Then::End));
@@ -94,14 +95,14 @@ impl Filling {
         }
     }
 
-    /// Ends the block where it was before, though nothing was written.
+    /// Ends the block at its starting length although nothing was written, as a truncate requires.
     pub(super) fn cut(&mut self) {
         if self.behind > 0 && self.block.is_none() {
             self.hand_over(Some(Then::End));
         }
     }
 
-    /// Hands over what there is, for a flush that waits for it.
+    /// Passes the buffered bytes to the write buffer and marks a flush point after them.
     pub(super) fn flush(&mut self, sync: bool) {
         if self.filled > self.handed_over {
             self.hand_over(Some(Then::Flush { sync }));
@@ -113,7 +114,7 @@ impl Filling {
 
     fn hand_over(&mut self, then: Option<Then>) {
         let piece = std::mem::take(&mut self.piece).freeze();
-        // A group that is cut comes again, longer, with the next piece.
+        // A partial last group is carried over, and sent again at the start of the next piece.
         let cut = piece.len() - piece.len() % GROUP_BYTES as usize;
         let offset = self.offset;
         self.offset += cut as u64;

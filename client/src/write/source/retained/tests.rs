@@ -1,4 +1,4 @@
-//! What is kept of a block, from where it can be sent, and what is given up.
+//! Tests which data of a block is retained, from which offsets it can be sent, and when it is released.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ fn pieces_are_handed_out_from_the_group_of_the_position_on() {
     block.push(4 * GROUP_BYTES, all.slice(4 * GROUP..5 * GROUP + 9), None, Some(Then::End));
     let last = all[4 * GROUP..5 * GROUP + 9].to_vec();
     assert_eq!(next(&block, 4 * GROUP_BYTES), Some((last, true, None)));
-    // All is sent but for the word that it is all.
+    // All bytes were sent, but the end of the block was not signalled yet.
     let rest = all[5 * GROUP..5 * GROUP + 9].to_vec();
     assert_eq!(next(&block, 5 * GROUP_BYTES + 9), Some((rest, true, None)));
 }
@@ -58,7 +58,7 @@ fn a_group_that_a_flush_cut_comes_again_and_replaces_itself() {
     assert_eq!(next(&block, 0), Some((all[..cut].to_vec(), false, Some(mark(cut)))));
     assert_eq!(next_noted(&block, cut as u64, Some(mark(cut))), None, "there is no more of it");
     let mut position = cut;
-    // Longer and longer: still one piece for one group.
+    // As the partial group grows, its piece is replaced rather than duplicated.
     for longer in [GROUP + 20, 2 * GROUP - 1, 2 * GROUP + 7] {
         block.push(GROUP_BYTES, all.slice(GROUP..longer), None, Some(FLUSH));
         let expected = (all[GROUP..longer].to_vec(), false, Some(mark(longer)));
@@ -78,7 +78,7 @@ fn a_mark_is_told_where_it_is_and_once() {
     block.then(FLUSH);
     assert_eq!(next(&block, GROUP_BYTES), Some((vec![], false, Some(mark(GROUP)))));
     assert_eq!(next_noted(&block, GROUP_BYTES, Some(mark(GROUP))), None);
-    // A sync of the same bytes is another wish.
+    // A sync at the same length is a new flush point.
     block.then(Then::Flush { sync: true });
     let sync = Mark { sync: true, ..mark(GROUP) };
     let found = next_noted(&block, GROUP_BYTES, Some(mark(GROUP)));
