@@ -20,8 +20,8 @@
 //!   beyond its catch-up data is acknowledged, because that acknowledgement comes from the whole pipeline.
 //! - If the source has nothing to send because the application pauses, the pipeline is closed without blaming a
 //!   datanode. The block is resumed in the same way when there is more data.
-//! - A flush is reported to the namenode once all bytes up to its end are acknowledged, and only on the word of the
-//!   open block's current pipeline.
+//! - A flush is reported to the namenode once all bytes up to its end are acknowledged. Only acknowledgements from the
+//!   open block's current pipeline count.
 //! - Too many consecutive pipeline failures fail the write. The count restarts when a pipeline acknowledges a byte that
 //!   was never acknowledged before.
 //! - A block that stays open gets replacements for the replicas that it lost ([`renewal`]).

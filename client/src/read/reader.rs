@@ -297,7 +297,7 @@ impl AsyncSeek for FileReader {
     }
 }
 
-/// Reads a file from a position to its end, block by block.
+/// Reads a file sequentially from a position to its end, block by block.
 struct Stream {
     file: Arc<OpenFile>,
     position: u64,

@@ -446,7 +446,7 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
                 Err(SendFailure::Stalled) => WriteEvent::Stalled { index, acknowledged },
                 Err(SendFailure::Gone { kept_from }) => WriteEvent::Gone { index, kept_from },
                 Err(SendFailure::Source(error)) => {
-                    // If the driver is gone, nobody is left to be told.
+                    // Sending fails only if the driver has already ended.
                     _ = fatal.send(error).await;
                     return;
                 }

@@ -1,4 +1,4 @@
-//! Reports and walks as administrators see them.
+//! Tests the administration calls: reports and `fsck` walks.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Writing on behind the end of a file, and cutting one.
+//! Tests append and truncate.
 
 use doldam_client::{Client, ClientError, ErrorKind, FsError};
 use doldam_proto::wire::block_failure::Code;
@@ -7,7 +7,7 @@ use tokio::io::AsyncWriteExt;
 use crate::fakes::namenode::Call;
 use crate::fakes::{Answer, BLOCK, FakeCluster, Fault, b3sum, bytes};
 
-/// Lengths at and around the bounds of groups and blocks.
+/// File lengths at and around group and block boundaries.
 const LENGTHS: [usize; 9] = [0, 1, 65_535, 65_536, 65_537, 131_071, 131_072, 131_073, 300_000];
 
 async fn content_of(client: &Client, path: &str) -> Vec<u8> {
@@ -48,7 +48,7 @@ async fn an_append_reads_one_group_and_sends_nothing_that_is_there() {
     let before = (3 << 20) + 70_000;
     cluster.add_file("/f", &content[..before], 4 << 20, &[1, 2]);
     let mut file = client.append("/f").open().await.unwrap();
-    // The values of the groups, and the last of these.
+    // Two reads: one for the group hashes, and one for the bytes of the last group.
     assert_eq!(cluster.datanode(1).requests(), (0, 2));
     file.write_all(&content[before..]).await.unwrap();
     file.flush().await.unwrap();
@@ -128,7 +128,7 @@ async fn an_append_survives_the_failure_of_its_pipeline() {
         let client = cluster.client().await;
         let content = bytes((2 << 20) + 100_000);
         cluster.add_file("/f", &content[..100_000], 4 << 20, nodes);
-        // The reads that come first are well.
+        // The two reads that open the append succeed, so that the fault hits the write.
         cluster.datanode(1).next_is_well();
         cluster.datanode(1).next_is_well();
         cluster.datanode(1).next_fails(fault.clone());
@@ -180,7 +180,7 @@ async fn a_file_is_cut_at_any_length() {
         assert_eq!((report.bytes, report.status.length), (0, length as u64));
         assert_eq!(report.status.digest.unwrap().to_string(), b3sum(&content[..length]));
         assert!(content_of(&client, &path).await == content[..length], "{length}");
-        // And written on.
+        // The truncated file can be appended to again.
         let mut file = client.append(&path).open().await.unwrap();
         file.write_all(&content[length..]).await.unwrap();
         file.close().await.unwrap();

@@ -1,4 +1,4 @@
-//! A group of namenodes: finding the leader, failing over, and administration. All time is virtual.
+//! Tests a group of namenodes in virtual time: finding the leader, failover and administration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::fakes::group::FakeGroup;
 use crate::fakes::{Answer, FakeCluster, virtual_seams};
 
 const ELECTION: Duration = Duration::from_secs(2);
-/// The longest that a client may add to an election.
+/// The maximum delay that the client may add to an election.
 const DETECTION: Duration = Duration::from_millis(200);
 
 /// Freezes the first member, and runs `operation` while the third is elected.
@@ -122,7 +122,7 @@ async fn another_cluster_is_reported_if_our_lone_namenode_stays_down() {
     group.script().foreign.insert(2);
     let client = group.client(&["n1:1", "n2:1"]).await;
     group.script().frozen.insert(1);
-    // Ours may have made the change; the other one cannot know.
+    // Our namenode may have applied the change, and the foreign one cannot report the outcome.
     let open = client.mkdir("/d", false).await.unwrap_err();
     assert!(matches!(open, ClientError::Unreachable { operation: "mkdir", .. }), "{open:?}");
     let error = client.stat("/d").await.unwrap_err();

@@ -1,4 +1,4 @@
-//! Uploads of local files that change meanwhile.
+//! Tests uploads of local files that change during the upload.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -13,7 +13,8 @@ use crate::fakes::{BLOCK, FakeCluster, bytes};
 
 const LENGTH: u64 = 20 * BLOCK + 7;
 
-/// Options that `change` the source once, when its first bytes have been sent, and count all progress.
+/// Returns options that apply `change` to the source once its first bytes have been sent, and a counter of all
+/// progress.
 fn changing(source: &Path, resume: Resume, change: fn(&File)) -> (PutOptions, Arc<AtomicU64>) {
     fs::write(source, bytes(LENGTH as usize)).unwrap();
     let file = File::options().write(true).open(source).unwrap();

@@ -1,4 +1,5 @@
-//! A replica that is late does not hold up a read. In virtual time: every delay is exact, and takes none.
+//! Tests that a slow replica does not block a read. The tests run in virtual time, so every delay is exact and takes no
+//! real time.
 
 use std::time::Duration;
 
@@ -13,20 +14,20 @@ use crate::fakes::namenode::Call;
 use crate::fakes::{FakeCluster, Fault, bytes, config};
 
 const BLOCK_BYTES: u64 = 4 << 20;
-/// The longest stall there may be.
+/// The longest stall that a reader may experience.
 const STALL_MAX: Duration = Duration::from_secs(1);
 
 fn hedging() -> ClientConfig {
     ClientConfig {
         hedged_reads: true,
         read_timeout: Duration::from_secs(5),
-        // Nothing but what was measured decides the order.
+        // Disable locality, so that only measured latency determines the replica order.
         client_host: Some(String::new()),
         ..config()
     }
 }
 
-/// Three datanodes with a file of two blocks, to be read from 1, 2, 3 in this order.
+/// Starts three datanodes with a file of two blocks, whose replicas are listed in the order 1, 2, 3.
 async fn cluster_with(content: &[u8]) -> FakeCluster {
     let cluster = FakeCluster::start_virtual(3).await;
     cluster.add_file("/f", content, BLOCK_BYTES, &[1, 2, 3]);
@@ -37,7 +38,7 @@ fn content() -> Vec<u8> {
     bytes(BLOCK_BYTES as usize + 100_000)
 }
 
-/// Reads the whole file; returns what was seen and the longest wait for a piece.
+/// Reads the whole file, and returns the read statistics and the longest wait for a piece.
 async fn read(client: &Client, expected: &[u8]) -> (Verification, Duration) {
     let mut file = client.open("/f").await.unwrap();
     let (mut at, mut longest) = (0, Duration::ZERO);
@@ -52,7 +53,7 @@ async fn read(client: &Client, expected: &[u8]) -> (Verification, Duration) {
     (file.verification(), longest)
 }
 
-/// Hedges, and how many of them won.
+/// Returns the number of hedged reads, and how many of them won.
 fn hedges(seen: &Verification) -> (u64, u64) {
     (seen.hedges, seen.hedges_won)
 }
@@ -62,8 +63,8 @@ fn reports(cluster: &FakeCluster) -> usize {
     calls.iter().filter(|call| matches!(call, Call::Report(_))).count()
 }
 
-/// Reads while datanode 1 is late in whatever way `prepare` makes it: once that costs a short stall and one hedge, and
-/// after that nothing, since others are read.
+/// Reads twice after `prepare` has made datanode 1 slow. The first read costs one short stall and one hedged read. The
+/// second has no delay, because it uses other datanodes.
 async fn is_passed_over(prepare: impl FnOnce(&FakeCluster)) {
     let content = content();
     let cluster = cluster_with(&content).await;
@@ -196,7 +197,8 @@ async fn where_all_nodes_are_slow_hedges_end_and_reads_go_on() {
     assert_eq!(hedges(&file.verification()), (32, 0), "what was saved up, and not one more");
     let requests: usize = (1..=3).map(|id| cluster.datanode(id).requests().1).sum();
     assert_eq!(requests, 132);
-    // All three fail once and count as bad ones then: the next that is asked is waited for, as no other is better.
+    // All three datanodes fail once and are penalized. The next request is then awaited, because no other datanode is
+    // better.
     for id in 1..=3 {
         cluster.datanode(id).next_fails(Fault::Reset { frame: 0 });
     }
@@ -218,11 +220,12 @@ async fn without_a_hedge_left_a_node_that_is_known_to_be_silent_is_left_for_a_be
     }
     assert_eq!(hedges(&file.verification()), (32, 0));
     (1..=3).for_each(|id| cluster.datanode(id).delay_reads(Duration::ZERO));
-    // Two blocks in flight when node 1 falls silent. Each waits; nothing says yet that it is the node's fault.
+    // Two block reads are in flight when node 1 stops responding. Both wait, because the node is not yet known to be at
+    // fault.
     cluster.datanode(1).next_fails(Fault::Stall { frame: 0 });
     cluster.datanode(1).next_fails(Fault::Stall { frame: 0 });
     let second_block = async {
-        // Later, so that it is still waiting when the first one has given up.
+        // Start later, so that this read is still waiting when the first one times out.
         tokio::time::sleep(Duration::from_secs(2)).await;
         file.read_at(BLOCK_BYTES, 1000).await.unwrap();
         Instant::now()
@@ -281,7 +284,7 @@ async fn a_replica_on_the_own_host_or_rack_is_read_first() {
     assert_eq!((cluster.datanode(1).requests(), cluster.datanode(3).requests()), ((0, 0), (0, 1)));
 }
 
-/// How a datanode behaves in one exchange.
+/// Generates a datanode's behaviour for one block stream.
 fn fault() -> impl Strategy<Value = Option<Fault>> {
     let by = (0_u64..3000).prop_map(Duration::from_millis);
     prop_oneof![
@@ -291,13 +294,14 @@ fn fault() -> impl Strategy<Value = Option<Fault>> {
         1 => (0_usize..5).prop_map(|frame| Some(Fault::Reset { frame })),
         1 => (0_usize..5).prop_map(|frame| Some(Fault::FlipByte { frame })),
         1 => Just(Some(Fault::RepeatFrame)),
-        // Not instead of the first one: the connection would be kept, and be counted beside those in use.
+        // Not at frame 0: the connection would return to the pool and be counted in addition to those in use.
         1 => (1_usize..4)
             .prop_map(|frame| Some(Fault::Fail { frame, code: Code::Busy, node: 0 })),
     ]
 }
 
-/// Reads while each datanode goes through its faults: right bytes or a typed error, and no storm of requests.
+/// Reads while each datanode injects its faults. Asserts that the result is the correct data or a typed error, and that
+/// the number of requests is bounded.
 async fn reads_right_or_says_why(faults: &[Vec<Option<Fault>>], frozen: Option<u32>) {
     let content = bytes(BLOCK_BYTES as usize);
     let cluster = cluster_with(&content).await;
@@ -330,7 +334,7 @@ async fn reads_right_or_says_why(faults: &[Vec<Option<Fault>>], frozen: Option<u
         }
     }
     let requests: usize = (1..=3).map(|id| cluster.datanode(id).requests().1).sum();
-    // Four pieces, each of which may give two nodes another turn, and two rounds over three nodes.
+    // Each of four pieces may give two datanodes another turn, and there are two rounds over three datanodes.
     assert!(requests <= 4 * 2 + 2 * 3 + 1, "{requests} requests for one block");
     assert!(cluster.net().to_datanodes().1 <= 2, "more than two at a time");
 }

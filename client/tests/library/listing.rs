@@ -1,4 +1,4 @@
-//! Listings as streams of pages.
+//! Tests paginated directory listings.
 
 use futures::{StreamExt, TryStreamExt};
 

@@ -1,5 +1,5 @@
-//! The library against a namenode and datanodes that speak the real protocols on real sockets and misbehave when
-//! they are told to.
+//! Tests the library against a fake namenode and fake datanodes, which speak the real protocols on real sockets and
+//! inject faults on request.
 
 #![expect(clippy::unwrap_used, reason = "what cannot even start fails its test")]
 

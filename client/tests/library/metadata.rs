@@ -1,4 +1,4 @@
-//! Reaching the namenode: several addresses, redirects, retries, deadlines, and what is refused.
+//! Tests namenode calls: multiple addresses, redirects, retries, timeouts and invalid input.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn quick() -> ClientConfig {
 
 #[tokio::test(start_paused = true)]
 async fn an_unreachable_namenode_is_named_with_the_cause_and_the_next_step() {
-    // A network in which nobody listens.
+    // An in-memory network without any listener.
     let seams = virtual_seams(Arc::default());
     let builder = Client::builder().namenodes(["first:1", "second:1"]).config(quick()).seams(seams);
     let error = builder.connect().await.unwrap_err();
@@ -70,7 +70,7 @@ async fn a_namenode_that_does_not_lead_points_to_the_one_that_does() {
     client.mkdir("/e", false).await.unwrap();
     assert_eq!(follower.namenode.call_names(), ["mkdir"]);
     assert_eq!(leader.namenode.call_names(), ["mkdir", "mkdir"]);
-    // The same request both times.
+    // The redirected request is identical to the original.
     assert_eq!(follower.namenode.calls()[0], leader.namenode.calls()[0]);
 }
 
@@ -106,7 +106,7 @@ async fn a_busy_namenode_is_asked_again_with_the_same_request() {
     assert_eq!(second.answered_below, 2);
 }
 
-// In virtual time no try is cut short by the machine.
+// Virtual time prevents a slow machine from making an attempt time out.
 #[tokio::test(start_paused = true)]
 async fn a_namenode_that_stays_busy_is_told_as_such() {
     let cluster = FakeCluster::start_virtual(0).await;

@@ -1,4 +1,4 @@
-//! Local files in and out.
+//! Tests uploads and downloads of local files.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -25,7 +25,7 @@ fn put_options(parallel: usize) -> PutOptions {
     PutOptions { create, parallel, ..PutOptions::default() }
 }
 
-/// Names in a folder; what is left behind would be among them.
+/// Returns the sorted names in a local directory, including any leftover temporary files.
 fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).unwrap();
     let mut names: Vec<String> =
@@ -92,7 +92,7 @@ async fn a_source_that_grows_or_shrinks_meanwhile_is_not_stored() {
         let folder = tempfile::tempdir().unwrap();
         let source = folder.path().join("in");
         fs::write(&source, bytes(3 * BLOCK as usize)).unwrap();
-        // The change comes while the last block is on its way, so that nothing but the check can notice.
+        // The source changes while the last block is in flight, so only the final check can detect it.
         let grown = source.clone();
         let progress: Progress = Arc::new(move |_| fs::write(&grown, bytes(new_length)).unwrap());
         let options = PutOptions { progress: Some(progress), ..PutOptions::default() };
@@ -227,7 +227,7 @@ async fn a_get_fails_over_and_reports() {
     assert_eq!(reports(&cluster.namenode.calls()), 1, "before the call returns");
 }
 
-// In virtual time everything before the last call fits into its deadline.
+// Virtual time ensures that all calls before the last one finish within the short timeout.
 #[tokio::test(start_paused = true)]
 async fn an_unfinished_complete_is_unknown_and_not_abandoned() {
     let cluster = FakeCluster::start_virtual(1).await;

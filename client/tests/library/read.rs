@@ -1,4 +1,4 @@
-//! Reading when all goes well: streams, seeks, ranges.
+//! Tests reads without failures: streams, seeks and ranges.
 
 use std::io::SeekFrom;
 
@@ -34,7 +34,7 @@ async fn a_file_is_read_to_its_end_and_every_byte_was_verified() {
     }
 }
 
-// In virtual time no answer is late.
+// Virtual time ensures that no response is late.
 #[tokio::test(start_paused = true)]
 async fn large_blocks_are_read_in_few_requests_over_one_connection() {
     let content = bytes(40 << 20);
@@ -122,7 +122,7 @@ async fn many_ranges_come_in_their_order_and_close_ones_in_one_request() {
         let end = range.end.min(content.len() as u64);
         assert_eq!(found, content[range.start as usize..end as usize], "{range:?}");
     }
-    // One for the two at the start, one for block 6, two for 3 and 4, one for 7.
+    // One request for the two ranges in block 0, one for block 6, two for blocks 3 and 4, and one for block 7.
     assert_eq!(cluster.datanode(1).requests(), (0, 5));
 }
 
@@ -184,7 +184,7 @@ async fn a_read_that_is_dropped_half_way_loses_no_byte() {
     let mut file = client.open(PATH).await.unwrap();
     let mut found = Vec::new();
     loop {
-        // Polled once and dropped, over and over: what is under way goes on with the next call.
+        // Repeatedly poll once and drop the future. The next call must continue the read in progress.
         let polled = futures::FutureExt::now_or_never(file.read_chunk());
         match polled {
             None => tokio::task::yield_now().await,
@@ -232,7 +232,7 @@ async fn what_was_written_behind_a_cut_is_not_taken_for_what_was_cut_off() {
     let cluster = cluster_with(&content, 65_536).await;
     let client = cluster.client().await;
     let file = client.open(PATH).await.unwrap();
-    // As long as before, and the same inode: only this tells that the bytes are others.
+    // The length and inode are unchanged, so only the truncation count shows that the content differs.
     cluster.state.tables.lock().cuts.insert(PATH.to_owned(), 1);
     let last = content.len() as u64 - 10;
     let error = file.read_at(last, 10).await.unwrap_err();

@@ -1,4 +1,4 @@
-//! Reading from replicas that are gone, silent, rotten or lying.
+//! Tests reads from replicas that are missing, unresponsive or corrupt, or that report wrong metadata.
 
 use doldam_client::{Client, ClientError, ErrorKind, FsError, Verification};
 use doldam_proto::wire::block_failure::Code;
@@ -16,7 +16,8 @@ async fn read(client: &Client) -> (Vec<u8>, Verification) {
     (found, file.verification())
 }
 
-/// Reads a file while datanode 1 misbehaves in its first exchange; returns what was seen and who was reported.
+/// Reads a file while datanode 1 injects `fault` into its first stream. Returns the read statistics and the datanodes
+/// that were reported as bad.
 async fn survives(fault: Fault) -> (Verification, Vec<u32>) {
     let content = bytes(BLOCK_BYTES as usize + 100_000);
     let cluster = FakeCluster::start_for(&fault, 3).await;
@@ -67,7 +68,8 @@ async fn a_datanode_that_says_its_replica_is_bad_or_gone_is_reported_and_one_tha
             assert_eq!(survives(Fault::Fail { frame, code, node: 0 }).await.1, [1], "{code:?}");
         }
     }
-    // One of another generation is only newer than what the reader knows.
+    // These are not reported. A different generation stamp only means that the replica is newer than the reader's
+    // locations.
     for code in [Code::Stopping, Code::Disk, Code::StaleGeneration] {
         assert_eq!(survives(Fault::Fail { frame: 0, code, node: 0 }).await.1, [0; 0], "{code:?}");
     }
@@ -160,10 +162,10 @@ async fn a_block_that_nobody_can_send_names_every_node_with_its_cause() {
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(error.to_string().contains("Connection refused"), "{error}");
     assert!(error.next_step().unwrap().contains("doldam fsck /f"));
-    // The locations were asked for after each of two rounds.
+    // The locations were fetched on open, and again after each of the two rounds.
     let located = cluster.namenode.call_names().into_iter().filter(|name| *name == "locate");
     assert_eq!(located.count(), 3);
-    // What failed may work later.
+    // The same read can succeed later.
     cluster.datanode(3).next_is_well();
     assert_eq!(file.read_at(0, 10).await.unwrap(), bytes(100)[..10]);
 }

@@ -1,4 +1,4 @@
-//! Transfers that go on where others broke off.
+//! Tests resuming interrupted uploads and downloads.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -39,7 +39,7 @@ impl Setting {
         self.client.put_file(&source, "/f", options).await
     }
 
-    /// Names of files in the cluster.
+    /// Returns the paths of all files in the cluster.
     fn names(&self) -> Vec<String> {
         self.cluster.state.tables.lock().files.keys().cloned().collect()
     }
@@ -55,7 +55,7 @@ async fn a_put_that_failed_is_gone_on_with_behind_what_the_cluster_kept() {
     assert_eq!(setting.names(), [PART]);
 
     let report = setting.put(&content, Resume::Now).await.unwrap();
-    // The fake namenode keeps what was flushed, the real one all that was finished.
+    // The fake namenode keeps only the flushed block. The real one keeps all finished blocks.
     assert_eq!(report.bytes, 4 * BLOCK + 77);
     assert_eq!(report.status.path, "/f");
     assert_eq!(report.status.digest.unwrap().to_string(), b3sum(&content));
@@ -172,7 +172,7 @@ async fn a_get_that_failed_is_gone_on_with_wherever_blocks_are_missing() {
     setting.client.get_file("/f", &target, options(Resume::Later)).await.unwrap_err();
     assert!(part.exists() && !target.exists());
 
-    // Whatever became of it meanwhile, only what is right counts.
+    // Corrupt the partial file. Only blocks that still match may be reused.
     let file = fs::File::options().write(true).open(&part).unwrap();
     file.write_all_at(b"xx", BLOCK + 7).unwrap();
     setting.cluster.state.tables.lock().replicas = replicas;

@@ -1,4 +1,4 @@
-//! Writing when all goes well: what becomes visible, when, and with how many calls.
+//! Tests writes without failures: when data becomes visible, and how many calls that takes.
 
 use std::pin::Pin;
 
@@ -89,7 +89,7 @@ async fn what_is_kept_in_memory_stays_within_its_bound() {
     let cluster = FakeCluster::start(1).await;
     let config = ClientConfig { retained_bytes_max: 12 << 20, ..config() };
     let client = cluster.client_with(config).await;
-    // The datanode takes nothing: the writer must stop at the bound, not at the end.
+    // The datanode accepts no data, so the writer must block at the memory limit.
     cluster.datanode(1).next_fails(crate::fakes::Fault::Stall { frame: 0 });
     let mut file = client.create("/f").block_bytes(4 << 20).open().await.unwrap();
     let content = bytes(1 << 20);
@@ -188,7 +188,7 @@ async fn a_missing_replica_is_told_in_the_report() {
     assert_eq!(file.close().await.unwrap().under_replicated_blocks, 2);
 }
 
-// In virtual time nobody is silent for so long that a connection is made to ask whether it is alive.
+// Virtual time ensures that no datanode is slow enough to trigger a probe, which would open another connection.
 #[tokio::test(start_paused = true)]
 async fn connections_are_used_again() {
     let cluster = FakeCluster::start_virtual(1).await;

@@ -1,4 +1,4 @@
-//! Writing when pipelines fail: the file arrives whole all the same, or is not there at all.
+//! Tests writes with pipeline failures: the file is either written completely or not at all.
 
 use std::time::Duration;
 
@@ -11,18 +11,20 @@ use crate::fakes::{Answer, FakeCluster, Fault, b3sum, bytes, config};
 
 const BLOCK_BYTES: u64 = 4 << 20;
 
-/// Panics long before the deadlines of a [`patient`] client, by which a write would go on in the end, too.
+/// Writes `content` to a file. Panics long before the timeouts of a [`patient`] client expire, because those would also
+/// unblock the write eventually.
 async fn write(client: &Client, content: &[u8]) -> Result<WriteReport, ClientError> {
     let writing = async {
         let mut file = client.create("/f").block_bytes(BLOCK_BYTES).open().await?;
-        // An error here comes again from `close`.
+        // `close` returns any error from this write again.
         _ = file.write_all(content).await;
         file.close().await
     };
     tokio::time::timeout(Duration::from_mins(5), writing).await.expect("the write hangs")
 }
 
-/// Writes two blocks and a bit while datanode 1 misbehaves once, and checks the end; returns who was excluded.
+/// Writes a little over two blocks while datanode 1 injects `fault` once, and verifies the file. Returns the datanodes
+/// that were excluded.
 async fn survives(fault: Fault) -> Vec<u32> {
     let cluster = FakeCluster::start_for(&fault, 4).await;
     let client = cluster.client().await;
@@ -44,7 +46,7 @@ async fn survives(fault: Fault) -> Vec<u32> {
         _ => None,
     });
     let excluded = replaced.next().unwrap().clone();
-    // A block that was prepared ahead gets another pipeline, too, if that node is in it.
+    // A block that was allocated ahead also gets a new pipeline if it includes the failed datanode.
     assert!(replaced.all(|others| *others == excluded));
     excluded
 }
@@ -73,7 +75,7 @@ async fn a_datanode_that_falls_silent_is_given_up_at_its_deadline() {
     assert_eq!(survives(Fault::NeverDone).await, [1]);
 }
 
-/// Waits for long, but soon asks who is alive.
+/// Returns a configuration with very long write timeouts, but an early probe of the datanodes.
 fn patient() -> ClientConfig {
     let hour = Duration::from_hours(1);
     let probe_after = Duration::from_millis(50);
@@ -84,7 +86,7 @@ fn patient() -> ClientConfig {
 async fn in_a_silent_pipeline_the_datanode_that_is_stuck_is_found_and_blamed() {
     let cluster = FakeCluster::start_virtual(4).await;
     let client = cluster.client_with(patient()).await;
-    // The first node waits for the third, and cannot know why.
+    // The first datanode waits for the frozen third one, and cannot report the cause.
     cluster.datanode(1).next_fails(Fault::NeverDone);
     cluster.datanode(3).freeze();
     let report = write(&client, b"hello").await.unwrap();
@@ -133,7 +135,7 @@ async fn a_pipeline_that_is_only_slow_is_waited_for() {
     cluster.datanode(1).next_fails(Fault::NeverDone);
     let writing = write(&client, b"hello");
     let probed = async {
-        // Each was connected to, more than once, and greeted; the block is still waited for.
+        // Wait until each datanode has been probed repeatedly. The write must still be waiting for the block.
         for id in 1..=3 {
             while cluster.datanode(id).connections() < 3 {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -188,7 +190,7 @@ async fn without_datanodes_the_namenodes_reason_is_the_error() {
     let error = client.create("/f").open().await.unwrap_err();
     assert!(matches!(error.refusal(), Some(FsError::NoDatanodes { .. })), "{error:?}");
     assert!(error.next_step().unwrap().contains("admin report"));
-    // Not at the first refusal: right after a start they may take a moment to register.
+    // The call was retried, because datanodes may take a moment to register after a start.
     assert!(cluster.namenode.call_names().len() > 1);
 }
 
@@ -201,7 +203,7 @@ async fn an_application_that_pauses_blames_nobody_and_loses_nothing() {
     let options = client.create("/f").replication(1).block_bytes(BLOCK_BYTES);
     let mut file = options.open().await.unwrap();
     file.write_all(&content[..1_500_000]).await.unwrap();
-    // Its stream is given up meanwhile, which the datanode sees as its end.
+    // Wait until the idle pipeline is closed, which the datanode sees as the end of its connection.
     tokio::time::timeout(Duration::from_secs(10), async {
         while cluster.datanode(1).open_connections() > 0 || cluster.datanode(1).requests().0 == 0 {
             tokio::task::yield_now().await;
@@ -259,7 +261,7 @@ async fn a_lost_answer_of_the_namenode_changes_nothing_twice() {
     }
 }
 
-// In virtual time everything before the last call fits into its deadline.
+// Virtual time ensures that all calls before the last one finish within the short timeout.
 #[tokio::test(start_paused = true)]
 async fn a_file_is_not_taken_for_absent_when_the_namenode_lost_its_answer_and_is_busy_since() {
     let cluster = FakeCluster::start_virtual(1).await;

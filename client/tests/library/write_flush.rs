@@ -1,4 +1,4 @@
-//! Flush and sync: what others see, when, and what failures leave of it.
+//! Tests flush and sync: when data becomes visible to readers, and whether it survives failures.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt;
 use crate::fakes::namenode::Call;
 use crate::fakes::{Answer, FakeCluster, Fault, b3sum, bytes, config};
 
-/// What a new reader sees is exactly `content`.
+/// Asserts that a new reader sees exactly `content`.
 async fn sees(client: &Client, content: &[u8]) {
     let mut file = client.open("/f").await.unwrap();
     assert_eq!(file.status().length, content.len() as u64);
@@ -34,7 +34,7 @@ async fn what_is_flushed_is_seen_and_nothing_more() {
     let content = bytes(1_000_000);
     let mut file = create(&client, 3).await;
     let mut written = 0;
-    // Inside a group, at its bound, across it, at a block's bound, across several.
+    // Flush inside a group, at and after a group boundary, at and after a block boundary, and across several blocks.
     for length in [1, 10, 65_000, 65_536, 65_537, 131_072, 131_073, 500_000, 500_001, 1_000_000] {
         file.write_all(&content[written..length]).await.unwrap();
         written = length;
@@ -174,7 +174,7 @@ async fn an_application_that_pauses_between_flushes_loses_nothing() {
         let written = file.length() as usize;
         file.write_all(&content[written..length]).await.unwrap();
         file.flush().await.unwrap();
-        // Its stream is closed meanwhile.
+        // Wait until the idle pipeline is closed.
         tokio::time::timeout(Duration::from_secs(10), async {
             while cluster.datanode(1).open_connections() > 0 {
                 tokio::task::yield_now().await;
@@ -183,7 +183,7 @@ async fn an_application_that_pauses_between_flushes_loses_nothing() {
         .await
         .unwrap();
         file.sync().await.unwrap();
-        // Through connections that end with it.
+        // Read with a temporary client, so that its connections close when it is dropped.
         sees(&cluster.client().await, &content[..length]).await;
     }
     let report = file.close().await.unwrap();
@@ -234,7 +234,7 @@ async fn a_reader_keeps_seeing_the_file_as_it_was_when_it_was_opened() {
     file.flush().await.unwrap();
     assert_eq!(&reader.read_at(60_000, 100_000).await.unwrap()[..], &content[60_000..70_000]);
     file.close().await.unwrap();
-    // Also when it has to ask again where the block is.
+    // The reader keeps its original view even if it has to fetch the block's locations again.
     for node in [1, 2] {
         let fault = Fault::Fail { frame: 0, code: Code::StaleGeneration, node: 0 };
         cluster.datanode(node).next_fails(fault);

@@ -1,4 +1,4 @@
-//! Random writes, flushes, pauses and failures: what others see is always exactly what was flushed.
+//! Tests random sequences of writes, flushes, pauses and failures. Readers must always see exactly the flushed bytes.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::fakes::{BLOCK, FakeCluster, Fault, b3sum, bytes, config};
 
 const NODES: u32 = 5;
 
-/// What the application does.
+/// One step of a random test scenario.
 #[derive(Debug, Clone)]
 enum Step {
     Write {
@@ -19,9 +19,9 @@ enum Step {
     },
     Flush,
     Sync,
-    /// Closes the file and opens it again to write on.
+    /// Closes the file and reopens it for append.
     Reopen,
-    /// Every connection to this node breaks.
+    /// Closes every connection to this datanode.
     Break {
         node: u32,
     },
@@ -69,7 +69,7 @@ async fn run(steps: Vec<Step>, faults: Vec<(u32, Fault)>, replication: u32) {
         ..config()
     };
     let client = cluster.client_with(config).await;
-    // Reads go through another client: the faults are for writes, but one may still meet a read.
+    // Reads use a separate client. The faults are meant for writes, but one may still hit a read.
     let reader = cluster.client().await;
     let content = bytes(4_000_000);
     let create = client.create("/f").replication(replication).block_bytes(BLOCK);

@@ -1,4 +1,5 @@
-//! Blocks that are gone on with in mid-stream: what is sent again, to whom, and how much is kept for it.
+//! Tests pipeline recovery in the middle of a block: which bytes are resent, to which datanodes, and how much data is
+//! retained for that.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ async fn write(
 ) -> Result<WriteReport, ClientError> {
     let options = client.create("/f").block_bytes(BLOCK_BYTES).replication(replication);
     let mut file = options.open().await?;
-    // An error here comes again from `close`.
+    // `close` returns any error from this write again.
     _ = file.write_all(content).await;
     file.close().await
 }
@@ -77,7 +78,7 @@ async fn a_file_that_is_flushed_for_long_gets_back_the_replica_that_it_lost() {
     let mut file = client.create("/f").block_bytes(BLOCK_BYTES).open().await.unwrap();
     file.write_all(&content).await.unwrap();
     cluster.namenode.wait_for("recover").await;
-    // Never as long without a line that the pipeline is closed for that.
+    // Write often enough that the pipeline is never closed for being idle.
     for line in 0..100 {
         content.push(line);
         file.write_all(&[line]).await.unwrap();
@@ -104,7 +105,7 @@ async fn a_survivor_that_turns_out_to_have_nothing_is_left_out() {
         write(&client, 3, &content).await.unwrap();
         let survivors: Vec<Vec<u32>> =
             recoveries(&cluster).into_iter().map(|recovery| recovery.survivors).collect();
-        // Node 4 was to be given what node 3 has, and need not have got it.
+        // Node 4 is not a survivor, because it may not have finished copying the data from node 3.
         assert_eq!(survivors, [vec![2, 3], vec![3]]);
         assert_eq!(cluster.state.content_on("/f", 3).unwrap(), content);
     }
@@ -125,7 +126,7 @@ async fn a_block_whose_last_node_is_lost_is_sent_again_from_its_start() {
 async fn a_block_that_is_lost_at_its_very_end_is_only_ended_again() {
     let cluster = FakeCluster::start(4).await;
     let client = cluster.client().await;
-    // All of it is acknowledged by then but for the last frame.
+    // By the time of the fault, all but the last frame is acknowledged.
     let content = bytes(2 * MIB as usize + 70_000);
     cluster.datanode(1).next_fails(Fault::WrongValue);
     let report = write(&client, 3, &content).await.unwrap();
@@ -153,7 +154,7 @@ async fn a_node_that_holds_the_others_up_is_left_out_unless_that_is_switched_off
         let cluster = FakeCluster::start(4).await;
         let config = ClientConfig { slow_node_factor, slow_node_after: Duration::ZERO, ..config() };
         let client = cluster.client_with(config).await;
-        // More than is sent ahead of the acknowledgements that tell.
+        // More than the write window, so that the slow timings arrive before the whole block is sent.
         let content = bytes(16 << 20);
         cluster.datanode(1).next_fails(Fault::SlowWrite { node: 3 });
         let mut file = client.create("/f").block_bytes(16 << 20).open().await.unwrap();
@@ -167,7 +168,7 @@ async fn a_node_that_holds_the_others_up_is_left_out_unless_that_is_switched_off
     }
 }
 
-/// Blocks that are larger than what may be kept of them.
+/// Writes blocks that are larger than the retained memory limit, while datanode 1 injects `fault`.
 async fn written_with_little_memory(replication: u32, fault: Fault) -> Result<(), ClientError> {
     let cluster = FakeCluster::start(3).await;
     let config = ClientConfig { retained_bytes_max: 9 << 20, ..config() };

@@ -98,7 +98,7 @@ impl Window {
         self.is_syncing() || self.sent() > self.acknowledged()
     }
 
-    /// Waits until `bytes` more may be sent.
+    /// Waits until the window has space for `bytes` more unacknowledged bytes.
     pub(super) async fn room(&self, bytes: u64) {
         loop {
             let opened = self.opened.notified();

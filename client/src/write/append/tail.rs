@@ -81,7 +81,8 @@ pub(super) async fn read_tail(
     }
 }
 
-/// Reads the first `length` bytes of `block` as the hashes of all groups but the last, and the bytes of the last group.
+/// Returns the group hashes for the first `length` bytes of `block`, except for the last group, whose bytes are
+/// returned instead.
 async fn read_from(
     streams: &Streams,
     node: &NodeAddress,

@@ -37,7 +37,7 @@ struct Content {
     acknowledged: u64,
     /// Whether any piece was released before the whole block was acknowledged.
     shortened: bool,
-    /// The length that a flush waits for.
+    /// The flush point that the application is waiting for.
     mark: Option<Mark>,
     ended: bool,
 }

@@ -1,4 +1,4 @@
-//! The administrators' calls of the fake namenode.
+//! The administration service of the fake namenode.
 
 use std::sync::Arc;
 
@@ -10,13 +10,14 @@ use tonic::{Request, Response, Status};
 
 use super::CLUSTER;
 
-/// What a walk is to find; an error ends it.
+/// Scripted responses to administration calls. `findings` are the results of `fsck`, and an error among them ends the
+/// walk.
 #[derive(Clone, Default)]
 pub(crate) struct FakeAdmin {
     pub(crate) findings: Arc<Mutex<Vec<Result<wire::FsckFile, FsError>>>>,
     pub(crate) report: Arc<Mutex<wire::ReportResponse>>,
     pub(crate) repair: Arc<Mutex<wire::RepairResponse>>,
-    /// Decisions about nodes that were asked for.
+    /// The `SetNodeMode` requests received so far.
     pub(crate) asked: Arc<Mutex<Vec<wire::SetNodeModeRequest>>>,
 }
 

@@ -1,6 +1,6 @@
-//! A datanode that keeps replicas in memory.
+//! A fake datanode that keeps replicas in memory.
 //!
-//! Instead of forwarding to the rest of a pipeline it stores the replicas of all of it.
+//! Instead of forwarding to the rest of a pipeline, it stores the replicas of all datanodes in the pipeline.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,36 +25,36 @@ use super::CLUSTER;
 use super::datanode_write::serve_write;
 use super::state::{State, tree_over};
 
-/// How the next exchange goes wrong. Frames count from 0.
+/// A fault to inject into a block stream. Frames are numbered from 0.
 #[derive(Debug, Clone)]
 pub(crate) enum Fault {
-    /// The connection is closed in front of this frame.
+    /// Closes the connection before this frame.
     Reset { frame: usize },
-    /// Nothing more happens from this frame on, and nothing is said.
+    /// Hangs at this frame without responding.
     Stall { frame: usize },
-    /// From this frame on each comes so much later.
+    /// Delays this frame and each later one by `by`.
     Slow { frame: usize, by: Duration },
-    /// A failure instead of this frame; of another node if that is not 0.
+    /// Sends a failure instead of this frame. It blames the datanode `node`, or this datanode if that is 0.
     Fail { frame: usize, code: Code, node: u32 },
-    /// All bytes are taken, but never acknowledged as a whole.
+    /// Accepts all bytes, but never sends the final acknowledgement.
     NeverDone,
-    /// The block is acknowledged with another value.
+    /// Acknowledges the block with a wrong hash.
     WrongValue,
-    /// The block is acknowledged without being durable.
+    /// Acknowledges the block as not durable.
     NotDurable,
-    /// The block is acknowledged by fewer nodes.
+    /// Acknowledges the block for fewer datanodes than the pipeline has.
     FewerReceipts,
-    /// One byte of this frame is flipped.
+    /// Corrupts one byte of this frame.
     FlipByte { frame: usize },
-    /// One byte of the proof is flipped.
+    /// Corrupts one byte of the hash proof.
     FlipProof,
-    /// The replica claims another length.
+    /// Reports a wrong replica length.
     WrongLength,
-    /// This node is far slower than the others.
+    /// Reports timings in which `node` is far slower than the others.
     SlowWrite { node: u32 },
-    /// A frame comes twice.
+    /// Sends a frame twice.
     RepeatFrame,
-    /// The answer is no answer to this request.
+    /// Responds with the wrong type of message.
     WrongAnswer,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct Shared {
     serving: Mutex<Vec<AbortOnDropHandle<()>>>,
 }
 
-/// Counts a connection while it is open.
+/// A guard that counts a connection as open until it is dropped.
 struct Open(Arc<AtomicUsize>);
 
 impl Drop for Open {
@@ -124,7 +124,7 @@ impl FakeDatanode {
                     let accepted =
                         BlockConnection::accept(stream, "client", CLUSTER, Deadlines::default());
                     if let Ok(connection) = accepted.await {
-                        // What a client does to a connection is its business.
+                        // Ignore errors, because a client may close its connection at any time.
                         _ = serve(&shared, connection).await;
                     }
                 };
@@ -136,59 +136,59 @@ impl FakeDatanode {
         Self { id, address, shared, task: Mutex::new(Some(task)) }
     }
 
-    /// The next exchange goes wrong like this; the ones after it as queued later, or well.
+    /// Queues `fault` for the next block stream. Streams succeed once the queue is empty.
     pub(crate) fn next_fails(&self, fault: Fault) {
         self.shared.faults.lock().push_back(Some(fault));
     }
 
-    /// The next exchange, among those with faults, goes well.
+    /// Queues one successful stream, so that a later fault hits a later stream.
     pub(crate) fn next_is_well(&self) {
         self.shared.faults.lock().push_back(None);
     }
 
-    /// Dies: connections break, new ones are refused.
+    /// Simulates a crash: closes all connections and refuses new ones.
     pub(crate) fn kill(&self) {
         self.task.lock().take();
         self.break_connections();
     }
 
-    /// Takes new connections and says nothing on them, as a stopped process does.
+    /// Simulates a stopped process: accepts new connections but never responds on them.
     pub(crate) fn freeze(&self) {
         self.shared.frozen.store(true, Ordering::SeqCst);
     }
 
-    /// Answers every read so much later from now on.
+    /// Delays the response to every later read by `by`.
     pub(crate) fn delay_reads(&self, by: Duration) {
         *self.shared.delay.lock() = by;
     }
 
-    /// Closes all connections; new ones are taken.
+    /// Closes all connections, but keeps accepting new ones.
     pub(crate) fn break_connections(&self) {
         self.shared.serving.lock().clear();
     }
 
-    /// Connections that are open now.
+    /// Returns the number of open connections.
     pub(crate) fn open_connections(&self) -> usize {
         self.shared.open.load(Ordering::SeqCst)
     }
 
-    /// Requests so far, to write and to read.
+    /// Returns the numbers of write requests and read requests received so far.
     pub(crate) fn requests(&self) -> (usize, usize) {
         let count = |counter: &AtomicUsize| counter.load(Ordering::SeqCst);
         (count(&self.shared.writes), count(&self.shared.reads))
     }
 
-    /// Frames so far that asked for stable storage.
+    /// Returns the number of frames so far that requested a sync.
     pub(crate) fn syncs(&self) -> usize {
         self.shared.syncs.load(Ordering::SeqCst)
     }
 
-    /// Connections so far.
+    /// Returns the number of connections accepted so far.
     pub(crate) fn connections(&self) -> usize {
         self.shared.connections.load(Ordering::SeqCst)
     }
 
-    /// Flips one byte of every replica this node holds.
+    /// Corrupts one byte of every replica on this datanode.
     pub(crate) fn rot(&self) {
         let mut tables = self.shared.state.tables.lock();
         for ((node, _), replica) in &mut tables.replicas {
@@ -241,7 +241,7 @@ pub(crate) async fn respond(
     connection.send_message(&wire::BlockResponse { kind: Some(kind) }).await
 }
 
-/// Says whether the connection is to be closed.
+/// Serves a read request, and returns whether to close the connection.
 async fn serve_read(
     shared: &Shared,
     connection: &mut BlockConnection,

@@ -1,4 +1,5 @@
-//! The writing half of a fake datanode: verifies everything a client sends, and keeps what it has when it stops.
+//! The write path of a fake datanode. It verifies all data that a client sends, and keeps the partial replica if the
+//! stream ends early.
 
 use bytes::{Bytes, BytesMut};
 use doldam_proto::convert::block_stream::WriteBlock;
@@ -13,7 +14,7 @@ use doldam_runtime::connection::{BlockConnection, StreamError};
 use super::datanode::{Fault, Shared, failure, respond};
 use super::state::{Replica, digest_of};
 
-/// Says whether the connection is to be closed.
+/// Serves a write request, and returns whether to close the connection.
 pub(crate) async fn serve_write(
     shared: &Shared,
     connection: &mut BlockConnection,
@@ -32,7 +33,7 @@ pub(crate) async fn serve_write(
     let resumed = content.len() as u64;
     let (mut number, mut synced) = (0, 0);
     if resumed > 0 {
-        // As while a node further down is given what comes before.
+        // Acknowledge the resume point early, as a real pipeline does while a downstream datanode is still catching up.
         let progress = wire::WriteProgress { received: resumed, synced, timings: Vec::new() };
         respond(connection, Kind::Progress(progress)).await?;
     }
@@ -69,7 +70,7 @@ pub(crate) async fn serve_write(
     finish(shared, connection, &write, &nodes, &content, &block_value, fault.as_ref()).await
 }
 
-/// What is there of the block, as far as the write goes on behind it; it is under the new generation from now on.
+/// Moves the existing replicas to the write's new generation stamp, and returns their bytes up to the resume point.
 fn take_over(shared: &Shared, write: &WriteBlock, nodes: &[NodeId]) -> Result<Bytes, Code> {
     let mut tables = shared.state.tables.lock();
     let newest = tables.replicas.get(&(shared.id, write.id)).map(|replica| replica.generation);
@@ -93,7 +94,7 @@ fn take_over(shared: &Shared, write: &WriteBlock, nodes: &[NodeId]) -> Result<By
     Ok(content)
 }
 
-/// Checks a frame by every rule there is, and appends it; returns the block's value, if it is the last.
+/// Validates a frame against all protocol rules and appends it. For the last frame, returns the block's hash.
 async fn receive_frame(
     connection: &mut BlockConnection,
     write: &WriteBlock,
@@ -121,7 +122,7 @@ async fn receive_frame(
     Ok(body.freeze())
 }
 
-/// All of the pipeline has what came so far.
+/// Stores `content` as the replica of every datanode in the pipeline.
 fn keep(shared: &Shared, write: &WriteBlock, nodes: &[NodeId], content: &[u8]) {
     let (generation, file_offset) = (write.generation, write.file_offset);
     let content = Bytes::copy_from_slice(content);
@@ -132,7 +133,8 @@ fn keep(shared: &Shared, write: &WriteBlock, nodes: &[NodeId], content: &[u8]) {
     }
 }
 
-/// With a slow node: it works for longer than the stream has lasted.
+/// Returns the timings for a `SlowWrite` fault, in which the slow datanode reports more busy time than the stream has
+/// lasted.
 fn timings(fault: Option<&Fault>, nodes: &[NodeId], bytes: u64) -> Vec<wire::NodeTiming> {
     let Some(Fault::SlowWrite { node }) = fault else { return Vec::new() };
     let timing = |id: &NodeId| {

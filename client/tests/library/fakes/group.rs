@@ -30,16 +30,16 @@ use super::{Answer, CLUSTER, MemoryNet, config, virtual_seams};
 /// The state of the group. Member N has the address `nN:1` and the external address `127.0.0.1:N`.
 #[derive(Default)]
 pub(crate) struct Script {
-    /// Empty: the namenode is lone.
+    /// The ids of the members; empty for a lone namenode.
     pub(crate) members: Vec<u64>,
-    /// 0: there is no leader.
+    /// The id of the leader, or 0 if there is none.
     pub(crate) leader: u64,
-    /// Also the epoch.
+    /// The election term, which also serves as the epoch.
     pub(crate) term: u64,
     pub(crate) version: u64,
     /// Members that accept calls and never respond.
     pub(crate) frozen: BTreeSet<u64>,
-    /// Namenodes that are lone ones of another cluster.
+    /// Namenodes that act as lone namenodes of another cluster.
     pub(crate) foreign: BTreeSet<u64>,
     /// The response to the next `Handover` or `RemoveMember` is lost.
     pub(crate) loses_response: bool,
@@ -105,7 +105,7 @@ pub(crate) struct FakeGroup {
 }
 
 impl FakeGroup {
-    /// Three members, led by the first, that listen at their own addresses.
+    /// Starts three members at their own addresses, with the first as the leader.
     pub(crate) async fn start() -> Self {
         Self::start_at(["n1:1", "n2:1", "n3:1"]).await
     }
@@ -145,14 +145,14 @@ impl FakeGroup {
         self.builder(addresses).connect().await.unwrap()
     }
 
-    /// The member and the epoch of each call of `method`.
+    /// Returns the member and the epoch of each call of `method`.
     pub(crate) fn received(&self, method: &str) -> Vec<(u64, Option<u64>)> {
         let script = self.script();
         let calls = script.received.iter().filter(|(_, name, _)| name == method);
         calls.map(|(member, _, epoch)| (*member, *epoch)).collect()
     }
 
-    /// The calls that a leader accepted.
+    /// Returns the calls that a leader accepted.
     pub(crate) fn accepted(&self) -> Vec<Call> {
         self.shared.calls.lock().clone()
     }

@@ -1,4 +1,4 @@
-//! A cluster in memory: honest unless told otherwise.
+//! A fake in-memory cluster that behaves correctly unless a test injects a fault.
 
 pub(crate) mod admin;
 pub(crate) mod datanode;
@@ -25,14 +25,14 @@ pub(crate) use state::State;
 pub(crate) const CLUSTER: ClusterId = ClusterId([3; 16]);
 pub(crate) const BLOCK: u64 = 128 << 10;
 
-/// A namenode and some datanodes.
+/// A fake namenode and its fake datanodes.
 pub(crate) struct FakeCluster {
     pub(crate) state: Arc<State>,
     pub(crate) namenode: FakeNamenode,
     pub(crate) datanodes: Vec<FakeDatanode>,
-    /// In which time passes only when nothing else can happen; `None`: the real world.
+    /// The in-memory network of a test in virtual time; `None` if real sockets are used.
     virtual_net: Option<Arc<MemoryNet>>,
-    /// Of the namenode and the datanodes, dead or not.
+    /// Keeps the ports of the namenode and datanodes reserved, even after they are killed.
     _ports: Vec<Port>,
 }
 
@@ -49,7 +49,7 @@ impl FakeCluster {
         Self { state, namenode, datanodes: started, virtual_net: None, _ports: ports }
     }
 
-    /// As [`start`](Self::start), over connections in memory, for a runtime whose time is paused.
+    /// Like [`start`](Self::start), but with in-memory connections, for a runtime whose time is paused.
     pub(crate) async fn start_virtual(datanodes: u32) -> Self {
         let (state, net) = (Arc::new(State::default()), Arc::new(MemoryNet::default()));
         let namenode = FakeNamenode::start_over(Arc::clone(&state), &*net).await;
@@ -62,7 +62,7 @@ impl FakeCluster {
         Self { state, namenode, datanodes: started, virtual_net, _ports: ports }
     }
 
-    /// Virtual for a fault that is found by silence, else real.
+    /// Starts a cluster in virtual time if `fault` can only be detected by a timeout, and on real sockets otherwise.
     pub(crate) async fn start_for(fault: &Fault, datanodes: u32) -> Self {
         if matches!(fault, Fault::Stall { .. } | Fault::NeverDone) {
             Self::start_virtual(datanodes).await
@@ -71,7 +71,7 @@ impl FakeCluster {
         }
     }
 
-    /// The network of a virtual cluster.
+    /// Returns the in-memory network of a cluster in virtual time.
     pub(crate) fn net(&self) -> &MemoryNet {
         self.virtual_net.as_ref().unwrap()
     }
@@ -93,20 +93,20 @@ impl FakeCluster {
         &self.datanodes[id as usize - 1]
     }
 
-    /// A datanode stands there for files that are added from now on.
+    /// Moves a datanode to `rack`. This affects only files that are added later.
     pub(crate) fn move_to_rack(&self, id: u32, rack: &str) {
         let mut tables = self.state.tables.lock();
         rack.clone_into(&mut tables.nodes.get_mut(&NodeId(id)).unwrap().rack);
     }
 
-    /// A file that is there already, as if written by somebody else; node ids in the order of reading.
+    /// Adds an existing file without using the client. `nodes` are its replica locations, in read order.
     pub(crate) fn add_file(&self, path: &str, content: &[u8], block_bytes: u64, nodes: &[u32]) {
         self.state.add_file(path, content, block_bytes, nodes);
     }
 }
 
-/// Long deadlines and no hedges: on a busy machine an honest node is late now and then. Silence is tested in virtual
-/// time.
+/// Returns a configuration with long timeouts and no hedged reads, because a healthy datanode is sometimes slow on a
+/// busy machine. Timeouts are tested in virtual time.
 pub(crate) fn config() -> ClientConfig {
     let long = Duration::from_secs(30);
     ClientConfig {
@@ -121,7 +121,7 @@ pub(crate) fn config() -> ClientConfig {
     }
 }
 
-/// Bytes without a pattern that a mix-up could hide behind.
+/// Returns pseudo-random bytes, so that misplaced data cannot go unnoticed.
 pub(crate) fn bytes(length: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_u32;
     let mut next = || {

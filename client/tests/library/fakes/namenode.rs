@@ -1,4 +1,4 @@
-//! A namenode that keeps files in memory, remembers what it was asked, and answers wrongly when told to.
+//! A fake namenode that keeps files in memory, records the calls that it receives, and injects faults on request.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,20 +25,20 @@ use super::{BLOCK, CLUSTER};
 mod service;
 mod writes;
 
-/// How a call is answered.
+/// How the fake namenode responds to a call.
 #[derive(Debug, Clone)]
 pub(crate) enum Answer {
-    /// With this refusal, and nothing is done.
+    /// Refuses the call with this error, without applying it.
     Refuse(FsError),
-    /// What was asked for is done, but the answer is lost.
+    /// Applies the call, but loses the response.
     Lose,
-    /// Never.
+    /// Never responds.
     Silence,
-    /// As it should be.
+    /// Responds normally.
     Well,
 }
 
-/// A call as it came in.
+/// A call that the fake namenode received.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Call {
     Create(wire::CreateRequest),
@@ -72,7 +72,7 @@ pub(crate) struct FakeNamenode {
     address: String,
     pub(crate) admin: FakeAdmin,
     shared: Arc<Shared>,
-    /// Of its own, so that it can end with all its connections.
+    /// A separate runtime, so that killing the namenode also closes all its connections.
     runtime: Mutex<Option<Runtime>>,
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct Shared {
     pub(super) answers: Mutex<BTreeMap<&'static str, VecDeque<Answer>>>,
     pub(super) hello: Mutex<wire::HelloResponse>,
     called: tokio::sync::Notify,
-    /// What became of requests, so that a retry is not applied again.
+    /// The retry cache: stored outcomes, so that a retried request is not applied again.
     outcomes: Mutex<BTreeMap<(Vec<u8>, u64), Outcome>>,
     page: Mutex<usize>,
 }
@@ -105,14 +105,14 @@ impl FakeNamenode {
         Self { address, admin, shared, runtime: Mutex::new(Some(runtime)) }
     }
 
-    /// Over `net` and on the current runtime, so that it shares its time; ends with it.
+    /// Starts the namenode on `net` and on the current runtime, so that it shares the runtime's clock and lifetime.
     pub(crate) async fn start_over(state: Arc<State>, net: &dyn Net) -> Self {
         let (shared, admin) = (Shared::new(state), FakeAdmin::new());
         let address = listen(&shared, &admin, net, "namenode:1").await;
         Self { address, admin, shared, runtime: Mutex::new(None) }
     }
 
-    /// Is back at the same address.
+    /// Restarts the namenode at the same address.
     pub(crate) async fn revive(&self) {
         let (runtime, _) = serve(&self.shared, &self.admin, self.address.clone()).await;
         *self.runtime.lock() = Some(runtime);
@@ -122,13 +122,13 @@ impl FakeNamenode {
         self.address.clone()
     }
 
-    /// Dies.
+    /// Simulates a crash of the namenode.
     pub(crate) async fn kill(&self) {
         let runtime = self.runtime.lock().take();
         tokio::task::spawn_blocking(move || drop(runtime)).await.unwrap();
     }
 
-    /// The next call of this name is answered so; several are answered in turn.
+    /// Queues `answer` for the next call named `call`. Several queued answers are used in order.
     pub(crate) fn answer_next(&self, call: &'static str, answer: Answer) {
         self.shared.answers.lock().entry(call).or_default().push_back(answer);
     }
@@ -141,17 +141,17 @@ impl FakeNamenode {
         *self.shared.page.lock() = entries;
     }
 
-    /// All calls so far, without greetings.
+    /// Returns all calls so far, except `Hello` handshakes.
     pub(crate) fn calls(&self) -> Vec<Call> {
         self.shared.calls.lock().clone()
     }
 
-    /// Their names.
+    /// Returns the names of all calls so far.
     pub(crate) fn call_names(&self) -> Vec<&'static str> {
         self.calls().iter().map(Call::name).collect()
     }
 
-    /// Waits until a call of this name came in.
+    /// Waits until a call named `name` has been received.
     pub(crate) async fn wait_for(&self, name: &str) {
         loop {
             let called = self.shared.called.notified();
@@ -171,7 +171,7 @@ async fn serve(shared: &Arc<Shared>, admin: &FakeAdmin, address: String) -> (Run
     (runtime, address)
 }
 
-/// Serves on the current runtime; returns where.
+/// Starts serving on the current runtime, and returns the bound address.
 async fn listen(shared: &Arc<Shared>, admin: &FakeAdmin, net: &dyn Net, address: &str) -> String {
     let service = ClientServiceServer::from_arc(Arc::clone(shared));
     let admin = AdminServiceServer::new(admin.clone());
@@ -179,7 +179,7 @@ async fn listen(shared: &Arc<Shared>, admin: &FakeAdmin, net: &dyn Net, address:
     let address = listener.local_addr().unwrap();
     let served = Routes::new(service).add_service(admin);
     drop(spawn_detached("fake namenode", async move {
-        // With tasks of its own: they end with the runtime.
+        // The server gets its own background tasks, which end with the runtime.
         let tasks = BackgroundTasks::default();
         grpc::serve(served, listener, Duration::ZERO, &tasks).await;
     }));
@@ -218,7 +218,7 @@ impl Shared {
         })
     }
 
-    /// Notes a call, and says how to answer it.
+    /// Records a call, and returns how to respond to it.
     fn note(&self, call: Call) -> Answer {
         let name = call.name();
         self.calls.lock().push(call);
@@ -227,7 +227,7 @@ impl Shared {
         answers.get_mut(name).and_then(VecDeque::pop_front).unwrap_or(Answer::Well)
     }
 
-    /// The outcome of a request that was applied before.
+    /// Returns the stored outcome of a request that was already applied.
     fn outcome(&self, request: Option<&wire::RequestId>) -> Option<Outcome> {
         let request = request.expect("a change carries its request id");
         let key = (request.client_id.to_vec(), request.sequence);
@@ -365,8 +365,8 @@ fn commit(tables: &mut Tables, inode: u64, commits: &[wire::BlockCommit]) -> Res
     Ok(())
 }
 
-/// The file as it is visible from now on, `length` bytes; with the start of the block that is open, if it is not
-/// complete.
+/// Builds the visible version of a file with `length` bytes. If the file is not complete, `open` is the flushed part of
+/// its open block.
 fn finish(
     tables: &Tables,
     inode: InodeId,

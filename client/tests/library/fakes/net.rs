@@ -1,5 +1,5 @@
-//! Connections in memory, and a clock that goes by the runtime's: with paused time a test takes as long as its bytes
-//! need, and every delay in it is exact.
+//! An in-memory network, and a clock that follows the tokio runtime's. With paused time, a test takes only as long as
+//! processing its data, and every delay is exact.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -19,12 +19,12 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
 use tokio::sync::mpsc;
 
-/// Bytes under way in each direction.
+/// The buffer size of a connection in each direction.
 const ROOM_BYTES: usize = 256 << 10;
-/// Connections that nobody has accepted yet.
+/// The maximum number of connections that wait to be accepted.
 const BACKLOG: usize = 64;
 
-/// A network of its own. Names of datanodes begin with `datanode`.
+/// An isolated in-memory network. Datanode addresses must begin with `datanode`.
 #[derive(Default)]
 pub(crate) struct MemoryNet {
     listeners: Mutex<BTreeMap<String, mpsc::Sender<DuplexStream>>>,
@@ -32,7 +32,7 @@ pub(crate) struct MemoryNet {
     to_datanodes: Arc<Open>,
 }
 
-/// Connections that are open, and the most there were at a time.
+/// The current and the peak number of open connections.
 #[derive(Default)]
 struct Open {
     now: AtomicUsize,
@@ -40,12 +40,12 @@ struct Open {
 }
 
 impl MemoryNet {
-    /// Nobody answers at `address` any more, not even to refuse.
+    /// Makes connection attempts to `address` hang instead of being accepted or refused.
     pub(crate) fn swallow(&self, address: &str) {
         self.black_holes.lock().insert(address.to_owned());
     }
 
-    /// Connections to datanodes, now and at the most.
+    /// Returns the current and the peak number of connections to datanodes.
     pub(crate) fn to_datanodes(&self) -> (usize, usize) {
         let Open { now, most } = &*self.to_datanodes;
         (now.load(Ordering::SeqCst), most.load(Ordering::SeqCst))
@@ -118,7 +118,7 @@ impl Incoming for MemoryIncoming {
     }
 }
 
-/// A client's end of a connection to a datanode.
+/// The client's end of a datanode connection, counted as open until it is dropped.
 struct Counted {
     stream: DuplexStream,
     open: Arc<Open>,
@@ -164,7 +164,7 @@ impl AsyncWrite for Counted {
     }
 }
 
-/// The runtime's time.
+/// A clock that follows the tokio runtime's time, which may be paused.
 struct RuntimeClock {
     started: tokio::time::Instant,
 }
@@ -179,7 +179,7 @@ impl Clock for RuntimeClock {
     }
 }
 
-/// For a client whose runtime has its time paused.
+/// Returns the clock and network for a client whose runtime has paused time.
 pub(crate) fn virtual_seams(net: Arc<MemoryNet>) -> Seams {
     let clock = Arc::new(RuntimeClock { started: tokio::time::Instant::now() });
     Seams { clock, net, ..Seams::system() }

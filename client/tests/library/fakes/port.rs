@@ -1,21 +1,22 @@
-//! Ports that stay with their test.
+//! TCP ports that stay reserved for one test.
 
 use tokio::net::TcpSocket;
 
-/// A TCP port of 127.0.0.1 that nobody else is given until this is dropped. Connections to it are refused while no
-/// server of ours listens there; the port of one that died would soon be another test's, which might answer.
+/// A TCP port on 127.0.0.1 that stays reserved until this is dropped. Connections are refused while no fake server
+/// listens on it. Without the reservation, another test could take the port of a killed server and respond there.
 pub(crate) struct Port(TcpSocket);
 
 impl Port {
     pub(crate) fn take() -> Self {
         let held = TcpSocket::new_v4().unwrap();
-        // A server may listen where another socket is bound that does not listen, if both say that they share.
+        // With `SO_REUSEADDR` on both sockets, a server can listen on a port to which this non-listening socket is
+        // bound.
         held.set_reuseaddr(true).unwrap();
         held.bind(([127, 0, 0, 1], 0).into()).unwrap();
         Self(held)
     }
 
-    /// `HOST:PORT`.
+    /// Returns the address as `HOST:PORT`.
     pub(crate) fn address(&self) -> String {
         self.0.local_addr().unwrap().to_string()
     }

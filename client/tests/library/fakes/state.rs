@@ -1,4 +1,4 @@
-//! What the fake servers share: nodes, replicas, files.
+//! The state shared by the fake servers: datanodes, replicas and files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ pub(crate) struct Replica {
     pub(crate) content: Bytes,
 }
 
-/// A file that is visible.
+/// A file that is visible to readers.
 #[derive(Clone)]
 pub(crate) struct File {
     pub(crate) status: FileStatus,
@@ -35,11 +35,11 @@ pub(crate) struct Pending {
     pub(crate) replication: u32,
     pub(crate) durability: Durability,
     pub(crate) blocks: BTreeMap<u32, (AllocatedBlock, Option<BlockCommit>)>,
-    /// What is visible of open blocks.
+    /// The visible part of each open block.
     pub(crate) parts: BTreeMap<BlockId, Part>,
 }
 
-/// The start of an open block that was flushed, or there before.
+/// The prefix of an open block that was flushed or existed before the write.
 #[derive(Clone)]
 pub(crate) struct Part {
     pub(crate) length: u64,
@@ -51,7 +51,7 @@ pub(crate) struct Tables {
     pub(crate) nodes: BTreeMap<NodeId, NodeAddress>,
     pub(crate) replicas: BTreeMap<(NodeId, BlockId), Replica>,
     pub(crate) files: BTreeMap<String, File>,
-    /// By path: what `locate` says of how often readers lost bytes.
+    /// The truncation count that `locate` reports for each path.
     pub(crate) cuts: BTreeMap<String, u32>,
     pub(crate) directories: BTreeSet<String>,
     pub(crate) pending: BTreeMap<u64, Pending>,
@@ -69,7 +69,7 @@ impl State {
         self.tables.lock().nodes.insert(id, node);
     }
 
-    /// The bytes of a visible file as its replicas on `node` hold them.
+    /// Returns the content of a visible file, assembled from its replicas on `node`.
     pub(crate) fn content_on(&self, path: &str, node: u32) -> Option<Vec<u8>> {
         let tables = self.tables.lock();
         let file = tables.files.get(path)?;
@@ -139,7 +139,7 @@ impl Tables {
     }
 }
 
-/// The tree over the start of a block.
+/// Builds the hash tree of `content`, the start of a block at `file_offset`.
 pub(crate) fn tree_over(file_offset: u64, content: &[u8]) -> BlockTree {
     let mut tree = BlockTree::new(file_offset);
     for group in content.chunks(GROUP_BYTES as usize) {

@@ -1,4 +1,4 @@
-//! The calls of the fake namenode.
+//! The client service of the fake namenode.
 
 use doldam_proto::FsError;
 use doldam_proto::file::{DirectoryPolicy, DirectoryTotals, FileKind, FileStatus};
@@ -121,7 +121,7 @@ impl ClientService for Shared {
         self.answer(Call::Abandon(request.clone()), || {
             let mut tables = self.state.tables.lock();
             let pending = tables.pending.remove(&request.inode_id);
-            // What is visible of it stays, and is closed.
+            // The visible part of the file is kept, and the file is closed.
             if let Some(file) = pending.and_then(|pending| tables.files.get_mut(&pending.path))
                 && file.status.inode.0 == request.inode_id
             {
@@ -268,7 +268,7 @@ impl ClientService for Shared {
         let call = Call::Other("rename", request.request.clone());
         self.answer(call, || {
             let mut tables = self.state.tables.lock();
-            // Files are moved; directories only exist.
+            // Only files are moved. This fake does not rename directories.
             if tables.files.contains_key(&request.to) && !request.replace {
                 return Err(FsError::AlreadyExists { path: request.to.clone() });
             }

@@ -1,4 +1,4 @@
-//! How the fake namenode answers a write that goes on: recovery, flush, append.
+//! The fake namenode's handling of pipeline recovery, flush and append.
 
 use bytes::Bytes;
 use doldam_proto::FsError;
@@ -147,7 +147,7 @@ impl Shared {
     }
 }
 
-/// The holders, and others up to what is wanted.
+/// Chooses a pipeline: `holders` first, then other datanodes up to the replication factor.
 fn targets(
     tables: &Tables,
     pending: &Pending,
@@ -164,7 +164,7 @@ fn targets(
     ids.iter().map(|id| tables.nodes[id].clone()).collect()
 }
 
-/// Who flushes a part of a block has it, and knows its value.
+/// Asserts that every datanode in a flush has the flushed part of the block, and that the reported hash is correct.
 fn check_part(tables: &Tables, open: &BlockCommit) {
     for node in &open.nodes {
         let replica = tables.replicas.get(&(*node, open.id)).expect("who flushes has it");
