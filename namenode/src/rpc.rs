@@ -1,8 +1,8 @@
-//! The gRPC services: decode and check, ask the driver or the control loop, encode.
+//! The namenode's gRPC services. Each handler decodes and validates a request, passes it to the driver or the control
+//! loop, and encodes the response.
 //!
-//! Every limit of the protocol is enforced here or in the engine before anything is done. Nothing here panics on
-//! what a peer sends. The span of a request, with its trace id, is made by the server
-//! ([`doldam_runtime::grpc::serve`]).
+//! Every protocol limit is enforced here or in the engine before a request has any effect. No input from a peer causes
+//! a panic. The server ([`doldam_runtime::grpc::serve`]) creates each request's tracing span, with its trace id.
 
 mod admin_service;
 mod admission;
@@ -63,7 +63,7 @@ pub use hadoop::DataMover;
 pub(crate) use hadoop::HadoopRpc;
 pub(crate) use services::Services;
 
-/// What the services work with.
+/// The state that all RPC handlers share.
 pub(crate) struct Context {
     pub(crate) driver: Driver,
     pub(crate) cluster_state: Arc<ClusterState>,
@@ -75,16 +75,16 @@ pub(crate) struct Context {
     pub(crate) callers: Arc<Callers>,
     pub(crate) audit: Option<Arc<AuditLog>>,
     pub(crate) stopping: CancellationToken,
-    /// Held while an administrator's decision about a node is made durable and told to the cluster view: the two are of
-    /// one order.
+    /// Held while a datanode's new admin state is journaled and applied to the cluster view, so that the journal and
+    /// the view see such changes in the same order.
     pub(crate) deciding: tokio::sync::Mutex<()>,
     claims: admission::PendingClaims,
     hadoop: hadoop::HadoopState,
-    /// The id that the first new block of this run gets.
+    /// The first block id that this run of the namenode allocates.
     pub(crate) first_block: BlockId,
 }
 
-/// Who calls, and where that is noted.
+/// Identifies the user behind each call, and holds the audit log that records the calls.
 #[derive(Clone)]
 pub(crate) struct CallerContext {
     pub(crate) callers: Arc<Callers>,
@@ -100,7 +100,7 @@ impl Context {
     ) -> Self {
         let (stopping, deciding) = (tasks.stopping(), tokio::sync::Mutex::default());
         let CallerContext { callers, audit } = server.who.clone();
-        // A store that failed has stopped the process already.
+        // The error can be ignored, because a store failure already stops the process.
         let first_block = driver.peek(|tables| Ok(view::next_block(tables)?)).0.unwrap_or_default();
         Self {
             driver,
@@ -120,7 +120,8 @@ impl Context {
         }
     }
 
-    /// Releases the result of a call that arrived at `ticket`, once a quorum has confirmed this leader.
+    /// Returns a call's `result` once a quorum has confirmed that this namenode was still the leader when the call
+    /// arrived (`ticket`). A deposed leader returns a redirect instead.
     async fn confirmed<T>(
         &self,
         method: Method,
@@ -135,7 +136,7 @@ impl Context {
         let is_deposed = match &result {
             Err(FsError::AnswerLost) => false,
             Err(FsError::NotLeader { .. }) => true,
-            // Waiting for the confirmation would hide this bug.
+            // Skip the leadership confirmation, which would hide this planted bug from the simulator.
             Ok(_)
                 if is_planted(Bug::AnswerBeforeCommit)
                     && matches!(method, Method::Mkdir | Method::Rename | Method::SetXattr) =>
@@ -147,7 +148,8 @@ impl Context {
         if is_deposed { Err(Box::pin(self.gate.redirect()).await) } else { result }
     }
 
-    /// Answers a call and counts it. Every response passes through here, so none comes from a deposed leader.
+    /// Runs a call, records its metrics and builds the response. Every response passes through the leadership check
+    /// here, so none comes from a deposed leader.
     async fn answer<T>(
         &self,
         method: Method,
@@ -174,7 +176,7 @@ impl Context {
         SeededRng::new(self.seams.random.next_u64())
     }
 
-    /// The nodes as peers need them, in the same order; those that are not known are left out.
+    /// Returns the addresses of the datanodes `nodes`, in the same order. Unknown datanodes are omitted.
     fn addresses(&self, nodes: &[u32]) -> Vec<wire::NodeAddress> {
         let cluster = self.cluster_state.cluster();
         let address = |node: &u32| cluster.address(NodeId(*node)).map(Into::into);
@@ -183,8 +185,8 @@ impl Context {
         addresses
     }
 
-    /// Sees to it that blocks are looked at by repair that were committed with a holder that is not live or not in
-    /// service, or that are mis-replicated.
+    /// Asks the repair planner to check each newly committed block that is mis-replicated, or that has a replica on a
+    /// datanode that is not live or not in service.
     fn look_at_commits(&self, commits: &[wire::BlockCommit]) {
         let cluster = self.cluster_state.cluster();
         let is_sound = |node: &NodeId| {
@@ -203,7 +205,7 @@ impl Context {
     }
 }
 
-/// What a changing call asks, and the client that its request id names.
+/// Validates the request id of a call that changes metadata. Returns the request's context and the id of its client.
 fn request_of(
     caller: Caller,
     request: Option<wire::RequestId>,
@@ -219,7 +221,7 @@ fn request_of(
     Ok((RequestContext { request, caller }, client))
 }
 
-/// Refuses a text that is too long.
+/// Rejects a string field that is longer than `TEXT_BYTES_MAX`.
 fn check_text(field: &str, text: &str) -> Result<(), FsError> {
     if text.len() <= TEXT_BYTES_MAX {
         return Ok(());
@@ -228,7 +230,7 @@ fn check_text(field: &str, text: &str) -> Result<(), FsError> {
     Err(FsError::InvalidArgument { field: field.to_owned(), why })
 }
 
-/// An outcome of another kind than the command has: a bug.
+/// Returns the internal error for an outcome whose type does not match its command, which indicates a bug.
 fn wrong_outcome() -> FsError {
     FsError::Internal { what: "the outcome's type does not match the command".to_owned() }
 }

@@ -1,4 +1,4 @@
-//! For administrators and their tools.
+//! The gRPC service for administrators: cluster reports, fsck, repair, balancing and datanode management.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::engine::namespace::view;
 use crate::engine::repair::assess::unsure_blocks;
 use crate::metrics::{CallOutcome, Method};
 
-/// The service.
+/// Implements the gRPC `AdminService`.
 pub(super) struct AdminApi(pub(super) Arc<Context>);
 
 #[tonic::async_trait]
@@ -135,7 +135,8 @@ impl AdminService for AdminApi {
 
 impl Context {
     pub(super) async fn report(&self) -> Result<wire::ReportResponse, FsError> {
-        // First: what it does not count any more, because a node is back, the node itself is asked for.
+        // Read the repair counts first. If they omit a block because its datanode has just returned, the later call to
+        // `unsure_blocks` still counts that block.
         let repair = self.cluster_state.repair();
         let read = self.driver.read(|tables| {
             let unsure = unsure_blocks(&self.cluster_state.cluster(), tables)?;
@@ -183,7 +184,7 @@ impl Context {
     }
 }
 
-/// The caller, if that is an authenticated user but not a superuser.
+/// Returns the caller if it is an authenticated user but not a superuser.
 fn restricted_user<Q>(request: &Request<Q>) -> Option<&wire::Caller> {
     request.extensions().get::<User>().map(|user| &user.caller).filter(|caller| !caller.superuser)
 }

@@ -1,4 +1,5 @@
-//! Applies [`crate::engine::cluster::admission`] to registrations, and words its refusals for logs and reports.
+//! Checks datanode registrations with [`crate::engine::cluster::admission`], and describes refused registrations for
+//! logs and reports.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{ClusterId, NodeUuid};
@@ -10,9 +11,9 @@ use super::Context;
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::admission::{Claim, Conflict, Refusal};
 
-/// The identities and addresses whose stored records are being changed.
+/// The datanode UUIDs and addresses whose stored records are being changed. Each entry acts as a lock.
 ///
-/// Admission is checked before the journal write and takes effect after it. Without this lock, two conflicting
+/// Admission is checked before the journal write and takes effect after it. Without this lock, two conflicting datanode
 /// processes could both pass the check. Unrelated registrations still share a journal sync.
 #[derive(Default)]
 pub(super) struct PendingClaims(Mutex<Vec<(NodeUuid, String)>>);
@@ -24,7 +25,7 @@ pub(super) struct ClaimGuard<'a> {
 }
 
 impl PendingClaims {
-    /// Locks an identity and an address. If either is locked, fails with an error that callers retry.
+    /// Locks a datanode's UUID and address. If either is already locked, fails with a retryable error.
     pub(super) fn lock(&self, uuid: NodeUuid, address: &str) -> Result<ClaimGuard<'_>, FsError> {
         let mut pending = self.0.lock();
         if pending.iter().any(|(other, at)| *other == uuid || at == address) {
@@ -43,7 +44,7 @@ impl Drop for ClaimGuard<'_> {
 }
 
 impl Context {
-    /// Admits a process whose data directories belong to `cluster`, or to none yet.
+    /// Checks whether a datanode process may register. `cluster` is the cluster id in its data directories, if any.
     pub(super) fn admit(
         &self,
         claim: &Claim,
@@ -69,7 +70,7 @@ impl Context {
         })
     }
 
-    /// Describes a refusal, and logs it if this attempt confirmed it.
+    /// Describes a refused registration. Logs it if this attempt confirmed the conflict with another datanode.
     fn log_refusal(&self, claim: &Claim, refusal: &Refusal) -> wire::RefusedDatanode {
         let described = self.describe(&self.cluster_state.cluster(), claim, refusal);
         if refusal.confirmed_at == Some(refusal.last_at) {
@@ -79,11 +80,11 @@ impl Context {
         described
     }
 
-    /// The refused datanodes, for the report.
+    /// Returns the datanodes whose registration was refused, for the cluster report.
     pub(super) fn refused_datanodes(&self) -> Vec<wire::RefusedDatanode> {
         let cluster = self.cluster_state.cluster();
         let mut refused: Vec<_> = cluster.refused().collect();
-        // A datanode that restarted has an entry for each incarnation.
+        // A datanode that restarted has one entry for each process. Report it only once.
         refused.dedup_by_key(|(claim, _)| (claim.uuid, claim.address.clone()));
         refused.into_iter().map(|(claim, it)| self.describe(&cluster, claim, it)).collect()
     }

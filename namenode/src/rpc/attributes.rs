@@ -1,4 +1,4 @@
-//! Owners, permissions and extended attributes.
+//! Handlers for owners, permissions and extended attributes.
 
 use doldam_proto::FsError;
 use doldam_proto::permissions::Access;

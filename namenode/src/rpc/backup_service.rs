@@ -17,18 +17,19 @@ use super::Context;
 use crate::backup::BackupStream;
 use crate::metrics::Method;
 
-/// The longest wait for the client to take one part. A backup keeps old pages of the store from being reused.
+/// The longest wait for the client to accept one part of a backup. The wait is limited because a running backup
+/// prevents the store from reusing old pages.
 const SEND_TIMEOUT: Duration = Duration::from_mins(1);
-/// The most data in one message, well below the limit of gRPC.
+/// The maximum backup data in one message, well below gRPC's message size limit.
 const MESSAGE_BYTES_MAX: usize = 512 << 10;
 
 type Parts = Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Send>>;
 
-/// The service.
+/// Implements the gRPC `BackupService`.
 pub(super) struct BackupApi {
     context: Arc<Context>,
     tasks: BackgroundTasks,
-    /// Each backup copies an overlay, so only one runs at a time.
+    /// Allows only one backup at a time, because each one copies the store's in-memory overlay.
     running: Arc<Semaphore>,
 }
 
@@ -53,14 +54,14 @@ impl BackupApi {
     }
 }
 
-/// Sends all parts. If it stops early, the client sees a file without its end.
+/// Sends all parts of a backup. If sending stops early, the client sees a truncated backup file.
 async fn send(mut backup: BackupStream, sender: mpsc::Sender<Result<BackupPart, Status>>) {
     loop {
         let (mut data, estimated_bytes) = match backup.next_part().await {
             Ok(Some(part)) => part,
             Ok(None) => return,
             Err(error) => {
-                // The cause is in the log, also if the client is gone.
+                // The error is already logged, so nothing is lost if the client has disconnected.
                 _ = sender.send_timeout(Err(error.into()), SEND_TIMEOUT).await;
                 return;
             }

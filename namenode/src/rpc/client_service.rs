@@ -1,4 +1,4 @@
-//! Metadata for clients.
+//! The gRPC service for clients' metadata operations.
 
 use std::sync::Arc;
 
@@ -20,10 +20,10 @@ use crate::engine::repair::Event;
 use crate::member::address::is_loopback;
 use crate::metrics::Method;
 
-/// Paths looked up under one lock.
+/// The number of paths that a batched stat looks up per acquisition of the namespace lock.
 const STATS_AT_ONCE: usize = 64;
 
-/// The service.
+/// Implements the gRPC `ClientService`.
 pub(super) struct ClientApi(pub(super) Arc<Context>);
 
 impl Context {
@@ -201,7 +201,7 @@ impl Context {
     }
 }
 
-/// Refuses a peer that speaks another protocol.
+/// Rejects a peer with a different protocol version.
 pub(super) fn check_version(found: u32) -> Result<(), FsError> {
     if found == PROTOCOL_VERSION {
         return Ok(());
@@ -246,7 +246,7 @@ macro_rules! calls {
     };
 }
 
-// Behind each: the fields that the audit log names; none for calls that say nothing about who did what.
+// The brackets list the request fields that the audit log records. Calls with empty brackets are not audited.
 calls! {
     Mkdir mkdir MkdirRequest MkdirResponse [path];
     Create create CreateRequest CreateResponse [path];

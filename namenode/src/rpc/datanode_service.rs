@@ -1,8 +1,8 @@
-//! Registration and heartbeats of datanodes.
+//! The gRPC service for datanode registration and heartbeats.
 //!
-//! The stream of heartbeats and the stream of orders are one call. What comes in is handled by the same future that
-//! waits for orders to go out, so there is no task beside the call: when the call ends, in whatever way, the node is
-//! suspect at once.
+//! One bidirectional call carries heartbeats in and datanode commands out. A single future handles incoming heartbeats
+//! and waits for outgoing commands, so no task outlives the call. When the call ends for any reason, the datanode is
+//! immediately marked suspect (stale).
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -31,7 +31,7 @@ use crate::engine::cluster::{NodeIdentity, Session};
 use crate::engine::records::{node_uuids, security};
 use crate::metrics::{CallOutcome, Method};
 
-/// The service.
+/// Implements the gRPC `DatanodeService`.
 pub(super) struct DatanodeApi(pub(super) Arc<Context>);
 
 #[tonic::async_trait]
@@ -81,13 +81,13 @@ impl DatanodeService for DatanodeApi {
     }
 }
 
-/// The datanode whose certificate the caller presented.
+/// Returns the datanode whose certificate the caller presented, if any.
 fn enrolled_node<Q>(request: &Request<Q>) -> Option<NodeId> {
     request.extensions().get().map(|Server(server)| NodeId(server.node_id))
 }
 
 impl Context {
-    /// An enrolled datanode registers only with its own certificate, also in permissive mode.
+    /// Checks that an enrolled datanode registers with its own certificate. This also applies in permissive mode.
     async fn check_identity(&self, enrolled: Option<NodeId>, uuid: &[u8]) -> Result<(), FsError> {
         let Some(uuid) = NodeUuid::from_slice(uuid).filter(|_| self.gate.security.is_secured())
         else {
@@ -169,7 +169,7 @@ impl Context {
     }
 }
 
-/// A node that never joined a cluster names none.
+/// Parses a datanode's cluster id. The field is empty if the datanode has never joined a cluster.
 fn parse_cluster(bytes: &[u8]) -> Result<Option<ClusterId>, BadMessage> {
     match ClusterId::from_slice(bytes) {
         None if !bytes.is_empty() => {
@@ -179,13 +179,13 @@ fn parse_cluster(bytes: &[u8]) -> Result<Option<ClusterId>, BadMessage> {
     }
 }
 
-/// One call of `Heartbeat`.
+/// The state of one datanode's `Heartbeat` stream.
 struct Link {
     context: Arc<Context>,
-    /// The only datanode that may speak on this stream, if the caller has a certificate.
+    /// If the caller presented a certificate, the only datanode that may send heartbeats on this stream.
     enrolled: Option<NodeId>,
     inbound: Streaming<DatanodeMessage>,
-    /// From the first message on.
+    /// Set when the first heartbeat arrives.
     open: Option<OpenLink>,
 }
 
@@ -204,7 +204,8 @@ impl Drop for OpenLink {
 }
 
 impl Link {
-    /// Takes heartbeats in until there are orders to hand out; `None` at the end of the stream.
+    /// Processes heartbeats until there are datanode commands to send, and returns those. Returns `None` when the
+    /// stream ends.
     async fn next_orders(&mut self) -> Result<Option<NamenodeMessage>, FsError> {
         let stopping = self.context.stopping.clone();
         loop {
@@ -218,7 +219,8 @@ impl Link {
                 biased;
                 () = stopping.cancelled() => return Ok(None),
                 orders = orders => {
-                    // Without a sender it was superseded, or its node has been silent for too long.
+                    // The command channel closes if a newer stream replaced this one, or if the datanode has been
+                    // unresponsive for too long.
                     return orders.map(Some).map_err(|node| FsError::NotRegistered { node: node.0 });
                 }
                 message = self.inbound.message() => message,
@@ -259,7 +261,7 @@ impl Link {
         Ok(())
     }
 
-    /// The session of this stream, which its first message opens.
+    /// Returns this stream's session. The first heartbeat opens the session.
     fn session(&mut self, node: NodeId, epoch: u64) -> Result<Session, FsError> {
         let refused = FsError::NotRegistered { node: node.0 };
         if epoch != self.context.driver.epoch().0 || self.enrolled.is_some_and(|it| it != node) {

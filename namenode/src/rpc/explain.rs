@@ -1,4 +1,4 @@
-//! The blocks of one file: where each is and why, and what repair has to do with it.
+//! The `Explain` call, which reports each block of a file with its replica locations, placement and repair status.
 
 use std::sync::Arc;
 
@@ -17,13 +17,13 @@ use crate::engine::placement::rack_aware::RULE;
 use crate::engine::repair::assess::Assessment;
 use crate::engine::repair::policy::rack_repair;
 
-/// Most blocks of one answer.
+/// The maximum number of blocks in one response.
 const BLOCKS_MAX: u32 = 256;
-/// Most copies of one answer.
+/// The maximum number of running block copies in one response.
 const COPIES_MAX: usize = 1000;
 
 impl Context {
-    /// Up to so many blocks of a file.
+    /// Describes up to `blocks_max` blocks of a file, starting at `first_block`.
     pub(super) async fn explain(
         self: &Arc<Self>,
         caller: Caller,
@@ -46,7 +46,7 @@ impl Context {
             let cluster = self.cluster_state.cluster();
             blocks.iter().map(|block| explain(block, &cluster)).collect::<Vec<_>>()
         };
-        // Who names no block is told of all that wait.
+        // Skip the query if there are no blocks, because an empty list would select all blocks that wait for repair.
         if !blocks.is_empty() {
             let about: Vec<BlockId> = blocks.iter().map(|block| block.id).collect();
             let repair = self.repair_view(0, COPIES_MAX, about).await?;
@@ -66,7 +66,7 @@ impl Context {
     }
 }
 
-/// The block without what only repair knows.
+/// Describes a block's replicas and health. `add_repair` fills in the repair status.
 fn explain(block: &Block, cluster: &Cluster) -> wire::ExplainedBlock {
     let assessment = Assessment::of(block, cluster);
     let addresses = |nodes: &[NodeId]| -> Vec<NodeAddress> {

@@ -1,4 +1,4 @@
-//! The condition of every file below a path, as a stream: in bounded memory, a slice at a time.
+//! Fsck: streams the health of every file under a path. It works in small batches, so its memory use is bounded.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,19 +18,19 @@ use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::namespace::view::{self, Block, WalkCursor};
 use crate::engine::repair::assess::Assessment;
 
-/// Entries of directories visited under one lock.
+/// The number of directory entries visited per acquisition of the namespace lock.
 const ENTRIES_AT_ONCE: usize = 128;
-/// Blocks looked at under one lock.
+/// The number of blocks checked per acquisition of the namespace lock.
 const BLOCKS_AT_ONCE: usize = 256;
-/// Blocks of one file that are listed; the others are only counted.
+/// The maximum number of blocks listed for one file. Further blocks are only counted.
 const BLOCKS_LISTED_MAX: usize = 10_000;
 
-/// A walk that is under way.
+/// The state of a running fsck traversal.
 struct Walk {
     context: Arc<Context>,
-    /// Who must be allowed to list each directory; `None` if nothing is checked.
+    /// The user who must have permission to list each directory, or `None` to skip permission checks.
     caller: Option<wire::Caller>,
-    /// The directory of the last file that passed that check.
+    /// The parent directory of the last file that passed the permission check.
     listed: String,
     path: FsPath,
     only_findings: bool,
@@ -45,7 +45,7 @@ enum Next {
     End,
 }
 
-/// Every file below `path`, or only those with a finding.
+/// Streams the fsck result for every file under `path`, or only for files with problems if `only_findings` is set.
 pub(super) fn files(
     context: Arc<Context>,
     caller: Option<wire::Caller>,
@@ -99,7 +99,8 @@ impl Walk {
         }
     }
 
-    /// Fails at the topmost directory between the start and `file` that the caller may not list.
+    /// Checks that the caller may list every directory between the starting path and `file`. The error names the
+    /// topmost directory that fails.
     async fn check_listing(&mut self, file: &str) -> Result<(), FsError> {
         let directory = file.rsplit_once('/').map_or("", |(directory, _name)| directory);
         let Some(caller) = self.caller.as_ref().filter(|_| directory != self.listed) else {
@@ -184,7 +185,8 @@ impl Walk {
     }
 }
 
-/// The worst that can be said; the numbers of the variants rise with it. Replicas that may be lost are not counted on.
+/// Returns the most severe health state that applies to a block. More severe states have higher numbers. Unconfirmed
+/// replicas, which may be lost, do not count towards the replication factor.
 pub(super) fn health_of(assessment: &Assessment, cluster: &Cluster) -> BlockHealth {
     let health = assessment.health();
     if health.is_missing() {

@@ -1,4 +1,4 @@
-//! Decides who handles a call: this namenode's services while it leads, and otherwise the leader.
+//! Decides whether this namenode handles a call or redirects the caller to the leader.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,12 +20,12 @@ use crate::member::metrics::GroupMetrics;
 use crate::member::{Member, MemberIdentity};
 use crate::security::Security;
 
-/// How long a call waits for an election or a handover.
+/// How long a call waits for an election or a leadership handover to produce a leader.
 const HOLD: Duration = Duration::from_secs(1);
-/// The most datanodes that a leader reports as lost.
+/// The maximum number of unresponsive datanodes that a leader reports to its followers.
 pub(super) const LOST_DATANODES_MAX: usize = 1000;
 
-/// The services of a lone namenode, or of one term.
+/// The services of a lone namenode, or of a leader during one term.
 pub(crate) struct Serving {
     pub(crate) context: Arc<Context>,
     pub(super) services: LeaderServices,
@@ -37,25 +37,27 @@ struct State {
     member: Option<Arc<Member>>,
     /// The address of the leader, if that is another member.
     leader: Option<String>,
-    /// No other namenode could serve, so calls wait for as long as their clients do.
+    /// Set if no other namenode could handle calls. A call then waits for this namenode until its client gives up.
     is_alone: bool,
 }
 
-/// Shared by the listener, the HTTP pages and whatever currently runs the directory.
+/// Tracks whether this namenode is serving, and which member is the leader. Shared by the RPC listener, the HTTP pages
+/// and the task that runs the lone namenode or group member.
 pub(crate) struct Gate {
     state: RwLock<State>,
-    /// Counts the changes of `state`, and new terms or memberships in `view`.
+    /// Incremented whenever `state` changes, or `view` has a new term or membership.
     changes: AtomicU64,
-    /// Not a `watch` channel: that wakes its receivers in a random order, which a simulation cannot replay.
+    /// Signals each increment of `changes`. A `watch` channel would wake its receivers in a random order, which a
+    /// simulation cannot replay.
     changed: Notify,
     view: Mutex<GroupView>,
     membership_version: AtomicU64,
     metrics: GroupMetrics,
-    /// The last members that contacted this namenode while it could not respond.
+    /// The group members that most recently contacted this namenode while it was not running as a member.
     callers: Mutex<VecDeque<PeerStatus>>,
-    /// According to the last leader.
+    /// The datanodes that were not live according to the most recent leader.
     lost_datanodes: Mutex<Vec<u32>>,
-    /// The address under which a lone namenode is to found a group.
+    /// Set to request that this lone namenode become the first member of a group, at the given address.
     pub(crate) conversion: watch::Sender<Option<String>>,
     pub(crate) data_mover: OnceLock<Arc<dyn DataMover>>,
     pub(crate) security: Security,
@@ -108,7 +110,7 @@ impl Gate {
         });
     }
 
-    /// Holds all calls until this namenode serves.
+    /// Makes all calls wait until this namenode is serving.
     pub(crate) fn hold(&self) {
         self.update(|state| {
             state.is_alone = true;
@@ -124,13 +126,13 @@ impl Gate {
         self.update(|state| state.member.replace(member));
     }
 
-    /// Nothing runs the directory any longer.
+    /// Resets the gate after the lone namenode or group member has stopped running.
     pub(crate) fn leave(&self) {
         self.publish(GroupView::default(), None);
         self.update(std::mem::take);
     }
 
-    /// `leader` is the address of the leader, if that is another member.
+    /// Updates the view of the group. `leader` is the leader's address if another member is the leader.
     pub(crate) fn publish(&self, view: GroupView, leader: Option<String>) {
         self.metrics.measure(&view);
         self.membership_version.store(view.version, Ordering::Relaxed);
@@ -150,12 +152,12 @@ impl Gate {
         GroupView { epoch: serving.map_or(0, |it| it.context.driver.epoch().0), ..view }
     }
 
-    /// 0 unless this namenode is a member.
+    /// Returns the version of the group's membership, or 0 if this namenode is not in a group.
     pub(super) fn membership_version(&self) -> u64 {
         self.membership_version.load(Ordering::Relaxed)
     }
 
-    /// Grows whenever the leader or the membership may have changed.
+    /// Returns a counter that increases whenever the leader or the membership may have changed.
     pub(super) fn changes(&self) -> u64 {
         self.changes.load(Ordering::SeqCst)
     }
@@ -168,7 +170,8 @@ impl Gate {
         }
     }
 
-    /// This namenode's services, or `NotLeader` with the leader. Waits a moment if no leader is known.
+    /// Returns this namenode's services if it is serving, or else a `NotLeader` error with the leader's address. Waits
+    /// briefly if no leader is known.
     pub(super) async fn leader(&self) -> Result<Arc<Serving>, FsError> {
         let decided = async {
             loop {
@@ -192,7 +195,7 @@ impl Gate {
         }
     }
 
-    /// The refusal that sends a caller to the current leader, which may be this namenode in a new term.
+    /// Returns the error that redirects a caller to the current leader, which may be this namenode in a new term.
     pub(super) async fn redirect(&self) -> FsError {
         match self.leader().await {
             Ok(_) => FsError::NotLeader { leader: self.own_address() },
@@ -200,8 +203,8 @@ impl Gate {
         }
     }
 
-    /// Reads this namenode's copy of the state. That of a follower may lag, and that of a leader may not be committed
-    /// yet. Returns `None` if it has none, or the store fails.
+    /// Reads this namenode's copy of the metadata. A follower's copy may lag, and a leader's may include uncommitted
+    /// changes. Returns `None` if there is no copy or the store fails.
     pub(crate) fn peek<T>(
         &self,
         read: impl FnOnce(&dyn Tables) -> Result<T, StoreError>,
@@ -212,7 +215,7 @@ impl Gate {
         }
     }
 
-    /// The addresses of all members, the leader's first, and then their external addresses.
+    /// Returns the addresses of all members, starting with the leader's, followed by their external addresses.
     pub(crate) fn namenodes(&self) -> Vec<String> {
         let mut members = self.view.lock().members.clone();
         members.sort_by_key(|member| member.role() != MemberRole::Leader);
@@ -233,14 +236,15 @@ impl Gate {
         callers.push_front(status);
     }
 
-    /// The addresses of the members of `identity`'s group that have contacted this namenode.
+    /// Returns the addresses of the members of `identity`'s group that have contacted this namenode.
     pub(crate) fn callers(&self, identity: &MemberIdentity) -> Vec<String> {
         let callers = self.callers.lock();
         let peers = callers.iter().filter(|status| status.group_id == identity.group.0[..]);
         peers.map(|status| status.address.clone()).collect()
     }
 
-    /// The datanodes that this leader has lost; none if it does not serve.
+    /// Returns the datanodes that are not live. The list is empty if this namenode is not serving, or is still waiting
+    /// for datanodes to register.
     pub(crate) fn lost_datanodes(&self) -> Vec<u32> {
         let Some(serving) = self.serving() else { return Vec::new() };
         let state = &serving.context.cluster_state;
@@ -256,7 +260,7 @@ impl Gate {
         lost.clone_into(&mut self.lost_datanodes.lock());
     }
 
-    /// The datanodes that the previous leader had lost.
+    /// Removes and returns the list of datanodes that were not live under the previous leader.
     pub(crate) fn take_lost_datanodes(&self) -> Vec<u32> {
         std::mem::take(&mut self.lost_datanodes.lock())
     }

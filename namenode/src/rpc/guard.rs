@@ -1,7 +1,7 @@
-//! Authenticates each call of a secured cluster from its headers and its connection, before its message is read.
+//! Authenticates each call to a secured cluster from its headers and its connection, before its message is read.
 //!
-//! [`rule_of`] says who may make each call. A call without a rule is refused. The handlers find the result in the
-//! request's extensions: a [`User`], a [`Server`] or an [`Invitation`].
+//! [`rule_of`] defines who may make each call. A call without a rule is refused. Handlers find the authenticated caller
+//! in the request's extensions, as a [`User`], a [`Server`] or an [`Invitation`].
 
 mod entry;
 
@@ -25,18 +25,18 @@ use super::Gate;
 use crate::engine::records::security;
 use crate::engine::tables::{StoreError, Tables};
 
-/// Who may make a call.
+/// The callers that are allowed to make a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rule {
     /// Any user or server.
     Anyone,
     /// Any user. The handler checks permissions.
     User,
-    /// A superuser, to do this.
+    /// Only a superuser. The string describes the action for the error message.
     Superuser(&'static str),
     /// A server with this role.
     Server(ServerRole),
-    /// A datanode, for a Hadoop client, which only permissive mode admits.
+    /// A datanode that acts for a Hadoop client. Allowed only in permissive mode.
     HadoopDatanode,
     /// A server with an enrolled key, even if its certificate has expired.
     EnrolledKey,
@@ -44,7 +44,7 @@ pub(super) enum Rule {
     JoinToken,
 }
 
-/// The rule of `method`, and whether the audit log records it when its handler does not.
+/// Returns the access rule of `method`, and whether the guard must write the audit record because the handler does not.
 pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
     let administrative = |what| (Rule::Superuser(what), true);
     Some(match (service.strip_prefix("doldam.v1.")?, method) {
@@ -86,7 +86,7 @@ pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
 #[derive(Debug, Clone)]
 pub(crate) struct User {
     pub(crate) caller: Caller,
-    /// 0 if the key never expires.
+    /// When the user's access key expires, in milliseconds since the Unix epoch, or 0 if it never expires.
     pub(super) key_expires_ms: u64,
 }
 
@@ -94,18 +94,18 @@ pub(crate) struct User {
 #[derive(Debug, Clone)]
 pub(super) struct Server(pub(super) ServerRecord);
 
-/// The role and the hash of a valid join token.
+/// The server role and the hash of the valid join token that the caller presented.
 #[derive(Debug, Clone)]
 pub(super) struct Invitation(pub(super) ServerRole, pub(super) Bytes);
 
 /// Why a call is refused.
 #[derive(Debug)]
 pub(super) enum Refusal {
-    /// The caller is not who it must be, whatever the state says.
+    /// The credentials are missing or unacceptable, regardless of the stored metadata.
     Certain(Status),
-    /// The same, according to this namenode's copy of the state, which may be out of date.
+    /// The caller is not authorized according to this namenode's copy of the metadata, which may be out of date.
     ByState(Status),
-    /// This namenode has no state to check against.
+    /// This namenode has no metadata to check the credentials against.
     NoState,
 }
 
@@ -117,7 +117,7 @@ fn by_state(why: &str) -> Refusal {
     Refusal::ByState(unauthenticated(why))
 }
 
-/// One call to be checked.
+/// Checks the credentials of one call.
 pub(super) struct Guard<'a> {
     pub(super) gate: &'a Gate,
     pub(super) request: &'a mut Parts,
@@ -247,7 +247,8 @@ impl Guard<'_> {
         if role != ServerRole::Namenode {
             return self.enrolled(session);
         }
-        // A member may not know the key of a newer member before it has caught up with that very member.
+        // Accept a namenode key that is not stored yet: this member may need to catch up from that very namenode to
+        // learn its key. Reject only revoked keys.
         let known =
             self.gate.peek(|tables| security::server(tables, &certificate.key_id)).flatten();
         if known.is_some_and(|server| server.revoked) { Err(revoked()) } else { Ok(()) }

@@ -40,10 +40,10 @@ use crate::engine::membership::HADOOP_FEATURE_LEVEL;
 use crate::engine::namespace::view;
 use crate::engine::records::meta;
 
-/// The directory under which HDFS offers special views of the namespace.
+/// The top-level directory under which HDFS offers special views of the namespace.
 const RESERVED: &str = ".reserved";
 
-/// Performs the calls of Hadoop clients that move data, which a namenode cannot do by itself.
+/// Performs the Hadoop calls that must move block data, which a namenode cannot do by itself.
 pub trait DataMover: Send + Sync + 'static {
     /// Appends `sources` to `target` and deletes them, as `user`.
     fn concat<'a>(
@@ -62,13 +62,13 @@ pub trait DataMover: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<(), FsError>>;
 }
 
-/// What a leader keeps in memory for Hadoop clients.
+/// The leader's in-memory state for serving Hadoop clients.
 #[derive(Default)]
 pub(super) struct HadoopState {
     pub(super) hosts: RwLock<DatanodeHosts>,
     /// Notified when a datanode has flushed or committed a block.
     reported: Notify,
-    /// Whether every member can apply a [`HadoopCommand`].
+    /// Set once every namenode in the group is known to support [`HadoopCommand`].
     is_enabled: AtomicBool,
 }
 
@@ -76,24 +76,24 @@ pub(super) struct HadoopState {
 struct Invocation<'a> {
     context: &'a Context,
     caller: Caller,
-    /// Identifies retries of the call.
+    /// The key in the retry cache, which identifies retries of this call.
     request: Option<RequestId>,
     peer: Option<IpAddr>,
 }
 
 type Reply<T> = Result<T, Refusal>;
 
-/// Why a call had no effect, and how HDFS reports that. Metrics and the audit log use the cause.
+/// A failed call: its cause, and how HDFS reports it to the client. Metrics and the audit log use the cause.
 struct Refusal {
     cause: Box<FsError>,
     report: Report,
 }
 
 enum Report {
-    /// The usual exception for the cause.
+    /// Report the default exception class for the cause.
     Usual,
     Class(&'static str),
-    /// A regular response, such as `false`.
+    /// Report a normal response, such as `false`, instead of an exception.
     Response(Bytes),
 }
 
@@ -112,7 +112,7 @@ impl Refusal {
         Self { cause: Box::new(cause), report: Report::Response(response.encode_to_vec().into()) }
     }
 
-    /// Refuses a feature that Doldam lacks.
+    /// Returns the error for an HDFS feature that Doldam does not support.
     fn unsupported(path: &str, feature: &str) -> Self {
         let why = format!("Doldam does not support {feature}");
         Self::of_class(class::UNSUPPORTED, FsError::NotAllowed { path: path.to_owned(), why })
@@ -123,12 +123,13 @@ fn invalid(field: &str, why: impl Into<String>) -> FsError {
     FsError::InvalidArgument { field: field.to_owned(), why: why.into() }
 }
 
-/// Whether nothing is at a path, possibly because a file is in the way.
+/// Returns whether `error` means that the path does not exist, possibly because one of its ancestors is a file.
 fn is_missing(error: &FsError) -> bool {
     matches!(error, FsError::NotFound { .. } | FsError::NotADirectory { .. })
 }
 
-/// Reports a file in the way as a missing path, as HDFS does for calls on existing files.
+/// Reports a missing path as `FileNotFoundException` even if an ancestor is a file, as HDFS does for calls on existing
+/// files.
 fn or_not_found(error: FsError) -> Refusal {
     if is_missing(&error) { Refusal::of_class(class::FILE_NOT_FOUND, error) } else { error.into() }
 }
@@ -144,7 +145,7 @@ fn parse_path(text: &str) -> Reply<FsPath> {
     Ok(path)
 }
 
-/// HDFS keeps only these bits. Go's client also sends the file's type.
+/// Returns the permission bits that HDFS stores. The mask removes the file type, which the Go client also sends.
 fn mode(permission: doldam_hadoop::wire::Permission) -> u32 {
     permission.bits & 0o1777
 }
@@ -192,7 +193,7 @@ impl Context {
 }
 
 impl Invocation<'_> {
-    /// Applies a change at most once, however often the call is retried.
+    /// Applies a change at most once, however often the client retries the call.
     async fn propose_once(
         &self,
         holder: Option<ClientId>,
@@ -202,12 +203,13 @@ impl Invocation<'_> {
         self.context.propose_hadoop(asked, holder, change).await
     }
 
-    /// Applies a change that any client could request.
+    /// Applies a change that Doldam's native protocol also has, at most once.
     async fn propose_common(&self, change: Change) -> Result<Outcome, FsError> {
         self.propose_once(None, common(change)).await
     }
 
-    /// Applies an idempotent change to a write of `client_name`. The lease stands in for the caller's rights.
+    /// Applies an idempotent change to a file that `client_name` is writing. Holding the lease replaces the permission
+    /// check.
     async fn propose_for(
         &self,
         client_name: &str,

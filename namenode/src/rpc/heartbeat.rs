@@ -16,10 +16,10 @@ use crate::engine::cluster::{Load, VolumeLoad};
 use crate::engine::lease_recovery::{RecoveredReplica, Starts};
 use crate::engine::repair::{Event, OrderEnd};
 
-/// Most volumes of one datanode.
+/// The maximum number of volumes per datanode.
 const VOLUMES_MAX: usize = 256;
 
-/// A message, checked.
+/// The validated contents of a heartbeat.
 #[derive(Debug)]
 pub(super) struct Report {
     pub(super) load: Load,
@@ -30,7 +30,7 @@ pub(super) struct Report {
     pub(super) recovered: Vec<RecoveredReplica>,
 }
 
-/// Checks what `node` sent, and what came in when our clock said `wall_ms`.
+/// Validates a heartbeat from `node`. `wall_ms` is the namenode's wall-clock time when the heartbeat arrived.
 pub(super) fn check(
     node: NodeId,
     message: wire::DatanodeMessage,
@@ -67,7 +67,8 @@ pub(super) fn check(
     })
 }
 
-/// How far their clock is ahead of ours; an older datanode does not say what it shows.
+/// Returns how many milliseconds the datanode's clock is ahead of the namenode's. Returns 0 for an older datanode that
+/// does not send its time.
 fn clock_ahead(theirs: u64, ours: u64) -> i64 {
     let limited = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     if theirs == 0 { 0 } else { limited(theirs).saturating_sub(limited(ours)) }
@@ -107,7 +108,8 @@ fn load(
     Ok(load)
 }
 
-/// `None` for a kind that a newer datanode may know.
+/// Converts an entry of an incremental block report. Returns `None` for an unknown kind, which a newer datanode may
+/// send.
 fn replica_event(node: NodeId, event: wire::ReplicaEvent) -> Result<Option<Event>, BadMessage> {
     let (block, generation) = (BlockId(event.block_id), Generation(event.generation));
     Ok(match event.kind() {
@@ -157,7 +159,7 @@ fn listing(listing: wire::BucketListing) -> Result<(u32, Vec<ReplicaId>), BadMes
     Ok((bucket, listing.replicas.into_iter().map(replica).collect::<Result<_, _>>()?))
 }
 
-/// What a node has of a block, with the value of each group of it.
+/// Validates a datanode's block recovery response, which has the replica's length and the hash of each checksum group.
 fn recovered(replica: wire::RecoveredReplica) -> Result<RecoveredReplica, BadMessage> {
     if replica.length > BLOCK_BYTES_MAX {
         let why = format!("{} bytes exceed the limit of {BLOCK_BYTES_MAX}", replica.length);

@@ -1,4 +1,4 @@
-//! Where to read a block: the best replica first.
+//! The `Locate` call, which returns a file's block locations with the best replica first.
 
 use doldam_proto::FsError;
 use doldam_proto::block::LocatedBlock;
@@ -14,7 +14,7 @@ use crate::engine::cluster::topology::normal_rack;
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::SeededRng;
 
-/// Blocks from this size on are mostly written past the page cache.
+/// The size from which datanodes mostly bypass the page cache when they write a block.
 const LARGE_BLOCK_BYTES: u64 = 16 << 20;
 
 impl Context {
@@ -55,7 +55,7 @@ impl Context {
     }
 }
 
-/// A block as a reader is told of it.
+/// Converts a block and its replica locations to the message that is sent to readers.
 pub(super) fn located(
     cluster: &Cluster,
     block: &Block,
@@ -74,14 +74,14 @@ pub(super) fn located(
     located
 }
 
-/// Completes the addresses that a client is going to connect to.
+/// Fills in each datanode's external address, for clients outside the cluster's network.
 pub(super) fn add_external_addresses(cluster: &Cluster, nodes: &mut [wire::NodeAddress]) {
     for node in nodes {
         cluster.external_address(NodeId(node.node_id)).clone_into(&mut node.external_address);
     }
 }
 
-/// The rack that the reader names, if it does.
+/// Returns the reader's normalized rack, if the request specifies one.
 fn rack_of(request: &wire::LocateRequest) -> Result<Option<String>, FsError> {
     if request.client_rack.is_empty() {
         return Ok(None);
@@ -92,11 +92,12 @@ fn rack_of(request: &wire::LocateRequest) -> Result<Option<String>, FsError> {
     })
 }
 
-/// Orders the good replicas: live datanodes, then suspect ones, then dead ones, and among these the nearest first. Bad
-/// replicas are listed only if there is no good one, because a part of them may still verify.
+/// Sorts a block's good replicas: live datanodes first, then suspect (stale) ones, then dead ones, and by distance
+/// within each class. Corrupt replicas are listed only if there is no good one, because parts of them may still be
+/// readable.
 ///
-/// Equally near replicas are shuffled, so that readers spread. For a large block the order is fixed for each reader's
-/// host, so that repeated reads reach the same datanode's page cache.
+/// Equally near replicas are shuffled to spread the load. For a large block the order is fixed for each reader's host,
+/// so that repeated reads reach the same datanode's page cache.
 pub(super) fn best_first(
     cluster: &Cluster,
     block: &Block,
@@ -120,7 +121,8 @@ pub(super) fn best_first(
     holders
 }
 
-/// The generator that fixes the order of a large block's replicas for a reader on `hosts`.
+/// Returns a seeded generator that gives readers on `hosts` a fixed replica order for this block. Returns `None` if the
+/// block is small or the host is unknown.
 fn host_order(hosts: &str, block: BlockId, length: u64) -> Option<SeededRng> {
     let mix = |seed: u64, byte: u8| seed.wrapping_mul(257).wrapping_add(u64::from(byte));
     let reader = SeededRng::new(hosts.bytes().fold(0, mix)).next_u64();

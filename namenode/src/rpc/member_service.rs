@@ -1,4 +1,4 @@
-//! The members of the group, for clients, datanodes and administrators.
+//! The gRPC service that lists, watches and manages the members of a namenode group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,13 +21,13 @@ use crate::engine::membership::{refusal, voters};
 use crate::member::MembershipChange;
 use crate::metrics::Method;
 
-/// The longest time between two views of a watch.
+/// The maximum time between two group views on a `Watch` stream.
 const WATCH_INTERVAL: Duration = Duration::from_millis(900);
 
 pub(super) struct MemberApi(pub(super) Arc<Gate>);
 
 impl MemberApi {
-    /// The member with this address or external address.
+    /// Returns the member with this address or external address.
     fn find(&self, field: &str, address: &str) -> Result<Member, FsError> {
         check_text(field, address)?;
         let (address, members) = (namenode_address(address), self.0.view().members);
@@ -83,7 +83,7 @@ impl MemberService for MemberApi {
                 }
                 None => true,
             };
-            // The last view of a leader that stops names its successor.
+            // Send a changed view even during shutdown, because a stopping leader's last view names its successor.
             let changes = Some(gate.changes());
             (waited || changes != seen).then(|| (Ok(gate.view()), (gate, changes)))
         });
@@ -96,7 +96,7 @@ impl MemberService for MemberApi {
     ) -> Result<Response<HandoverResponse>, Status> {
         let context = Arc::clone(&self.0.leader().await?.context);
         context.callers.check_superuser(&request, "hand the leadership over")?;
-        // The leadership is confirmed first, because afterwards it is gone.
+        // Confirm the leadership before the handover, because this namenode is no longer the leader afterwards.
         context.answer(Method::Handover, async { Ok(()) }).await?;
         match self.hand_over(&request.get_ref().to).await {
             Err(FsError::NotLeader { .. }) => Err(self.0.redirect().await.into()),

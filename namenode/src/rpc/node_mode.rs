@@ -1,4 +1,4 @@
-//! Taking datanodes out of service and back into it.
+//! Changes and reports a datanode's admin state (`NodeMode`): in service, decommissioning (draining) or maintenance.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +13,19 @@ use crate::engine::cluster::topology::host_of;
 use crate::engine::cluster::{Cluster, Mode, Node, Uptime};
 use crate::engine::namespace::view::{self, Decision};
 
-/// Longest maintenance.
+/// The maximum duration of maintenance.
 const MAINTENANCE_MAX: Duration = Duration::from_hours(24 * 365);
-/// Blocks of a node that are looked at before it is drained, in slices of as many as are read at once.
+/// The maximum number of a datanode's blocks that are checked before decommissioning starts. They are read in batches
+/// of `SLICE_BLOCKS`.
 const BLOCKS_LOOKED_AT: usize = 100_000;
 const SLICE_BLOCKS: usize = 1000;
-/// Known nodes that an error names.
+/// The maximum number of datanodes listed in an error message.
 const NODES_NAMED_MAX: usize = 20;
-/// Unfinished writes looked at for blocks that are being written to a node.
+/// The maximum number of open files searched for blocks that are being written to a datanode.
 pub(super) const WRITES_MAX: usize = 10_000;
 
 impl Context {
-    /// Does what an administrator decided about a node, and answers how it is.
+    /// Sets a datanode's admin state, and returns the datanode's updated report.
     pub(super) async fn set_node_mode(
         self: &Arc<Self>,
         request: wire::SetNodeModeRequest,
@@ -71,7 +72,8 @@ impl Context {
         matches!(self.cluster_state.cluster().mode(node), Mode::Draining { accept_fewer: true })
     }
 
-    /// Refuses to drain a node if some block of it could then never have all its replicas.
+    /// Refuses to decommission a datanode if the remaining datanodes are too few for the replication factor of one of
+    /// its blocks.
     async fn check_enough_stay(&self, node: NodeId) -> Result<(), FsError> {
         let (stay, address) = {
             let cluster = self.cluster_state.cluster();
@@ -112,13 +114,13 @@ impl Context {
         Ok(())
     }
 
-    /// A node for reports.
+    /// Returns the report of one datanode.
     async fn report_of(&self, id: NodeId) -> Result<wire::DatanodeReport, FsError> {
         let reports = self.reports_of(|node| node.identity.id == id).await?;
         reports.into_iter().next().ok_or(FsError::NotRegistered { node: id.0 })
     }
 
-    /// The nodes that `is_wanted`, for reports.
+    /// Returns the reports of the datanodes that match `is_wanted`.
     pub(super) async fn reports_of(
         &self,
         is_wanted: impl Fn(&Node) -> bool,
@@ -137,7 +139,7 @@ impl Context {
         Ok(reports)
     }
 
-    /// How far a node is that is draining or in maintenance.
+    /// Adds a datanode's decommissioning or maintenance progress to its report.
     async fn add_progress(
         &self,
         node: &Node,
@@ -164,7 +166,8 @@ impl Context {
                 report.mode = NodeMode::Maintenance as i32;
                 report.maintenance_until_ms = until_ms;
                 report.maintenance_left_ms = until.saturating_sub(now).as_millis() as u64;
-                // Until its blocks were gone through once any of them may be in need.
+                // Until the first scan of the datanode's blocks has finished, assume that all of them need more
+                // replicas.
                 let left = self.cluster_state.maintenance_left(id);
                 report.blocks_left = left.unwrap_or(replicas);
                 report.safe_to_stop = open == 0 && (left == Some(0) || replicas == 0);
@@ -183,10 +186,10 @@ fn check_duration(duration_ms: u64) -> Result<u64, FsError> {
     Err(FsError::InvalidArgument { field: "duration_ms".to_owned(), why })
 }
 
-/// The datanode with this id, this address, or this host if it is the only one there.
+/// Finds a datanode by its id, its address, or its host name if it is the only datanode on that host.
 ///
-/// An address or host never means a datanode that was replaced. If several datanodes have used an address and none has
-/// registered since the namenode started, it is unknown which one runs there, and the address is refused.
+/// An address or host name never matches a datanode that was replaced. An address is refused as ambiguous if several
+/// datanodes have used it and none of them has registered since the namenode started.
 pub(super) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a Node, FsError> {
     let refuse = |what: &str, nodes: &[&Node]| {
         let more = if nodes.len() > NODES_NAMED_MAX { ", ..." } else { "" };
@@ -215,7 +218,7 @@ pub(super) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a Node, FsE
     }
 }
 
-/// A node as it is, without how far an administrator's decision about it is.
+/// Builds a datanode's report, without its decommissioning or maintenance progress.
 fn datanode(node: &Node, now: Uptime) -> wire::DatanodeReport {
     let volumes = node.load.volumes.iter().map(|volume| wire::WorkingVolume {
         path: volume.path.clone(),

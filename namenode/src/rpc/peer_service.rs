@@ -1,4 +1,4 @@
-//! What the members of a group call on each other: joining, Raft messages and snapshots.
+//! The gRPC service between the members of a namenode group: joining, Raft messages and snapshots.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,16 +27,18 @@ use crate::engine::namespace::view;
 use crate::member::address::{configured, is_connectable, is_loopback};
 use crate::member::{GroupError, Member, MembershipChange};
 
-/// The snapshot for a new member copies an overlay.
+/// The maximum number of Raft snapshots sent concurrently. Each snapshot for a new member copies the store's in-memory
+/// overlay.
 const SNAPSHOTS_MAX: usize = 2;
 const FIRST_BATCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// A batch with this many entries is acknowledged, so that a slow link does not look dead.
+/// A batch with at least this many log entries is acknowledged, so that the sender does not mistake a slow link for a
+/// dead one.
 const ACK_ENTRIES: usize = 256;
 const WARN_INTERVAL: Duration = Duration::from_mins(1);
 
 pub(super) struct PeerApi {
     gate: Arc<Gate>,
-    /// Those of the whole server.
+    /// The background tasks of the whole server, used to stop it on a fatal error.
     tasks: BackgroundTasks,
     snapshots: Arc<Semaphore>,
     warn_at: Mutex<Duration>,
@@ -114,7 +116,7 @@ impl PeerApi {
         Err(FsError::Unavailable { why: "the lone namenode is becoming a group".to_owned() })
     }
 
-    /// Responds to a member while this namenode is not running as one.
+    /// Returns the response to a group member that contacts this namenode while it is not running as a member.
     fn turn_away(&self, status: PeerStatus) -> Verdict {
         let view = self.gate.view();
         if view.cluster_id == status.cluster_id && view.retired_groups.contains(&status.group_id) {
@@ -127,7 +129,8 @@ impl PeerApi {
         Verdict::Stranger
     }
 
-    /// A group expects a member where this lone namenode runs. If it is new, a wiped member was started by mistake.
+    /// Handles a group that expects a member at this lone namenode's address. If this namenode is empty, it is probably
+    /// a wiped member that was started by mistake, and it stops. Otherwise it logs an error.
     fn suspect_mistake(&self, context: &Context, status: &PeerStatus) {
         let (totals, _) = context.driver.peek(|tables| Ok(view::totals(tables)?));
         let is_empty = totals.is_ok_and(|totals| totals.files == 0 && totals.directories <= 1);
@@ -176,19 +179,20 @@ impl PeerApi {
     }
 }
 
-/// One stream of batches from a peer.
+/// An incoming stream of Raft message batches from another member.
 struct Exchange {
     gate: Arc<Gate>,
     member: Arc<Member>,
     batches: Streaming<PeerBatch>,
-    /// Read, but not yet delivered.
+    /// The first batch, which has been read from the stream but not yet delivered.
     first: Option<PeerBatch>,
     from: u64,
     incarnation: u64,
 }
 
 impl Exchange {
-    /// Delivers batches until one has to be acknowledged. `None` ends the stream.
+    /// Delivers batches to the member until one needs an acknowledgement, and returns the verdict to send. Returns
+    /// `None` to end the stream.
     async fn next_verdict(&mut self) -> Option<Verdict> {
         loop {
             let batch = match self.first.take() {

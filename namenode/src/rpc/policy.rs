@@ -1,4 +1,4 @@
-//! What is set for directories: changed by request, and looked up for files whose creators do not choose.
+//! Directory policies: quotas, and the default replication factor and block size for new files.
 
 use doldam_proto::FsError;
 use doldam_proto::file::DirectoryPolicy;
@@ -27,8 +27,8 @@ impl Context {
         Ok(wire::SetPolicyResponse {})
     }
 
-    /// Replicas and block size of a new file at `path`: as asked for, else as a directory above it says, else the
-    /// cluster's.
+    /// Returns the replication factor and block size for a new file at `path`. A value of 0 is replaced by the default
+    /// of an ancestor directory, or else by the cluster's default.
     pub(super) fn chosen_for(
         &self,
         path: &FsPath,
@@ -37,7 +37,8 @@ impl Context {
     ) -> Result<(u32, u64), FsError> {
         let mut policy = DirectoryPolicy::default();
         if replication == 0 || block_bytes == 0 {
-            // The command that follows is durable only after what was read here.
+            // This read need not wait for the journal: the command that follows becomes durable only after the changes
+            // read here.
             let (found, _) = self.driver.peek(|tables| Ok(view::inherited_policy(tables, path)?));
             policy = found?;
         }

@@ -1,4 +1,4 @@
-//! Repair and balancing as administrators see and steer them.
+//! Administrators' calls that monitor re-replication and control the balancer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use crate::engine::repair::balance::moves::{BalanceEnd, BalanceStatus};
 use crate::engine::repair::copy::task::{CopyReason, CopyTask};
 use crate::engine::repair::explain::Explanation;
 
-/// Most blocks and copies of one answer.
+/// The maximum number of blocks, and of running copies, in one response.
 const LISTED_MAX: u32 = 1000;
-/// Nodes that the alarm names.
+/// The maximum number of datanodes listed in the repair pause alert.
 const NODES_NAMED_MAX: usize = 20;
 
 impl Context {
-    /// What is at risk, what is done about it, and why the rest waits.
+    /// Reports the blocks at risk, the running copies, and why the other blocks are waiting for repair.
     pub(super) async fn repair(
         self: &Arc<Self>,
         request: wire::RepairRequest,
@@ -68,7 +68,7 @@ impl Context {
         })
     }
 
-    /// Starts or stops balancing, or only looks.
+    /// Starts or stops the balancer if the request has an action, and returns the balancer's status.
     pub(super) async fn balance(
         self: &Arc<Self>,
         request: wire::BalanceRequest,
@@ -101,7 +101,9 @@ impl Context {
         Ok(Event::BalanceStarted { threshold_ppm, bytes_per_sec })
     }
 
-    /// As [`ClusterState::ask_repair`](crate::control::shared_state::ClusterState::ask_repair).
+    /// Queries the repair status with
+    /// [`ClusterState::ask_repair`](crate::control::shared_state::ClusterState::ask_repair). Fails if too many queries
+    /// are pending.
     pub(super) async fn repair_view(
         &self,
         blocks: usize,
@@ -114,7 +116,8 @@ impl Context {
         })
     }
 
-    /// Why repair holds still, and what is to be done; empty if it does not.
+    /// Returns a message that explains why re-replication is paused and how to resume it, or an empty string if it is
+    /// not paused.
     fn alarm(&self, view: &RepairView) -> String {
         if !view.stats.paused {
             return String::new();

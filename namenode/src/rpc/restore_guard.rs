@@ -1,6 +1,7 @@
-//! Detects that the namenode was restored from an older copy, because datanodes report newer block ids.
+//! Detects that the namenode was restored from an older backup, which shows when datanodes report block ids that it has
+//! not allocated.
 //!
-//! The state's response is in `engine/namespace/block_map/restore_guard.rs`.
+//! `engine/namespace/block_map/restore_guard.rs` makes the resulting metadata changes.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, NodeId};
@@ -12,12 +13,14 @@ use super::Context;
 use crate::engine::cluster::Session;
 use crate::engine::namespace::view::{self, ReservedIdRanges};
 
-/// No namenode gives such ids. Who has one all the same must not use up the others.
+/// No namenode allocates block ids this large. Such an id from a datanode is ignored, so that it cannot exhaust the id
+/// space.
 const IDS_MAX: u64 = 1 << 62;
 
 impl Context {
-    /// The datanode `node` is about to be registered, and has blocks up to `last_block`. If the state did not give it
-    /// that block, new ones get other ids from now on: before the node can be given any.
+    /// Checks the highest block id, `last_block`, of a datanode that is about to register. If the current metadata did
+    /// not allocate that block, future allocations skip past it. This happens before the datanode can receive any new
+    /// block.
     pub(super) async fn heed_newer_blocks(
         &self,
         node: NodeId,
@@ -38,7 +41,8 @@ impl Context {
             .cluster()
             .node(node)
             .is_some_and(|node| node.session() != Session(0));
-        // Who was not here in this run has no block of this run.
+        // A datanode that has not registered since the namenode started cannot have a block that was allocated since
+        // then.
         let first_newer = if was_here { next } else { self.first_block.max(known_to) };
         if last_block < first_newer {
             return Ok(());
@@ -54,14 +58,15 @@ impl Context {
         Ok(())
     }
 
-    /// Replicas that are kept although the state does not know their blocks, as far as they were found.
+    /// Returns the number of orphaned replicas found so far. They are kept although the restored metadata does not know
+    /// their blocks.
     pub(super) async fn unknown_replicas(&self) -> Result<u64, FsError> {
         let keeps_any =
             self.driver.read(|tables| Ok(ReservedIdRanges::of(tables)?.keeps_any())).await?;
         Ok(if keeps_any { self.cluster_state.unknown_replicas() } else { 0 })
     }
 
-    /// Gives them up: the comparison with each datanode then has them dropped.
+    /// Stops protecting the orphaned replicas. They are deleted when each datanode's block report is next compared.
     pub(super) async fn discard_unknown(&self) -> Result<DiscardUnknownResponse, FsError> {
         let replicas = self.unknown_replicas().await?;
         self.driver.propose(None, Change::DiscardUnknown(DiscardUnknownCommand {})).await?;

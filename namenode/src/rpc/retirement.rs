@@ -1,4 +1,5 @@
-//! Datanodes that will not return: forgetting them, ending the repair pause they cause, and reporting replaced ones.
+//! Handles datanodes that will not return: removing them from the cluster, ending the repair pause that their loss
+//! caused, and reporting replaced ones.
 
 use doldam_proto::FsError;
 use doldam_proto::id::NodeId;
@@ -21,7 +22,7 @@ impl Context {
         let _deciding = self.deciding.lock().await;
         let (node, is_forgotten) = find_to_forget(&self.cluster_state.cluster(), &request.node)?;
         let (id, address) = (node.identity.id, node.to_address());
-        // From here on it cannot register, so the check that it is offline stays true.
+        // This lock keeps the datanode from registering, so it stays offline after the check below.
         let _claim = self.claims.lock(node.identity.uuid, &node.identity.address)?;
         let refuse = |why| FsError::NotAllowed { path: address.to_string(), why };
         check_offline(&self.cluster_state.cluster(), id).map_err(refuse)?;
@@ -44,7 +45,7 @@ impl Context {
         Ok(wire::ForgetNodeResponse { node, replicas })
     }
 
-    /// Ends the repair pause, and returns once reports show that.
+    /// Ends the repair pause. Returns once reports show that repair has resumed.
     pub(super) async fn resume_repair(&self) -> Result<wire::ResumeRepairResponse, FsError> {
         let missing = self.cluster_state.end_pause(&self.config.repair().pause);
         if !missing.is_empty() {
@@ -53,13 +54,13 @@ impl Context {
         if !self.cluster_state.tell(Event::RepairResumed).await {
             return Err(FsError::Unavailable { why: "the namenode is stopping".to_owned() });
         }
-        // The control loop handles events before queries.
+        // Wait for the control loop to see the change. It handles pending events before it answers this query.
         self.repair_view(0, 0, Vec::new()).await?;
         let missing: Vec<u32> = missing.iter().map(|node| node.0).collect();
         Ok(wire::ResumeRepairResponse { missing: self.addresses(&missing) })
     }
 
-    /// The offline datanodes whose address another one has taken, for the report.
+    /// Returns the offline datanodes whose address another datanode has taken over, for the cluster report.
     pub(super) async fn replaced_datanodes(&self) -> Result<Vec<wire::ReplacedDatanode>, FsError> {
         let read = self.driver.read(|tables| {
             let mut replaced = Vec::new();
@@ -78,13 +79,14 @@ impl Context {
     }
 }
 
-/// As [`find`], but also finds a datanode that is already forgotten, so that the request can be repeated.
+/// Like [`find`], but also finds a datanode that is already forgotten, so that the request is idempotent. The flag is
+/// true for such a datanode.
 fn find_to_forget(cluster: &Cluster, text: &str) -> Result<(Node, bool), FsError> {
     match find(cluster, text) {
         Ok(node) => Ok((node.clone(), false)),
         Err(unknown) => {
             let is_named = |node: &&Node| text.parse() == Ok(node.identity.id.0);
-            // An address of datanodes that are still listed is ambiguous, not forgotten.
+            // If current datanodes have this address, it is ambiguous and must not match a forgotten datanode.
             let is_listed = cluster.nodes().any(|node| node.identity.address == text);
             let is_there = |node: &&Node| !is_listed && node.identity.address == text;
             let found = cluster.forgotten().filter(|node| is_named(node) || is_there(node)).last();
@@ -93,7 +95,7 @@ fn find_to_forget(cluster: &Cluster, text: &str) -> Result<(Node, bool), FsError
     }
 }
 
-/// Fails with the reason if a process is registered as this datanode.
+/// Fails with an explanation if the datanode is still connected.
 fn check_offline(cluster: &Cluster, id: NodeId) -> Result<(), String> {
     if !cluster.node(id).is_some_and(|node| node.is_connected() || node.has_stream()) {
         return Ok(());

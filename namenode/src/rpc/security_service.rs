@@ -16,12 +16,12 @@ use super::{Context, check_text};
 use crate::engine::records::security;
 use crate::metrics::Method;
 
-/// The most users in one response, each with all groups and keys.
+/// The maximum number of users in one response. Each user is sent with all of their groups and keys.
 const USERS_PER_PAGE: usize = 200;
 
 pub(super) struct SecurityApi(pub(super) Arc<Context>);
 
-/// What the guard found out about the caller.
+/// Returns the caller's identity that the guard stored in the request.
 fn checked<T: Clone + Send + Sync + 'static, Q>(request: &Request<Q>) -> Result<T, FsError> {
     let unchecked = || FsError::Internal { what: "the caller was not checked".to_owned() };
     request.extensions().get().cloned().ok_or_else(unchecked)
@@ -176,7 +176,8 @@ impl Context {
         })
     }
 
-    /// The members, and optionally the live datanodes, that have not reported a state that `is_wanted`.
+    /// Lists the group members, and optionally the live datanodes, that have not sent a security report that matches
+    /// `is_wanted`.
     fn servers_without(
         &self,
         servers: &[ServerRecord],

@@ -50,7 +50,7 @@ macro_rules! limited {
     };
 }
 
-/// The services that only a lone namenode or a leader has.
+/// The services that run only on a lone namenode or on a group's leader.
 pub(super) struct LeaderServices {
     client: ClientServiceServer<ClientApi>,
     datanode: DatanodeServiceServer<DatanodeApi>,
@@ -105,8 +105,8 @@ impl LeaderServices {
             BACKUP => self.backup.clone().call(request),
             _ => {
                 let answer = self.admin.clone().call(request);
-                // Such a call may read the whole state. Yielding gives it a task of its own, so that it does not delay
-                // the other calls on its connection.
+                // An admin call may read all metadata. Yielding moves it to its own task, so that it does not delay the
+                // other calls on its connection.
                 Box::pin(async {
                     tokio::task::yield_now().await;
                     answer.await
@@ -116,7 +116,7 @@ impl LeaderServices {
     }
 }
 
-/// Everything that a namenode's port serves.
+/// All gRPC services on a namenode's port.
 #[derive(Clone)]
 pub(crate) struct Services(Arc<AllServices>);
 
@@ -160,7 +160,7 @@ impl Service<Request<Incoming>> for Services {
             Box::pin(async move {
                 let answer = match later.gate.leader().await {
                     Err(refusal) => refuse(refusal.into()),
-                    // Checked again, against the leader's state.
+                    // Authorize the call again, this time against the leader's metadata.
                     Ok(serving) => later.call(request, |request| serving.call(request)),
                 };
                 answer.await
@@ -169,7 +169,7 @@ impl Service<Request<Incoming>> for Services {
     }
 }
 
-/// The service and the method in a path such as `/doldam.v1.ClientService/Stat`.
+/// Splits a URI path such as `/doldam.v1.ClientService/Stat` into the service name and the method name.
 pub(super) fn method_of(uri: &Uri) -> (&str, &str) {
     uri.path().strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Making and deleting snapshots. Reading them is like reading anything.
+//! Handlers that create and delete snapshots. The ordinary read calls also read snapshots.
 
 use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;

@@ -1,6 +1,7 @@
-//! Checks the rights for a recursive delete as HDFS does: read, write and search on every directory that has entries.
+//! Checks the permissions for a recursive delete as HDFS does: read, write and execute on every non-empty directory.
 //!
-//! The tree may be large, so it is read page by page before the command, and changes in between are not seen.
+//! The tree may be large, so it is read page by page before the delete is proposed. Changes made in between are not
+//! seen.
 
 use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
@@ -12,7 +13,8 @@ use super::Context;
 use crate::engine::namespace::view;
 
 impl Context {
-    /// Refuses with `AccessDenied` unless `caller` may empty the tree at `path`. A missing path is no error.
+    /// Fails with `AccessDenied` unless `caller` may delete everything under `path`. Succeeds if the path does not
+    /// exist.
     pub(super) async fn check_subtree(
         &self,
         caller: &Caller,

@@ -1,5 +1,5 @@
-//! Tests of the services: a real server over loopback, real clients, and datanodes that speak the real protocol and
-//! otherwise do as the test says.
+//! Tests of the RPC services. They use a real server on loopback, real gRPC clients, and fake datanodes that use the
+//! real protocol but are scripted by the test.
 
 mod access_test;
 mod client_test;
@@ -38,12 +38,12 @@ use tonic::{Response, Status};
 
 use crate::{NamenodeConfig, NamenodeHandle};
 
-/// Nothing here takes as long unless it hangs.
+/// A test step that takes this long has hung.
 const TIMEOUT: Duration = Duration::from_mins(1);
-/// The digest of a file of one block.
+/// The file digest that the tests commit for single-block files.
 const ROOT: FileDigest = FileDigest([8; 32]);
 
-/// A namenode over loopback, on a clock that the test moves.
+/// A namenode on loopback, with a clock that the test advances manually.
 struct Server {
     handle: NamenodeHandle,
     clock: Arc<ManualClock>,
@@ -75,7 +75,7 @@ impl Server {
             http: Some("127.0.0.1:0".to_owned()),
             dead_after: HumanDuration(Duration::from_secs(10)),
             rejoin_wait: HumanDuration(rejoin_wait),
-            // Who does not say who they are, as most clients here.
+            // Most clients in these tests send no user name, so make the anonymous user a superuser.
             superusers: vec![NOBODY.to_owned()],
             audit_log: Some(dir.path().join("audit.log")),
             journal_segment_bytes: ByteSize(5 << 20),
@@ -86,7 +86,7 @@ impl Server {
         Self { handle, clock, tasks, dir, sequence: AtomicU64::new(0) }
     }
 
-    /// Stops it and starts another one in the same folder.
+    /// Stops the namenode and starts a new one on the same directory.
     async fn restart(self) -> Self {
         let dir = Arc::clone(&self.dir);
         self.stop().await;
@@ -110,7 +110,7 @@ impl Server {
         AdminServiceClient::new(self.channel())
     }
 
-    /// A request id of the client `[id; 16]` that was never used.
+    /// Returns a fresh request id for the client `[id; 16]`.
     fn request(&self, id: u8) -> wire::RequestId {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
         wire::RequestId { client_id: vec![id; 16].into(), sequence, answered_below: 0 }
@@ -126,12 +126,12 @@ impl Server {
         }
     }
 
-    /// Creates a file and gets its first block.
+    /// Creates a file and allocates its first block.
     async fn create(&self, path: &str) -> wire::CreateResponse {
         answer(self.client().create(self.create_request(1, path)).await).unwrap()
     }
 
-    /// Completes a write of one block that `nodes` acknowledged.
+    /// Completes a single-block file whose replicas are on `nodes`.
     async fn complete(&self, created: &wire::CreateResponse, nodes: &[u32]) {
         let request = wire::CompleteRequest {
             request: Some(self.request(1)),
@@ -146,7 +146,7 @@ impl Server {
         answer(self.admin().report(wire::ReportRequest {}).await).unwrap()
     }
 
-    /// Asks for reports until one is as it should be.
+    /// Polls the cluster report until `is_so` returns true.
     async fn until(&self, what: &str, is_so: impl Fn(&wire::ReportResponse) -> bool) {
         let asking = async {
             while !is_so(&self.report().await) {
@@ -156,8 +156,8 @@ impl Server {
         in_time(what, asking).await;
     }
 
-    /// Lets time pass, has these nodes send a heartbeat, and returns once the namenode has heard them. If more time
-    /// passed before that, they would be silent for all of it, and might count as dead.
+    /// Advances the clock, sends a heartbeat from each of `nodes`, and waits until the namenode has processed them.
+    /// Without the wait, a further advance could make the datanodes look unresponsive for both periods, and so dead.
     async fn pass(&self, time: Duration, nodes: &mut [&mut fake_datanode::FakeDatanode]) {
         self.clock.advance(time);
         for node in nodes {
@@ -167,15 +167,15 @@ impl Server {
         }
     }
 
-    /// Lets time pass in which no writer is heard. Not at once: the namenode would think that it stood still itself,
-    /// which ends no lease.
+    /// Advances the clock without renewing any writer's lease. It uses small steps, because the namenode treats a large
+    /// jump as a pause of its own process, which expires no lease.
     async fn pass_in_silence(&self, time: Duration) {
         let mut left = time;
         while !left.is_zero() {
             let step = left.min(Duration::from_secs(10));
             self.clock.advance(step);
             left -= step;
-            // Of somebody who writes nothing: that has the namenode look at its leases.
+            // A renewal by a client without open files makes the namenode check its leases.
             let renew = wire::RenewLeaseRequest { client_id: vec![0xff; 16].into() };
             answer(self.client().renew_lease(renew).await).unwrap();
         }
@@ -188,7 +188,7 @@ impl Server {
         files.map(Result::unwrap).collect().await
     }
 
-    /// What its page at `path` answers.
+    /// Returns the namenode's raw HTTP response for `path`.
     async fn page(&self, path: &str) -> String {
         let mut stream =
             tokio::net::TcpStream::connect(self.handle.http_addr().unwrap()).await.unwrap();
@@ -205,20 +205,20 @@ impl Server {
     }
 }
 
-/// What a report says of a datanode.
+/// Returns the entry for datanode `id` in a cluster report.
 fn report_of(report: &wire::ReportResponse, id: u32) -> &wire::DatanodeReport {
     let is_it = |node: &&wire::DatanodeReport| node.node.as_ref().unwrap().node_id == id;
     report.datanodes.iter().find(is_it).unwrap()
 }
 
-/// What a call answered, with our own error.
+/// Unwraps a gRPC response, and converts an error status to an `FsError`.
 fn answer<T>(result: Result<Response<T>, Status>) -> Result<T, FsError> {
     result.map(Response::into_inner).map_err(|status| {
         FsError::from_status(&status).unwrap_or_else(|| panic!("a foreign error: {status}"))
     })
 }
 
-/// The commit of a block whose content is always the same.
+/// Builds a block commit with the tests' fixed length and hash.
 fn commit(block: &wire::AllocatedBlock, nodes: &[u32]) -> wire::BlockCommit {
     let root = if block.index == 0 { ROOT.to_bytes() } else { bytes::Bytes::new() };
     wire::BlockCommit {
@@ -231,7 +231,7 @@ fn commit(block: &wire::AllocatedBlock, nodes: &[u32]) -> wire::BlockCommit {
     }
 }
 
-/// Fails with `what` instead of hanging.
+/// Awaits `future`, and panics with the description `what` if it times out.
 async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
     let in_time = tokio::time::timeout(TIMEOUT, future).await;
     in_time.unwrap_or_else(|_elapsed| panic!("did not happen: {what}"))

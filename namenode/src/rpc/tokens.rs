@@ -1,4 +1,4 @@
-//! Issues and renews block tokens. Only authenticated callers get any.
+//! Issues and renews block tokens. Only authenticated callers receive tokens.
 
 use bytes::Bytes;
 use doldam_proto::FsError;
@@ -7,7 +7,7 @@ use doldam_proto::wire::{self, AccessClaims, Caller, TokenNode, order};
 
 use super::Context;
 
-/// The user for whom tokens are issued, if any are.
+/// Returns the user to issue block tokens to, or `None` if the caller is not authenticated.
 pub(super) fn token_user(caller: &Caller) -> Option<String> {
     caller.authenticated.then(|| caller.user.clone())
 }
@@ -25,7 +25,8 @@ fn claims(
 }
 
 impl Context {
-    /// A leader without the cluster key accepts no TLS, and so is never asked for a token.
+    /// Signs a block token with the newest block key. The token is empty if there is no key, but a leader without the
+    /// cluster key accepts no TLS connections and so is never asked for a token.
     fn sign(&self, claims: AccessClaims) -> Bytes {
         let lifetime_ms = self.config.block_token_lifetime.0.as_millis() as u64;
         let claims = AccessClaims {
@@ -55,7 +56,8 @@ impl Context {
         }
     }
 
-    /// In permissive mode a target may have no certificate, so copies stay plain.
+    /// Adds block tokens to the copy commands in `message`. In permissive mode it adds none, because a target datanode
+    /// may have no certificate.
     pub(super) fn allow_copies(&self, message: &mut wire::NamenodeMessage) {
         if !self.gate.security.is_required() {
             return;
@@ -72,7 +74,8 @@ impl Context {
         }
     }
 
-    /// As in POSIX, permissions are not checked again for an open file.
+    /// Renews a block token that was issued to `caller`. As in POSIX, permissions are not checked again for an open
+    /// file.
     pub(super) fn renew_token(&self, caller: &Caller, token: &Bytes) -> Result<Bytes, FsError> {
         let refuse = |why: String| FsError::NotAllowed { path: "block token".to_owned(), why };
         let verified = Token::decode(token).and_then(|token| {

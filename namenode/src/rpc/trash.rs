@@ -1,4 +1,4 @@
-//! The trash: moving there, and seeing what is there. Having it back is a rename.
+//! Handlers that move paths to the trash and list the trash. Clients restore an entry by renaming it.
 
 use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;

@@ -1,4 +1,5 @@
-//! The life of a write: create, allocate, commit, flush, complete, abandon; placement and leases around the commands.
+//! Handlers for writing a file: create, allocate, commit, flush, complete and abandon. They also place blocks and renew
+//! leases.
 
 pub(super) mod append;
 mod concat;
@@ -72,7 +73,8 @@ impl Context {
         })
     }
 
-    /// The command as asked for, with the defaults of its directory or the cluster where nothing is.
+    /// Validates a create request and builds its command. Unset fields get the defaults of the directory or the
+    /// cluster.
     pub(super) fn create_command(
         &self,
         path: &FsPath,
@@ -114,8 +116,9 @@ impl Context {
         })
     }
 
-    /// Proposes a change for whose block there are no datanodes; `nobody` says why. The change may have been applied
-    /// while there were some, and its sender not have heard of it; or it is wrong anyway, and its sender should know.
+    /// Proposes a change although block placement failed with the error `nobody`. The change may be a retry of one that
+    /// succeeded earlier and whose response was lost, or it may be invalid for another reason. In both cases the client
+    /// should get that result instead of the placement error.
     async fn propose_in_vain(
         &self,
         asked: RequestContext,
@@ -267,7 +270,7 @@ impl Context {
         };
         let client =
             ClientId::from_slice(&own_client_id(&caller, &request.client_id)).ok_or_else(bad)?;
-        // Only writers are remembered, whoever may ask.
+        // Any client may call this, so track a lease only if the client has an open file.
         let is_known = self.cluster_state.leases().renew_known(client, self.cluster_state.now());
         let writes =
             |tables: &dyn crate::engine::tables::Tables| Ok(view::writes_anything(tables, client)?);

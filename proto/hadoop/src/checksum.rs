@@ -7,12 +7,12 @@ use md5::{Digest as _, Md5};
 use crate::ProtocolError;
 use crate::wire::{self, ChecksumType};
 
-/// The bytes that one CRC covers when Doldam computes it. This is HDFS's default.
+/// The number of data bytes per CRC in checksums that Doldam computes. This is HDFS's default.
 pub const CHUNK_BYTES: usize = 512;
-/// The length of a CRC.
+/// The length of a CRC in bytes.
 pub const CRC_BYTES: usize = 4;
 
-/// How a writer protects its packets.
+/// The checksum type and chunk size of a writer's packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PacketChecksum {
     kind: ChecksumType,
@@ -33,12 +33,12 @@ impl TryFrom<wire::Checksum> for PacketChecksum {
 }
 
 impl PacketChecksum {
-    /// The bytes that one CRC covers.
+    /// Returns the number of data bytes that one CRC covers.
     pub fn chunk_bytes(self) -> usize {
         self.chunk_bytes
     }
 
-    /// Whether `checksums` are exactly those of `data`. Chunks start at the start of the data.
+    /// Returns whether `checksums` are exactly the CRCs of `data`. The first chunk starts at the start of `data`.
     pub fn matches(self, checksums: &[u8], data: &[u8]) -> bool {
         let crc = match self.kind {
             ChecksumType::None => return checksums.is_empty(),
@@ -62,20 +62,20 @@ pub fn put_crcs(data: &[u8], out: &mut BytesMut) {
 /// Computes the checksum that an HDFS datanode with default settings reports for a block.
 #[derive(Debug)]
 pub struct BlockChecksum {
-    /// Covers the current chunk, or the whole block for a composite CRC.
+    /// The running CRC of the current chunk, or of the whole block for a composite CRC.
     crc: Digest,
     chunk_filled: usize,
-    /// `None` for a composite CRC.
+    /// The running MD5 of the chunks' CRCs, or `None` for a composite CRC.
     md5: Option<Md5>,
 }
 
 impl BlockChecksum {
-    /// The MD5 of the chunks' CRCs, which is the default.
+    /// Starts a checksum in HDFS's default mode: the MD5 of the chunks' CRCs.
     pub fn md5_of_crcs() -> Self {
         Self { md5: Some(Md5::new()), ..Self::composite() }
     }
 
-    /// The CRC32C of all bytes.
+    /// Starts a composite CRC: the CRC32C of all bytes of the block.
     pub fn composite() -> Self {
         Self { crc: Digest::new(CrcAlgorithm::Crc32Iscsi), chunk_filled: 0, md5: None }
     }
@@ -94,7 +94,7 @@ impl BlockChecksum {
         }
     }
 
-    /// The 16 bytes of the MD5, or the 4 bytes of the CRC.
+    /// Returns the 16-byte MD5, or the 4-byte composite CRC.
     pub fn finish(self) -> Bytes {
         let crc = (self.crc.finalize() as u32).to_be_bytes();
         let Some(mut md5) = self.md5 else { return Bytes::copy_from_slice(&crc) };

@@ -1,4 +1,4 @@
-//! Files, datanodes and block tokens in Hadoop's messages.
+//! Converts file statuses, datanodes and block tokens to and from Hadoop's messages.
 
 use bytes::Bytes;
 use doldam_proto::account::NOBODY;
@@ -10,13 +10,13 @@ use prost::Message;
 use crate::ProtocolError;
 use crate::wire::{self, file_status::Kind};
 
-/// The id of the storage policy `HOT`, the only one.
+/// The id of the storage policy `HOT`, the only policy that Doldam supports.
 pub const HOT_POLICY_ID: u32 = 7;
 
 const TOKEN_KIND: &str = "DOLDAM_BLOCK_TOKEN";
 const UUID_PREFIX: &str = "datanode-";
 
-/// The status of a file or directory, under `name`.
+/// Converts the status of a file or directory to Hadoop's message, with `name` as its name.
 pub fn file_status(status: &FileStatus, name: &str) -> wire::FileStatus {
     // Files that predate permissions have no owner, but tools expect a name.
     let account = |name: &str| if name.is_empty() { NOBODY } else { name }.to_owned();
@@ -44,20 +44,21 @@ pub fn file_status(status: &FileStatus, name: &str) -> wire::FileStatus {
     }
 }
 
-/// The permissions of a directory that is created on the way to a path, from those that it takes after. Its owner can
-/// always add entries.
+/// Returns the permissions of an implicitly created parent directory, derived from `bits`. The owner always gets write
+/// and execute permission.
 pub fn implicit_directory(bits: u32) -> u32 {
     bits & 0o777 | 0o300
 }
 
-/// The permissions of the parents that `create` makes below a directory with the permissions `ancestor`. A sticky
-/// directory is shared, and does not pass on its write access.
+/// Returns the permissions of the parent directories that `create` makes below a directory with the permissions
+/// `ancestor`. A sticky directory is shared, so its write access for other users is not inherited.
 pub fn inherited_by_parents(ancestor: u32) -> u32 {
     let is_sticky = ancestor & 0o1000 != 0;
     implicit_directory(if is_sticky { ancestor & 0o755 } else { ancestor })
 }
 
-/// The datanode `id` at `address`, which is `HOST:PORT`. Clients resolve a host name in place of the IP address.
+/// Builds Hadoop's description of the datanode `id` at `address` (`HOST:PORT`). The IP field may hold a host name,
+/// which clients resolve.
 pub fn datanode(id: NodeId, address: &str, rack: &str) -> wire::Datanode {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let port = port.parse().unwrap_or_default();
@@ -72,25 +73,25 @@ pub fn datanode(id: NodeId, address: &str, rack: &str) -> wire::Datanode {
     wire::Datanode { id, rack: Some(rack.to_owned()), ..wire::Datanode::default() }
 }
 
-/// The id of a datanode that a client names.
+/// Extracts the node id from a datanode description that a client sent.
 ///
 /// # Errors
-/// If it did not come from [`datanode`].
+/// Fails if the description was not built by [`datanode`].
 pub fn node_id(node: &wire::Datanode) -> Result<NodeId, ProtocolError> {
     let id = node.id.uuid.strip_prefix(UUID_PREFIX).and_then(|id| id.parse().ok());
     id.map(NodeId).ok_or(ProtocolError::Invalid("a datanode does not belong to this cluster"))
 }
 
-/// The token that a client passes on to a datanode.
+/// Wraps a block token in the Hadoop token that a client passes on to a datanode.
 pub fn token(identifier: &BlockToken) -> wire::Token {
     let identifier = identifier.encode_to_vec().into();
     wire::Token { identifier, kind: TOKEN_KIND.to_owned(), ..wire::Token::default() }
 }
 
-/// The token of an operation.
+/// Decodes the block token in the header of a data transfer operation.
 ///
 /// # Errors
-/// If it is missing, malformed or for another block.
+/// Fails if the token is missing, malformed or for another block.
 pub fn token_of(header: &wire::BlockHeader) -> Result<BlockToken, ProtocolError> {
     let token = header.token.as_ref().filter(|token| token.kind == TOKEN_KIND);
     let token = token.ok_or(ProtocolError::Invalid("the block token is missing or foreign"))?;

@@ -9,8 +9,8 @@ const KIND: &str = "SWEBHDFS delegation";
 /// The signature and the version of a token file.
 const FILE_HEADER: &[u8] = b"HDTS\0";
 
-/// A token file that offers `key` to each of the `services`. The times are in milliseconds since the Unix epoch, and
-/// are only shown to people.
+/// Builds a Hadoop token file with a token for each of the `services`, all of which carry `key`. The times are in
+/// milliseconds since the Unix epoch, and are only for display.
 pub fn token_file(
     key: &AccessKey,
     services: &[String],
@@ -28,7 +28,7 @@ pub fn token_file(
     file
 }
 
-/// One token, as the `delegation` parameter has it before Base64.
+/// Encodes one token. The `delegation` parameter is the Base64 form of these bytes.
 pub fn token(key: &AccessKey, service: &str, issued_ms: u64, expires_ms: u64) -> Vec<u8> {
     // Version, owner, renewer, real user, two times, sequence number and master key id.
     let mut identifier = vec![0];
@@ -45,13 +45,14 @@ pub fn token(key: &AccessKey, service: &str, issued_ms: u64, expires_ms: u64) ->
     token
 }
 
-/// The access key in a [`token`], if it has one.
+/// Returns the access key in a [`token`], if it has one.
 pub fn access_key(mut token: &[u8]) -> Option<AccessKey> {
     let _identifier = take_bytes(&mut token)?;
     str::from_utf8(take_bytes(&mut token)?).ok()?.parse().ok()
 }
 
-/// A number below 128 is one byte. Otherwise the first byte is -112 minus the count of the big-endian bytes after it.
+/// Appends a number in Hadoop's variable-length encoding. A number below 128 is one byte. Otherwise the first byte is
+/// -112 minus the count of the big-endian bytes after it.
 fn put_number(out: &mut Vec<u8>, number: u64) {
     if number < 128 {
         return out.push(number as u8);

@@ -1,4 +1,5 @@
-//! Java exceptions. Hadoop clients act on the class name, and some programs match HDFS's wording.
+//! Maps Doldam's errors to Java exceptions. Hadoop clients act on the class name, and some programs match HDFS's
+//! message text.
 
 use doldam_proto::FsError;
 use doldam_proto::permissions::Access;
@@ -46,18 +47,18 @@ pub struct Exception {
 }
 
 impl Exception {
-    /// An exception of one of the [`class`]es.
+    /// Creates an exception of one of the [`class`]es.
     pub fn new(class: &str, message: impl Into<String>) -> Self {
         Self { class: class.to_owned(), message: message.into() }
     }
 
-    /// The class name without its package.
+    /// Returns the class name without its package.
     pub fn simple_name(&self) -> &str {
         self.class.rsplit('.').next().unwrap_or_default()
     }
 }
 
-/// The usual class for an error. A few calls use another one, as they do in HDFS.
+/// Returns the default exception class for an error. A few calls use another class, as they do in HDFS.
 pub fn class_of(error: &FsError) -> &'static str {
     match error {
         FsError::NotFound { .. } | FsError::IsADirectory { .. } => class::FILE_NOT_FOUND,
@@ -78,10 +79,10 @@ pub fn class_of(error: &FsError) -> &'static str {
     }
 }
 
-/// Refuses to change the content of a file in a snapshot. Doldam's own calls report such a file as missing.
+/// Rejects a write to a file in a snapshot. Doldam's native calls report such a file as missing instead.
 ///
 /// # Errors
-/// If `path` is in a snapshot.
+/// Fails if `path` is in a snapshot.
 pub fn check_writable(path: &str) -> Result<(), FsError> {
     if is_in_snapshot(path) {
         return Err(FsError::NotAllowed {
@@ -96,7 +97,8 @@ fn is_in_snapshot(path: &str) -> bool {
     path.split('/').any(|name| name == doldam_proto::path::SNAPSHOT_DIR)
 }
 
-/// The message for an error. Python clients recognise common errors by HDFS's first words.
+/// Returns the exception message for an error. Common errors start with the same words as in HDFS, because Python
+/// clients match on them.
 pub fn message_of(error: &FsError) -> String {
     match error {
         FsError::NotFound { path } => format!("File does not exist: {path}"),

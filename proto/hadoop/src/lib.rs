@@ -1,11 +1,12 @@
-//! Hadoop's protocols as bytes: messages, framing, checksums and exception classes. There is no I/O in this package.
+//! The wire formats of Hadoop's protocols: messages, framing, checksums and exception classes. This package does no
+//! I/O.
 //!
-//! * [`rpc`]: Hadoop RPC, which clients use with a namenode.
-//! * [`transfer`]: the data transfer protocol, which they use with datanodes.
-//! * [`checksum`]: the CRCs of packets, and HDFS's block checksums.
-//! * [`exception`]: the Java exception for each error.
-//! * [`convert`]: files, datanodes and block tokens in Hadoop's messages.
-//! * [`delegation`]: the token with which Hadoop's client authenticates to WebHDFS.
+//! - [`rpc`]: Hadoop RPC, which clients use with a namenode.
+//! - [`transfer`]: the data transfer protocol, which they use with datanodes.
+//! - [`checksum`]: the CRCs of packets, and HDFS's block checksums.
+//! - [`exception`]: the Java exception for each error.
+//! - [`convert`]: files, datanodes and block tokens in Hadoop's messages.
+//! - [`delegation`]: the token with which Hadoop's client authenticates to WebHDFS.
 
 pub mod checksum;
 pub mod convert;
@@ -29,7 +30,7 @@ pub mod wire {
 /// A peer sent something that violates the protocol.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// The first bytes name another protocol version.
+    /// The peer uses an unsupported protocol version.
     #[error("protocol version {found} is not supported; expected {expected}")]
     Version {
         /// The supported version.
@@ -44,10 +45,10 @@ pub enum ProtocolError {
         what: &'static str,
         /// The announced length.
         found: u64,
-        /// The limit.
+        /// The maximum length in bytes.
         max: u64,
     },
-    /// A message breaks the rule in the text.
+    /// A message violates a protocol rule, which the string describes.
     #[error("{0}")]
     Invalid(&'static str),
     /// A message cannot be decoded.
@@ -62,10 +63,10 @@ fn check_size(what: &'static str, found: u64, max: usize) -> Result<usize, Proto
     Ok(found as usize)
 }
 
-/// Appends `message` after its length as a varint.
+/// Appends `message`, prefixed with its length as a varint.
 ///
 /// # Panics
-/// Never: a `BytesMut` grows as needed.
+/// Never panics, because a `BytesMut` grows as needed.
 pub fn put_delimited(message: &impl prost::Message, out: &mut bytes::BytesMut) {
     let encoded = message.encode_length_delimited(out);
     assert!(encoded.is_ok(), "a BytesMut grows as needed");

@@ -18,7 +18,7 @@ pub const MAGIC: [u8; 4] = *b"hrpc";
 pub const VERSION: u8 = 9;
 /// The protocol of HDFS clients.
 pub const CLIENT_PROTOCOL: &str = "org.apache.hadoop.hdfs.protocol.ClientProtocol";
-/// The largest frame. It holds a `concat` of the most sources with the longest paths.
+/// The maximum frame size. It fits a `concat` request with the maximum number of sources and the longest paths.
 pub const FRAME_BYTES_MAX: usize = 5 << 20;
 /// The call id of the connection context.
 pub const CONTEXT_CALL_ID: i32 = -3;
@@ -32,12 +32,12 @@ const CLIENT_ID_BYTES_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 256;
 const KIND_PROTOBUF: i32 = 2;
 
-/// What a response must repeat of its call.
+/// The fields that identify a call, which its response must echo.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CallId {
     /// The client's random id; it may be empty.
     pub client: Bytes,
-    /// The number of the call, which a retry repeats.
+    /// The call's sequence number, which stays the same in a retry.
     pub number: i32,
     /// How often the call was retried.
     pub retries: Option<i32>,
@@ -46,7 +46,7 @@ pub struct CallId {
 /// A call of a method.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
-    /// Its identity.
+    /// The fields that the response must echo.
     pub id: CallId,
     /// The Java interface, such as [`CLIENT_PROTOCOL`].
     pub protocol: String,
@@ -56,14 +56,14 @@ pub struct Call {
     pub body: Bytes,
 }
 
-/// What the server must act on.
+/// A decoded client message that the server must handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// The client starts a SASL negotiation; respond with [`put_sasl_offer`].
     Negotiate,
-    /// The client names its user, if any. This precedes all calls.
+    /// The client sent its connection context, with a user name if it has one. This precedes all calls.
     Connected(Option<String>),
-    /// A call.
+    /// The client calls a method.
     Call(Call),
 }
 
@@ -77,17 +77,17 @@ enum Phase {
     Calls,
 }
 
-/// Decodes what a client sends on one connection.
+/// Decodes the bytes that a client sends on one connection.
 #[derive(Debug, Default)]
 pub struct Decoder {
     phase: Phase,
 }
 
 impl Decoder {
-    /// Takes the next event from `input`. Returns `None` if more bytes are needed.
+    /// Consumes the next event from `input`. Returns `None` if more bytes are needed.
     ///
     /// # Errors
-    /// If the client violates the protocol. Respond with [`put_fatal`] and close the connection.
+    /// Fails if the client violates the protocol. Respond with [`put_fatal`] and close the connection.
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Event>, ProtocolError> {
         if self.phase == Phase::Preamble && !self.take_preamble(input)? {
             return Ok(None);
@@ -97,7 +97,7 @@ impl Decoder {
             if input.len() < 4 + length {
                 break;
             }
-            // A copy, so that a call in progress does not keep the whole input buffer alive.
+            // Copy the frame, so that a call in progress does not keep the whole input buffer alive.
             let frame = Bytes::copy_from_slice(&input[4..4 + length]);
             input.advance(4 + length);
             if let Some(event) = self.decode_frame(frame)? {
@@ -145,7 +145,7 @@ impl Decoder {
         }
     }
 
-    /// A client that chooses `SIMPLE` does not wait for a response.
+    /// Handles a SASL message. A client that chooses `SIMPLE` expects no response, so that message yields no event.
     fn decode_sasl(&mut self, message: &wire::Sasl) -> Result<Option<Event>, ProtocolError> {
         let is_simple = message.methods.first().is_some_and(|method| method.name == "SIMPLE");
         match (self.phase, message.state()) {
@@ -216,7 +216,7 @@ pub fn put_exception(id: &CallId, exception: Exception, out: &mut BytesMut) {
     put_failure(header_for(id, Outcome::Error), detail, exception, out);
 }
 
-/// Appends the last response of a connection. It fails all of the client's calls.
+/// Appends a fatal error response, which is the last on its connection and fails all of the client's pending calls.
 pub fn put_fatal(exception: Exception, out: &mut BytesMut) {
     let detail = match exception.class.as_str() {
         class::VERSION_MISMATCH => Detail::VersionMismatch,

@@ -1,7 +1,7 @@
 //! The framing of the data transfer protocol.
 //!
-//! An *operation* is a big-endian `u16` version, a one-byte code, and a message after its length as a varint. Data
-//! moves in *packets*:
+//! An *operation* is a big-endian `u16` version, a one-byte code, and a message prefixed with its length as a varint.
+//! Data moves in *packets*:
 //!
 //! | bytes | field |
 //! |---|---|
@@ -11,8 +11,8 @@
 //! | 4 for each chunk | checksums |
 //! | | data |
 //!
-//! Each decoder looks at the start of its input. It returns what it found and the bytes that this took, or `None` if
-//! more are needed.
+//! Each decoder reads from the start of its input. It returns the decoded value and the number of bytes consumed, or
+//! `None` if more bytes are needed.
 
 use bytes::{BufMut, BytesMut};
 use prost::Message;

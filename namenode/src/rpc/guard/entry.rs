@@ -1,4 +1,4 @@
-//! Runs the [guard](super) for a call, and responds to and audits what it refuses.
+//! Runs the [guard](super) for each call. Sends the error response for a refused call and writes its audit record.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +17,14 @@ use crate::audit::{AuditLog, Begun, Origin};
 use crate::rpc::Gate;
 use crate::rpc::services::{Answer, method_of, refuse};
 
-/// Strangers must not be able to flush the audit log. The metric counts the further refusals.
+/// The maximum number of unauthenticated calls audited per second, so that they cannot flood the audit log. Further
+/// refusals are only counted in a metric.
 const AUDITED_PER_SECOND: u32 = 50;
 
 pub(crate) struct Entry {
     pub(in crate::rpc) gate: Arc<Gate>,
     audit: Option<Arc<AuditLog>>,
-    /// The current second, and the unauthenticated calls that were audited in it.
+    /// The current second, and the number of unauthenticated calls audited during it.
     audited: Mutex<(u64, u32)>,
 }
 
@@ -32,7 +33,7 @@ impl Entry {
         Self { gate, audit, audited: Mutex::default() }
     }
 
-    /// Passes `request` to `serve` if its caller may make it.
+    /// Passes `request` to `serve` if the caller is authorized.
     pub(in crate::rpc) fn call(
         self: &Arc<Self>,
         request: Request<Incoming>,
@@ -41,8 +42,8 @@ impl Entry {
         self.check(request, true, serve)
     }
 
-    /// As [`call`](Self::call), for a request that waits for a leader and is checked again then. A stranger's message
-    /// is thus never held.
+    /// Like [`call`](Self::call), but for a request that will wait for a leader and then be checked again. This early
+    /// check ensures that an unauthenticated request is never kept waiting in memory.
     pub(in crate::rpc) fn screen(
         self: &Arc<Self>,
         request: Request<Incoming>,
@@ -90,8 +91,8 @@ impl Entry {
         })
     }
 
-    /// Only a confirmed leader refuses because of its state. Others send the caller to the leader, where that has a
-    /// meaning.
+    /// Audits a refused call and returns its status. Only a confirmed leader refuses a call because of stored metadata.
+    /// Other namenodes redirect the caller to the leader, unless any member can handle the call.
     async fn refused(&self, head: &Parts, refusal: Refusal) -> Status {
         let is_for_any_member =
             matches!(method_of(&head.uri).1, "Members" | "Watch" | "Exchange" | "Snapshot");
@@ -133,7 +134,7 @@ impl Entry {
         }
     }
 
-    /// Returns whether the refusal is to be audited.
+    /// Counts a refused unauthenticated call. Returns whether the rate limit allows auditing it.
     fn count_stranger(&self) -> bool {
         self.gate.security.refusals.inc();
         let (second, mut audited) =

@@ -19,17 +19,17 @@ use crate::engine::namespace::view;
 
 const TRUE: wire::BoolResponse = wire::BoolResponse { result: true };
 const FALSE: wire::BoolResponse = wire::BoolResponse { result: false };
-/// The quota that `setQuota` leaves unchanged.
+/// The value that tells `setQuota` to leave a quota unchanged.
 const QUOTA_UNCHANGED: u64 = i64::MAX as u64;
-/// Java's -1: an unchanged time, or a quota that is cleared.
+/// Java's -1, which leaves a time unchanged or clears a quota.
 const MINUS_ONE: u64 = u64::MAX;
 
-/// Whether a delete or a rename was refused because the directory has snapshots.
+/// Returns whether a delete or a rename failed because the directory has snapshots.
 fn has_snapshots(error: &FsError) -> bool {
     matches!(error, FsError::NotAllowed { why, .. } if why.ends_with(view::HAS_SNAPSHOTS))
 }
 
-/// Whether it was refused because it concerns the root, or moves a directory into itself.
+/// Returns whether a delete or a rename failed because it targets the root or moves a directory into itself.
 fn is_impossible(error: &FsError) -> bool {
     matches!(error, FsError::NotAllowed { .. })
         && class_of(error) == class::IO
@@ -76,7 +76,7 @@ impl Invocation<'_> {
         let Err(error) = self.propose_common(Change::Rename(command)).await else {
             return Ok(wire::Empty {});
         };
-        // The refusal has changed nothing, so these reads only choose the class.
+        // The failed call changed nothing. These reads only determine which exception class to report.
         let is_directory = async |path| self.status(path, &[]).await.map(|status| status.is_dir());
         let class = match &error {
             FsError::IsADirectory { .. } | FsError::DirectoryNotEmpty { .. } => class::IO,
@@ -95,7 +95,7 @@ impl Invocation<'_> {
         Err(Refusal::of_class(class, error))
     }
 
-    /// Bypasses Doldam's trash: Hadoop clients implement their own.
+    /// Deletes a path without using Doldam's trash, because Hadoop clients implement their own.
     pub(super) async fn delete(&self, request: wire::DeleteRequest) -> Reply<wire::BoolResponse> {
         let wire::DeleteRequest { path, recursive } = request;
         let parsed = parse_path(&path)?;
@@ -129,7 +129,8 @@ impl Invocation<'_> {
         self.set_attributes(SetAttributesCommand { path, permissions, ..Default::default() }).await
     }
 
-    /// An ACL of only the three base entries is a permission. Spark restores one when it truncates a table.
+    /// Accepts an ACL that has only the three base entries, and stores it as permission bits. Spark restores such an
+    /// ACL when it truncates a table.
     pub(super) async fn set_acl(&self, request: wire::SetAclRequest) -> Reply<wire::Empty> {
         let wire::SetAclRequest { path, entries } = request;
         let rights = |kind| {
@@ -202,7 +203,8 @@ impl Invocation<'_> {
         if request.storage_type.is_some() {
             return Err(Refusal::unsupported(&request.path, "quotas by storage type"));
         }
-        // `own` is what the directory itself counts in HDFS. In a command, 0 clears the quota.
+        // `own` is the amount that HDFS counts for the directory itself and Doldam does not. In a `SetPolicyCommand`, 0
+        // clears the quota.
         let quota = |field, value: u64, own: u64| match value {
             QUOTA_UNCHANGED => Ok(None),
             MINUS_ONE => Ok(Some(0)),
@@ -237,7 +239,7 @@ impl Invocation<'_> {
         Ok(wire::Empty {})
     }
 
-    /// Returns true: unlike in HDFS, the file never needs a block recovery afterwards.
+    /// Truncates a file. On success the result is true: unlike in HDFS, no block recovery is needed afterwards.
     pub(super) async fn truncate(
         &self,
         request: wire::TruncateRequest,
@@ -253,13 +255,13 @@ impl Invocation<'_> {
         Ok(TRUE)
     }
 
-    /// Whether this call is a retry of one that has a stored outcome.
+    /// Returns whether the retry cache already has an outcome for this call.
     async fn was_applied(&self) -> Result<bool, FsError> {
         let Some(request) = &self.request else { return Ok(false) };
         self.context.driver.read(|tables| Ok(view::was_applied(tables, request)?)).await
     }
 
-    /// Runs `work`, unless this call is a retry of one that succeeded.
+    /// Runs `work`, unless this call is a retry of a call that succeeded.
     async fn move_data<'a>(
         &'a self,
         work: impl FnOnce(&'a dyn DataMover) -> BoxFuture<'a, Result<(), FsError>>,
@@ -272,7 +274,8 @@ impl Invocation<'_> {
             return Ok(());
         }
         work(&**mover).await.map_err(or_not_found)?;
-        // The change is durable. If this fails, only a retry cannot recognise it.
+        // The change is already durable. If recording it in the retry cache fails, the only effect is that a retry is
+        // not recognised.
         _ = self.propose_once(None, HadoopChange::Remember(Done {})).await;
         Ok(())
     }

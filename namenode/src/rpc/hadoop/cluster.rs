@@ -1,4 +1,4 @@
-//! Calls about the cluster, and neutral responses to clients that probe for features.
+//! Hadoop calls about the cluster, and default responses for clients that probe for optional features.
 
 #![expect(clippy::unused_async, reason = "all entries of the method table have one shape")]
 
@@ -42,7 +42,7 @@ impl Invocation<'_> {
             replication: config.default_replication,
             buffer_bytes: 4096,
             encrypt_transfer: Some(false),
-            // The client's own `fs.trash.interval` then decides.
+            // With 0, the client uses its own `fs.trash.interval`.
             trash_interval: Some(0),
             checksum_type: Some(wire::ChecksumType::Crc32c.into()),
             key_provider: Some(String::new()),

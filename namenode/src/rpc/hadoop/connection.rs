@@ -1,4 +1,5 @@
-//! Serves one Hadoop RPC connection. Its calls run concurrently in one task, and their responses share writes.
+//! Serves one Hadoop RPC connection. Its calls run concurrently in one task, and their responses are batched into
+//! shared writes.
 
 use std::io;
 use std::sync::Arc;
@@ -27,24 +28,26 @@ use super::client_id;
 use crate::audit::Origin;
 use crate::rpc::{Entry, Gate};
 
-/// The most calls in progress on one connection. Further ones wait in the socket.
+/// The maximum number of calls in progress on one connection. Further calls wait in the socket's buffer.
 const CALLS_MAX: usize = 128;
-/// No further call starts while requests in progress, or unsent responses, have this many bytes.
+/// No new call starts while the requests in progress, or the unsent responses, reach this many bytes.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
 const READ_BYTES: usize = 8 << 10;
-/// How long a client may stall before its connection context, inside a frame, or with unread responses.
+/// How long a client may stall before sending its connection context, in the middle of a frame, or while responses wait
+/// to be read.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection stays open after a fatal error, so that the client can read it.
+/// How long a connection stays open after a fatal error, so that the client can read the error.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// What a client of a secured cluster may send, and how long it may take, until its first call is refused.
+/// Limits on the bytes and the time that an unauthenticated Hadoop client may use on a secured cluster before its first
+/// call is refused.
 const STRANGER_BYTES_MAX: usize = 64 << 10;
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 const SECURED: &str = "this Doldam cluster is secured, and does not accept plain Hadoop RPC; use swebhdfs:// with \
                        a token file from `doldam admin hadoop-token`";
 
-/// Hadoop RPC on a namenode's port.
+/// Serves Hadoop RPC on the namenode's port.
 pub(crate) struct HadoopRpc(pub(crate) Arc<Entry>);
 
 impl OtherProtocol for HadoopRpc {
@@ -77,7 +80,7 @@ impl OtherProtocol for HadoopRpc {
             if connection.gate.security.is_required() {
                 let origin = Origin { client: connection.peer.to_string(), ..Origin::default() };
                 entry.refused_hadoop(origin, &unauthenticated(SECURED));
-                _ = timeout(STRANGER_TIMEOUT, connection.run()).await; // It ends with the refusal.
+                _ = timeout(STRANGER_TIMEOUT, connection.run()).await; // Ends once the client is refused.
             } else if let Err(cause) = connection.run().await {
                 debug!(peer = &*connection.peer, %cause, "a Hadoop RPC connection ended");
             }
@@ -86,7 +89,7 @@ impl OtherProtocol for HadoopRpc {
     }
 }
 
-/// A call that has ended. Without a result, its effect is unknown.
+/// A finished call. If it has no result, it is unknown whether the call took effect.
 struct Finished {
     id: CallId,
     request_bytes: usize,
@@ -171,7 +174,7 @@ impl Connection {
     }
 
     fn connect(&mut self, principal: &str) -> io::Result<()> {
-        // As with Hadoop's default rules, `ann/host@REALM` is `ann`.
+        // As with Hadoop's default rules, the principal `ann/host@REALM` maps to the user `ann`.
         let user = principal.split(['/', '@']).next().unwrap_or_default();
         check_account(user)
             .map_err(|bad| self.fail(Exception::new(class::ACCESS_CONTROL, bad.to_string())))?;
@@ -185,7 +188,7 @@ impl Connection {
             unreachable!("the context precedes all calls")
         };
         if self.gate.security.is_required() {
-            // Some clients do not show the message of a fatal error.
+            // Fail the call itself too, because some clients do not show the message of a fatal connection error.
             let refusal = Exception::new(class::ACCESS_CONTROL, SECURED);
             rpc::put_exception(&call.id, refusal.clone(), &mut self.output);
             return Err(io::Error::other(refusal));
@@ -200,7 +203,8 @@ impl Connection {
             let result = invoke(&gate, &origin, &call).await;
             Finished { id: call.id, request_bytes, result, _active: active }
         });
-        // Most reads end here. Their responses then count towards the backlog before the next call starts.
+        // Most read calls finish on this first poll. Their responses then count towards the backlog before the next
+        // call starts.
         if let Some(finished) = running.as_mut().now_or_never() {
             return self.respond(finished);
         }
@@ -213,7 +217,7 @@ impl Connection {
         match finished.result {
             Some(Ok(body)) => rpc::put_success(&finished.id, &body, &mut self.output),
             Some(Err(exception)) => rpc::put_exception(&finished.id, exception, &mut self.output),
-            // Only a closed connection tells a client that its call may have been applied.
+            // Closing the connection is the only way to tell a Hadoop client that its call may have been applied.
             None => return Err(io::Error::other(FsError::AnswerLost)),
         }
         Ok(())
@@ -224,7 +228,8 @@ impl Connection {
         io::Error::other(exception)
     }
 
-    /// Lets the calls in progress end, so that each is audited, and sends what the client still takes.
+    /// Waits for the calls in progress, so that each is audited, then tries to send the remaining responses and closes
+    /// the connection.
     async fn close(mut self) {
         let stopping = self.gate.stopping.clone();
         let finishing = async {
@@ -249,7 +254,7 @@ impl Connection {
             self.writer.shutdown().await?;
             tokio::io::copy(&mut self.reader, &mut tokio::io::sink()).await
         };
-        _ = timeout(LINGER, lingering).await; // The client may be gone.
+        _ = timeout(LINGER, lingering).await; // The client may have disconnected.
     }
 }
 
@@ -279,8 +284,8 @@ async fn invoke(gate: &Gate, origin: &Origin, call: &Call) -> Option<Result<Byte
     }
 }
 
-/// A retry repeats the client id, the call id and the request. The checksum of the request is part of the sequence
-/// number, so that a client that reuses a call id does not get another call's outcome.
+/// Derives the retry cache key of a call. A retry repeats the client id, the call id and the request. The sequence
+/// number includes the request's checksum, so that a client that reuses a call id does not get another call's outcome.
 fn request_id(call: &Call) -> Option<RequestId> {
     if call.id.client.is_empty() {
         return None;

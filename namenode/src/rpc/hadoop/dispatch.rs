@@ -1,4 +1,5 @@
-//! The table of Hadoop's methods. Each is counted and audited as the Doldam call that corresponds to it.
+//! Dispatches Hadoop's `ClientProtocol` methods to their handlers. Metrics and the audit log record each method as the
+//! corresponding Doldam call.
 
 use std::net::SocketAddr;
 
@@ -15,17 +16,17 @@ use crate::audit::{Named, Origin};
 use crate::metrics::{CallOutcome, Method};
 use crate::rpc::Context;
 
-/// A call that is ready to run.
+/// A decoded call that is ready to run.
 struct Prepared<'a> {
     method: Method,
-    /// Its paths, if it is audited.
+    /// The paths for the audit log, or `None` if the call is not audited.
     paths: Option<Vec<String>>,
     run: BoxFuture<'a, Reply<Bytes>>,
 }
 
 macro_rules! methods {
     ($($($name:literal)|+ => $handler:ident($request:ident) as $method:ident [$($about:ident)*];)*) => {
-        /// Returns `None` for an unknown method.
+        /// Decodes the request and selects its handler. Returns `None` for an unknown method.
         fn prepare<'a>(
             call: &'a Invocation<'a>,
             name: &str,
@@ -46,7 +47,7 @@ macro_rules! methods {
     };
 }
 
-// In brackets: the fields that the audit log names. Calls without any are not audited.
+// The brackets list the request fields that the audit log records. Calls with empty brackets are not audited.
 methods! {
     "getFileInfo" | "getFileLinkInfo" => file_info(PathRequest) as Stat [path];
     "getLocatedFileInfo" => located_file_info(PathRequest) as Locate [path];
@@ -124,10 +125,11 @@ fn audited_paths(context: &Context, about: &[&dyn Named]) -> Option<Vec<String>>
 }
 
 impl Context {
-    /// Runs one call, counts it and audits it.
+    /// Runs one Hadoop call, and records it in the metrics and the audit log.
     ///
     /// # Errors
-    /// If the caller should retry, here or at another namenode. Other failures are exceptions.
+    /// Fails if the caller should retry, at this or another namenode. Other failures are returned as the inner
+    /// `Exception`.
     pub(super) async fn invoke(
         &self,
         origin: &Origin,
@@ -172,7 +174,7 @@ impl Context {
         }
     }
 
-    /// Clients fall back on older methods when they get this exception.
+    /// Returns the exception for an unsupported method. Clients that receive it fall back to older methods.
     fn unknown_method(&self, name: &str) -> Exception {
         let name = if name.len() <= 64 && name.bytes().all(|it| it.is_ascii_alphanumeric()) {
             name
@@ -184,10 +186,10 @@ impl Context {
     }
 }
 
-/// Why an authenticated user may not call the method `name`, if so.
+/// Returns the reason why an authenticated user may not call the method `name`, or `None` if the call is allowed.
 fn withheld(name: &str, is_superuser: bool) -> Option<&'static str> {
     match name {
-        // Their leases belong to a client name, which any user could claim.
+        // These methods identify the lease holder by a client name, which any user could claim.
         "create"
         | "append"
         | "addBlock"

@@ -1,4 +1,5 @@
-//! Block locations for one Hadoop client: the nearest replica first, at an address that this client can reach.
+//! Builds block locations for a Hadoop client, with the nearest replica first and at addresses that this client can
+//! reach.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -13,8 +14,8 @@ use crate::engine::cluster::Cluster;
 use crate::engine::namespace::view::Block;
 use crate::rpc::locate::best_first;
 
-/// The IP addresses from which datanodes registered. A Hadoop client does not name its host, so it is recognised by
-/// its address.
+/// The IP addresses from which datanodes registered. A Hadoop client does not send its host name, so its IP address is
+/// compared with these to find nearby datanodes.
 #[derive(Debug, Default)]
 pub(in crate::rpc) struct DatanodeHosts {
     by_ip: BTreeMap<IpAddr, NodeId>,
@@ -26,8 +27,8 @@ impl DatanodeHosts {
         self.by_ip.insert(ip.to_canonical(), node);
     }
 
-    /// Whether `ip` is in the /24 or /64 network of a datanode. A network's first address is its gateway, through
-    /// which Docker and routers forward connections from outside.
+    /// Returns whether `ip` is in the same /24 or /64 network as a datanode. The network's first host address counts as
+    /// outside, because it is the gateway through which Docker and routers forward external connections.
     fn is_inside(&self, ip: IpAddr) -> bool {
         let (first, gateway, last): (IpAddr, IpAddr, IpAddr) = match ip {
             IpAddr::V4(ip) => {
@@ -45,11 +46,11 @@ impl DatanodeHosts {
     }
 }
 
-/// Where a client is.
+/// A client's network location, which determines the order and the addresses of the replicas that it is given.
 pub(super) struct Position {
-    /// The names of its host, with commas.
+    /// The IP address and name of the client's host, separated by commas.
     pub(super) hosts: String,
-    /// Whether it gets the datanodes' external addresses.
+    /// Whether the client is outside the datanodes' network, and therefore gets their external addresses.
     is_outside: bool,
     pool_id: String,
 }
@@ -61,7 +62,7 @@ impl Position {
         convert::datanode(node.id, external.unwrap_or(&node.address), &node.rack)
     }
 
-    /// A block with its token, on `nodes`.
+    /// Builds Hadoop's `LocatedBlock` from a block token and the replica locations `nodes`.
     pub(super) fn located(
         &self,
         cluster: &Cluster,
@@ -106,7 +107,7 @@ impl Invocation<'_> {
         Position { hosts, is_outside, pool_id }
     }
 
-    /// Blocks for reading.
+    /// Converts `blocks` to located blocks with read tokens, with the nearest replica first.
     pub(super) fn readable(
         &self,
         position: &Position,
@@ -132,7 +133,7 @@ impl Invocation<'_> {
     }
 }
 
-/// The ids of datanodes that a client names.
+/// Returns the node ids of the datanodes in a Hadoop client's request.
 pub(super) fn node_ids(nodes: &[wire::Datanode]) -> Reply<Vec<u32>> {
     let ids = nodes.iter().map(|node| convert::node_id(node).map(|id| id.0));
     ids.collect::<Result<_, _>>().map_err(|cause| invalid("datanodes", cause.to_string()).into())

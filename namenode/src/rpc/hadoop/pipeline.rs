@@ -1,5 +1,6 @@
-//! The pipelines of Hadoop writers. The client drives recovery: it drops the failed datanode, may ask for a
-//! replacement, and gets a new generation stamp. The first datanode then registers the pipeline ([`super::service`]).
+//! Block allocation and pipeline recovery for Hadoop writers. The client drives recovery: it drops the failed datanode,
+//! may request a replacement, and gets a new generation stamp. The first datanode then registers the new pipeline
+//! ([`super::service`]).
 
 use doldam_hadoop::exception::class;
 use doldam_hadoop::wire;
@@ -18,7 +19,8 @@ use crate::rpc::write::placement::{BlockToPlace, check_placement_fields};
 use crate::rpc::wrong_outcome;
 
 impl Invocation<'_> {
-    /// The write that `block` belongs to, and the block's index, if the client holds the lease.
+    /// Looks up the open file that `block` belongs to, and the block's state. Fails unless the client holds the file's
+    /// lease.
     async fn write_of(
         &self,
         client_name: &str,
@@ -37,7 +39,7 @@ impl Invocation<'_> {
         Ok((self.own_write(state.inode, lease_holder(client_name)).await?, state))
     }
 
-    /// A block with a token for writing it to `targets`.
+    /// Builds a located block with a token for writing it to `targets`.
     pub(super) async fn writable(
         &self,
         position: &Position,
@@ -95,7 +97,7 @@ impl Invocation<'_> {
             self.propose_for(&request.client, HadoopChange::AddBlock(command)).await,
             placed,
         ) {
-            // Placement knows why each datanode was passed over.
+            // Prefer the placement error, which says why each datanode was rejected.
             (Err(FsError::NoDatanodes { .. }), Err(reasons)) => return Err(reasons.into()),
             (outcome, _) => outcome?.kind,
         };
@@ -117,7 +119,8 @@ impl Invocation<'_> {
         Ok(wire::Empty {})
     }
 
-    /// The survivors, and then the replacements that can be found. The first datanode copies the block to those.
+    /// Returns a pipeline's surviving datanodes, followed by any available replacements. The first datanode copies the
+    /// block to the replacements.
     pub(super) async fn additional_datanode(
         &self,
         request: wire::AdditionalDatanodeRequest,
@@ -155,7 +158,7 @@ impl Invocation<'_> {
         let (write, _) = self.write_of(&request.client, request.block.id).await?;
         let change =
             HadoopChange::RenewGeneration(block_command(write.inode, Some(&request.block)));
-        // A delayed duplicate must not fence the pipeline that its retry has set up.
+        // Use the retry cache: a delayed duplicate of this call must not fence the pipeline that its retry has set up.
         let Some(outcome::Kind::Allocate(block)) =
             self.propose_once(Some(write.client), change).await?.kind
         else {
@@ -167,7 +170,7 @@ impl Invocation<'_> {
         Ok(wire::BlockResponse { block })
     }
 
-    /// Only checks: the first datanode has registered the pipeline already.
+    /// Only checks the generation stamp, because the first datanode has already registered the new pipeline.
     pub(super) async fn update_pipeline(
         &self,
         request: wire::UpdatePipelineRequest,

@@ -16,14 +16,14 @@ use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::tables::Tables;
 
-/// The most blocks in one response. Some clients request all blocks of a file when they open it.
+/// The maximum number of blocks in one response. Some clients request all blocks of a file when they open it.
 const BLOCKS_MAX: usize = 1 << 16;
-/// The most replicas in one report of bad blocks.
+/// The maximum number of replicas in one `reportBadBlocks` call.
 const BAD_REPLICAS_MAX: usize = 1000;
 /// Java's -1, for a quota that is not set.
 const NO_QUOTA: u64 = u64::MAX;
 
-/// A file with the blocks of a range.
+/// A file's status, and its blocks in the requested range.
 struct FileBlocks {
     status: FileStatus,
     blocks: Vec<Block>,
@@ -64,7 +64,7 @@ struct Page {
 }
 
 impl Invocation<'_> {
-    /// The status of what is at `path`, if the caller has the `wanted` rights to it.
+    /// Returns the status of the file or directory at `path`, if the caller has the `wanted` access to it.
     pub(super) async fn status(
         &self,
         path: &FsPath,
@@ -96,7 +96,8 @@ impl Invocation<'_> {
         self.existing(&request.path, &[]).await.map(|_| wire::Empty {})
     }
 
-    /// Also resolves `/.reserved/.inodes/ID`, with which Java opens a path handle.
+    /// Parses the path of a read call. Also resolves `/.reserved/.inodes/ID`, which the Java client uses to open a path
+    /// handle.
     async fn path_to_read(&self, text: &str) -> Reply<FsPath> {
         let Some(id) = text.strip_prefix("/.reserved/.inodes/").and_then(|id| id.parse().ok())
         else {
@@ -148,7 +149,8 @@ impl Invocation<'_> {
         Ok(wire::LocationsResponse { locations: Some(self.locations(&self.position(), &file)) })
     }
 
-    /// An open file ends at its flushed length. Its last block counts as complete, so Java does not ask a datanode.
+    /// Builds a file's `LocatedBlocks`. An open file ends at its flushed length. Its last block is reported as
+    /// complete, so the Java client does not ask a datanode for the length.
     fn locations(&self, position: &Position, file: &FileBlocks) -> wire::LocatedBlocks {
         wire::LocatedBlocks {
             file_length: file.status.length,
@@ -284,7 +286,7 @@ impl Invocation<'_> {
         self.existing(&request.path, &wanted).await.map(|_| wire::Empty {})
     }
 
-    /// An ACL without extra entries.
+    /// Returns an ACL status with only the owner, group and permissions, and no extended entries.
     pub(super) async fn acl_status(
         &self,
         request: wire::PathRequest,
@@ -333,7 +335,7 @@ fn with_blocks(
     Ok((status, blocks))
 }
 
-/// A missing path gets an empty response.
+/// Converts a missing-path error into an empty response.
 fn or_empty(error: FsError) -> Refusal {
     if is_missing(&error) { Refusal::responding(&wire::Empty {}, error) } else { error.into() }
 }

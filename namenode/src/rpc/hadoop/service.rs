@@ -17,7 +17,7 @@ use crate::engine::namespace::view;
 use crate::metrics::Method;
 use crate::rpc::{Context, wrong_outcome};
 
-/// The service.
+/// Implements the gRPC `HadoopService`.
 pub(in crate::rpc) struct HadoopApi(pub(in crate::rpc) Arc<Context>);
 
 #[tonic::async_trait]
@@ -95,7 +95,8 @@ impl Context {
             holders: Vec::new(),
             targets: request.node_ids,
         };
-        // A retry must get the first outcome: afterwards a replacement is a target, but does not have the data yet.
+        // A retry must get the stored outcome of the first attempt. After that attempt, a replacement datanode is
+        // listed in the pipeline although it does not have the data yet.
         let client = client_id("resume:", &prost::Message::encode_to_vec(&command));
         let once = RequestId { client_id: client.to_bytes(), sequence: 1, answered_below: 0 };
         let outcome = self.propose_hadoop(

@@ -17,10 +17,10 @@ use doldam_proto::wire::{
 use super::{Invocation, Refusal, Reply, or_not_found, parse_path};
 use crate::engine::namespace::view;
 
-/// HDFS's default name of a snapshot, here in UTC.
+/// The format of HDFS's default snapshot name. Doldam uses UTC.
 const DEFAULT_NAME: &str = "s%Y%m%d-%H%M%S%.3f";
 
-/// The exception for a call on the snapshots of `directory`.
+/// Converts an error from a snapshot operation on `directory` to the exception that HDFS reports.
 pub(super) fn refusal(directory: &FsPath, error: FsError) -> Refusal {
     let class = match &error {
         FsError::NotADirectory { path } if path == directory.as_str() => class::NOT_DIRECTORY,
@@ -33,7 +33,7 @@ pub(super) fn refusal(directory: &FsPath, error: FsError) -> Refusal {
     Refusal::of_class(class, error)
 }
 
-/// The path at which a snapshot is read. An empty name is the list of snapshots.
+/// Returns the path of the snapshot `name` of `directory`. An empty name gives the directory that lists the snapshots.
 pub(super) fn snapshot_path(directory: &FsPath, name: &str) -> Result<FsPath, FsError> {
     view::parse_path(&format!("{directory}/{SNAPSHOT_DIR}/{name}"))
 }
@@ -83,7 +83,7 @@ impl Invocation<'_> {
         });
         let command = CreateSnapshotCommand { path: request.path, name };
         let created = self.propose_once(None, HadoopChange::CreateSnapshot(command)).await;
-        // A retry gets the stored name, not a new default.
+        // Return the path from the outcome, so that a retry gets the original name instead of a new default name.
         match created.map_err(|error| refusal(&directory, error))?.kind {
             Some(outcome::Kind::Snapshot(created)) => Ok(wire::PathResponse { path: created.path }),
             _ => Err(crate::rpc::wrong_outcome().into()),
@@ -112,7 +112,7 @@ impl Invocation<'_> {
         renamed.map(|_| wire::Empty {}).map_err(|error| refusal(&directory, error))
     }
 
-    /// The ids are the snapshots' positions in order of creation.
+    /// Lists a directory's snapshots. Each snapshot's id is its position in creation order.
     pub(super) async fn snapshots(
         &self,
         request: wire::PathRequest,

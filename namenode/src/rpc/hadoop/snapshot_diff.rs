@@ -1,4 +1,5 @@
-//! Compares two states of a directory, page by page. An inode that left one path and appeared at another was renamed.
+//! Snapshot diff reports: compares two versions of a directory, page by page. An inode that left one path and appeared
+//! at another is reported as renamed.
 //!
 //! As in HDFS, a created or deleted directory is reported without its contents, and changes inside a renamed directory
 //! are reported under its old path.
@@ -18,16 +19,16 @@ use super::{Invocation, Reply, is_missing};
 use crate::engine::namespace::view;
 use crate::engine::tables::Tables;
 
-/// The most differences in one report.
+/// The maximum number of entries in one diff report.
 const ENTRIES_MAX: usize = 100_000;
 
-/// Reads a directory in name order. Paths of entries are relative to the root of the state.
+/// Reads a directory in name order. Entry paths are relative to the root of the version being compared.
 struct Listing<'a> {
     call: &'a Invocation<'a>,
     path: FsPath,
     prefix: String,
     page: VecDeque<FileStatus>,
-    /// The last name that was read, while more may follow.
+    /// The name after which the next page starts, or `None` after the last page.
     after: Option<String>,
 }
 
@@ -38,10 +39,10 @@ impl<'a> Listing<'a> {
         Ok(Self { call, path, prefix, page: VecDeque::new(), after: Some(String::new()) })
     }
 
-    /// The name of the next entry.
+    /// Returns the name of the next entry without consuming it.
     async fn peek(&mut self) -> Result<Option<&str>, FsError> {
         if let Some(start_after) = self.after.take_if(|_| self.page.is_empty()) {
-            // A long comparison must not hold up the other calls of its connection.
+            // Yield, so that a long comparison does not delay the other calls on this connection.
             tokio::task::yield_now().await;
             let request = ListRequest { path: self.path.to_string(), start_after, max_entries: 0 };
             let page = self.call.context.list_page(&self.call.caller, request).await?;
@@ -63,7 +64,7 @@ struct Diff<'a> {
     to: FsPath,
     entries: Vec<Entry>,
     deleted: BTreeMap<InodeId, FileStatus>,
-    /// With the path under which each is reported.
+    /// The created inodes, each with the path under which it is reported.
     created: BTreeMap<InodeId, (FileStatus, String)>,
 }
 
@@ -80,7 +81,7 @@ fn entry(label: &str, path: &str, target: Option<&str>) -> Entry {
 }
 
 impl Diff<'_> {
-    /// Compares two states of one inode, and everything below it.
+    /// Recursively compares the old and the new version of an inode.
     async fn compare(&mut self, old: &FileStatus, new: &FileStatus) -> Result<(), FsError> {
         let (mut is_modified, position) = (differs(old, new), self.entries.len());
         if old.is_dir() {
@@ -125,7 +126,7 @@ impl Diff<'_> {
             Ok(view::xattrs(tables, &old, "")? != view::xattrs(tables, &new, "")?)
         };
         match self.call.context.driver.read(read).await {
-            // The current state has changed since it was listed.
+            // The path has disappeared from the live namespace since it was listed.
             Err(error) if is_missing(&error) => Ok(true),
             compared => compared,
         }
@@ -139,7 +140,7 @@ impl Diff<'_> {
         Err(FsError::NotAllowed { path: "the directory".to_owned(), why })
     }
 
-    /// Collects the deleted inodes that are now somewhere below a created directory.
+    /// Searches a created directory recursively for inodes that are recorded as deleted, and adds them to `found`.
     async fn search(&self, directory: &str, found: &mut Vec<FileStatus>) -> Result<(), FsError> {
         let mut listing = Listing::new(self.call, &self.to, directory)?;
         while listing.peek().await?.is_some() {
@@ -154,7 +155,8 @@ impl Diff<'_> {
         Ok(())
     }
 
-    /// Turns pairs of a deletion and a creation into renames. Comparing a renamed directory may reveal more pairs.
+    /// Reports each inode that was both deleted and created as a rename. Comparing a renamed directory may reveal more
+    /// renames.
     async fn find_renames(&mut self) -> Result<(), FsError> {
         while !self.deleted.is_empty() {
             let pairs = self.created.extract_if(.., |inode, _| self.deleted.contains_key(inode));
@@ -195,7 +197,7 @@ impl Invocation<'_> {
         diff.compare(&old, &new).await?;
         diff.find_renames().await?;
         let Diff { mut entries, deleted, created, .. } = diff;
-        // Deletions come before creations, which may reuse their paths.
+        // List deletions before creations, because a created entry may reuse a deleted entry's path.
         let deleted: Vec<String> = deleted.into_values().map(|status| status.path).collect();
         let created = created.into_values().map(|(_, reported)| reported).collect();
         for (label, mut paths) in [("-", deleted), ("+", created)] {

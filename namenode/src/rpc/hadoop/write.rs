@@ -28,14 +28,14 @@ const OVERWRITE: u32 = 0x02;
 const LAZY_PERSIST: u32 = 0x10;
 const NEW_BLOCK: u32 = 0x20;
 
-/// How long `fsync` waits for the datanode's report, which normally precedes it.
+/// How long `fsync` waits for the datanode to report the flushed length. The report normally arrives before the call.
 const FSYNC_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn status_of(status: Option<doldam::FileStatus>) -> Result<FileStatus, FsError> {
     Ok(status.ok_or_else(wrong_outcome)?.try_into()?)
 }
 
-/// A block of a write as the client names it.
+/// Builds a `BlockCommand` from a Hadoop client's block. The block id and the length are 0 if there is no block.
 pub(super) fn block_command(inode: InodeId, block: Option<&wire::Block>) -> BlockCommand {
     let (block_id, length) = block.map_or((0, 0), |block| (block.id, block.length()));
     BlockCommand { inode_id: inode.0, block_id, length }
@@ -57,7 +57,7 @@ impl Invocation<'_> {
             if request.flags & LAZY_PERSIST == 0 { Durability::All } else { Durability::Memory };
         let equivalent = doldam::CreateRequest {
             replication: request.replication,
-            // Java and hdfs-native use the block size of the response.
+            // The Java client and hdfs-native use the block size in the response, so it can be rounded.
             block_bytes: match request.block_size {
                 0 => 0,
                 asked => asked.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX).next_power_of_two(),
@@ -140,7 +140,8 @@ impl Invocation<'_> {
         }
     }
 
-    /// Takes the lease of `path`. A client never takes over its own write, because programs use files as locks.
+    /// Opens `path` for writing and takes its lease. A client never takes over a file that it already has open, because
+    /// programs use open files as locks.
     async fn open(
         &self,
         client_name: &str,
@@ -149,7 +150,7 @@ impl Invocation<'_> {
     ) -> Reply<outcome::Kind> {
         let (context, holder) = (self.context, lease_holder(client_name));
         let propose = |take_over| self.propose_once(Some(holder), change(take_over));
-        // Before the change, so that a call that is cancelled leaves no lease that never expires.
+        // Start the lease timer before the change. Otherwise a cancelled call could leave a lease that never expires.
         context.cluster_state.leases().renew(holder, context.cluster_state.now());
         match context.take_lease(None, path, propose).await {
             Ok(outcome) => Ok(outcome.kind.ok_or_else(wrong_outcome)?),
@@ -166,8 +167,9 @@ impl Invocation<'_> {
         }
     }
 
-    /// With three or more replicas, Java fails a flushed write unless it can replace a failed datanode. Without a spare
-    /// datanode, it is therefore told two. The pipeline and the file still have the requested number.
+    /// Returns the file status to send to a writer. With three or more replicas, the Java client fails a flushed write
+    /// unless it can replace a failed datanode. So if there is no spare datanode, the status reports a replication
+    /// factor of two. The pipeline and the file still have the requested factor.
     fn status_for_writer(&self, status: &FileStatus) -> wire::FileStatus {
         let with_spare = status.replication as usize + 1;
         let wish = BlockToPlace {
@@ -184,7 +186,7 @@ impl Invocation<'_> {
         wire::FileStatus { replication: Some(replication), ..convert::file_status(status, "") }
     }
 
-    /// The file that a writer names by its id, or by its path if the id is 0.
+    /// Returns the inode of a writer's file: `file_id`, or the inode at `path` if `file_id` is 0.
     pub(super) async fn inode_of(&self, file_id: u64, path: &str) -> Reply<InodeId> {
         match file_id {
             0 => Ok(self.existing_file(path, &[]).await?.inode),
@@ -192,7 +194,7 @@ impl Invocation<'_> {
         }
     }
 
-    /// The write of `inode`, if `holder` has its lease. Renews that lease.
+    /// Returns the unfinished write of `inode` and renews its lease. Fails unless `holder` has the lease.
     pub(super) async fn own_write(
         &self,
         inode: InodeId,
@@ -200,7 +202,7 @@ impl Invocation<'_> {
     ) -> Reply<view::WriteView> {
         let write =
             self.context.driver.read(|tables| view::unfinished_write(tables, inode)).await?;
-        // The path of a file below a deleted directory has no root.
+        // A file under a deleted directory has a path without a leading slash. Its lease counts as lost.
         let write = write
             .filter(|write| write.client == holder && write.path.starts_with('/'))
             .ok_or(FsError::LeaseLost { inode: inode.0 })?;
@@ -208,8 +210,8 @@ impl Invocation<'_> {
         Ok(write)
     }
 
-    /// Waits until the acknowledged bytes of the last block are visible. The datanode has flushed them already, unless
-    /// they end on a packet boundary and another thread kept writing.
+    /// Waits until the acknowledged bytes of the last block are visible to readers. The datanode has already flushed
+    /// them, unless they end on a packet boundary and another client thread kept writing.
     pub(super) async fn fsync(&self, request: wire::FsyncRequest) -> Reply<wire::Empty> {
         let inode = self.inode_of(request.file_id(), &request.path).await?;
         let wanted = u64::try_from(request.last_block_length()).unwrap_or(0);
@@ -220,7 +222,7 @@ impl Invocation<'_> {
                 let write = self.own_write(inode, lease_holder(&request.client)).await?;
                 let open =
                     self.context.driver.read(|tables| Ok(view::open_block(tables, inode)?)).await?;
-                // A full block is committed before its last bytes are acknowledged.
+                // A full block needs no wait, because it is committed before its last bytes are acknowledged.
                 let Some(open) =
                     open.filter(|open| open.floor < wanted && wanted < write.block_bytes)
                 else {

@@ -60,7 +60,7 @@ impl Invocation<'_> {
             .xattrs)
     }
 
-    /// The named attributes, each once, or all if none is named.
+    /// Returns the requested attributes without duplicates, or all attributes if the request names none.
     pub(super) async fn xattrs(&self, request: wire::XattrsRequest) -> Reply<wire::XattrsResponse> {
         let all = self.all_xattrs(&request.path).await?;
         let mut xattrs = Vec::new();

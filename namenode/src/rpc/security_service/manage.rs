@@ -1,4 +1,5 @@
-//! An administrator's changes: checks what the state machine cannot know, generates secrets, and commits.
+//! Applies an administrator's security changes: checks the conditions that the state machine cannot check, generates
+//! secrets, and commits the change.
 
 use std::time::Duration;
 
@@ -16,11 +17,11 @@ use crate::rpc::{Context, request_of};
 use crate::security::authority::{self, Authority};
 use crate::security::keyring::KEYS_MAX;
 
-/// How long a change waits for the servers that it depends on. Each reports about once a second.
+/// How long a change waits for reports from the servers that it depends on. Each server reports about once a second.
 const SERVERS_TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The change and its object, for the audit log.
+/// Describes a change and its target for the audit log.
 pub(super) fn describe(change: &Change) -> Vec<String> {
     match change {
         Change::SetUser(it) => {
@@ -32,7 +33,7 @@ pub(super) fn describe(change: &Change) -> Vec<String> {
             vec!["set user".to_owned(), it.name.clone(), details.join(" ")]
         }
         Change::AddKey(it) => vec!["create key".to_owned(), it.user.clone(), short_id(&it.hash)],
-        // Cut, in case the key was passed instead of its id.
+        // Truncate the id, so that a secret key passed by mistake is not logged.
         Change::RevokeKey(it) => {
             vec!["revoke key".to_owned(), it.user.clone(), it.id.chars().take(12).collect()]
         }
@@ -58,7 +59,7 @@ impl Context {
         request: wire::ManageRequest,
     ) -> Result<wire::ManageResponse, FsError> {
         let ((asked, _), security) = (request_of(caller, request.request)?, &self.gate.security);
-        // A retry must not wait for servers again, nor fail because the server is revoked by now.
+        // A retry must not wait for the servers again, or fail because the first attempt already revoked the server.
         let record = if self.driver.read(|tables| Ok(was_applied(tables, &asked.request)?)).await? {
             security.record(&self.driver).await?
         } else {
@@ -119,7 +120,8 @@ impl Context {
                         format!("it was already rotated {KEYS_MAX} times"),
                     ));
                 }
-                // Every member must have the key before anything depends on it, or a new leader could not unseal.
+                // Every member must have the new cluster key before it is used, or a new leader could not decrypt the
+                // stored secrets.
                 let id = security.keyring.generate().await?;
                 let why =
                     "did not receive the new cluster key; start or remove them, and rotate again";
@@ -151,7 +153,7 @@ impl Context {
         }
     }
 
-    /// The key id of the server that `name` means.
+    /// Returns the key id of the server whose address, datanode id or short key id is `name`.
     async fn find_server(&self, name: &str) -> Result<Bytes, FsError> {
         let is_named = |it: &ServerRecord| {
             let is_node = it.role() == ServerRole::Datanode && it.node_id.to_string() == name;

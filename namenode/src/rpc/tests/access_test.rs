@@ -1,4 +1,4 @@
-//! On whose behalf a call is made decides what it may, and the audit log tells of it.
+//! Tests that calls are authorized as the calling user, and are recorded in the audit log.
 
 use doldam_proto::FsError;
 use doldam_proto::account::USER_KEY;

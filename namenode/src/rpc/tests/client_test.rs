@@ -1,4 +1,4 @@
-//! Metadata calls end to end: writes, leases, retries, listing, and what survives a restart.
+//! End-to-end tests of client metadata calls: writes, leases, retries, listings and restarts.
 
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ async fn a_retry_gets_the_first_answer_also_after_a_restart() {
     };
     let second = answer(server.client().allocate_block(allocate.clone()).await).unwrap();
 
-    let server = server.restart().await; // No datanode is back yet.
+    let server = server.restart().await; // No datanode has registered again yet.
     let after = answer(server.client().create(request).await).unwrap();
     assert_eq!(after.inode_id, first.inode_id);
     assert_eq!(after.first.unwrap().block_id, first.first.unwrap().block_id);
@@ -111,7 +111,7 @@ async fn a_path_that_is_being_written_can_be_taken_over_after_the_soft_limit() {
     let _node = FakeDatanode::join(&server, 1).await;
     let first = server.create("/f").await;
     let try_it = || async {
-        // Without a block: the node falls silent as the clock is moved.
+        // Allocate no block, because advancing the clock makes the only datanode unresponsive.
         let request =
             wire::CreateRequest { allocate_first: false, ..server.create_request(2, "/f") };
         answer(server.client().create(request).await)
@@ -126,7 +126,7 @@ async fn a_path_that_is_being_written_can_be_taken_over_after_the_soft_limit() {
     assert!(matches!(try_it().await, Err(FsError::LeaseHeld { ends_in_secs: 60, .. })));
 
     server.pass_in_silence(Duration::from_mins(1)).await;
-    let _node = FakeDatanode::join(&server, 1).await; // It was silent for as long.
+    let _node = FakeDatanode::join(&server, 1).await; // The datanode timed out too, so it registers again.
     try_it().await.unwrap();
     let late = wire::CompleteRequest {
         request: Some(server.request(1)),
@@ -147,7 +147,7 @@ async fn what_a_silent_client_wrote_is_given_up_at_the_hard_limit() {
     let asking = async {
         loop {
             let allocate = wire::AllocateBlockRequest {
-                request: Some(server.request(2)), // Another client's: it does not renew the lease.
+                request: Some(server.request(2)), // Another client's id, so the lease is not renewed.
                 inode_id: first.inode_id,
                 index: 1,
                 ..Default::default()
@@ -294,7 +294,7 @@ async fn the_readers_rack_comes_next_and_is_that_of_a_datanode_on_its_host_unles
         async move { answer(client.locate(request).await) }
     };
     let first = |located: &wire::LocateResponse| located.blocks[0].replicas[0].node_id;
-    // At random it would come first every time in one of 3^20 runs.
+    // With a random order, the expected datanode would come first 20 times in only one of 3^20 runs.
     for _ in 0..20 {
         let located = locate("me,h4", "").await.unwrap();
         assert_eq!((first(&located), &*located.client_rack), (ids[0], "/a"));

@@ -1,4 +1,4 @@
-//! Registration, heartbeats and what they make of a node.
+//! Tests of datanode registration, heartbeats and liveness states.
 
 use doldam_proto::FsError;
 use doldam_proto::limits::PROTOCOL_VERSION;

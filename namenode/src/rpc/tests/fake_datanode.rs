@@ -1,4 +1,4 @@
-//! A datanode that speaks the protocol and holds what the test says.
+//! A fake datanode that uses the real protocol, and reports the replicas that the test gives it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +17,7 @@ use tonic::Streaming;
 
 use super::{Server, answer, in_time};
 
-/// Length and value of every block.
+/// The length and the hash of every test block.
 pub(super) const LENGTH: u64 = 1000;
 pub(super) const VALUE: ChainingValue = ChainingValue([7; 32]);
 
@@ -28,11 +28,11 @@ pub(super) struct FakeDatanode {
     inbound: Streaming<wire::NamenodeMessage>,
     replicas: Vec<ReplicaId>,
     sequence: u64,
-    /// Came with an earlier message and not yet looked at.
+    /// Datanode commands that were received but not yet returned to the test.
     ahead: VecDeque<wire::Order>,
 }
 
-/// The registration of node `number`, on host `h<number>` in rack `/r<number>`.
+/// Returns the registration request for datanode `number`, on host `h<number>` in rack `/r<number>`.
 pub(super) fn registration(number: u8) -> wire::RegisterRequest {
     wire::RegisterRequest {
         protocol_version: PROTOCOL_VERSION,
@@ -56,22 +56,22 @@ pub(super) async fn register(
 }
 
 impl FakeDatanode {
-    /// Registers, opens the stream and is live.
+    /// Registers datanode `number`, opens its heartbeat stream and waits until it is live.
     pub(super) async fn join(server: &Server, number: u8) -> Self {
         Self::join_with(server, number, &[]).await
     }
 
-    /// The same for a node that holds these blocks already.
+    /// Like `join`, for a datanode that already has `blocks`.
     pub(super) async fn join_with(server: &Server, number: u8, blocks: &[u64]) -> Self {
         Self::start(server, registration(number), blocks).await
     }
 
-    /// The same for a node that says this of itself.
+    /// Like `join`, with a custom registration request.
     pub(super) async fn join_as(server: &Server, request: wire::RegisterRequest) -> Self {
         Self::start(server, request, &[]).await
     }
 
-    /// The same for a node that says this of itself and holds these blocks already.
+    /// Like `join`, with a custom registration request, for a datanode that already has `blocks`.
     pub(super) async fn start(
         server: &Server,
         request: wire::RegisterRequest,
@@ -91,7 +91,7 @@ impl FakeDatanode {
         node
     }
 
-    /// Opens a stream without saying anything.
+    /// Opens a heartbeat stream without sending a heartbeat.
     pub(super) async fn open(server: &Server, id: u32, epoch: u64) -> Self {
         let (outbound, messages) = mpsc::channel(16);
         let messages = ReceiverStream::new(messages);
@@ -109,7 +109,7 @@ impl FakeDatanode {
         }
     }
 
-    /// A message with the present state of the node and nothing else.
+    /// Builds a heartbeat with the datanode's current state and no events.
     pub(super) fn message(&mut self) -> wire::DatanodeMessage {
         self.sequence += 1;
         let mut sum = Fingerprint::default();
@@ -140,13 +140,13 @@ impl FakeDatanode {
         self.send(message).await;
     }
 
-    /// The node stored a copy as ordered.
+    /// Adds a replica of `block` and reports it as stored, as after a copy command.
     pub(super) async fn stored(&mut self, block: u64) {
         self.hold(block);
         self.tell(replica_event::Kind::Stored, block).await;
     }
 
-    /// The node no longer has it, and says why.
+    /// Reports a replica event for `block`. Unless `kind` is `Stored`, also removes the replica from this datanode.
     pub(super) async fn tell(&mut self, kind: replica_event::Kind, block: u64) {
         if kind != replica_event::Kind::Stored {
             self.replicas.retain(|replica| replica.block.0 != block);
@@ -163,7 +163,7 @@ impl FakeDatanode {
         self.send(message).await;
     }
 
-    /// The node tells of a part of a block, or of a replica, of any generation.
+    /// Reports an event for an open or finalized replica with the given generation stamp and length.
     pub(super) async fn tell_of(
         &mut self,
         kind: replica_event::Kind,
@@ -183,8 +183,8 @@ impl FakeDatanode {
         self.send(message).await;
     }
 
-    /// Waits for the order to say what it has of a block, and answers with the content of all blocks. Returns the
-    /// generation that fences.
+    /// Waits for a block recovery command, and responds with the standard test replica. Returns the new generation
+    /// stamp, which fences the writer.
     pub(super) async fn recover(&mut self, block: u64) -> u64 {
         let order = self.next_whole_order().await;
         let Some(Kind::Recover(recover)) = order.kind else { panic!("{order:?}") };
@@ -203,7 +203,7 @@ impl FakeDatanode {
         recover.generation
     }
 
-    /// Waits for the order to say what it has of a block, and answers that it has nothing.
+    /// Waits for a block recovery command, and responds that this datanode has no data for the block.
     pub(super) async fn lost(&mut self, block: u64) {
         let order = self.next_whole_order().await;
         let Some(Kind::Recover(recover)) = order.kind else { panic!("{order:?}") };
@@ -219,7 +219,7 @@ impl FakeDatanode {
         self.send(message).await;
     }
 
-    /// Waits for the order to finish a block, and does so.
+    /// Waits for the command to finalize a recovered block, and reports the replica as stored.
     pub(super) async fn finish(&mut self, block: u64, generation: u64) {
         match self.next_order().await {
             Kind::Finish(finish) => {
@@ -239,17 +239,17 @@ impl FakeDatanode {
         self.tell_of(replica_event::Kind::Stored, block, generation, LENGTH).await;
     }
 
-    /// It holds the block from now on, and says nothing of it but the hash.
+    /// Adds a replica of `block` without an incremental block report. Only the fingerprint in later heartbeats changes.
     pub(super) fn hold(&mut self, block: u64) {
         self.replicas.push(replica(block));
     }
 
-    /// The next order that is not about the inventory; questions about that are answered on the way.
+    /// Returns the next datanode command. Block report requests are answered automatically and are not returned.
     pub(super) async fn next_order(&mut self) -> Kind {
         self.next_whole_order().await.kind.unwrap()
     }
 
-    /// The same with its id and deadline.
+    /// Like `next_order`, but includes the command's id and timeout.
     pub(super) async fn next_whole_order(&mut self) -> wire::Order {
         loop {
             if let Some(order) = self.ahead.pop_front() {
@@ -268,7 +268,7 @@ impl FakeDatanode {
         }
     }
 
-    /// The error the stream ends with.
+    /// Waits for the heartbeat stream to fail, and returns its error.
     pub(super) async fn refusal(&mut self) -> FsError {
         loop {
             match in_time("the stream ends", self.inbound.message()).await {

@@ -1,4 +1,4 @@
-//! Refused, replaced and retired datanodes, and writes right after a restart, over the wire.
+//! RPC tests of refused, replaced and forgotten datanodes, and of writes right after a namenode restart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ impl Server {
     }
 }
 
-/// Datanode `number` at `address`, in the default rack.
+/// Returns the registration request for datanode `number` at `address`, in the default rack.
 fn at(number: u8, address: &str) -> wire::RegisterRequest {
     wire::RegisterRequest {
         address: address.to_owned(),
@@ -143,7 +143,7 @@ async fn datanodes_without_replicas_that_stay_away_after_a_restart_do_not_pause_
     let server = server.restart().await;
     server.clock.advance(Duration::from_secs(10));
     server.until_state(4, NodeState::Dead).await;
-    // The control loop has seen their death before it responds.
+    // The control loop processes the datanodes' deaths before it answers this query.
     let repair = answer(server.admin().repair(wire::RepairRequest::default()).await).unwrap();
     assert!(!repair.paused, "{}", repair.alarm);
     server.stop().await;

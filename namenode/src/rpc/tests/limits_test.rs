@@ -1,4 +1,4 @@
-//! What is out of range is refused with the field named, and the server goes on.
+//! Tests that an out-of-range field is rejected with an error that names it, and that the server keeps running.
 
 use doldam_proto::FsError;
 use doldam_proto::limits::{PATH_BYTES_MAX, STAT_BATCH_MAX, TEXT_BYTES_MAX};
@@ -7,7 +7,7 @@ use doldam_proto::wire;
 use super::fake_datanode::{FakeDatanode, register, registration};
 use super::{Server, answer};
 
-/// Makes one field of a good request bad.
+/// Makes one field of a valid request invalid.
 type Break<R> = fn(&mut R);
 
 fn field<T: std::fmt::Debug>(result: Result<T, FsError>) -> String {

@@ -1,4 +1,4 @@
-//! Draining, maintenance, racks, balancing and what repair tells, over the wire.
+//! RPC tests of decommissioning, maintenance, racks, balancing and repair status.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ impl Server {
         answer(self.admin().repair(request).await).unwrap()
     }
 
-    /// A file of one block with this many replicas, all there.
+    /// Creates a fully replicated single-block file with one replica on each of `nodes`. Returns the block id.
     pub(super) async fn file(&self, path: &str, nodes: &mut [&mut FakeDatanode]) -> u64 {
         let mut request = self.create_request(1, path);
         request.replication = nodes.len() as u32;
@@ -44,7 +44,8 @@ impl Server {
         block
     }
 
-    /// The next order of a node that may lose a replica once the others were asked for theirs. Time goes on until then.
+    /// Advances the clock until `node` receives a command. Meanwhile `others` answer block report requests, because the
+    /// namenode confirms their replicas before it deletes the one on `node`.
     async fn order_once_shown(
         &self,
         node: &mut FakeDatanode,
@@ -75,7 +76,7 @@ async fn a_drained_node_serves_until_its_last_block_is_elsewhere_and_stays_drain
     let mut first = FakeDatanode::join(&server, 1).await;
     let mut second = FakeDatanode::join(&server, 2).await;
     let block = server.file("/f", &mut [&mut first, &mut second]).await;
-    // Not there when the file was written: a target that was not used would be told to drop what it has.
+    // This datanode joins after the write, because an unused pipeline target would receive a delete command.
     let mut third = FakeDatanode::join(&server, 3).await;
 
     let drained = server.decide("h1", NodeMode::Draining).await.unwrap();
@@ -178,7 +179,7 @@ async fn a_drain_for_which_too_few_nodes_are_left_is_refused_unless_it_is_forced
     let order = server.order_once_shown(&mut first, &mut [&mut second]).await;
     assert!(matches!(order, Kind::Drop(_)), "{order:?}");
     assert!(report_of(&server.report().await, 1).safe_to_stop);
-    // Once it is draining, asking again without force is no new question.
+    // Once the datanode is decommissioning, repeating the request succeeds without `force`.
     server.decide("1", NodeMode::Draining).await.unwrap();
     server.stop().await;
 }
@@ -208,7 +209,7 @@ async fn a_node_in_maintenance_may_be_away_until_its_time_is_over() {
     let mut first = FakeDatanode::join(&server, 1).await;
     let mut second = FakeDatanode::join(&server, 2).await;
     let block = server.file("/f", &mut [&mut first, &mut second]).await;
-    // Not there when the file was written: a target that was not used would be told to drop what it has.
+    // This datanode joins after the write, because an unused pipeline target would receive a delete command.
     let mut third = FakeDatanode::join(&server, 3).await;
     let left = server.decide("1", NodeMode::Maintenance).await.unwrap();
     assert_eq!((left.mode(), left.maintenance_left_ms), (NodeMode::Maintenance, 60_000));
@@ -222,7 +223,8 @@ async fn a_node_in_maintenance_may_be_away_until_its_time_is_over() {
     let is_dead = |report: &wire::ReportResponse| {
         report_of(report, 1).node.as_ref().unwrap().state() == wire::NodeState::Dead
     };
-    // In steps after which nobody counts as silent: a copy that finds no target waits for longer than this test lasts.
+    // Use steps short enough that no running datanode becomes stale. A copy that finds no target would wait longer than
+    // this test lasts.
     let step = Duration::from_secs(2);
     for passed in 1..=29 {
         server.pass(step, &mut [&mut second, &mut third]).await;
@@ -275,7 +277,7 @@ async fn what_waits_is_told_with_its_file_and_what_stands_against_each_node() {
 async fn how_long_the_rest_takes_is_told_by_how_fast_copies_were_confirmed() {
     let server = Server::start().await;
     let mut first = FakeDatanode::join(&server, 1).await;
-    let created = server.create("/f").await; // Three replicas are wanted, and one is made.
+    let created = server.create("/f").await; // Replication factor 3, but only one replica is written.
     let block = created.first.as_ref().unwrap().block_id;
     first.hold(block);
     server.complete(&created, &[first.id]).await;
@@ -294,7 +296,7 @@ async fn how_long_the_rest_takes_is_told_by_how_fast_copies_were_confirmed() {
     };
     let repair = super::in_time("the copy is confirmed", confirmed).await;
     assert_eq!((repair.minute_copies, repair.minute_bytes), (1, LENGTH));
-    // No copy counts as faster than a second.
+    // The estimate assumes that each copy takes at least one second.
     assert_eq!((repair.todo_bytes, repair.estimate_ms), (LENGTH, 1000));
     server.stop().await;
 }
@@ -311,7 +313,7 @@ async fn a_node_that_is_back_counts_for_health_once_it_is_known_what_it_has() {
     assert_eq!(server.fsck(true).await, []);
 
     drop(second);
-    let mut second = FakeDatanode::join(&server, 2).await; // It did not answer a question yet.
+    let mut second = FakeDatanode::join(&server, 2).await; // Its block report is still pending.
     let report = server.report().await;
     assert_eq!((report.under_replicated, report.missing), (1, 0));
     assert!(report_of(&report, second.id).unconfirmed && !report_of(&report, first.id).unconfirmed);
@@ -382,7 +384,7 @@ async fn when_repair_holds_still_report_health_page_and_metric_say_so() {
     let health = server.page("/health").await;
     assert!(health.starts_with("HTTP/1.1 200") && health.contains(r#""state":"degraded""#));
     let measured = async {
-        // Measured once a second by the clock of the test.
+        // The metrics are updated once per second of the test's clock.
         server.clock.advance(Duration::from_secs(1));
         nodes[0].beat().await;
         while !server.page("/metrics").await.contains("doldam_namenode_repair_paused 1") {}

@@ -1,4 +1,5 @@
-//! From what datanodes and readers say to orders, and from what is stored to a whole file again.
+//! Tests of re-replication: reports from datanodes and readers lead to datanode commands that restore a file's
+//! replicas.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tokio::time::timeout;
 use super::fake_datanode::{FakeDatanode, LENGTH, VALUE};
 use super::{Server, answer};
 
-/// A file of one block on this node alone, with three replicas wanted.
+/// Creates a single-block file with replication factor 3 whose only replica is on `node`. Returns the block id.
 async fn lonely_file(server: &Server, path: &str, node: &mut FakeDatanode) -> u64 {
     let created = server.create(path).await;
     let block = created.first.as_ref().unwrap().block_id;
@@ -94,8 +95,8 @@ async fn a_replica_that_a_reader_reports_is_checked_replaced_and_then_dropped() 
     let located = server.locate("/f").await.blocks.remove(0).replicas;
     assert_eq!(located.iter().map(|node| node.node_id).collect::<Vec<_>>(), [first.id]);
 
-    // If the planner looked before the second node had answered all questions, it looks again after a while: time goes
-    // on and heartbeats come until it did.
+    // If the repair planner ran before the second datanode finished its block report, it tries again after a delay.
+    // Keep advancing the clock and sending heartbeats until it does.
     let order = loop {
         server.pass(Duration::from_secs(1), &mut [&mut first, &mut second]).await;
         if let Ok(order) = timeout(Duration::from_millis(100), first.next_order()).await {
@@ -114,7 +115,7 @@ async fn what_a_node_holds_is_compared_with_what_it_should_hold() {
     let server = Server::start().await;
     let mut first = FakeDatanode::join(&server, 1).await;
     let block = lonely_file(&server, "/f", &mut first).await;
-    // The second node has the block without being in its set, as after a copy whose confirmation was lost.
+    // The second datanode has a replica that the namenode does not list, as after a copy whose confirmation was lost.
     let mut second = FakeDatanode::join_with(&server, 2, &[block]).await;
     let asked = async {
         loop {
@@ -129,7 +130,7 @@ async fn what_a_node_holds_is_compared_with_what_it_should_hold() {
         () = asked => {}
         order = second.next_order() => panic!("not expected: {order:?}"),
     }
-    // It loses the block without knowing.
+    // The second datanode loses its replica and reports the loss.
     second.tell(replica_event::Kind::Dropped, block).await;
     server.until("it is noticed", |report| report.under_replicated == 1).await;
     server.stop().await;

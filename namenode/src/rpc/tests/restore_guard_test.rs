@@ -1,4 +1,4 @@
-//! A namenode that was started from an old copy of its folder, as datanodes show it that have newer blocks.
+//! Tests of a namenode that was restored from an old backup and learns of newer blocks from its datanodes.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use doldam_proto::wire::{self, DiscardUnknownRequest};
 use super::fake_datanode::{FakeDatanode, registration};
 use super::{Server, answer};
 
-/// Where ids go on.
+/// The number of block ids that the namenode skips after it detects a restore.
 const FAR: u64 = 1 << 32;
 
 async fn new_block(server: &Server, path: &str) -> u64 {

@@ -1,5 +1,4 @@
-//! Writes that survive, end to end: flushed and seen, gone on with after a broken pipeline, taken over, recovered,
-//! appended to and cut.
+//! End-to-end tests of writes: flushes, pipeline recovery, lease takeover, lease recovery, append and truncate.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,7 +17,7 @@ impl Server {
         answer(self.client().stat(request).await).unwrap().status.unwrap()
     }
 
-    /// Makes the first block visible as far as it is.
+    /// Flushes the first block, which makes its current contents visible to readers.
     async fn flush(&self, created: &wire::CreateResponse, nodes: &[u32]) -> wire::FileStatus {
         let open = commit(created.first.as_ref().unwrap(), nodes);
         self.flush_open(created, open, false).await.status.unwrap()
@@ -42,13 +41,15 @@ impl Server {
         answer(self.client().flush(request).await).unwrap()
     }
 
-    /// Returns once the namenode has dealt with all that the node said: calls of clients are not in line with it.
+    /// Waits until the namenode has processed all messages from `node`. Client calls are not ordered with those
+    /// messages.
     async fn deal_with(&self, node: &mut FakeDatanode) {
-        // Its last message may be the first sign of life that is heard; at the second it has been passed on.
+        // The first round may only observe the datanode's previous message. After the second, that message has been
+        // passed to the control loop.
         for _ in 0..2 {
             self.pass(Duration::from_millis(1), &mut [&mut *node]).await;
         }
-        // What was passed on before a question is dealt with before that is answered.
+        // The control loop handles all earlier messages before it answers this query.
         answer(self.admin().repair(wire::RepairRequest::default()).await).unwrap();
     }
 
@@ -338,10 +339,10 @@ async fn a_part_of_a_block_is_dropped_when_nobody_has_a_use_for_it_and_not_befor
     let mut node = FakeDatanode::join(&server, 1).await;
     let created = server.create("/f").await;
     let block = created.first.as_ref().unwrap().block_id;
-    node.tell_of(replica_event::Kind::Open, block, 1, 10).await; // It may be gone on with.
+    node.tell_of(replica_event::Kind::Open, block, 1, 10).await; // Kept: the write may resume.
     server.deal_with(&mut node).await;
     server.recover_block(&created, 1, (&[node.id], 10), &[]).await.unwrap();
-    node.tell_of(replica_event::Kind::Open, block, 1, 10).await; // It is to be taken over.
+    node.tell_of(replica_event::Kind::Open, block, 1, 10).await; // Kept for the new pipeline.
     server.deal_with(&mut node).await;
     let abandon =
         wire::AbandonRequest { request: Some(server.request(1)), inode_id: created.inode_id };
@@ -355,7 +356,7 @@ async fn a_part_of_a_block_is_dropped_when_nobody_has_a_use_for_it_and_not_befor
     }
     assert_eq!(dropped, [(block, 2), (block, 1)]);
     let mut other = FakeDatanode::join(&server, 2).await;
-    other.tell_of(replica_event::Kind::Open, block, 1, 10).await; // Its order was lost.
+    other.tell_of(replica_event::Kind::Open, block, 1, 10).await; // It missed the delete command.
     let expected = DropOrder { block_id: block, generation: 1, only_bad: false };
     assert_eq!(other.next_order().await, Kind::Drop(expected));
     server.stop().await;

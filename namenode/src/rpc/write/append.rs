@@ -1,4 +1,4 @@
-//! Opening a closed file to be written on.
+//! Reopens a closed file to append to it or truncate it.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, InodeId};
@@ -14,7 +14,7 @@ use crate::rpc::locate::{best_first, located};
 use crate::rpc::tokens::token_user;
 use crate::rpc::{Context, check_text, request_of, wrong_outcome};
 
-/// Attempts to open a file whose end changes meanwhile.
+/// The maximum number of attempts to open a file whose last block keeps changing concurrently.
 pub(in crate::rpc) const ATTEMPTS_MAX: usize = 5;
 
 impl Context {
@@ -35,7 +35,7 @@ impl Context {
             let tail = self.driver.read(|tables| {
                 view::check_read(tables, &asked.caller, &path, Some(Access::Write))?;
                 if asked.caller.authenticated {
-                    // The writer reads the end of the last block, and gets a token for that.
+                    // The writer gets a token to read the end of the last block, so it also needs read permission.
                     view::check_read(tables, &asked.caller, &path, Some(Access::Read))?;
                 }
                 view::tail(tables, &path, cut)
@@ -65,7 +65,8 @@ impl Context {
         }
     }
 
-    /// The command with the nodes for the block that is written on: who has it, and others.
+    /// Builds the append command, with a pipeline for the last block: the datanodes that have a replica, followed by
+    /// new ones.
     pub(in crate::rpc) async fn append_command(
         &self,
         request: &wire::AppendRequest,
@@ -138,7 +139,8 @@ impl Context {
     }
 }
 
-/// Whether the file ends with another block than the nodes were chosen for, or that is elsewhere by now.
+/// Returns whether an append failed because the file's last block, or that block's locations, changed after the
+/// pipeline was chosen.
 pub(in crate::rpc) fn is_outdated(refusal: &FsError) -> bool {
     match refusal {
         FsError::BlockMismatch { .. } => true,

@@ -1,4 +1,4 @@
-//! The end of a write that joins files.
+//! The `Concat` call, which completes a write that concatenates files.
 
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;

@@ -13,9 +13,10 @@ use crate::driver::RequestContext;
 use crate::engine::namespace::view::{self, WriteView};
 use crate::rpc::Context;
 
-/// A file that is being recovered may be free again after so many seconds.
+/// The retry delay in seconds that is suggested to a client while a file is under lease recovery.
 const RECOVERY_SECS: u64 = 1;
-/// Writes of one path that are in the way at the most: of the file that is there, and one that waits for its name.
+/// The maximum number of writes that can block one path: a write to the existing file, and a write of a new file that
+/// will replace it.
 const IN_THE_WAY_MAX: usize = 2;
 
 fn seconds_rounded_up(time: Duration) -> u64 {
@@ -23,9 +24,9 @@ fn seconds_rounded_up(time: Duration) -> u64 {
 }
 
 impl Context {
-    /// Proposes a change that takes a path's lease. If another client's write is in the way and that client has been
-    /// silent for long enough, an invisible one is given up for it, and a visible file is recovered first: then the
-    /// caller is asked to come again.
+    /// Proposes a change that takes a path's lease. If another client holds the lease and its soft limit has expired,
+    /// that client's write is aborted if it is still invisible. If the file is visible, lease recovery starts and the
+    /// caller is told to retry.
     pub(super) async fn propose_or_take_over(
         &self,
         asked: RequestContext,
@@ -37,7 +38,8 @@ impl Context {
         self.take_lease(Some(client), path, propose).await
     }
 
-    /// The same with any proposal. A write of the client `own` is taken over immediately.
+    /// Like `propose_or_take_over`, but with a custom `propose` function. A lease held by the client `own` is taken
+    /// over without waiting for the soft limit.
     pub(in crate::rpc) async fn take_lease<F: Future<Output = Result<Outcome, FsError>>>(
         &self,
         own: Option<ClientId>,
@@ -53,7 +55,7 @@ impl Context {
                 Err(FsError::LeaseHeld { path, holder, ends_in_secs })
             };
             let writer = self.driver.read(|tables| view::writer_of_path(tables, path)).await?;
-            let Some(writer) = writer else { continue }; // It ended meanwhile.
+            let Some(writer) = writer else { continue }; // The other write has just ended.
             if writer.is_in_recovery() {
                 return refuse(RECOVERY_SECS);
             }
@@ -74,7 +76,7 @@ impl Context {
         Err(FsError::Unavailable { why: "other writers keep reopening this path".to_owned() })
     }
 
-    /// Adds the remaining time of the lease to a refusal by the engine, which has no clock.
+    /// Fills in the remaining lease time of a `LeaseHeld` error. The engine cannot, because it has no clock.
     pub(super) async fn with_lease_time(&self, mut error: FsError) -> FsError {
         if let FsError::LeaseHeld { path, ends_in_secs, .. } = &mut error
             && let Ok(path) = view::parse_path(path)
@@ -88,7 +90,7 @@ impl Context {
         error
     }
 
-    /// Takes a visible file from its writer; whether it has to be waited for.
+    /// Starts lease recovery of a visible file. Returns whether the caller must wait for block recovery.
     pub(in crate::rpc) async fn begin_recovery(&self, writer: &WriteView) -> Result<bool, FsError> {
         info!(
             inode = %writer.inode, path = writer.path, client = %writer.client,

@@ -1,4 +1,4 @@
-//! Enforces `min_replication`: on requested replication factors, on new pipelines, and on what a writer commits.
+//! Enforces `min_replication` on requested replication factors, on new pipelines and on committed blocks.
 
 use doldam_proto::FsError;
 use doldam_proto::error::PlacementRejection;
@@ -9,7 +9,8 @@ use crate::engine::namespace::view;
 use crate::rpc::Context;
 
 impl Context {
-    /// Refuses a replication factor that no write could satisfy. Zero stands for the default.
+    /// Rejects a replication factor below `min_replication`, which no write could satisfy. Zero selects the default and
+    /// is accepted.
     pub(in crate::rpc) fn check_replication(&self, replication: u32) -> Result<(), FsError> {
         let min = self.config.min_replication;
         if replication == 0 || replication >= min {
@@ -19,10 +20,10 @@ impl Context {
         Err(FsError::InvalidArgument { field: "replication".to_owned(), why })
     }
 
-    /// Refuses a pipeline of too few datanodes.
+    /// Rejects a pipeline with fewer than `min_replication` datanodes.
     pub(super) fn check_pipeline(&self, path: &str, nodes: usize) -> Result<(), FsError> {
         let min = self.config.min_replication;
-        // An empty pipeline is refused elsewhere, with each datanode's reason.
+        // An empty pipeline is rejected elsewhere, with an error that says why each datanode was unusable.
         if nodes == 0 || nodes >= min as usize {
             return Ok(());
         }
@@ -33,7 +34,7 @@ impl Context {
         Err(FsError::NoDatanodes { path: path.to_owned(), refusals: vec![refusal] })
     }
 
-    /// Refuses blocks that reached too few datanodes, before they become part of the file.
+    /// Rejects blocks that were written to too few datanodes, before they become part of the file.
     pub(in crate::rpc) async fn check_commits<'a>(
         &self,
         inode: u64,
@@ -45,7 +46,7 @@ impl Context {
         }
         let write =
             self.driver.read(|tables| view::unfinished_write(tables, InodeId(inode))).await?;
-        // Without a write, the command is a retry that gets its stored outcome, or it is refused.
+        // If the file is no longer open, the command either is a retry that gets its stored outcome, or fails anyway.
         write.map_or(Ok(()), |write| self.check_pipeline(&write.path, fewest))
     }
 }

@@ -55,8 +55,9 @@ impl Context {
         })
     }
 
-    /// Where the block is gone on with: behind what all survivors have, or behind what is never given up, with who
-    /// has that.
+    /// Chooses the length at which the block resumes, and its new pipeline. The block resumes after the bytes that the
+    /// surviving datanodes acknowledged. Failing that, it resumes after the bytes that must be kept (`floor`), on the
+    /// datanodes that have those.
     async fn recovery_of(
         &self,
         request: &wire::RecoverBlockRequest,

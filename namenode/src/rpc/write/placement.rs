@@ -1,4 +1,4 @@
-//! Which datanodes a block is written to.
+//! Chooses the datanodes that a block is written to.
 
 use std::collections::BTreeSet;
 
@@ -12,17 +12,17 @@ use crate::engine::placement::rejoin::time_to_wait;
 use crate::engine::placement::{PlacementRequest, RackAware, place};
 use crate::rpc::{Context, check_text};
 
-/// Most nodes a writer may exclude.
+/// The maximum number of datanodes that a writer may exclude.
 const EXCLUDED_MAX: usize = 1000;
 
-/// What placement has to know of a block.
+/// The inputs for choosing a block's datanodes.
 pub(in crate::rpc) struct BlockToPlace<'a> {
-    /// How many nodes are wanted.
+    /// The number of datanodes to choose.
     pub(in crate::rpc) replicas: usize,
     pub(in crate::rpc) block_bytes: u64,
     pub(in crate::rpc) client_host: &'a str,
     pub(in crate::rpc) excluded: &'a [u32],
-    /// Nodes that have some of the block, and are not chosen again.
+    /// The datanodes that already have part of the block. They are not chosen again.
     pub(in crate::rpc) holders: &'a [NodeId],
 }
 
@@ -39,9 +39,10 @@ impl<'a> BlockToPlace<'a> {
 }
 
 impl Context {
-    /// Waits for the datanodes that this block needs and that are about to return after a namenode restart.
+    /// After a namenode restart, waits for the datanodes that this block needs and that are expected to register again
+    /// soon.
     ///
-    /// `wish.replicas` includes the holders. Returns immediately once the namenode has been up for a few seconds.
+    /// `wish.replicas` includes `wish.holders`. Returns immediately once the namenode has been up for a few seconds.
     pub(in crate::rpc) async fn await_returning(&self, wish: &BlockToPlace<'_>) {
         let state = &self.cluster_state;
         if state.cluster().returning(state.now()).next().is_none() {
@@ -57,7 +58,7 @@ impl Context {
                     state.with_reserved(|reserved| time_to_wait(&cluster, reserved, &request, now))
                 };
                 let Some(left) = left else { return };
-                // Either way the decision is made again.
+                // Check again after either a cluster change or the timeout.
                 _ = timeout(left, changed).await;
             }
         };
@@ -65,7 +66,7 @@ impl Context {
         _ = self.stopping.run_until_cancelled(timeout(limit, waiting)).await;
     }
 
-    /// Chooses nodes.
+    /// Chooses datanodes for a block with the rack-aware placement policy.
     pub(in crate::rpc) fn place(
         &self,
         path: &str,
@@ -80,7 +81,7 @@ impl Context {
             .with_reserved(|reserved| place(&RackAware, &cluster, reserved, &request, &mut rng));
         match placed {
             Ok(nodes) => {
-                // A pipeline with holders is checked when its block is committed.
+                // If the block already has replicas, `min_replication` is checked when the block is committed.
                 if wish.holders.is_empty() {
                     self.check_pipeline(path, nodes.len())?;
                 }
@@ -90,8 +91,9 @@ impl Context {
         }
     }
 
-    /// Chooses among the nodes that have the block `near`, whose bytes the new one gets: on as many racks and hosts as
-    /// possible and, if there are any, only such as are to keep what they have.
+    /// Chooses datanodes for a block that will be built locally from the block `near`, so only datanodes with a replica
+    /// of `near` qualify. Spreads them over as many racks and hosts as possible, and uses only datanodes in service if
+    /// there are any.
     pub(super) async fn place_near(
         &self,
         path: &str,
@@ -118,7 +120,8 @@ impl Context {
         Ok(usable.into_iter().map(|node| node.0).collect())
     }
 
-    /// The holders, and behind them as many others as are missing and can be found.
+    /// Returns `wish.holders`, followed by as many new datanodes as are needed to reach `replication` and are
+    /// available.
     pub(in crate::rpc) fn place_behind(
         &self,
         replication: u32,
@@ -134,7 +137,8 @@ impl Context {
         targets
     }
 
-    /// Whether an open block of `file` that only `holders` have could be written to another node as well.
+    /// Returns whether an open block of `file` on `holders` is under-replicated and another datanode could join its
+    /// pipeline.
     pub(super) fn could_have_more(&self, file: &wire::FileStatus, holders: &[u32]) -> bool {
         let is_short = holders.len() < file.replication as usize;
         let holders: Vec<NodeId> = holders.iter().copied().map(NodeId).collect();
@@ -148,7 +152,7 @@ impl Context {
         is_short && self.place(&file.path, &wish).is_ok()
     }
 
-    /// Those of `nodes` that a writer can reach, as far as is known, without those it does not want; in order.
+    /// Returns those of `nodes` that are live and not `excluded`, in the same order.
     pub(super) fn usable(&self, nodes: &[NodeId], excluded: &[u32]) -> Vec<NodeId> {
         let cluster = self.cluster_state.cluster();
         let is_usable =
@@ -156,7 +160,7 @@ impl Context {
         nodes.iter().copied().filter(is_usable).collect()
     }
 
-    /// Why none of the nodes that have the bytes can be gone on with.
+    /// Returns the error for a write that cannot resume because every datanode with its data is excluded or not live.
     pub(super) fn no_holder(&self, path: &str, holders: &[NodeId], excluded: &[u32]) -> FsError {
         let cluster = self.cluster_state.cluster();
         let refusal = |node: &NodeId| {
@@ -174,7 +178,7 @@ impl Context {
     }
 }
 
-/// Checks what a client says for placement.
+/// Validates the placement fields of a client's request.
 pub(in crate::rpc) fn check_placement_fields(
     client_host: &str,
     excluded: &[u32],

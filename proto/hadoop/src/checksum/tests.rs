@@ -1,4 +1,4 @@
-//! Checksums against published check values, and against what HDFS 2.7.3 reports.
+//! Tests the checksums against published check values and the values that HDFS 2.7.3 reports.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Datanodes and tokens come back from clients as they were handed out.
+//! Tests that datanode descriptions and block tokens survive a round trip through Hadoop's messages.
 
 use super::*;
 

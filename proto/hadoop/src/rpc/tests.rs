@@ -1,4 +1,4 @@
-//! The order of a connection's frames, their limits, and the encoding of responses.
+//! Tests of the frame order on a connection, frame size limits, and the encoding of responses.
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn sasl(state: sasl::State, methods: &[&str]) -> Vec<u8> {
     frame(SASL_CALL_ID, b"", &[message.encode_length_delimited_to_vec()])
 }
 
-/// `request` includes its length.
+/// Encodes a call frame. `request` must include its length prefix.
 fn call(client_id: &[u8], method: &str, request: &[u8]) -> Vec<u8> {
     let (method, protocol) = (method.to_owned(), CLIENT_PROTOCOL.to_owned());
     let header = wire::MethodHeader { method, protocol, protocol_version: 1 };
