@@ -40,10 +40,11 @@ pub const UNKNOWN_SEQUENCE: i64 = -2;
 
 const PACKET_HEADER_BYTES_MAX: usize = 256;
 
-/// A decoded value and the bytes that it took, or `None` if the input is incomplete.
+/// A decoded value and the number of bytes consumed, or `None` if the input is incomplete.
 pub type Decoded<T> = Result<Option<(T, usize)>, ProtocolError>;
 
-/// Whether a connection that starts with `byte` uses this protocol, or the SASL handshake that may precede it.
+/// Returns whether a connection that starts with `byte` uses the data transfer protocol, or the SASL handshake that may
+/// precede it.
 pub fn starts_with(byte: u8) -> bool {
     byte == VERSION.to_be_bytes()[0] || byte == SASL_MAGIC[0]
 }
@@ -61,14 +62,14 @@ pub enum Operation {
     Checksum(wire::ChecksumBlock),
     /// Copy a block to a replacement datanode.
     Transfer(wire::TransferBlock),
-    /// Another operation, with its code. Its message is not consumed.
+    /// An unsupported operation, with its code. Its message is not consumed.
     Unsupported(u8),
 }
 
-/// Decodes an operation.
+/// Decodes a data transfer operation.
 ///
 /// # Errors
-/// If the version is wrong, or the message is too large or malformed.
+/// Fails if the version is wrong, or the message is too large or malformed.
 pub fn decode_operation(input: &[u8]) -> Decoded<Operation> {
     fn with<M: Message + Default>(rest: &[u8], wrap: fn(M) -> Operation) -> Decoded<Operation> {
         Ok(decode_message(rest)?.map(|(message, bytes)| (wrap(message), 3 + bytes)))
@@ -90,10 +91,10 @@ pub fn decode_operation(input: &[u8]) -> Decoded<Operation> {
     }
 }
 
-/// Decodes a message after its length.
+/// Decodes a message that is prefixed with its length as a varint.
 ///
 /// # Errors
-/// If it is too large or malformed.
+/// Fails if the message is too large or malformed.
 pub fn decode_message<M: Message + Default>(input: &[u8]) -> Decoded<M> {
     const VARINT_BYTES_MAX: usize = 10;
     if input.len() < VARINT_BYTES_MAX && input.iter().all(|byte| byte & 0x80 != 0) {
@@ -106,28 +107,28 @@ pub fn decode_message<M: Message + Default>(input: &[u8]) -> Decoded<M> {
     Ok(Some((M::decode(body)?, input.len() - rest.len() + length)))
 }
 
-/// What precedes the checksums and data of a packet.
+/// The lengths and header fields that precede a packet's checksums and data.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PacketHead {
-    /// Where the data belongs in the block.
+    /// The offset of the packet's data within the block.
     pub offset: u64,
-    /// The packet's number, or [`HEARTBEAT`].
+    /// The packet's sequence number, or [`HEARTBEAT`].
     pub sequence: i64,
     /// Whether the packet ends the block or the read.
     pub last: bool,
     /// Whether the block must be synced before the packet is acknowledged.
     pub sync: bool,
-    /// The length of the checksums.
+    /// The length of the checksums in bytes.
     pub checksum_bytes: usize,
-    /// The length of the data.
+    /// The length of the data in bytes.
     pub data_bytes: usize,
 }
 
 impl PacketHead {
-    /// Decodes the head of a packet.
+    /// Decodes a packet's lengths and header.
     ///
     /// # Errors
-    /// If the packet is too large, or its lengths contradict each other.
+    /// Fails if the packet is too large, or its lengths contradict each other.
     pub fn decode(input: &[u8]) -> Decoded<Self> {
         let Some((payload, rest)) = input.split_first_chunk() else { return Ok(None) };
         let payload =
@@ -150,7 +151,7 @@ impl PacketHead {
         Ok(Some((head, 6 + length)))
     }
 
-    /// Appends the encoded head.
+    /// Appends the encoded lengths and header to `out`.
     pub fn put(&self, out: &mut BytesMut) {
         let header = wire::PacketHeader {
             offset: self.offset.cast_signed(),
@@ -164,13 +165,13 @@ impl PacketHead {
         header.encode_raw(out);
     }
 
-    /// The length of the checksums and the data.
+    /// Returns the combined length of the checksums and the data.
     pub fn body_bytes(&self) -> usize {
         self.checksum_bytes + self.data_bytes
     }
 }
 
-/// Appends the acknowledgement of a packet by a pipeline of `nodes` datanodes.
+/// Appends a successful acknowledgement of packet `sequence` from all `nodes` datanodes in the pipeline.
 pub fn put_ack(sequence: i64, nodes: usize, out: &mut BytesMut) {
     put_replies(sequence, vec![wire::Status::Success.into(); nodes], out);
 }
@@ -183,7 +184,8 @@ pub fn put_failure(position: usize, status: wire::Status, out: &mut BytesMut) {
 }
 
 fn put_replies(sequence: i64, replies: Vec<i32>, out: &mut BytesMut) {
-    // Java prefers the flags. They hold the status in the low bits, and zero for "no congestion control" above.
+    // The Java client reads `flags` in preference to `replies`. Each flag has the status in its low bits, and zero ("no
+    // congestion control") in the higher bits.
     let flags = replies.iter().map(|reply: &i32| reply.cast_unsigned()).collect();
     put_delimited(&wire::PipelineAck { sequence, replies, downstream_nanos: Some(0), flags }, out);
 }

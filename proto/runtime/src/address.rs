@@ -2,7 +2,7 @@
 
 use std::net::Ipv6Addr;
 
-/// The port of a namenode whose address has none. HDFS has the same default.
+/// The default namenode port, which is the same as in HDFS.
 pub const NAMENODE_PORT_DEFAULT: u16 = 8020;
 
 /// The URI schemes that name a cluster.
@@ -14,7 +14,7 @@ pub fn strip_cluster_scheme(text: &str) -> Option<&str> {
     CLUSTER_SCHEMES.iter().any(|known| known.eq_ignore_ascii_case(scheme)).then_some(rest)
 }
 
-/// Trims `address`, and appends `port` if it has no port. Does not validate it.
+/// Trims `address`, and appends `port` if it has no port. Does not validate the address.
 pub fn with_default_port(address: &str, port: u16) -> String {
     let address = address.trim();
     let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
@@ -27,7 +27,7 @@ pub fn with_default_port(address: &str, port: u16) -> String {
     }
 }
 
-/// Converts `HOST`, `HOST:PORT` or a URI such as `hdfs://HOST:PORT/` to `HOST:PORT`. Does not validate it.
+/// Converts `HOST`, `HOST:PORT` or a URI such as `hdfs://HOST:PORT/` to `HOST:PORT`. Does not validate the address.
 pub fn namenode_address(text: &str) -> String {
     let text = text.trim();
     let authority = strip_cluster_scheme(text).and_then(|rest| rest.strip_prefix("//"));

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Idle time before a connection can be evicted. Until then its next request may be in transit.
+/// The minimum idle time before a connection can be evicted. Before that, its next request may still be in transit.
 const IDLE_MIN: Duration = Duration::from_millis(250);
 /// How often a waiting connection checks whether another has become evictable.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -34,7 +34,7 @@ struct OpenConnections {
 }
 
 impl ConnectionLimit {
-    /// A limit of `max` connections.
+    /// Creates a limit of `max` connections.
     pub fn new(max: usize) -> Self {
         Self { max, open: Arc::default() }
     }
@@ -77,7 +77,7 @@ pub struct Admitted {
 }
 
 impl Admitted {
-    /// Where the connection records its requests.
+    /// Returns the tracker in which the connection records its requests.
     pub fn activity(&self) -> &Arc<Activity> {
         &self.activity
     }
@@ -95,7 +95,7 @@ impl Drop for Admitted {
     }
 }
 
-/// The requests of one connection.
+/// Tracks one connection's requests, to determine how long it has been idle.
 #[derive(Debug)]
 pub struct Activity {
     accepted: Instant,
@@ -117,19 +117,19 @@ impl Activity {
         }
     }
 
-    /// Starts a request. The connection is not idle until the guard is dropped.
+    /// Records the start of a request. The connection is not idle until the guard is dropped.
     pub fn begin_request(self: &Arc<Self>) -> RequestGuard {
         self.started.fetch_add(1, Ordering::Relaxed);
         self.in_progress.fetch_add(1, Ordering::Relaxed);
         RequestGuard(Arc::clone(self))
     }
 
-    /// Whether the peer has ever sent a request.
+    /// Returns whether the peer has ever sent a request.
     pub fn was_used(&self) -> bool {
         self.started.load(Ordering::Relaxed) > 0
     }
 
-    /// When the connection became idle, if it can be evicted at `now`.
+    /// Returns when the connection became idle, or `None` if it cannot be evicted at `now`.
     fn evictable_since(&self, now: Instant) -> Option<Instant> {
         if self.in_progress.load(Ordering::Acquire) > 0 {
             return None;
@@ -139,7 +139,7 @@ impl Activity {
     }
 }
 
-/// A request in progress.
+/// Marks a request as in progress until this guard is dropped.
 #[derive(Debug)]
 pub struct RequestGuard(Arc<Activity>);
 

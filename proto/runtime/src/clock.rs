@@ -1,7 +1,7 @@
-//! Time: the only door to the system's clocks.
+//! The clock interface. All access to the system's clocks goes through this module.
 //!
-//! What decides (leases, liveness, deadlines) takes an [`Uptime`] as an argument and nothing else; the wall
-//! clock is for what people read, such as modification times, and never for safety.
+//! Decisions about leases, liveness and timeouts use only an [`Uptime`] that is passed as an argument. The wall clock
+//! is for times that people read, such as modification times. Safety never depends on it.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -10,16 +10,16 @@ use parking_lot::Mutex;
 /// Time since the process started, on a monotonic clock. Not comparable between processes.
 pub type Uptime = Duration;
 
-/// Tells the time.
+/// A source of monotonic and wall-clock time.
 pub trait Clock: Send + Sync + 'static {
-    /// Monotonic time since this clock was made.
+    /// Returns the monotonic time since this clock was created.
     fn now(&self) -> Uptime;
 
-    /// Milliseconds since 1970 in UTC, as far as this machine knows; may jump either way.
+    /// Returns this machine's wall-clock time in milliseconds since the Unix epoch. It may jump forwards or backwards.
     fn wall_ms(&self) -> u64;
 }
 
-/// The system's clocks.
+/// The `Clock` implementation that reads the operating system's clocks.
 #[derive(Debug)]
 pub struct SystemClock {
     started: Instant,
@@ -39,22 +39,22 @@ impl Clock for SystemClock {
 
     #[expect(clippy::disallowed_methods, reason = "this is the door")]
     fn wall_ms(&self) -> u64 {
-        // Before 1970 reads as 1970: a machine without a set clock must still start.
+        // Treat a time before 1970 as 0, so that a machine whose clock is not set can still start.
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
     }
 }
 
-/// A clock that stands still until it is moved, for tests.
+/// A clock for tests, which moves only when `advance` is called.
 #[derive(Debug, Default)]
 pub struct ManualClock {
     now: Mutex<Uptime>,
 }
 
 impl ManualClock {
-    /// Wall time at uptime zero: an arbitrary moment in 2023.
+    /// The wall-clock time at uptime zero: an arbitrary moment in 2023.
     pub const WALL_START_MS: u64 = 1_700_000_000_000;
 
-    /// Moves the clock on.
+    /// Advances both the monotonic and the wall-clock time.
     pub fn advance(&self, by: Duration) {
         *self.now.lock() += by;
     }

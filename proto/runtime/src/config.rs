@@ -40,45 +40,46 @@ pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration file {}", path.display())]
     Read {
-        /// The file.
+        /// The path of the configuration file.
         path: PathBuf,
-        /// The cause.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The file exceeds the size limit.
     #[error("the configuration file {} is larger than the limit of {max} bytes", path.display())]
     TooLarge {
-        /// The file.
+        /// The path of the configuration file.
         path: PathBuf,
-        /// A lower bound of its size.
+        /// A lower bound on the file's size in bytes.
         bytes: u64,
-        /// The limit.
+        /// The maximum size in bytes.
         max: u64,
     },
     /// The file has a syntax error, an unknown or missing key, or an invalid value.
     #[error("{}:{line}: {why}", path.display())]
     Invalid {
-        /// The file.
+        /// The path of the configuration file.
         path: PathBuf,
         /// The line number, starting at 1.
         line: usize,
-        /// The key and the cause.
+        /// A description of the problem, including the key if it is known.
         why: String,
     },
 }
 
-/// Loads the file at `path`, which is UTF-8, or UTF-16 with a byte order mark.
+/// Loads the TOML file at `path`, which must be UTF-8, or UTF-16 with a byte order mark.
 ///
 /// # Errors
-/// If the file cannot be read or is invalid.
+/// Fails if the file cannot be read or is invalid.
 pub fn load_toml<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
     load_toml_with(path, |_| Ok(()))
 }
 
-/// As [`load_toml`], but lets `normalize` rewrite or reject the parsed document before it is deserialized.
+/// Like [`load_toml`], but lets `normalize` rewrite or reject the parsed document before it is deserialized.
 ///
 /// # Errors
-/// If the file cannot be read or is invalid. An error from `normalize` is reported with the line of its span.
+/// Fails if the file cannot be read or is invalid. An error from `normalize` is reported with the line number of its
+/// span.
 pub fn load_toml_with<T: DeserializeOwned>(
     path: &Path,
     normalize: impl FnOnce(&mut DeTable<'_>) -> Result<(), Spanned<String>>,
@@ -86,10 +87,10 @@ pub fn load_toml_with<T: DeserializeOwned>(
     parse_toml_with(path, &read_text(path)?, normalize)
 }
 
-/// Parses `text`. `path` is used only in errors.
+/// Parses `text` as TOML. `path` is used only in error messages.
 ///
 /// # Errors
-/// If `text` is invalid.
+/// Fails if `text` is invalid.
 pub fn parse_toml<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, ConfigError> {
     parse_toml_with(path, text, |_| Ok(()))
 }
@@ -114,7 +115,7 @@ fn parse_toml_with<T: DeserializeOwned>(
     T::deserialize(Deserializer::from(document)).map_err(from_toml)
 }
 
-/// The key of a `key = value` line.
+/// Returns the key of a `key = value` line.
 fn key_of_line(line: &str) -> Option<&str> {
     let (key, _value) = line.split_once('=')?;
     Some(key.trim()).filter(|key| !key.is_empty())

@@ -1,19 +1,20 @@
-//! One block stream: messages, frame headers and bodies over a connection, every wait under a deadline.
+//! A block stream connection, which carries messages, frame headers and frame bodies. Every wait has a timeout.
 //!
-//! The byte layout is `doldam_proto::frame`'s; this file and its folder are the only code that moves those bytes.
+//! `doldam_proto::frame` defines the byte layout. This module and its submodules are the only code that sends and
+//! receives those bytes.
 //!
-//! * **No needless copies.** A body is read straight into the caller's buffer and written straight from the
-//!   caller's slices; only the few KiB that arrived together with a header pass through a buffer of ours.
-//! * **No round trip for the handshake.** The side that connects queues its handshake and sends it with its first
-//!   request; it checks the peer's when the first answer comes.
-//! * **Cheap deadlines.** A timer is touched only when the socket is not ready (see `deadline`).
-//! * **Halves without a lock.** [`split`](BlockConnection::split) gives two owners that never wait for each other,
-//!   and [`join`](BlockConnection::join) makes them one again.
+//! - **No needless copies.** A body is read directly into the caller's buffer and written directly from the caller's
+//!   slices. Only the few KiB that arrive together with a header pass through an internal buffer.
+//! - **No round trip for the handshake.** The connecting side queues its handshake and sends it with its first request.
+//!   It checks the peer's handshake when the first response arrives.
+//! - **Cheap timeouts.** The timer is used only when the socket is not ready (see `deadline`).
+//! - **Lock-free halves.** [`split`](BlockConnection::split) returns a reader and a writer that never wait for each
+//!   other, and [`join`](BlockConnection::join) recombines them.
 //!
-//! Who may be cancelled: [`recv_message`](ConnectionReader::recv_message) and
-//! [`recv_frame_header`](ConnectionReader::recv_frame_header) at any await, they take up where they were. A body
-//! or a write that was cancelled (or failed) leaves the peer in the middle of something: the connection then is
-//! [unusable](BlockConnection::is_reusable) and refuses further use.
+//! Cancel safety: [`recv_message`](ConnectionReader::recv_message) and
+//! [`recv_frame_header`](ConnectionReader::recv_frame_header) may be cancelled at any await point, and the next call
+//! continues where they stopped. A body read or a write that is cancelled or fails leaves the stream in the middle of a
+//! message or frame. The connection is then [unusable](BlockConnection::is_reusable) and rejects further calls.
 
 mod deadline;
 mod error;
@@ -41,19 +42,19 @@ pub use writer::ConnectionWriter;
 
 use crate::net::{BoxStream, Net};
 
-/// Most bytes thrown away when a connection is closed gently.
+/// The maximum number of incoming bytes that `linger` discards before it closes a connection.
 const LINGER_BYTES_MAX: usize = 16 << 20;
-/// Longest time this takes.
+/// The maximum time that `linger` waits for the peer to close the connection.
 const LINGER_MAX: Duration = Duration::from_secs(2);
 
-/// How long to wait for a peer.
+/// The timeouts of a block stream connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deadlines {
-    /// For the connection itself.
+    /// The timeout for establishing the connection.
     pub connect: Duration,
-    /// Within an exchange: silence after which the peer counts as gone. Each byte starts it anew.
+    /// How long the peer may make no progress during a request. Each transferred byte restarts this timeout.
     pub progress: Duration,
-    /// Between exchanges: for the next request.
+    /// How long a server waits for the next request on an idle connection.
     pub idle: Duration,
 }
 
@@ -67,7 +68,7 @@ impl Default for Deadlines {
     }
 }
 
-/// A block stream to one peer.
+/// A block stream connection to one peer.
 #[derive(Debug)]
 pub struct BlockConnection {
     reader: ConnectionReader,
@@ -75,12 +76,12 @@ pub struct BlockConnection {
 }
 
 impl BlockConnection {
-    /// Connects to the datanode at `address` (`HOST:PORT`), of `cluster`.
+    /// Connects to the datanode at `address` (`HOST:PORT`), which must belong to `cluster`.
     ///
-    /// Nothing is sent yet, so nothing is known about the peer but that somebody listens there.
+    /// No handshake is sent yet, so success only shows that some process listens at that address.
     ///
     /// # Errors
-    /// If nobody answers in time, or somebody refuses.
+    /// Fails if the connection attempt times out or is refused.
     pub async fn connect(
         net: &dyn Net,
         address: &str,
@@ -90,7 +91,8 @@ impl BlockConnection {
         Self::connect_as(net, address, (address, None), cluster, deadlines).await
     }
 
-    /// As [`connect`](Self::connect), to the datanode `node`, which is known by the address `peer`.
+    /// Like [`connect`](Self::connect), but expects the datanode `node` if one is given. `peer` is the address that
+    /// identifies the datanode, which may differ from `address`.
     pub(crate) async fn connect_as(
         net: &dyn Net,
         address: &str,
@@ -109,10 +111,10 @@ impl BlockConnection {
         }
     }
 
-    /// Greets `peer`, who connected to us, and checks its greeting.
+    /// Sends our handshake on an incoming connection from `peer`, and checks the peer's handshake.
     ///
     /// # Errors
-    /// As [`accept_greeted`](Self::accept_greeted).
+    /// Fails in the same cases as [`accept_greeted`](Self::accept_greeted).
     pub async fn accept(
         stream: BoxStream,
         peer: &str,
@@ -124,12 +126,12 @@ impl BlockConnection {
         connection.check_greeting().await
     }
 
-    /// Checks the greeting of `peer`, who connected to us and was sent ours
-    /// ([`greeting`](doldam_proto::frame::handshake::encode)) when it came.
+    /// Checks the handshake on an incoming connection from `peer`. The caller has already sent our
+    /// [`greeting`](doldam_proto::frame::handshake::encode) (handshake).
     ///
     /// # Errors
-    /// If it is silent, speaks something else or belongs to another cluster. It has been told who we are, unless
-    /// it does not speak this protocol at all, and the connection is closed.
+    /// Fails if the peer times out, uses another protocol or belongs to another cluster. The connection is then closed.
+    /// A peer that uses this protocol can still read our handshake first.
     pub async fn accept_greeted(
         stream: BoxStream,
         peer: &str,
@@ -139,8 +141,9 @@ impl BlockConnection {
         Self::greeted(stream, peer, cluster, deadlines).check_greeting().await
     }
 
-    /// As [`accept_greeted`](Self::accept_greeted), for a caller that may have to respond before the greeting arrives.
-    /// It calls [`recv_greeting`](Self::recv_greeting), and [`reject`](Self::reject) if that fails.
+    /// Like [`accept_greeted`](Self::accept_greeted), but does not wait for the peer's handshake, so the caller can
+    /// respond before it arrives. The caller must then call [`recv_greeting`](Self::recv_greeting), and
+    /// [`reject`](Self::reject) if that fails.
     pub fn greeted(
         stream: BoxStream,
         peer: &str,
@@ -150,7 +153,8 @@ impl BlockConnection {
         Self::silent_over(stream, peer.into(), cluster, deadlines)
     }
 
-    /// Closes a connection whose greeting failed with `refusal`. A peer that speaks this protocol can still read ours.
+    /// Closes a connection whose handshake failed with `refusal`. A peer that uses this protocol gets time to read our
+    /// handshake first.
     pub async fn reject(self, refusal: &StreamError) {
         let foreign =
             matches!(refusal, StreamError::Protocol { source: FrameError::BadMagic { .. }, .. });
@@ -169,14 +173,14 @@ impl BlockConnection {
         }
     }
 
-    /// Speaks the block stream over `stream`; both sides may start this way.
+    /// Wraps `stream` and queues our handshake. Either side of a connection may use this.
     fn over(stream: BoxStream, peer: Arc<str>, cluster: ClusterId, deadlines: Deadlines) -> Self {
         let mut connection = Self::silent_over(stream, peer, cluster, deadlines);
         connection.writer.queue_bytes(&handshake::encode(cluster));
         connection
     }
 
-    /// The same without a greeting of ours.
+    /// Wraps `stream` without queuing our handshake.
     fn silent_over(
         stream: BoxStream,
         peer: Arc<str>,
@@ -188,107 +192,108 @@ impl BlockConnection {
         Self { reader: ConnectionReader::new(read, peer, cluster, deadlines), writer }
     }
 
-    /// Sends our greeting if it is still queued, then waits for the peer's and checks it. A datanode greets as soon as
-    /// it has our first byte, whatever its disks do.
+    /// Sends our handshake if it is still queued, then waits for the peer's and checks it. A datanode sends its
+    /// handshake as soon as it receives our first byte, even if its disks are slow.
     ///
     /// # Errors
-    /// If it is silent for too long, speaks something else or belongs to another cluster.
+    /// Fails if the peer times out, uses another protocol or belongs to another cluster.
     pub async fn recv_greeting(&mut self) -> Result<(), StreamError> {
-        // A peer that refuses the connection may have closed it already. Its greeting then tells more.
+        // Ignore a write error: a peer that refuses the connection may have closed it already, and its handshake gives
+        // a better reason.
         _ = self.writer.flush().await;
         self.reader.recv_handshake().await
     }
 
-    /// The two directions, to be used by two tasks.
+    /// Splits the connection into a reader and a writer, for use by two tasks.
     pub fn split(self) -> (ConnectionReader, ConnectionWriter) {
         (self.reader, self.writer)
     }
 
-    /// Both directions, to be used side by side in one task.
+    /// Borrows the reader and the writer, for concurrent use within one task.
     pub fn halves(&mut self) -> (&mut ConnectionReader, &mut ConnectionWriter) {
         (&mut self.reader, &mut self.writer)
     }
 
-    /// Undoes [`split`](Self::split). The halves must belong together.
+    /// Undoes [`split`](Self::split). Both halves must come from the same connection.
     pub fn join(reader: ConnectionReader, writer: ConnectionWriter) -> Self {
         debug_assert_eq!(reader.peer(), writer.peer(), "halves of two connections");
         Self { reader, writer }
     }
 
-    /// Who is at the other end, `HOST:PORT`.
+    /// Returns the peer's address as `HOST:PORT`.
     pub fn peer(&self) -> &str {
         self.reader.peer()
     }
 
-    /// Whether another exchange may follow on this connection: nothing failed, nothing was cut short, nothing is
-    /// left over in either direction, and the peer has proved to be of our cluster.
+    /// Returns whether the connection can carry another request: no call failed or was cancelled, no bytes are buffered
+    /// in either direction, and the peer's handshake showed that it belongs to our cluster.
     pub fn is_reusable(&self) -> bool {
         self.reader.is_between_exchanges() && self.writer.is_between_exchanges()
     }
 
-    /// Whether the peer has closed the connection, or said something that nobody asked for, as far as is known
-    /// here without waiting.
+    /// Returns whether the peer has closed the connection or sent unexpected data. Does not block.
     pub fn is_stale(&mut self) -> bool {
         !self.reader.is_quiet()
     }
 
-    /// Closes our direction and throws away what the peer still sends, for a bounded time and size.
+    /// Shuts down the sending side, then discards incoming data until the peer closes the connection or a time or size
+    /// limit is reached.
     ///
-    /// To be used after a failure was sent to a peer that may be in the middle of sending: if the connection were
-    /// just closed, the system would tell the peer so at once, and the failure could be lost before it is read.
+    /// Call this after sending an error to a peer that may still be sending. Closing the socket immediately would reset
+    /// the connection, and the peer could lose the error before reading it.
     pub async fn linger(mut self) {
         let drain = async {
             self.writer.shutdown().await?;
             self.reader.discard(LINGER_BYTES_MAX).await
         };
-        // Closed after this in any case, and the failure has been reported already.
+        // Ignore the result: the connection closes either way, and the error has already been sent.
         _ = tokio::time::timeout(LINGER_MAX, drain).await;
     }
 
-    /// See [`ConnectionWriter::send_message`].
+    /// Sends a message with [`ConnectionWriter::send_message`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the message is too large, or the write times out or fails.
     pub async fn send_message(&mut self, message: &impl Message) -> Result<(), StreamError> {
         self.writer.send_message(message).await
     }
 
-    /// See [`ConnectionWriter::write_all_vectored`].
+    /// Sends `parts` with [`ConnectionWriter::write_all_vectored`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the write times out or the connection is closed.
     pub async fn write_all_vectored(&mut self, parts: &[&[u8]]) -> Result<(), StreamError> {
         self.writer.write_all_vectored(parts).await
     }
 
-    /// See [`ConnectionReader::recv_message`].
+    /// Receives a message with [`ConnectionReader::recv_message`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the peer times out, closes the connection or violates the protocol.
     pub async fn recv_message<M: Message + Default>(&mut self) -> Result<M, StreamError> {
         self.reader.recv_message().await
     }
 
-    /// See [`ConnectionReader::recv_request`].
+    /// Receives a request with [`ConnectionReader::recv_request`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the peer times out, closes the connection in the middle of a request or violates the protocol.
     pub async fn recv_request<M: Message + Default>(&mut self) -> Result<Option<M>, StreamError> {
         self.reader.recv_request().await
     }
 
-    /// See [`ConnectionReader::recv_frame_header`].
+    /// Receives a frame header with [`ConnectionReader::recv_frame_header`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the peer times out, closes the connection or violates the protocol.
     pub async fn recv_frame_header(&mut self) -> Result<FrameHeader, StreamError> {
         self.reader.recv_frame_header().await
     }
 
-    /// See [`ConnectionReader::read_exact_into`].
+    /// Appends the next `bytes` bytes to `buffer` with [`ConnectionReader::read_exact_into`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the peer times out or closes the connection.
     pub async fn read_exact_into(
         &mut self,
         buffer: &mut BytesMut,

@@ -14,20 +14,21 @@ use crate::tasks::inline;
 
 /// Highest soft limit that [`raise_limit`] sets. It is the default of Linux's `fs.nr_open`.
 const LIMIT_MAX: u64 = 1 << 20;
-/// Smallest reserve: standard streams, event loops, listeners, journal segments, directories being synced.
+/// The minimum number of descriptors reserved for standard streams, event loops, listeners, journal segments and
+/// directories being synced.
 const RESERVE_MIN: usize = 64;
-/// Fewest connections that a server accepts, however low the limit is.
+/// The lowest connection limit of a server, however low the descriptor limit is.
 const CONNECTIONS_MIN: usize = 8;
-/// Most HTTP connections of one server.
+/// The maximum number of HTTP connections per server.
 pub(crate) const HTTP_CONNECTIONS_MAX: usize = 64;
 
-/// Servers that run in this process.
+/// The number of servers that run in this process and share its descriptor limit.
 static SERVERS: AtomicUsize = AtomicUsize::new(1);
 
-/// Raises the soft limit on open files to the hard limit. Call it before any server starts.
+/// Raises the soft limit on open files to the hard limit. Call this before any server starts.
 ///
 /// # Errors
-/// If the system refuses. The limit is then unchanged, and budgets follow it.
+/// Fails if the operating system refuses. The limit is then unchanged, and budgets are based on that limit.
 pub fn raise_limit() -> io::Result<()> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let wanted = maximum.unwrap_or(LIMIT_MAX).min(LIMIT_MAX);
@@ -37,7 +38,8 @@ pub fn raise_limit() -> io::Result<()> {
     Ok(())
 }
 
-/// The soft limit on open files. It is constant in the simulator, so that a seed replays on any machine.
+/// Returns the soft limit on open files. It is constant in the simulator, so that a seed replays identically on any
+/// machine.
 pub fn limit() -> u64 {
     if inline::is_entered() {
         return LIMIT_MAX;
@@ -45,54 +47,57 @@ pub fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(LIMIT_MAX)
 }
 
-/// Divides the limit equally between `servers` servers. Call it before the first of them starts.
+/// Divides the descriptor limit equally between `servers` servers. Call this before the first of them starts.
 pub fn share_between(servers: usize) {
     SERVERS.store(servers.max(1), Ordering::Relaxed);
 }
 
-/// Whether `error` means that this process or the system has no free descriptor. That is no fault of a peer or a disk.
+/// Returns whether `error` means that this process or the system has run out of file descriptors. Such an error does
+/// not indicate a faulty peer or disk.
 pub fn is_exhausted(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-/// The descriptors that one server may use.
+/// The number of file descriptors that one server may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budget {
     total: usize,
 }
 
 impl Budget {
-    /// A budget of `total` descriptors.
+    /// Creates a budget of `total` descriptors.
     pub fn new(total: usize) -> Self {
         Self { total }
     }
 
-    /// The budget of each server in this process.
+    /// Returns the budget of each server in this process.
     pub fn of_server() -> Self {
         Self::new(limit().min(LIMIT_MAX) as usize / SERVERS.load(Ordering::Relaxed))
     }
 
-    /// All descriptors in the budget.
+    /// Returns the total number of descriptors in the budget.
     pub fn total(self) -> usize {
         self.total
     }
 
-    /// Descriptors that remain after the reserve for files.
+    /// Returns the number of descriptors that remain after the reserve for files.
     pub fn usable(self) -> usize {
         self.total.saturating_sub((self.total / 8).max(RESERVE_MIN))
     }
 
-    /// Connection limit of the HTTP server.
+    /// Returns the connection limit of the HTTP server.
     pub fn http_connections(self) -> usize {
         (self.total / 4).clamp(CONNECTIONS_MIN, HTTP_CONNECTIONS_MAX)
     }
 
-    /// Connection limit of the gRPC server. Each HTTP connection counts twice, because it may open one to a datanode.
+    /// Returns the connection limit of the gRPC server. Each HTTP connection is budgeted twice, because it may open a
+    /// connection to a datanode.
     pub fn grpc_connections(self) -> usize {
         self.connections(2 * self.http_connections(), 1)
     }
 
-    /// How many connections fit after `fixed` descriptors are set aside, if each needs `each` descriptors.
+    /// Returns how many connections fit after `fixed` descriptors are set aside, if each connection needs `each`
+    /// descriptors.
     pub fn connections(self, fixed: usize, each: usize) -> usize {
         (self.usable().saturating_sub(fixed) / each).max(CONNECTIONS_MIN)
     }

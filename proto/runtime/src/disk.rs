@@ -1,8 +1,8 @@
-//! Files: the only door to the disk.
+//! The file system interface. All disk access goes through this module.
 //!
-//! Everything here blocks; call it where blocking is allowed. Nothing is durable before it was synced: bytes by
-//! [`DiskFile::sync_data`], names (created, renamed, removed) by [`Disk::sync_dir`] of their folder. An
-//! implementation may lose everything else in a crash, and a simulated one does.
+//! Every operation blocks, so call it only where blocking is allowed. Nothing is durable until it is synced: file
+//! contents with [`DiskFile::sync_data`], and created, renamed or removed directory entries with [`Disk::sync_dir`] on
+//! their directory. An implementation may lose all unsynced changes in a crash, and the simulated disk does.
 
 #[cfg(any(test, feature = "conformance"))]
 pub mod conformance;
@@ -22,132 +22,134 @@ pub use real::RealDisk;
 /// How to open a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
-    /// It exists; reading only.
+    /// Open an existing file for reading.
     Read,
-    /// It exists; reading and writing.
+    /// Open an existing file for reading and writing.
     Write,
-    /// It must not exist; reading and writing.
+    /// Create a file for reading and writing. Fails if the file exists.
     CreateNew,
 }
 
-/// One name in a folder.
+/// An entry in a directory listing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DirEntry {
-    /// Its name; what is not UTF-8 (never one of ours) is replaced and thus cannot be opened by it.
+    /// The entry's name. Doldam creates only UTF-8 names. Invalid UTF-8 is replaced, so such an entry cannot be opened
+    /// by this name.
     pub name: String,
-    /// Whether it is a folder.
+    /// Whether the entry is a directory.
     pub is_dir: bool,
-    /// Length, if it is a file.
+    /// The length in bytes of a file, or 0 for other entries.
     pub bytes: u64,
 }
 
-/// Room on the file system of a folder, in bytes.
+/// The capacity and free space of a file system, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
-    /// In all.
+    /// The file system's total capacity.
     pub total: u64,
-    /// Free for this process.
+    /// The free space that this process can use.
     pub available: u64,
 }
 
-/// Space and inodes of a file system.
+/// The space and inode usage of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Usage {
-    /// Its size and free space.
+    /// The file system's capacity and free space.
     pub space: Space,
     /// Bytes in use by all programs, including metadata and partly filled blocks.
     pub used: u64,
-    /// Its inodes, or `None` if their number is not limited.
+    /// The inode counts, or `None` if the file system has no inode limit.
     pub inodes: Option<Inodes>,
 }
 
 /// The inodes of a file system. Every file and directory needs one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Inodes {
-    /// All inodes.
+    /// The total number of inodes.
     pub total: u64,
-    /// Inodes that this process can still use.
+    /// The number of inodes that this process can still use.
     pub available: u64,
 }
 
-/// Held as long as it lives: see [`Disk::lock_dir`].
+/// A directory lock from [`Disk::lock_dir`], which is released when it is dropped.
 pub type DirLock = Box<dyn Send + Sync>;
 
-/// A file system.
+/// A real or simulated file system.
 ///
 /// # Errors
-/// Every operation fails as the system's own does; `NotFound`, `AlreadyExists` and `StorageFull` are told apart
-/// by [`io::Error::kind`].
+/// Every operation fails like the corresponding system call. Use [`io::Error::kind`] to recognise `NotFound`,
+/// `AlreadyExists` and `StorageFull`.
 #[allow(clippy::missing_errors_doc, reason = "said once, above")]
 pub trait Disk: Send + Sync + 'static {
     /// Opens or creates the file at `path`.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>>;
 
-    /// As [`OpenMode::CreateNew`], for a file that only its owner can ever read.
+    /// Creates a file as with [`OpenMode::CreateNew`], but readable only by its owner from the start.
     fn create_private(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         self.open(path, OpenMode::CreateNew)
     }
 
-    /// Gives a file or folder another name on the same file system; replaces a file of that name atomically.
+    /// Renames a file or directory within one file system. An existing file at `to` is replaced atomically.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Gives the file at `original` a second name on the same file system: one file, whatever is written through
-    /// either; it lives until both are removed. Fails if `link` is there.
+    /// Creates a hard link `link` to the file `original` on the same file system. Both names refer to the same
+    /// contents, which exist until both are removed. Fails if `link` exists.
     fn hard_link(&self, original: &Path, link: &Path) -> io::Result<()>;
 
-    /// Removes the name of a file; who has it open may go on using it.
+    /// Unlinks a file. Handles that are already open remain usable.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
 
-    /// The same for a file that may be large: its room is given back bit by bit where that spares others a wait.
+    /// Unlinks a file that may be large. Its space may be freed gradually, to avoid stalling other I/O.
     fn remove_large_file(&self, path: &Path) -> io::Result<()> {
         self.remove_file(path)
     }
 
-    /// Creates a folder with all its parents; it may exist. See [`create_dir_durably`].
+    /// Creates a directory and any missing parents. Succeeds if it already exists. See also [`create_dir_durably`].
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes a folder with all that is in it.
+    /// Removes a directory recursively.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the names in a folder durable.
+    /// Syncs a directory, which makes its entries durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// The names in a folder, in order.
+    /// Returns a directory's entries, sorted by name.
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
 
-    /// Size and free space of the file system that holds `path`. One without free inodes has no free space.
+    /// Returns the capacity and free space of the file system that holds `path`. The free space is 0 if there are no
+    /// free inodes.
     fn space(&self, path: &Path) -> io::Result<Space>;
 
-    /// Space and inodes of the file system that holds `path`.
+    /// Returns the space and inode usage of the file system that holds `path`.
     fn usage(&self, path: &Path) -> io::Result<Usage> {
         let space = self.space(path)?;
         Ok(Usage { space, used: space.total.saturating_sub(space.available), inodes: None })
     }
 
-    /// Identifies the file system that holds `path` among those of this machine, if that is known.
+    /// Returns an id, unique on this machine, of the file system that holds `path`, or `None` if it is unknown.
     fn file_system_id(&self, _path: &Path) -> io::Result<Option<u64>> {
         Ok(None)
     }
 
-    /// Length of the file at `path`; `None` if nothing is there.
+    /// Returns the length of the file at `path`, or `None` if the path does not exist.
     fn file_bytes(&self, path: &Path) -> io::Result<Option<u64>>;
 
-    /// Takes a folder for this process alone, until the lock is dropped or the process ends in any way.
-    /// `WouldBlock` if another one, or another part of this one, has it.
+    /// Locks a directory exclusively until the lock is dropped or the process exits for any reason. Fails with
+    /// `WouldBlock` if the directory is already locked, even by this process.
     fn lock_dir(&self, path: &Path) -> io::Result<DirLock>;
 }
 
-/// An open file. Reads and writes name their offset, so that several threads may share it.
+/// An open file. Reads and writes take an explicit offset, so several threads can share the file.
 ///
 /// # Errors
-/// Every operation fails as the system's own does. A failed sync is final: what was written since the last good
-/// one may be lost, and a later sync that succeeds proves nothing.
+/// Every operation fails like the corresponding system call. A failed sync cannot be retried: data written since the
+/// last successful sync may be lost, even if a later sync succeeds.
 #[allow(clippy::missing_errors_doc, reason = "said once, above")]
 pub trait DiskFile: Send + Sync {
-    /// Reads at most `buffer.len()` bytes at `offset`; 0 only at the end of the file.
+    /// Reads at most `buffer.len()` bytes at `offset`, and returns the count. Returns 0 only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Fills `buffer` from `offset`; `UnexpectedEof` if the file ends before.
+    /// Fills `buffer` from `offset`. Fails with `UnexpectedEof` if the file ends first.
     fn read_exact_at(&self, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
         while !buffer.is_empty() {
             match self.read_at(buffer, offset)? {
@@ -161,11 +163,12 @@ pub trait DiskFile: Send + Sync {
         Ok(())
     }
 
-    /// Writes all of `bytes` at `offset`, beyond the end too. After an error any part of it may be written.
+    /// Writes all of `bytes` at `offset`, extending the file if needed. After an error, any part of the bytes may have
+    /// been written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Fills `buffer` from `offset` unless that would wait for the disk, and returns whether it did. An implementation
-    /// that cannot tell always reads.
+    /// Fills `buffer` from `offset` if the data is in the page cache, and returns whether it did. An implementation
+    /// that cannot check the cache always reads.
     fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
         self.read_exact_at(buffer, offset).map(|()| true)
     }
@@ -173,8 +176,8 @@ pub trait DiskFile: Send + Sync {
     /// Starts to read `bytes` bytes from `offset` into the page cache. It is only a hint, and may wait for the disk.
     fn prefetch(&self, _offset: u64, _bytes: u64) {}
 
-    /// Reads `count` bytes from `offset` into the start of `buffer`, bypassing the page cache where possible. That
-    /// needs [aligned](direct) arguments, and a buffer that reaches the next multiple of the alignment after `count`.
+    /// Reads `count` bytes from `offset` into the start of `buffer`, bypassing the page cache where possible. Bypassing
+    /// it requires [aligned](direct) arguments, and a buffer of at least `count` bytes rounded up to the alignment.
     fn read_direct_at(&self, buffer: &mut [u8], count: usize, offset: u64) -> io::Result<()> {
         self.read_exact_at(&mut buffer[..count], offset)
     }
@@ -203,25 +206,25 @@ pub trait DiskFile: Send + Sync {
         Ok(())
     }
 
-    /// Cuts the file, or lets it grow by a hole that reads as zeros.
+    /// Truncates the file to `bytes`, or extends it with a hole that reads as zeros.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
 
-    /// Length in bytes.
+    /// Returns the file's length in bytes.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether the length is 0.
+    /// Returns whether the file's length is 0.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Makes content and length durable.
+    /// Makes the file's contents and length durable.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Makes content, length and attributes (times, owner) durable.
+    /// Makes the file's contents, length and attributes (times, owner) durable.
     fn sync_all(&self) -> io::Result<()>;
 
-    /// Writes zeros from the present end up to `bytes`: later writes below change neither length nor allocation,
-    /// and a sync of them is half as dear. Not durable until synced.
+    /// Extends the file to `bytes` by writing zeros. Later writes in that range change neither the length nor the
+    /// allocation, which halves the cost of syncing them. The zeros are not durable until synced.
     fn preallocate_zeroed(&self, bytes: u64) -> io::Result<()> {
         const ZEROS: &[u8] = &[0; 1 << 20];
         let mut offset = self.len()?;

@@ -23,37 +23,38 @@ use crate::connection::{BlockConnection, StreamError};
 #[cfg(test)]
 mod tests;
 
-/// Time after which the second address is tried although the first has not failed.
+/// How long to wait for the first address before also trying the second.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// How long the kind of address that succeeded in second place is tried first.
+/// When the second kind of address (advertised or external) wins, how long that kind is tried first afterwards.
 const PREFERENCE_KEPT: Duration = Duration::from_mins(10);
-/// Most datanodes that are remembered. The namenode repeats their addresses with every block.
+/// The maximum number of datanodes to remember. Forgetting them is harmless, because the namenode sends their addresses
+/// with every block.
 const DATANODES_MAX: usize = 65_536;
 
 /// The external address of a datanode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExternalAddress {
-    /// The datanode that must respond there.
+    /// The id of the datanode that must respond at this address.
     pub node: NodeId,
-    /// `HOST:PORT`.
+    /// The address as `HOST:PORT`.
     pub address: String,
 }
 
-/// The errors of a datanode's two addresses.
+/// The errors from connecting to both addresses of a datanode.
 #[derive(Debug, PartialEq, Eq)]
 pub struct BothFailed<E> {
-    /// At the advertised address.
+    /// The error at the advertised address.
     pub advertised: E,
-    /// At the external address.
+    /// The error at the external address.
     pub external: E,
 }
 
 /// The external addresses that a client has learned from the namenode.
 #[derive(Debug, Default)]
 pub struct ExternalAddresses {
-    /// Spares the lock in clusters without external addresses.
+    /// Set once any external address is known. Avoids locking `known` in clusters that have none.
     is_used: AtomicBool,
-    /// By advertised address.
+    /// The external addresses, keyed by advertised address.
     known: Mutex<BTreeMap<String, ExternalAddress>>,
     preference: Mutex<Option<Preference>>,
 }
@@ -91,7 +92,7 @@ impl ExternalAddresses {
         }
     }
 
-    /// The external address of the datanode with this advertised address, if it has one.
+    /// Returns the external address of the datanode with this advertised address, if it has one.
     pub fn get(&self, advertised: &str) -> Option<ExternalAddress> {
         if !self.is_used.load(Ordering::Acquire) {
             return None;
@@ -99,10 +100,11 @@ impl ExternalAddresses {
         self.known.lock().get(advertised).cloned()
     }
 
-    /// Runs `attempt` on both addresses of a datanode with staggered starts, and returns the first success.
+    /// Runs `attempt` on both addresses of a datanode with staggered starts, and returns the first success. Each
+    /// attempt must have its own timeout.
     ///
     /// # Errors
-    /// If both attempts fail. Each must have its own timeout.
+    /// Fails if both attempts fail.
     pub async fn race<T, E, F: Future<Output = Result<T, E>>>(
         &self,
         advertised: &str,
@@ -112,7 +114,8 @@ impl ExternalAddresses {
         let preference = *self.preference.lock();
         let is_external_first = match preference {
             Some(preference) if Instant::now() < preference.until => preference.is_external_first,
-            // A loopback address responds or refuses immediately, and needs no lookup of a container's name.
+            // Try a loopback address first: it responds or refuses immediately, and needs no DNS lookup of a
+            // container's name.
             Some(_) | None => is_loopback(external) && !is_loopback(advertised),
         };
         let (first, second) =
@@ -138,7 +141,7 @@ enum Winner<T> {
     Second(T),
 }
 
-/// Starts `second` when `first` fails or is late.
+/// Runs `first`, and starts `second` if `first` fails or takes longer than `ATTEMPT_DELAY`. Returns the first success.
 async fn staggered<T, E, F: Future<Output = Result<T, E>>>(
     first: F,
     second: F,
@@ -173,7 +176,8 @@ fn is_loopback(address: &str) -> bool {
 /// Verifies that a new connection leads to the datanode `expected`.
 ///
 /// # Errors
-/// If the peer is another datanode, has not registered yet, is [busy](StreamError::is_peer_busy) or does not respond.
+/// Fails if the peer is another datanode, has not registered yet, is [busy](StreamError::is_peer_busy) or does not
+/// respond.
 pub async fn verify_identity(
     connection: &mut BlockConnection,
     expected: NodeId,
@@ -197,7 +201,8 @@ pub async fn verify_identity(
 }
 
 impl BothFailed<StreamError> {
-    /// One error that names both addresses, unless one of the errors means that a retry may succeed.
+    /// Combines the two errors into one that names both addresses. If either error is temporary, returns that one
+    /// unchanged so that the caller can retry.
     pub(crate) fn combine(self, external_address: &str) -> StreamError {
         let is_temporary =
             |error: &StreamError| error.is_peer_busy() || error.is_out_of_descriptors();
@@ -216,7 +221,7 @@ impl BothFailed<StreamError> {
     }
 }
 
-/// The cause of an error, without the peer's address.
+/// Describes the cause of an error, without the peer's address.
 fn cause(error: &StreamError) -> String {
     match error {
         StreamError::Connect { source, .. } | StreamError::Io { source, .. } => source.to_string(),

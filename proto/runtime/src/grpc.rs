@@ -1,10 +1,10 @@
-//! gRPC over [`Net`]: servers and channels with the same keepalive, limits and trace ids everywhere.
+//! gRPC servers and channels over [`Net`], with uniform keepalive settings, limits and trace ids.
 //!
-//! A partition swallows what is in flight without a word, so both sides ping: a dead peer is noticed within
-//! [`KEEPALIVE_INTERVAL`] + [`KEEPALIVE_TIMEOUT`]. A deadline per call is the caller's: `set_timeout` of a
-//! request only tells the server.
+//! A network partition drops packets silently, so both sides send pings. A dead peer is detected within
+//! [`KEEPALIVE_INTERVAL`] + [`KEEPALIVE_TIMEOUT`]. The caller must enforce each call's timeout itself, because a
+//! request's `set_timeout` only informs the server.
 //!
-//! tonic takes the limits on messages per generated client and service: call
+//! tonic sets message size limits per generated client and service. Call
 //! `.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)` and `.max_encoding_message_size(..)` on each.
 
 mod body;
@@ -30,23 +30,24 @@ use crate::net::Net;
 #[cfg(feature = "server")]
 pub use hyper::body::Incoming;
 
-/// Time between two pings on a connection, idle or not.
+/// The time between keepalive pings on a connection, whether or not it is idle.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Time a ping may take before the connection counts as dead.
+/// How long to wait for a ping's response before the connection is considered dead.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest list of headers, in bytes.
+/// The maximum total size of the HTTP/2 headers of a request or response, in bytes.
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
-/// Flow-control window of one request: a page of a listing fits.
+/// The HTTP/2 flow-control window of one request. It is large enough for one page of a directory listing.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// Flow-control window of a connection.
+/// The HTTP/2 flow-control window of a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
 const _: () = assert!(GRPC_MESSAGE_BYTES_MAX >= STREAM_WINDOW_BYTES as usize);
 
-/// A channel to the server at `address` (`HOST:PORT`), connected at the first call and again after each loss.
+/// Creates a channel to the server at `address` (`HOST:PORT`). It connects on the first call, and reconnects after the
+/// connection is lost.
 ///
 /// # Errors
-/// If `address` is none.
+/// Fails if `address` is not of the form `HOST:PORT`.
 pub fn channel(
     net: Arc<dyn Net>,
     address: &str,
@@ -58,16 +59,16 @@ pub fn channel(
     Ok(Channel::new(net, server, connect_timeout))
 }
 
-/// And nothing else.
+/// Returns whether `uri` has a host and a port, and no path or query.
 fn names_host_and_port(uri: &Uri) -> bool {
     let has_host = uri.host().is_some_and(|host| !host.is_empty());
     has_host && uri.port_u16().is_some() && uri.path_and_query().is_none_or(|rest| rest == "/")
 }
 
-/// Not an address.
+/// The error for an address that is not of the form `HOST:PORT`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid address {address:?}: expected HOST:PORT")]
 pub struct BadAddress {
-    /// As given.
+    /// The invalid address.
     pub address: String,
 }

@@ -33,28 +33,28 @@ use crate::tasks::BackgroundTasks;
 #[cfg(test)]
 mod tests;
 
-/// The most concurrent connections; further ones wait in the kernel's queue. Routes added with [`serve_with`] must
-/// limit their slow requests, so that some connections remain for monitoring.
+/// The maximum number of concurrent HTTP connections. Further ones wait in the kernel's accept queue. Routes added with
+/// [`serve_with`] must limit their slow requests, so that some connections remain for monitoring.
 pub const CONNECTIONS_MAX: usize = HTTP_CONNECTIONS_MAX;
-/// The most concurrent connections of the metrics-only listener. They come out of the descriptor budget's reserve.
+/// The maximum number of connections to the metrics-only listener. They use the descriptor budget's reserve.
 const METRICS_CONNECTIONS_MAX: usize = 8;
 
 /// The result of a health check.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Health {
-    /// Whether it does its work: decides between 200 and 503.
+    /// Whether the server is healthy. The HTTP status is 200 if so, and 503 otherwise.
     pub healthy: bool,
-    /// What a monitor or a person wants to know besides.
+    /// Additional fields for the JSON response.
     pub details: Map<String, Value>,
 }
 
 impl Health {
-    /// Well, or not.
+    /// Creates a health result without details.
     pub fn new(healthy: bool) -> Self {
         Self { healthy, details: Map::new() }
     }
 
-    /// Adds a detail.
+    /// Adds a field to the JSON response.
     #[must_use]
     pub fn with(mut self, key: &str, value: impl Into<Value>) -> Self {
         self.details.insert(key.to_owned(), value.into());
@@ -62,34 +62,34 @@ impl Health {
     }
 }
 
-/// What the pages show. The functions are called for each request and must be quick.
+/// The content of a server's built-in HTTP pages. The callbacks run on each request and must be quick.
 pub struct Pages {
-    /// Name of the server, for `/`.
+    /// The server's name, shown as the title of `/`.
     pub title: String,
-    /// The metrics, besides those of the process, which every server has.
+    /// The server's metrics. `/metrics` adds the standard process metrics to them.
     pub registry: Arc<Registry>,
-    /// `/health`.
+    /// The health check behind `/health`.
     pub health: Box<dyn Fn() -> Health + Send + Sync>,
-    /// More for `/`, as HTML. See [`escape_html`].
+    /// Renders additional HTML for `/`. Escape any text in it with [`escape_html`].
     pub page: Option<Box<dyn Fn() -> String + Send + Sync>>,
 }
 
-/// What a server answers besides its [`Pages`].
+/// Additional routes that a server offers besides its [`Pages`].
 pub struct Router {
-    /// The paths and who answers them.
+    /// The routes and their handlers.
     pub paths: axum::Router,
-    /// What is counted there, for `/metrics`.
+    /// The metrics of these routes, which are included in `/metrics`.
     pub registry: Arc<Registry>,
 }
 
 /// The sockets on which a server responds to HTTP.
 #[derive(Default)]
 pub struct Listeners {
-    /// Serves everything.
+    /// The main listener, which serves all routes.
     pub http: Option<Box<dyn Listener>>,
-    /// Serves only `/metrics` and the health checks, and has its own connection limit.
+    /// A listener that serves only `/metrics` and the health checks, and has its own connection limit.
     pub metrics: Option<Box<dyn Listener>>,
-    /// Lets `http` also accept TLS.
+    /// If set, the `http` listener also accepts TLS connections.
     pub https: Option<Https>,
 }
 
@@ -101,8 +101,8 @@ pub fn serve(listener: Box<dyn Listener>, pages: Pages, tasks: &BackgroundTasks)
     serve_with(listener, pages, None, tasks);
 }
 
-/// As [`serve`], with `routes` beside `/metrics` and `/health`, and in place of `/`. They see to it that a request's
-/// body comes at some pace, and that they answer in time.
+/// Like [`serve`], but adds `routes`, which replace the built-in `/` page. Their handlers must enforce their own
+/// timeouts for reading a request body and for responding.
 pub fn serve_with(
     listener: Box<dyn Listener>,
     pages: Pages,
@@ -118,7 +118,8 @@ pub fn serve_with(
     );
 }
 
-/// As [`serve`], for a server whose readiness differs from its health. Cancel the returned token to stop serving early.
+/// Like [`serve`], for a server whose readiness differs from its health. Cancel the returned token to stop serving
+/// early.
 pub fn serve_with_readiness(
     listener: Box<dyn Listener>,
     pages: Pages,
@@ -208,7 +209,7 @@ async fn health(State(pages): State<Arc<Pages>>) -> Response {
     respond((pages.health)(), "unhealthy")
 }
 
-/// A server that cannot continue exits, so one that responds does not need a restart.
+/// Handles `/livez`, which always succeeds. A server that cannot continue exits, so one that responds needs no restart.
 async fn live() -> Response {
     respond(Health::new(true), "")
 }
@@ -236,7 +237,7 @@ async fn front(State(pages): State<Arc<Pages>>) -> Html<String> {
     ))
 }
 
-/// `text` as it may stand in a page.
+/// Escapes `text` for use in HTML.
 pub fn escape_html(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {

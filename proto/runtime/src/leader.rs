@@ -9,27 +9,27 @@ pub struct Leader {
     current: usize,
 }
 
-/// The list of namenodes is empty.
+/// The error for an empty list of namenodes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("no namenode address specified")]
 pub struct NoNamenode;
 
 impl Leader {
-    /// Starts with the first of `addresses`. An address without a port gets the default port.
+    /// Creates a tracker that starts with the first of `addresses`. An address without a port gets the default port.
     ///
     /// # Errors
-    /// If `addresses` is empty.
+    /// Fails if `addresses` is empty.
     pub fn new(addresses: Vec<String>) -> Result<Self, NoNamenode> {
         let addresses: Vec<String> = addresses.iter().map(|text| namenode_address(text)).collect();
         if addresses.is_empty() { Err(NoNamenode) } else { Ok(Self { addresses, current: 0 }) }
     }
 
-    /// The `HOST:PORT` of the namenode to contact.
+    /// Returns the `HOST:PORT` of the namenode to contact.
     pub fn current(&self) -> &str {
         &self.addresses[self.current]
     }
 
-    /// All configured addresses.
+    /// Returns all configured addresses.
     pub fn addresses(&self) -> &[String] {
         &self.addresses
     }

@@ -1,17 +1,33 @@
-//! What every process of Doldam needs to run, and the seams that a simulator replaces.
+//! The runtime support that all Doldam processes share, including the interfaces that the simulator replaces.
 //!
-//! * [`clock`], [`random`], [`disk`], [`net`]: traits, the real ones behind them, and the only callers
-//!   of the system's own; [`seams`] carries all four.
-//! * [`connection`], [`pool`]: one block stream with its deadlines; used by client and datanode.
-//! * [`external_address`]: reaching datanodes from outside their network.
-//! * [`grpc`], [`http`]: the servers' other two protocols over the same [`net`].
-//! * [`descriptors`], `admission`: the file descriptor budget, and the connection limit of a server.
-//! * [`leader`], [`retry`]: which namenode leads; budget and backoff. Pure.
-//! * [`tasks`], [`config`], [`telemetry`]: life cycle, settings, logs and traces; [`user`]: who runs this.
-//! * [`security`]: credentials, TLS and the identity of a server.
-//! * [`address`]: default ports and cluster URIs.
-//! * [`recent`]: how long something took of late.
-//! * [`planted`]: bugs by which a simulator is tested; not in a production build.
+//! # Simulation interfaces
+//!
+//! - [`clock`], [`random`], [`disk`], [`net`]: traits for time, randomness, files and connections, with their real
+//!   implementations. Other code reaches these system facilities only through the traits.
+//! - [`seams`]: bundles one implementation of each of the four traits.
+//! - [`planted`]: deliberate bugs that test the simulator. They cannot be enabled in a production build.
+//!
+//! # Networking
+//!
+//! - [`connection`], [`pool`]: block stream connections with timeouts, and a pool of them. Clients and datanodes use
+//!   both.
+//! - [`grpc`], [`http`]: the servers' other two protocols, which run over the same [`net`] interface.
+//! - [`security`]: credentials, TLS and the identity of a server.
+//! - [`address`]: default ports and cluster URIs.
+//! - [`external_address`]: reaching datanodes from outside their network.
+//! - `admission`: the connection limit of a server.
+//! - [`leader`], [`retry`]: tracking the leading namenode, and retry backoff and budgets. Neither does I/O.
+//!
+//! # Process support
+//!
+//! - [`tasks`]: starting, supervising and stopping tasks and threads.
+//! - [`config`]: configuration files, and values with units.
+//! - [`telemetry`]: logs and traces.
+//! - [`descriptors`]: the file descriptor budget.
+//! - [`user`]: the operating system user that runs the process.
+//! - [`recent`]: a moving average of recent durations.
+//! - `printable`: escaping control characters in terminal output and logs.
+//! - `replacement`: giving a new local file the access rights of the file that it replaces.
 
 pub mod address;
 #[cfg(feature = "server")]

@@ -1,7 +1,7 @@
-//! Connections: the only door to the network.
+//! The network interface. All connections are made through this module.
 //!
-//! A stream is bound to the reactor of the runtime that polls it, so accepting has two steps: the accept loop
-//! takes an [`Incoming`] and hands it to whichever runtime is to serve it, and that one calls
+//! A stream is bound to the I/O reactor of one Tokio runtime, so accepting a connection has two steps. The accept loop
+//! takes an [`Incoming`] and hands it to the runtime that will serve it. That runtime then calls
 //! [`register`](Incoming::register).
 
 #[cfg(test)]
@@ -24,16 +24,17 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 /// A boxed future that may move between threads.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-/// A connection of any kind.
+/// A boxed connection of any kind, such as TCP, TLS or in-memory.
 pub type BoxStream = Box<dyn ByteStream>;
-/// What is read from a connection.
+/// The read half of a connection.
 pub type BoxReadHalf = Box<dyn AsyncRead + Send + Unpin>;
-/// What is written to a connection.
+/// The write half of a connection.
 pub type BoxWriteHalf = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// A connection: bytes in order each way.
+/// A connection that carries an ordered byte stream in each direction.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
-    /// Two halves to be used side by side. Override where it needs no lock, as for TCP.
+    /// Splits the stream into halves that can be used concurrently. Implementations should avoid a lock where possible,
+    /// as TCP does.
     fn into_halves(self: Box<Self>) -> (BoxReadHalf, BoxWriteHalf);
 }
 
@@ -50,7 +51,8 @@ impl ByteStream for tokio::io::DuplexStream {
     }
 }
 
-/// [`into_halves`](ByteStream::into_halves) for streams that cannot do better, such as simulated ones.
+/// Implements [`into_halves`](ByteStream::into_halves) with a lock, for streams without a native split, such as
+/// simulated ones.
 pub fn split_with_lock<S: AsyncRead + AsyncWrite + Send + 'static>(
     stream: S,
 ) -> (BoxReadHalf, BoxWriteHalf) {
@@ -58,13 +60,14 @@ pub fn split_with_lock<S: AsyncRead + AsyncWrite + Send + 'static>(
     (Box::new(read), Box::new(write))
 }
 
-/// Opens connections, and ports for others to connect to.
+/// A real or simulated network, which opens outgoing connections and listeners.
 pub trait Net: Send + Sync + 'static {
-    /// Connects to `address` (`HOST:PORT`), from and for the current runtime. The caller sets a deadline.
+    /// Connects to `address` (`HOST:PORT`). The stream is bound to the current runtime. The caller must apply a
+    /// timeout.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<BoxStream>>;
 
-    /// As [`connect`](Self::connect), to a datanode. A secured network verifies that the peer is one, and that it is
-    /// `node` if that is given.
+    /// Like [`connect`](Self::connect), for a datanode. A secured network verifies that the peer is a datanode, and
+    /// that it is `node` if one is given.
     fn connect_datanode<'a>(
         &'a self,
         address: &'a str,
@@ -73,37 +76,39 @@ pub trait Net: Send + Sync + 'static {
         self.connect(address)
     }
 
-    /// Listens at `address`; port 0 takes any free one.
+    /// Listens at `address`. Port 0 selects any free port.
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
 
-    /// What the host of `address` stands for, as `IP:PORT`, in the order in which they are tried. The caller sets a
-    /// deadline.
+    /// Resolves `address` to a list of `IP:PORT` addresses, in the order in which they are tried. The caller must apply
+    /// a timeout.
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
         Box::pin(async move { Ok(vec![address.to_owned()]) })
     }
 
-    /// What others may call this machine: its name, and its address on the way to `peer` (`HOST:PORT`). Nothing is
-    /// sent to the peer; what cannot be found out is left out. The caller sets a deadline.
+    /// Returns the names by which others may know this machine: its host name, and its source IP address on the route
+    /// to `peer` (`HOST:PORT`). Sends nothing to the peer, and omits a name that cannot be determined. The caller must
+    /// apply a timeout.
     fn local_names<'a>(&'a self, _peer: &'a str) -> BoxFuture<'a, Vec<String>> {
         Box::pin(async { Vec::new() })
     }
 }
 
-/// A port that others connect to; closed when dropped.
+/// A listening socket, which is closed when it is dropped.
 pub trait Listener: Send + Sync + 'static {
-    /// Where it listens, `HOST:PORT` with the port that was really taken.
+    /// Returns the listening address as `HOST:PORT`, with the port that was actually bound.
     ///
     /// # Errors
-    /// If the system does not say.
+    /// Fails if the operating system cannot report the address.
     fn local_addr(&self) -> io::Result<String>;
 
-    /// Waits for the next connection. Cancel-safe. An error concerns one connection, not the listener.
+    /// Waits for the next connection. Cancel-safe. An error affects only one connection, and the listener remains
+    /// usable.
     fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Incoming>>>;
 }
 
 /// A connection that was accepted and can still move to another runtime.
 pub trait Incoming: Send {
-    /// Who connected, `HOST:PORT`.
+    /// Returns the peer's address as `HOST:PORT`.
     fn peer(&self) -> String;
 
     /// Waits for the peer's first byte without consuming it, so that protocols can share a port. Returns `None` if the
@@ -112,24 +117,24 @@ pub trait Incoming: Send {
         Box::pin(async { None })
     }
 
-    /// Sends the first bytes, few enough that there is room for them: so the peer hears of us also while the runtime
-    /// that is to serve it is held up.
+    /// Sends the first few bytes without blocking, so they must fit in the socket buffer. The peer thus gets a response
+    /// even while the runtime that will serve the connection is stalled.
     ///
     /// # Errors
-    /// If the peer is gone, or has no room.
+    /// Fails if the peer has disconnected or the buffer is full.
     fn greet(&mut self, bytes: &[u8]) -> io::Result<()>;
 
-    /// Binds it to the current runtime.
+    /// Binds the connection to the current runtime, and returns its stream.
     ///
     /// # Errors
-    /// If the system refuses, or there is no runtime here.
+    /// Fails if the operating system refuses the registration, or there is no current runtime.
     fn register(self: Box<Self>) -> io::Result<BoxStream>;
 }
 
-/// [`greet`](Incoming::greet) over a stream that needs no reactor.
+/// Writes `bytes` without blocking. Implements [`greet`](Incoming::greet) for streams that need no reactor.
 ///
 /// # Errors
-/// As there.
+/// Fails if the peer has disconnected, or with `WouldBlock` if the bytes do not all fit.
 pub fn write_at_once(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     let mut context = Context::from_waker(Waker::noop());
     match Pin::new(stream).poll_write(&mut context, bytes) {
@@ -139,20 +144,21 @@ pub fn write_at_once(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io
     }
 }
 
-/// TCP, without Nagle's delay: every write here is a whole message or frame.
+/// The real TCP network. Nagle's algorithm is disabled, because every write is a whole message or frame.
 ///
-/// A peer whose machine or wire is gone is noticed by the systems themselves within seconds while nothing is under way,
-/// so also by who waits for an answer that may take long, such as that of a disk. One whose process only stands still
-/// is not: its system goes on answering. (`TCP_USER_TIMEOUT`, which would notice it while bytes are under way too, also
-/// ends connections to peers that read nothing for as long, such as a reader that pauses or a node whose disk is slow.)
+/// While no data is in flight, TCP keepalive detects within seconds that the peer's machine or link is down. That also
+/// helps a caller that waits for a slow response, such as one that needs disk I/O. A peer whose process is only paused
+/// is not detected, because its kernel still answers the probes. `TCP_USER_TIMEOUT` would also detect a dead peer while
+/// data is in flight. It is not used, because it would also close connections to peers that read nothing for that long,
+/// such as a paused reader or a datanode with a slow disk.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct RealNet;
 
-/// Quiet time after which the other side's system is asked whether it is there.
+/// The idle time before the first TCP keepalive probe.
 const PEER_ASKED_AFTER: Duration = Duration::from_secs(2);
-/// Time between two such questions.
+/// The time between TCP keepalive probes.
 const PEER_ASKED_EVERY: Duration = Duration::from_secs(1);
-/// Questions without an answer after which the connection counts as broken.
+/// The number of unanswered keepalive probes after which the connection is considered broken.
 const PEER_ASKED_TIMES: u32 = 2;
 
 fn set_up(stream: &TcpStream) -> io::Result<()> {
@@ -176,7 +182,7 @@ impl Net for RealNet {
 
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
-            // SO_REUSEADDR is set by tokio: a restarted server gets its port back at once.
+            // Tokio sets `SO_REUSEADDR`, so a restarted server can bind its port again immediately.
             let listener = TcpListener::bind(address).await?;
             Ok(Box::new(RealListener { listener }) as Box<dyn Listener>)
         })
@@ -192,7 +198,7 @@ impl Net for RealNet {
     fn local_names<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, Vec<String>> {
         Box::pin(async move {
             let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-            // The name of every machine's own loopback is nobody's name.
+            // Keep only a usable host name. For example, `localhost` does not identify a machine.
             let mut names = vec![name];
             names.retain(|name| !name.is_empty() && name != "localhost" && !name.contains(','));
             names.extend(address_towards(peer).await.ok().map(|address| address.to_string()));
@@ -201,7 +207,8 @@ impl Net for RealNet {
     }
 }
 
-/// The address the system would use towards `peer`: connecting a datagram socket chooses it and sends nothing.
+/// Returns the source IP address that the operating system would use to reach `peer`. Connecting a UDP socket selects
+/// that address without sending anything.
 async fn address_towards(peer: &str) -> io::Result<IpAddr> {
     let addresses = tokio::net::lookup_host(peer).await?.collect();
     staggered::connect_any(addresses, source_address).await
@@ -236,7 +243,7 @@ impl Listener for RealListener {
 }
 
 struct RealIncoming {
-    /// Registered with the runtime that accepted it.
+    /// The socket, still registered with the runtime that accepted it.
     stream: TcpStream,
     peer: String,
 }
@@ -254,7 +261,7 @@ impl Incoming for RealIncoming {
     }
 
     fn greet(&mut self, bytes: &[u8]) -> io::Result<()> {
-        // Not through the runtime, which may not have noticed yet that the socket is writable.
+        // Write to the socket directly, because Tokio may not have noticed yet that it is writable.
         (&*SockRef::from(&self.stream)).write_all(bytes)
     }
 

@@ -1,25 +1,27 @@
-//! Bugs planted on purpose, so that the simulator can be shown to find them.
+//! Deliberate bugs, used to show that the simulator detects them.
 //!
-//! Only the feature `simulation` can switch one on, on the thread that simulates; a release build refuses the
-//! feature, and without it every question below is a constant `false` that the compiler removes.
+//! A bug can be enabled only with the `simulation` feature, and only on the simulator's thread. A release build rejects
+//! that feature. Without it, every `is_planted` check is a constant `false` that the compiler removes.
 
 #[cfg(all(feature = "simulation", not(debug_assertions)))]
 compile_error!(
     "the feature `simulation` can plant bugs and must not be in a build without debug assertions"
 );
 
-/// A protection that is left out.
+/// A deliberate bug, which disables one safeguard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Bug {
-    /// A datanode acknowledges the end of a block before it synced it.
+    /// A datanode acknowledges the end of a block before syncing it.
     AckBeforeSync,
-    /// A datanode that is to drop one generation of a block drops the one it has.
+    /// A datanode that is told to delete a replica ignores the generation stamp, and deletes whichever generation it
+    /// has.
     ForgottenGeneration,
-    /// A datanode removes at its start what by its name may be torn, and does not look.
+    /// At startup, a datanode deletes a replica whose file name suggests that it may be incomplete, without checking
+    /// its contents.
     DeleteOnHint,
-    /// A datanode does not send one acknowledgement in a while.
+    /// A datanode occasionally omits an acknowledgement.
     DroppedAck,
-    /// The namenode answers before its journal is synced.
+    /// The namenode responds before its journal is synced.
     AnswerBeforeJournal,
     /// A leader responds before its entry is committed.
     AnswerBeforeCommit,
@@ -36,7 +38,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// All of them.
+    /// All bugs that can be planted.
     pub const ALL: [Self; 11] = [
         Self::AckBeforeSync,
         Self::ForgottenGeneration,
@@ -52,7 +54,7 @@ impl Bug {
     ];
 }
 
-/// Whether `bug` is to be made here.
+/// Returns whether `bug` is enabled, which it never is without the `simulation` feature.
 #[cfg(not(feature = "simulation"))]
 #[inline]
 pub const fn is_planted(_bug: Bug) -> bool {
@@ -72,12 +74,12 @@ mod switch {
         static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
     }
 
-    /// Whether `bug` is to be made here.
+    /// Returns whether `bug` is enabled on this thread.
     pub fn is_planted(bug: Bug) -> bool {
         PLANTED.get() == Some(bug)
     }
 
-    /// Plants `bug` on this thread, or none.
+    /// Enables `bug` on this thread. `None` disables it again.
     pub fn plant(bug: Option<Bug>) {
         PLANTED.set(bug);
     }

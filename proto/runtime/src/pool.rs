@@ -1,8 +1,8 @@
-//! Connections to datanodes that are kept for the next exchange.
+//! A pool of idle datanode connections, kept for reuse by later requests.
 //!
-//! A connection lives on the reactor of the runtime that opened it. The pool therefore remembers which runtime
-//! that was and hands a connection out on that one only, so that several runtimes may share a pool; each sees but
-//! its own connections.
+//! A connection is bound to the reactor of the Tokio runtime that opened it. The pool therefore records each
+//! connection's runtime, and hands the connection out only on that runtime. Several runtimes can thus share a pool, and
+//! each sees only its own connections.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -23,15 +23,15 @@ use crate::net::Net;
 #[cfg(test)]
 mod tests;
 
-/// How much a pool keeps.
+/// Limits on the idle connections that a pool keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PoolLimits {
-    /// Idle connections to one datanode, on one runtime.
+    /// The maximum number of idle connections to one datanode on one runtime.
     pub idle_per_peer_max: usize,
-    /// Idle connections in all; the one that has been idle longest goes first.
+    /// The maximum total number of idle connections. The one that has been idle longest is closed first.
     pub idle_max: usize,
-    /// Idle time after which a connection is closed. Must be below the datanodes' idle deadline, or each first
-    /// use after a pause fails.
+    /// The idle time after which a connection is closed. It must be shorter than the datanodes' idle timeout, or the
+    /// first request after each pause fails.
     pub idle_age_max: Duration,
 }
 
@@ -41,12 +41,12 @@ impl Default for PoolLimits {
     }
 }
 
-/// Opens connections and keeps them between exchanges. Cheap to clone; clones share the idle connections.
+/// Opens datanode connections and keeps idle ones for reuse. Clones are cheap and share the idle connections.
 #[derive(Clone)]
 pub struct ConnectionPool {
     shared: Arc<Shared>,
     external: Arc<ExternalAddresses>,
-    /// The datanode whose certificate a secured network verifies.
+    /// On a secured network, the datanode whose certificate the peer must present.
     node: Option<NodeId>,
 }
 
@@ -55,11 +55,11 @@ struct Shared {
     cluster: ClusterId,
     deadlines: Deadlines,
     limits: PoolLimits,
-    /// In the order in which they became idle.
+    /// The idle connections, oldest first.
     idle: Mutex<VecDeque<Idle>>,
 }
 
-/// What a peer must do before a connection to a datanode with two addresses counts as made.
+/// The check that a peer must pass to win the race between a datanode's two addresses.
 #[derive(Clone, Copy)]
 enum Check {
     Identity,
@@ -74,7 +74,7 @@ struct Idle {
 }
 
 impl ConnectionPool {
-    /// An empty pool for datanodes of `cluster`.
+    /// Creates an empty pool for the datanodes of `cluster`.
     pub fn new(
         net: Arc<dyn Net>,
         cluster: ClusterId,
@@ -86,7 +86,8 @@ impl ConnectionPool {
         Self { shared, external: Arc::default(), node: None }
     }
 
-    /// The same pool, for exchanges with `node`. On a secured network, its connections lead to no other datanode.
+    /// Returns a handle to the same pool for requests to `node`. On a secured network, its connections are verified to
+    /// lead to that datanode.
     #[must_use]
     pub fn expecting(&self, node: NodeId) -> Self {
         Self { node: Some(node), ..self.clone() }
@@ -99,14 +100,13 @@ impl ConnectionPool {
         Self { external, ..self }
     }
 
-    /// A connection to the datanode at `address`: an idle one if there is one that still seems alive, otherwise
-    /// a fresh one.
+    /// Returns a connection to the datanode at `address`: an idle one that still seems alive, or else a new one.
     ///
-    /// An idle one may turn out to be dead at its first use, though the datanode is well. See
-    /// [`is_reused`](PooledConnection::is_reused), and [`request`](Self::request), which takes care of it.
+    /// An idle connection may turn out to be closed on first use, although the datanode is healthy. See
+    /// [`is_reused`](PooledConnection::is_reused), and [`request`](Self::request), which handles this case.
     ///
     /// # Errors
-    /// If no connection can be made.
+    /// Fails if no connection can be established.
     pub async fn get(&self, address: &str) -> Result<PooledConnection, StreamError> {
         match self.take_idle(address) {
             Some(connection) => Ok(self.lend(connection, true)),
@@ -114,10 +114,10 @@ impl ConnectionPool {
         }
     }
 
-    /// A connection that nobody has used before.
+    /// Opens a new connection instead of reusing an idle one.
     ///
     /// # Errors
-    /// If none can be made.
+    /// Fails if no connection can be established.
     pub async fn get_fresh(&self, address: &str) -> Result<PooledConnection, StreamError> {
         let Shared { net, cluster, deadlines, .. } = &*self.shared;
         let connection = match self.external.get(address) {
@@ -136,10 +136,10 @@ impl ConnectionPool {
         Ok(self.lend(connection, false))
     }
 
-    /// Connects to the datanode at `address` and waits for its greeting, which it sends even while its disks hang.
+    /// Connects to the datanode at `address` and waits for its handshake, which it sends even while its disks hang.
     ///
     /// # Errors
-    /// If no connection can be made, or the greeting is late or wrong.
+    /// Fails if no connection can be established, or the handshake times out or is invalid.
     pub async fn ping(&self, address: &str) -> Result<(), StreamError> {
         match self.external.get(address) {
             None => self.get_fresh(address).await?.recv_greeting().await,
@@ -149,7 +149,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Connects at whichever address of a datanode first passes `check`.
+    /// Connects to both addresses of a datanode, and returns the first connection that passes `check`.
     async fn race(
         &self,
         advertised: &str,
@@ -184,13 +184,13 @@ impl ConnectionPool {
         Ok(connection)
     }
 
-    /// Sends `request` to the datanode at `address` and receives the first message of its answer.
+    /// Sends `request` to the datanode at `address` and receives the first message of the response.
     ///
-    /// If an idle connection breaks before any answer, the request is sent once more on a fresh one; `request`
-    /// must therefore be one that may arrive twice, such as a read.
+    /// If a reused connection breaks before any response arrives, the request is sent once more on a new connection.
+    /// `request` must therefore be idempotent, like a read.
     ///
     /// # Errors
-    /// If no connection can be made, or a fresh one fails.
+    /// Fails if no connection can be established, or the request fails on a new connection.
     pub async fn request<M: Message + Default>(
         &self,
         address: &str,
@@ -209,20 +209,19 @@ impl ConnectionPool {
         }
     }
 
-    /// Keeps a connection that was taken out of its loan by [`PooledConnection::into_inner`], as
-    /// [`PooledConnection::put_back`] does.
+    /// Like [`PooledConnection::put_back`], for a connection that was extracted with [`PooledConnection::into_inner`].
     pub fn put_back(&self, connection: BlockConnection) {
         if connection.is_reusable() {
             self.shared.put_back(connection, self.node);
         }
     }
 
-    /// Idle connections at present.
+    /// Returns the current number of idle connections.
     pub fn idle_count(&self) -> usize {
         self.shared.idle.lock().len()
     }
 
-    /// Closes all idle connections to `address`, which is known to be gone.
+    /// Closes all idle connections to `address`. Call this when that datanode is known to be down.
     pub fn forget(&self, address: &str) {
         self.shared.idle.lock().retain(|idle| idle.connection.peer() != address);
     }
@@ -231,7 +230,8 @@ impl ConnectionPool {
         PooledConnection { connection, reused, node: self.node, pool: Arc::clone(&self.shared) }
     }
 
-    /// The connection to `address` that became idle last: the likeliest to be alive, and the others may age.
+    /// Takes the most recently used idle connection to `address`. It is the most likely to be alive, and surplus older
+    /// ones can then expire.
     fn take_idle(&self, address: &str) -> Option<BlockConnection> {
         let runtime = Handle::current().id();
         let mut idle = self.shared.idle.lock();
@@ -287,7 +287,7 @@ async fn exchange<M: Message + Default>(
     connection.recv_message().await
 }
 
-/// A connection on loan. Dropping it closes it.
+/// A connection borrowed from the pool. Dropping it closes the connection instead of returning it.
 pub struct PooledConnection {
     connection: BlockConnection,
     reused: bool,
@@ -296,23 +296,24 @@ pub struct PooledConnection {
 }
 
 impl PooledConnection {
-    /// Whether it has served before. If such a one fails with no answer at all, the datanode may have closed it
-    /// long ago: try once more on [a fresh one](ConnectionPool::get_fresh) before the node is blamed.
+    /// Returns whether this connection was used before. If a reused connection fails without any response, the datanode
+    /// may have closed it while it was idle. Retry on [a fresh one](ConnectionPool::get_fresh) before treating the
+    /// datanode as failed.
     pub fn is_reused(&self) -> bool {
         self.reused
     }
 
-    /// Keeps it for the next exchange. To be called when an exchange has ended by the protocol; if anything is
-    /// left over or has failed, the connection is closed all the same.
+    /// Returns the connection to the pool. Call this after a request has completed. If the connection has buffered
+    /// bytes or has failed, it is closed instead.
     ///
-    /// Must be called on the runtime it was got on.
+    /// Must be called on the runtime on which the connection was obtained.
     pub fn put_back(self) {
         if self.connection.is_reusable() {
             self.pool.put_back(self.connection, self.node);
         }
     }
 
-    /// The connection itself, to be split; [`ConnectionPool::put_back`] takes it again.
+    /// Extracts the connection, for example to split it. [`ConnectionPool::put_back`] returns it to the pool.
     pub fn into_inner(self) -> BlockConnection {
         self.connection
     }

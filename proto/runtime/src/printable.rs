@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
-/// Whether `character` is a control character, a bidirectional control, a line separator or invisible.
+/// Returns whether `character` is a control character, a bidirectional control, a line separator or invisible.
 ///
 /// Zero-width joiners and variation selectors are printable: Persian, Indic scripts and emoji need them.
 pub fn is_unprintable(character: char) -> bool {
@@ -26,19 +26,19 @@ pub fn is_unprintable(character: char) -> bool {
         )
 }
 
-/// `text` with each unprintable character written as in Rust: `\n`, `\t`, `\u{202e}`.
+/// Returns `text` with each unprintable character escaped as in Rust: `\n`, `\t`, `\u{202e}`.
 pub fn escape(text: &str) -> Cow<'_, str> {
     escape_except(text, |_| false)
 }
 
-/// Like [`escape`], but leaves the characters that are `kept`, such as the line breaks of a table.
+/// Like [`escape`], but leaves the characters for which `kept` returns true, such as the line breaks of a table.
 pub fn escape_except(text: &str, kept: impl Fn(char) -> bool) -> Cow<'_, str> {
     replace(text, kept, |escaped, character| escaped.extend(character.escape_default()))
 }
 
-/// One line of JSON with each unprintable character written as `\uXXXX`. It parses to the same value.
+/// Escapes each unprintable character in a line of JSON as `\uXXXX`. The result parses to the same value.
 pub fn escape_json(line: &str) -> Cow<'_, str> {
-    // Inside strings these are escaped already. Elsewhere they are white space.
+    // Keep ASCII control characters. Inside JSON strings they are already escaped, and elsewhere they are white space.
     let kept = |character| character < ' ';
     replace(line, kept, |escaped, character| {
         for unit in character.encode_utf16(&mut [0; 2]) {
@@ -67,7 +67,7 @@ fn replace(
     Cow::Owned(escaped)
 }
 
-/// Escapes the records of a log. Each `write` must be one whole record, in text or JSON.
+/// A writer that escapes unprintable characters in log records. Each `write` must be one whole record, in text or JSON.
 #[derive(Debug)]
 pub struct EscapedLog<W>(pub W);
 

@@ -1,35 +1,36 @@
-//! Chance: the only door to randomness, so that a simulator can replay it from a seed.
+//! The randomness interface. All random numbers come from this module, so that the simulator can replay a run from its
+//! seed.
 
 use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha12Rng;
 
-/// Source of random bytes. Ids of clusters, nodes and clients come from here and must not collide.
+/// A source of random bytes. Cluster, datanode and client ids are drawn from it and must not collide.
 pub trait Random: Send + Sync + 'static {
-    /// Fills `bytes`.
+    /// Fills `bytes` with random data.
     fn fill(&self, bytes: &mut [u8]);
 
-    /// A number between 0 and `u64::MAX`, each as likely as any other.
+    /// Returns a uniformly distributed `u64`.
     fn next_u64(&self) -> u64 {
         let mut bytes = [0; 8];
         self.fill(&mut bytes);
         u64::from_le_bytes(bytes)
     }
 
-    /// Sixteen bytes: an id that nobody else has.
+    /// Returns 16 random bytes for use as a unique id.
     fn next_id(&self) -> [u8; 16] {
         let mut bytes = [0; 16];
         self.fill(&mut bytes);
         bytes
     }
 
-    /// A number below `bound`, which must not be 0; as good as uniform (off by less than `bound` / 2^64).
+    /// Returns a random number below `bound`, which must not be 0. The bias is negligible: less than `bound` / 2^64.
     fn below(&self, bound: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 }
 
-/// The system's randomness, through a generator per thread fit for cryptography.
+/// The real source of randomness: a cryptographically secure generator per thread, seeded by the operating system.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct SystemRandom;
 
@@ -49,14 +50,14 @@ impl Random for SystemRandom {
     }
 }
 
-/// The same sequence for the same seed.
+/// A deterministic generator, which produces the same sequence for the same seed.
 #[derive(Debug)]
 pub struct SeededRandom {
     generator: Mutex<ChaCha12Rng>,
 }
 
 impl SeededRandom {
-    /// Starts the sequence of `seed`.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Self {
         Self { generator: Mutex::new(ChaCha12Rng::seed_from_u64(seed)) }
     }

@@ -1,29 +1,29 @@
-//! How long something took of late, in one number that costs nothing to keep.
+//! An exponential moving average of durations, stored in one atomic integer.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// One part of so many of the number is the latest time.
+/// Each new sample contributes 1/`WEIGHT` of the average.
 const WEIGHT: u64 = 8;
 
-/// Smoothed over about the last eight times.
+/// A moving average over roughly the last eight durations.
 #[derive(Debug, Default)]
 pub struct RecentTime(AtomicU64);
 
 impl RecentTime {
-    /// It took so long once more.
+    /// Adds the sample `took` to the average.
     pub fn note(&self, took: Duration) {
-        // 0 says that there was none.
+        // Store at least 1, because 0 means that there is no sample yet.
         let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1);
         let smoothed = |before: u64| match before {
             0 => took,
             before => (before - before / WEIGHT).saturating_add(took / WEIGHT).max(1),
         };
         let update = |before| Some(smoothed(before));
-        _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update); // Never refused.
+        _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update); // Cannot fail.
     }
 
-    /// In microseconds; 0 if there was none yet.
+    /// Returns the average in microseconds, or 0 if there is no sample yet.
     pub fn micros(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

@@ -6,12 +6,13 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 
 /// Gives `file` the owner, group and permission bits of `replaced`, plus `extra_bits`.
 ///
-/// If the group cannot be kept, the new group gets no more than all other users had.
+/// If the group cannot be preserved, the new group gets no more permissions than other users had.
 ///
 /// # Errors
-/// If the file cannot be examined, or its permissions cannot be set.
+/// Fails if the file's metadata cannot be read, or its permissions cannot be set.
 pub fn inherit_access(file: &File, replaced: &Metadata, extra_bits: u32) -> io::Result<()> {
-    // Only root may give a file away, and only a member may choose its group. The result is checked below.
+    // This may fail: only root can change a file's owner, and only a group's members can assign that group. The
+    // resulting group is checked below.
     _ = fchown(file, Some(replaced.uid()), Some(replaced.gid()))
         .or_else(|_| fchown(file, None, Some(replaced.gid())));
     let mut bits = replaced.mode() & 0o777;

@@ -1,10 +1,10 @@
-//! When to try again, and when no longer: backoff with jitter, and a budget. Pure.
+//! Retry policies: exponential backoff with jitter, and a retry budget. This module does no I/O.
 
 use std::time::Duration;
 
 use crate::random::Random;
 
-/// Growing pauses between attempts, spread by chance so that many who failed together do not return together.
+/// Exponential backoff. Random jitter keeps clients that failed together from retrying together.
 #[derive(Debug, Clone)]
 pub struct Backoff {
     first: Duration,
@@ -13,12 +13,12 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Starts with pauses of about `first` and doubles them up to `max`.
+    /// Creates a backoff whose upper bound starts at `first` and doubles with each attempt, up to `max`.
     pub fn new(first: Duration, max: Duration) -> Self {
         Self { first, max, next: first.min(max) }
     }
 
-    /// The pause before the next attempt: between half of the present bound and all of it.
+    /// Returns the pause before the next attempt: a random time between half of the current bound and the full bound.
     pub fn next_pause(&mut self, random: &dyn Random) -> Duration {
         let bound = self.next;
         self.next = bound.saturating_mul(2).min(self.max);
@@ -26,36 +26,38 @@ impl Backoff {
         bound.saturating_sub(Duration::from_nanos(random.below(half_nanos + 1)))
     }
 
-    /// To be called after a success.
+    /// Resets the backoff to its initial pause. Call this after a success.
     pub fn reset(&mut self) {
         self.next = self.first.min(self.max);
     }
 }
 
-/// Bounds retries to a share of the requests, so that a struggling server gets less work and not more.
+/// Limits retries to a fraction of the requests, so that retries do not add load to a struggling server.
 ///
-/// A request earns a part of a retry, a retry spends a whole one; what is saved up is bounded.
+/// This is a token bucket: each request earns a fraction of a retry, each retry spends a whole one, and the balance is
+/// capped.
 #[derive(Debug, Clone)]
 pub struct RetryBudget {
-    /// In hundredths of a retry.
+    /// The current balance, in hundredths of a retry.
     saved: u32,
     saved_max: u32,
     earned_percent: u32,
 }
 
 impl RetryBudget {
-    /// Allows `saved_max` retries at once, and in the long run `earned_percent` of them per hundred requests.
+    /// Creates a budget that allows a burst of `saved_max` retries, and in the long run `earned_percent` retries per
+    /// hundred requests.
     pub fn new(saved_max: u32, earned_percent: u32) -> Self {
         let saved = saved_max.saturating_mul(100);
         Self { saved, saved_max: saved, earned_percent }
     }
 
-    /// To be called for each request, not for its retries.
+    /// Credits the budget. Call this once for each request, but not for its retries.
     pub fn on_request(&mut self) {
         self.saved = self.saved.saturating_add(self.earned_percent).min(self.saved_max);
     }
 
-    /// Whether one more retry is within the budget; if so, it is spent.
+    /// Spends one retry if the budget allows it, and returns whether it did.
     pub fn try_spend(&mut self) -> bool {
         let left = self.saved.checked_sub(100);
         self.saved = left.unwrap_or(self.saved);
@@ -64,7 +66,7 @@ impl RetryBudget {
 }
 
 impl Default for RetryBudget {
-    /// Ten retries at once, and one per five requests.
+    /// Allows a burst of ten retries, and in the long run one retry per five requests.
     fn default() -> Self {
         Self::new(10, 20)
     }

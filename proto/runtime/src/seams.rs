@@ -1,4 +1,4 @@
-//! The four doors to the world, carried together: what a simulator replaces.
+//! Bundles the four interfaces that the simulator replaces: clock, randomness, disk and network.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,21 +8,21 @@ use crate::disk::{Disk, RealDisk};
 use crate::net::{Net, RealNet};
 use crate::random::{Random, SystemRandom};
 
-/// Clock, chance, disk and network of one process.
+/// The clock, randomness, disk and network that one process uses.
 #[derive(Clone)]
 pub struct Seams {
-    /// Time.
+    /// The source of monotonic and wall-clock time.
     pub clock: Arc<dyn Clock>,
-    /// Chance.
+    /// The source of random numbers and ids.
     pub random: Arc<dyn Random>,
-    /// Files.
+    /// The file system.
     pub disk: Arc<dyn Disk>,
-    /// Connections.
+    /// The network, for outgoing connections and listeners.
     pub net: Arc<dyn Net>,
 }
 
 impl Seams {
-    /// The real ones.
+    /// Returns the real implementations, which use the operating system.
     pub fn system() -> Self {
         Self {
             clock: Arc::new(SystemClock::default()),

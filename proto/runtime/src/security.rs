@@ -1,7 +1,7 @@
 //! TLS between the processes of a secured cluster.
 //!
-//! A user has [`Credentials`], and a server has an `Identity`. Either gives a [`Tls`], which wraps a network so that
-//! every connection verifies the role of its peer. A server learns from a [`Session`] who has connected.
+//! A user has [`Credentials`], and a server has an `Identity`. Each provides a [`Tls`], which wraps a network so that
+//! every connection verifies the role of its peer. A [`Session`] tells a server which peer has connected.
 //!
 //! Certificates name roles, not hosts: see [`doldam_proto::security`].
 

@@ -1,7 +1,7 @@
-//! Starts, watches and stops the tasks and threads of a server, in one place.
+//! Starts, supervises and stops all tasks and threads of a server.
 //!
-//! What the server cannot do without is *critical*: when it ends, whether it returned, failed or panicked, the
-//! whole server stops. A datanode that no longer scrubs must not look healthy.
+//! A task that the server cannot run without is *critical*. When a critical task returns, fails or panics, the whole
+//! server stops. For example, a datanode whose block scanner has died must not look healthy.
 
 mod condvar;
 mod data_runtimes;
@@ -33,7 +33,7 @@ pub use inline::run_blocking;
 /// Name of a task, for logs.
 pub type TaskName = Cow<'static, str>;
 
-/// The tasks and threads of one server. Cheap to clone; clones are the same set.
+/// The set of a server's tasks and threads. Clones are cheap and refer to the same set.
 #[derive(Debug, Clone, Default)]
 pub struct BackgroundTasks {
     shared: Arc<Shared>,
@@ -43,11 +43,11 @@ pub struct BackgroundTasks {
 struct Shared {
     tracker: TaskTracker,
     stopping: CancellationToken,
-    /// The grace period is over: threads that own a runtime leave their tasks behind.
+    /// Cancelled when the shutdown grace period is over. Threads that own a runtime then drop its remaining tasks.
     abandoned: CancellationToken,
     running: Arc<Mutex<Running>>,
     first_failure: Mutex<Option<TaskFailure>>,
-    /// The set that fails with this one.
+    /// The parent set, which also fails when this set fails.
     parent: Option<Arc<Shared>>,
 }
 
@@ -62,49 +62,50 @@ impl Shared {
     }
 }
 
-/// Who runs, by the order of their start.
+/// The names of the running tasks, in the order in which they started.
 #[derive(Debug, Default)]
 struct Running {
     names: BTreeMap<u64, TaskName>,
     started: u64,
 }
 
-/// A critical task or thread ended before it should.
+/// The error for a critical task or thread that ended unexpectedly.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{name}: {cause}")]
 pub struct TaskFailure {
-    /// Which.
+    /// The name of the task or thread.
     pub name: String,
-    /// What it said, for people.
+    /// A human-readable description of the failure.
     pub cause: String,
 }
 
-/// Tasks outlived the grace period of a shutdown.
+/// The error for tasks that were still running when the shutdown grace period ended.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("still running after {grace:?}: {}", names.join(", "))]
 pub struct StillRunning {
-    /// Who, in the order of their start; several of one name are counted.
+    /// The tasks' names in start order. Tasks with the same name appear once, with a count.
     pub names: Vec<String>,
-    /// How long they were waited for.
+    /// The grace period that expired.
     pub grace: Duration,
 }
 
 impl BackgroundTasks {
-    /// Cancelled when the server is to stop, by [`stop`](Self::stop), [`shutdown`](Self::shutdown) or a critical
-    /// task that ended.
+    /// Returns a token that is cancelled when the server should stop: by [`stop`](Self::stop), by
+    /// [`shutdown`](Self::shutdown), or because a critical task ended.
     pub fn stopping(&self) -> CancellationToken {
         self.shared.stopping.clone()
     }
 
-    /// A set for a part of the server that has its own lifetime. A failure in it also stops this set.
+    /// Creates a child set for a part of the server that has its own lifetime. A failure in the child also stops this
+    /// set.
     ///
-    /// It does not stop with this set: a task of this set must [`finish`](Self::finish) it.
+    /// The child does not stop with this set, so a task of this set must [`finish`](Self::finish) it.
     #[must_use]
     pub fn child(&self) -> Self {
         self.part(Some(Arc::clone(&self.shared)))
     }
 
-    /// As [`child`](Self::child), but a failure stops only the new set. Its owner decides what follows.
+    /// Like [`child`](Self::child), but a failure stops only the new set. Its owner decides how to handle the failure.
     #[must_use]
     pub fn isolated(&self) -> Self {
         self.part(None)
@@ -116,26 +117,27 @@ impl BackgroundTasks {
         Self { shared: Arc::new(Shared { abandoned, running, parent, ..Shared::default() }) }
     }
 
-    /// Asks everything to stop, and waits for it without a timeout.
+    /// Signals all tasks to stop, and waits for them without a timeout.
     pub async fn finish(&self) {
         self.stop();
         self.shared.tracker.close();
         self.shared.tracker.wait().await;
     }
 
-    /// Stops the server because its part `name` failed, and does not wait. The process then exits with an error.
+    /// Signals the server to stop because its component `name` failed, and returns without waiting. The process then
+    /// exits with an error.
     pub fn fail(&self, name: &str, cause: &str) {
         error!(task = %name, cause, "failed");
         self.shared.record_failure(name, cause);
         self.stop();
     }
 
-    /// Asks everything to stop, and does not wait. For a stop that is caused by a failure, use [`fail`](Self::fail).
+    /// Signals all tasks to stop, and returns without waiting. To stop because of a failure, use [`fail`](Self::fail).
     pub fn stop(&self) {
         self.shared.stopping.cancel();
     }
 
-    /// Runs `task` until it ends, and with it the server.
+    /// Spawns a critical task. When the task ends, the server stops.
     pub fn spawn_critical<F, E>(&self, name: impl Into<TaskName>, task: F)
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
@@ -150,7 +152,7 @@ impl BackgroundTasks {
         self.track(watched.instrument(span));
     }
 
-    /// Runs `task`, which the server can do without, such as one connection. A panic in it is logged.
+    /// Spawns a non-critical task, such as the handler of one connection. A panic in it is logged.
     pub fn spawn<F>(&self, name: impl Into<TaskName>, task: F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -164,7 +166,7 @@ impl BackgroundTasks {
 
     fn track<F: Future<Output = ()> + Send + 'static>(&self, task: F) {
         if inline::is_entered() {
-            // All processes share the simulator's runtime, so a task that a killed one leaves ends by this.
+            // All simulated processes share one runtime, so a killed process's tasks must be cancelled explicitly.
             let abandoned = self.shared.abandoned.clone();
             let task = async move { _ = abandoned.run_until_cancelled(task).await };
             self.shared.tracker.spawn(task.instrument(Span::current()));
@@ -173,10 +175,10 @@ impl BackgroundTasks {
         }
     }
 
-    /// Runs `work` in a thread of its own until it ends, and with it the server.
+    /// Runs `work` on a new critical thread. When the thread ends, the server stops.
     ///
     /// # Errors
-    /// If the system gives no thread; the server is stopping then.
+    /// Fails if the thread cannot be created. The server then stops too.
     pub fn spawn_critical_thread<F, E>(&self, name: impl Into<TaskName>, work: F) -> io::Result<()>
     where
         F: FnOnce() -> Result<(), E> + Send + 'static,
@@ -197,11 +199,11 @@ impl BackgroundTasks {
         Ok(())
     }
 
-    /// Runs a loop that may block in a thread of its own until it ends, and with it the server. It waits only by
-    /// [`Signal`] and channels, so that a simulator can run it as a task.
+    /// Runs a loop that may block on a new critical thread. When the loop ends, the server stops. The loop must wait
+    /// only on [`Signal`] and channels, so that the simulator can run it as a task.
     ///
     /// # Errors
-    /// If the system gives no thread; the server is stopping then.
+    /// Fails if the thread cannot be created. The server then stops too.
     pub fn spawn_critical_loop<F, E>(&self, name: impl Into<TaskName>, work: F) -> io::Result<()>
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
@@ -214,10 +216,10 @@ impl BackgroundTasks {
         self.spawn_critical_thread(name, move || inline::block_on(work))
     }
 
-    /// Runs `work`, which the server can do without, in a thread of its own. A panic in it is logged.
+    /// Runs `work` on a new non-critical thread. A panic in it is logged.
     ///
     /// # Errors
-    /// If the system gives no thread.
+    /// Fails if the thread cannot be created.
     pub fn spawn_thread<F>(&self, name: impl Into<TaskName>, work: F) -> io::Result<()>
     where
         F: FnOnce() + Send + 'static,
@@ -237,11 +239,11 @@ impl BackgroundTasks {
         Ok(())
     }
 
-    /// Asks everything to stop and waits for it, `grace` at the most.
+    /// Signals all tasks to stop, and waits up to `grace` for them.
     ///
     /// # Errors
-    /// If something still runs then. Tasks of [`DataRuntimes`] are dropped, others go on until their runtime or
-    /// the process ends.
+    /// Fails if tasks are still running after `grace`. Tasks on [`DataRuntimes`] are then dropped. The others continue
+    /// until their runtime or the process ends.
     pub async fn shutdown(&self, grace: Duration) -> Result<(), StillRunning> {
         self.stop();
         self.shared.tracker.close();
@@ -253,18 +255,18 @@ impl BackgroundTasks {
         })
     }
 
-    /// Drops every task where it stands, as the end of a process does. Only for a simulator, whose tasks these are.
+    /// Drops every task immediately, to simulate a killed process. Only for use in the simulator.
     #[cfg(feature = "simulation")]
     pub fn kill(&self) {
         self.shared.abandoned.cancel();
     }
 
-    /// The failure that stopped the server, if one did.
+    /// Returns the failure that stopped the server, if any.
     pub fn first_failure(&self) -> Option<TaskFailure> {
         self.shared.first_failure.lock().clone()
     }
 
-    /// Who runs at present, in the order of their start; several of one name are counted.
+    /// Returns the names of the running tasks in start order. Tasks with the same name appear once, with a count.
     pub fn running(&self) -> Vec<String> {
         let running = self.shared.running.lock();
         let mut counted: Vec<(&TaskName, usize)> = Vec::new();
@@ -289,7 +291,8 @@ impl BackgroundTasks {
     }
 }
 
-/// Lives as long as its task; dropped without an end, the task panicked or was dropped with its runtime.
+/// A guard that lives as long as its task. If it is dropped before `end` is called, the task panicked or was dropped
+/// with its runtime.
 struct Watch {
     name: TaskName,
     id: u64,
@@ -299,7 +302,7 @@ struct Watch {
 }
 
 impl Watch {
-    /// The end of a critical task.
+    /// Records the result of a critical task.
     fn report<E: Display>(self, result: &Result<(), E>) {
         match result {
             Ok(()) if self.shared.stopping.is_cancelled() => debug!("ended"),
@@ -321,13 +324,14 @@ impl Watch {
     }
 }
 
-/// What failed and all its causes, in one line: for a critical task, of whose end nothing else is told.
+/// Formats an error and its chain of sources on one line. This is useful for a critical task, whose failure is reported
+/// only by its message.
 pub fn with_causes(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(cause) = next {
         let cause_text = cause.to_string();
-        // Some libraries paste their cause into their own text.
+        // Skip a source that the previous message already includes, as some libraries do.
         if !text.ends_with(&cause_text) {
             text = format!("{text}: {cause_text}");
         }
@@ -341,7 +345,7 @@ impl Drop for Watch {
         if !self.ended && thread::panicking() {
             self.fail("panicked");
         } else if !self.ended && self.critical && !self.shared.stopping.is_cancelled() {
-            // Not logged: a simulated kill ends every task this way. The CLI reports it.
+            // Do not log this, because a simulated kill ends every task this way. The CLI reports the failure.
             self.shared.record_failure(&self.name, "it was dropped or could not be started");
         }
         self.shared.running.lock().names.remove(&self.id);
@@ -355,8 +359,8 @@ fn thread_builder(name: &TaskName) -> thread::Builder {
     thread::Builder::new().name(name.clone().into_owned())
 }
 
-/// Runs `task` in the current runtime for a library that has no server around it. Who starts it joins or aborts
-/// it by the handle; a panic is logged in any case.
+/// Spawns `task` on the current runtime, for library code that has no `BackgroundTasks`. The caller can join or abort
+/// it with the handle. A panic is logged either way.
 pub fn spawn_detached<F>(name: impl Into<TaskName>, task: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,

@@ -1,8 +1,8 @@
-//! Logs on standard error, and the trace id that follows a request from node to node.
+//! Logging to standard error, and the trace id that follows a request from node to node.
 //!
-//! A request gets its id where it starts (a client's call, a repair). It travels as metadata of gRPC calls and as
-//! the `trace` field of block-stream requests; each node logs it in a span `request{trace}`, which can be sent to a
-//! collector of traces as well.
+//! A trace id is created where a request starts, such as a client's call or a repair. It is sent in the metadata of
+//! gRPC calls and in the `trace` field of block stream requests. Each node logs it in a `request{trace}` span, which
+//! can also be exported to a trace collector.
 
 #[cfg(feature = "server")]
 mod log;
@@ -27,30 +27,31 @@ pub use log::{LOG_VARIABLE, LogError, LogFormat, LogOptions, init_logging};
 #[cfg(feature = "server")]
 pub use lossy::{LossyWriter, dropped_log_lines};
 
-/// Metadata key of a trace id.
+/// The gRPC metadata key that carries the trace id.
 pub const TRACE_KEY: &str = "doldam-trace";
-/// Longest trace id that is taken from a peer.
+/// The maximum length of a trace id accepted from a peer.
 const TRACE_CHARS_MAX: usize = 64;
 
-/// Id of a request, the same on every node it touches. Letters, digits and `-` only, so that it can be searched
-/// for and pasted anywhere.
+/// A request's id, which is the same on every node that handles the request. It has only letters, digits and `-`, so
+/// that it is safe to search for and paste anywhere.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TraceId(String);
 
 impl TraceId {
-    /// A new one.
+    /// Generates a random trace id.
     pub fn new(random: &dyn Random) -> Self {
         Self(format!("{:016x}", random.next_u64()))
     }
 
-    /// What a peer sent; nothing if it breaks the rules, for a log is not worth a refusal.
+    /// Parses a trace id from a peer. An invalid id becomes the empty id, because a logging problem should not fail the
+    /// request.
     pub fn from_peer(text: &str) -> Self {
         let fits = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
         let valid = text.len() <= TRACE_CHARS_MAX && text.bytes().all(fits);
         Self(if valid { text.to_owned() } else { String::new() })
     }
 
-    /// As the `trace` field of a block-stream request carries it.
+    /// Returns the id as a string, as sent in the `trace` field of a block stream request.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -62,35 +63,35 @@ impl fmt::Display for TraceId {
     }
 }
 
-/// The span that a node works in for a request, and `what` it does for it in a word or two.
+/// Creates the tracing span for a request. `what` names the operation in a word or two.
 pub fn request_span(trace: &TraceId, what: &str) -> Span {
     info_span!("request", %trace, %what, failed = field::Empty)
 }
 
-/// Tells the span of the request under way that it failed, and why.
+/// Records the failure reason `why` on the current request's span.
 #[cfg(feature = "server")]
 pub(crate) fn note_failure(why: &str) {
     Span::current().record("failed", field::display(why));
 }
 
-/// Sends `trace` along with a gRPC call: `inject_trace(request.metadata_mut(), &trace)`.
+/// Adds `trace` to a gRPC call's metadata: `inject_trace(request.metadata_mut(), &trace)`.
 pub fn inject_trace(metadata: &mut MetadataMap, trace: &TraceId) {
-    // Letters, digits and `-` are valid in any header.
+    // Parsing succeeds, because letters, digits and `-` are valid in any header.
     if let Ok(mut value) = trace.as_str().parse::<AsciiMetadataValue>() {
-        // To the compression of headers: do not remember it. It would keep a list of values that never come again, in
-        // place of those that do, and search it at each call.
+        // Marking the value as sensitive keeps it out of the HPACK compression table. Trace ids rarely repeat, so they
+        // would evict useful entries and slow down the table search on every call.
         value.set_sensitive(true);
         metadata.insert(TRACE_KEY, value);
     }
 }
 
-/// The trace id that came with a gRPC call; empty if none did.
+/// Returns the trace id of a gRPC call, or the empty id if it has none.
 pub fn extract_trace(metadata: &MetadataMap) -> TraceId {
     let text = metadata.get(TRACE_KEY).and_then(|value| value.to_str().ok());
     TraceId::from_peer(text.unwrap_or_default())
 }
 
-/// As [`extract_trace`], from bare headers.
+/// Like [`extract_trace`], but reads plain HTTP headers.
 #[cfg(feature = "server")]
 pub(crate) fn trace_of_headers(headers: &http::HeaderMap) -> TraceId {
     let text = headers.get(TRACE_KEY).and_then(|value| value.to_str().ok());

@@ -8,7 +8,7 @@ use doldam_proto::wire::{self, DiscardUnknownRequest};
 use super::fake_datanode::{FakeDatanode, registration};
 use super::{Server, answer};
 
-/// The number of block ids that the namenode skips after it detects a restore.
+/// The block id at which allocation continues after the namenode detects a restore.
 const FAR: u64 = 1 << 32;
 
 async fn new_block(server: &Server, path: &str) -> u64 {

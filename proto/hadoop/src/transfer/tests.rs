@@ -1,8 +1,8 @@
-//! Operations, packets and acknowledgements as bytes, and their limits.
+//! Tests of the encodings and size limits of operations, packets and acknowledgements.
 
 use super::*;
 
-/// The head of packet 3, with 5 bytes at offset 512 and one CRC.
+/// The encoded header of packet 3, which has 5 data bytes at offset 512 and one CRC.
 const HEAD: &[u8] =
     b"\0\0\0\x0d\0\x19\x09\0\x02\0\0\0\0\0\0\x11\x03\0\0\0\0\0\0\0\x18\0\x25\x05\0\0\0";
 
@@ -45,7 +45,7 @@ fn packets_with_impossible_numbers_are_refused() {
 #[test]
 fn an_operation_is_decoded_with_its_last_byte() {
     let mut read = wire::ReadBlock { offset: 1, length: 2, ..wire::ReadBlock::default() };
-    // Long enough for a length of two bytes.
+    // Make the message long enough to need a two-byte length prefix.
     read.header.client = "c".repeat(200);
     let bytes = [&[0, 28, 81][..], &read.encode_length_delimited_to_vec()].concat();
     assert_eq!(decode_operation(&bytes), Ok(Some((Operation::Read(read), bytes.len()))));

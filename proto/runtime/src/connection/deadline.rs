@@ -1,4 +1,4 @@
-//! A deadline that costs nothing while the peer keeps up.
+//! A timeout that costs nothing while the socket is ready.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep};
 
-/// Watches one direction of a connection.
+/// The timeout for one direction of a connection.
 ///
-/// The timer is made at the first wait and then left in place: if it fires on behalf of a wait that has long
-/// ended, it is moved to the end of the present one. So a busy connection moves it about once per deadline
-/// instead of twice per packet.
+/// The timer is created on the first wait and then reused. If it fires for an earlier wait that has already ended, it
+/// is reset to the current wait's deadline. So a busy connection resets the timer about once per timeout period instead
+/// of twice per packet.
 #[derive(Debug, Default)]
 pub(super) struct Deadline {
     timer: Option<Pin<Box<Sleep>>>,
@@ -19,12 +19,12 @@ pub(super) struct Deadline {
 }
 
 impl Deadline {
-    /// The peer did something, or a new wait begins.
+    /// Restarts the timeout. Call this when the peer makes progress or a new wait begins.
     pub(super) fn restart(&mut self) {
         self.waiting_since = None;
     }
 
-    /// To be called when the peer is not ready; ready itself when it has not been so for `after`.
+    /// Polls the timeout while the socket is not ready. Returns `Ready` once the wait has lasted for `after`.
     pub(super) fn poll_elapsed(&mut self, cx: &mut Context<'_>, after: Duration) -> Poll<()> {
         let due = *self.waiting_since.get_or_insert_with(Instant::now) + after;
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(due)));

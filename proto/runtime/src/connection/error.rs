@@ -1,4 +1,4 @@
-//! Why a block stream failed. Each error names the peer.
+//! Errors of block stream connections. Each error names the peer.
 
 use std::io;
 use std::sync::Arc;
@@ -6,65 +6,65 @@ use std::time::Duration;
 
 use doldam_proto::frame::FrameError;
 
-/// A block stream failed; the connection is of no further use.
+/// A failure of a block stream. The connection cannot be used afterwards.
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
-    /// Nobody listens there, or the way is barred.
+    /// The connection could not be established, for example because it was refused or the peer is unreachable.
     #[error("cannot connect to {peer}")]
     Connect {
-        /// The address.
+        /// The peer's address.
         peer: Arc<str>,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The peer did nothing for too long.
+    /// The peer made no progress within the timeout.
     #[error("{peer} did not respond within {after:?} ({during})")]
     TimedOut {
-        /// Its address.
+        /// The peer's address.
         peer: Arc<str>,
-        /// What was waited for.
+        /// The operation that timed out.
         during: &'static str,
-        /// The deadline.
+        /// The timeout that expired.
         after: Duration,
     },
-    /// The peer closed the connection in the middle of an exchange.
+    /// The peer closed the connection in the middle of a request or response.
     #[error("{peer} closed the connection ({during})")]
     Closed {
-        /// Its address.
+        /// The peer's address.
         peer: Arc<str>,
-        /// What was waited for.
+        /// The operation that was interrupted.
         during: &'static str,
     },
-    /// The connection broke.
+    /// A read or write on the connection failed.
     #[error("the connection to {peer} failed ({during})")]
     Io {
-        /// Its address.
+        /// The peer's address.
         peer: Arc<str>,
-        /// What was going on.
+        /// The operation that failed.
         during: &'static str,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The peer sent what the protocol does not allow, or belongs to another cluster.
+    /// The peer violated the protocol or belongs to another cluster.
     #[error("protocol error with {peer} ({during})")]
     Protocol {
-        /// Its address.
+        /// The peer's address.
         peer: Arc<str>,
-        /// What was expected.
+        /// The operation during which the violation was detected.
         during: &'static str,
-        /// The rule that was broken.
+        /// The protocol violation.
         source: FrameError,
     },
     /// An earlier call on this connection failed or was cancelled halfway.
     #[error("the connection to {peer} was abandoned in the middle of an exchange")]
     Unusable {
-        /// Its address.
+        /// The peer's address.
         peer: Arc<str>,
     },
 }
 
 impl StreamError {
-    /// Who is at the other end, `HOST:PORT`.
+    /// Returns the peer's address as `HOST:PORT`.
     pub fn peer(&self) -> &str {
         match self {
             Self::Connect { peer, .. }
@@ -76,22 +76,24 @@ impl StreamError {
         }
     }
 
-    /// Whether a retry is useless because the peer is not one of ours, or is out of its mind.
+    /// Returns whether the peer violated the protocol or belongs to another cluster. Retrying does not help in that
+    /// case.
     pub fn is_protocol(&self) -> bool {
         matches!(self, Self::Protocol { .. })
     }
 
-    /// Whether this process had no free file descriptor for the connection. The peer is then not at fault.
+    /// Returns whether this process had no free file descriptor for the connection. The peer is then not at fault.
     pub fn is_out_of_descriptors(&self) -> bool {
         matches!(self, Self::Connect { source, .. } if crate::descriptors::is_exhausted(source))
     }
 
-    /// Whether the peer refused the connection because of its connection limit. A retry may succeed after a pause.
+    /// Returns whether the peer refused the connection because of its connection limit. A retry may succeed after a
+    /// pause.
     pub fn is_peer_busy(&self) -> bool {
         matches!(self, Self::Connect { source, .. } if source.kind() == io::ErrorKind::ResourceBusy)
     }
 
-    /// Whether this is how a connection fails that the peer had closed before we used it.
+    /// Returns whether this error could mean that the peer had closed the connection before we used it.
     pub(crate) fn is_disconnect(&self) -> bool {
         matches!(self, Self::Closed { .. } | Self::Io { .. })
     }

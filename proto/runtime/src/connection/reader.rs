@@ -1,4 +1,4 @@
-//! What a peer sends: handshake, messages, frame headers, bodies.
+//! The receiving half of a block stream, which reads the handshake, messages, frame headers and frame bodies.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -20,21 +20,21 @@ use super::deadline::Deadline;
 use super::{Deadlines, StreamError};
 use crate::net::BoxReadHalf;
 
-/// Bytes asked for when a header or message is due. What comes with it of a body is copied once, so this is
-/// small beside a frame, and large beside the messages, several of which then come with one call.
+/// The read size while waiting for a header or message. Body bytes that arrive in the same read need an extra copy, so
+/// this is much smaller than a frame. It is much larger than a message, so that one read can return several.
 const READ_AHEAD_BYTES: usize = 4096;
 
-/// The receiving direction of a [`BlockConnection`](super::BlockConnection).
+/// The receiving half of a [`BlockConnection`](super::BlockConnection).
 pub struct ConnectionReader {
     stream: BoxReadHalf,
     peer: Arc<str>,
     deadlines: Deadlines,
     deadline: Deadline,
-    /// Received and not yet consumed.
+    /// Bytes that were received but not yet consumed.
     ahead: BytesMut,
-    /// Whose handshake has still to come before anything else.
+    /// The cluster id that the peer's handshake must contain, or `None` once the handshake has been checked.
     handshake_due: Option<ClusterId>,
-    /// Within a body, or after an error.
+    /// Set while a body is being read, and permanently after an error.
     unusable: bool,
 }
 
@@ -50,31 +50,31 @@ impl ConnectionReader {
         Self { stream, peer, deadlines, deadline, ahead, handshake_due, unusable: false }
     }
 
-    /// Who is at the other end, `HOST:PORT`.
+    /// Returns the peer's address as `HOST:PORT`.
     pub fn peer(&self) -> &str {
         &self.peer
     }
 
-    /// Changes how long the peer may be silent within an exchange.
+    /// Sets how long the peer may send nothing during a request before a read times out.
     pub fn set_progress_deadline(&mut self, after: Duration) {
         self.deadlines.progress = after;
     }
 
-    /// The next message. Cancel-safe.
+    /// Receives the next message. Cancel-safe.
     ///
     /// # Errors
-    /// If the peer is silent for too long, closes the connection or sends no such message; and whatever speaks
-    /// against its handshake, if that comes only now.
+    /// Fails if the peer times out, closes the connection or sends an invalid message. Also fails if the peer's
+    /// handshake had not been checked yet and is rejected.
     pub async fn recv_message<M: Message + Default>(&mut self) -> Result<M, StreamError> {
         self.recv_handshake().await?;
         self.take_message().await
     }
 
-    /// The next request, for the side that serves; `None` if the peer has closed the connection between two
-    /// requests, as it should. The first byte may take as long as the idle deadline allows. Cancel-safe.
+    /// Receives the next request on the server side. Returns `None` if the peer closed the connection cleanly between
+    /// requests. The idle timeout applies until the first byte arrives. Cancel-safe.
     ///
     /// # Errors
-    /// As [`recv_message`](Self::recv_message).
+    /// Fails in the same cases as [`recv_message`](Self::recv_message).
     pub async fn recv_request<M: Message + Default>(&mut self) -> Result<Option<M>, StreamError> {
         const DURING: &str = "waiting for a request";
         self.recv_handshake().await?;
@@ -84,10 +84,10 @@ impl ConnectionReader {
         self.take_message().await.map(Some)
     }
 
-    /// The header of the next frame. Cancel-safe.
+    /// Receives the header of the next frame. Cancel-safe.
     ///
     /// # Errors
-    /// As [`recv_message`](Self::recv_message).
+    /// Fails in the same cases as [`recv_message`](Self::recv_message).
     pub async fn recv_frame_header(&mut self) -> Result<FrameHeader, StreamError> {
         const DURING: &str = "waiting for a frame";
         self.recv_handshake().await?;
@@ -97,13 +97,14 @@ impl ConnectionReader {
         FrameHeader::decode(&header).map_err(|source| self.protocol(DURING, source))
     }
 
-    /// Appends the next `bytes` bytes to `buffer`, reading them into its spare room, which is neither zeroed nor
-    /// allocated anew if it suffices. Not cancel-safe: what came stays in `buffer`, the connection is unusable.
+    /// Appends the next `bytes` bytes to `buffer`. They are read into its spare capacity, without zeroing and without
+    /// reallocation if the capacity suffices. Not cancel-safe: after cancellation, the bytes received so far stay in
+    /// `buffer` and the connection is unusable.
     ///
-    /// `bytes` must come from a checked header: it is allocated at once.
+    /// `bytes` must come from a validated header, because that much memory is reserved up front.
     ///
     /// # Errors
-    /// If the peer makes no progress for too long, or closes the connection.
+    /// Fails if the peer times out or closes the connection.
     pub async fn read_exact_into(
         &mut self,
         buffer: &mut BytesMut,
@@ -128,10 +129,10 @@ impl ConnectionReader {
         Ok(())
     }
 
-    /// Fills `buffer` with the next bytes. Not cancel-safe, as [`read_exact_into`](Self::read_exact_into).
+    /// Fills `buffer` with the next bytes. Like [`read_exact_into`](Self::read_exact_into), this is not cancel-safe.
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the peer times out or closes the connection.
     pub async fn read_exact(&mut self, buffer: &mut [u8]) -> Result<(), StreamError> {
         self.begin_body()?;
         let ready = self.ahead.len().min(buffer.len());
@@ -151,11 +152,12 @@ impl ConnectionReader {
         Ok(())
     }
 
-    /// Receives and checks the peer's handshake, unless that was done. Cancel-safe.
+    /// Receives and checks the peer's handshake, unless it has been checked already. Cancel-safe.
     pub(super) async fn recv_handshake(&mut self) -> Result<(), StreamError> {
         const DURING: &str = "waiting for its handshake";
         let Some(cluster) = self.handshake_due else { return Ok(()) };
-        // Fewer bytes are enough to see that this is another protocol, whose peer may wait for us to answer.
+        // Check the 4-byte magic first. A peer that uses another protocol may send less than a full handshake and then
+        // wait for a response.
         self.fill(4, DURING).await?;
         if self.ahead[..4] == handshake::encode(cluster)[..4] {
             self.fill(handshake::HANDSHAKE_BYTES, DURING).await?;
@@ -168,7 +170,7 @@ impl ConnectionReader {
         Ok(())
     }
 
-    /// Reads and forgets until the peer closes the connection, at most about `bytes_max`.
+    /// Discards incoming data until the peer closes the connection or about `bytes_max` bytes have been read.
     pub(super) async fn discard(&mut self, bytes_max: usize) -> Result<(), StreamError> {
         let mut discarded = 0;
         while discarded < bytes_max {
@@ -181,12 +183,13 @@ impl ConnectionReader {
         Ok(())
     }
 
-    /// Nothing failed, nothing is left over, and the peer has proved to be of our cluster.
+    /// Returns whether the reader is ready for another request: no read failed, no bytes are buffered, and the
+    /// handshake was accepted.
     pub(super) fn is_between_exchanges(&self) -> bool {
         !self.unusable && self.ahead.is_empty() && self.handshake_due.is_none()
     }
 
-    /// Whether nothing, not even the end, has come in, as far as is known without waiting.
+    /// Returns whether the socket has neither data nor an end of stream to read. Does not block.
     pub(super) fn is_quiet(&mut self) -> bool {
         let mut byte = [0; 1];
         let mut buffer = ReadBuf::new(&mut byte);
@@ -199,7 +202,7 @@ impl ConnectionReader {
         self.fill(codec::PREFIX_BYTES, DURING).await?;
         let mut prefix = [0; codec::PREFIX_BYTES];
         prefix.copy_from_slice(&self.ahead[..codec::PREFIX_BYTES]);
-        // Consumed only once it is whole: a cancelled call loses nothing.
+        // Consume the prefix only once the whole message has arrived, so that a cancelled call loses nothing.
         let end = match codec::decode_prefix(prefix) {
             Ok(bytes) => codec::PREFIX_BYTES + bytes,
             Err(source) => return Err(self.protocol(DURING, source)),
@@ -210,7 +213,7 @@ impl ConnectionReader {
         message.map_err(|source| self.protocol(DURING, source))
     }
 
-    /// Waits until `bytes` bytes are in `ahead`. Cancel-safe.
+    /// Reads until the `ahead` buffer holds at least `bytes` bytes. Cancel-safe.
     async fn fill(&mut self, bytes: usize, during: &'static str) -> Result<(), StreamError> {
         while self.ahead.len() < bytes {
             let missing = bytes - self.ahead.len();
@@ -222,7 +225,8 @@ impl ConnectionReader {
         Ok(())
     }
 
-    /// Takes in what comes next, whose expected length is `bytes`; 0 at the end. Cancel-safe.
+    /// Reads once into the `ahead` buffer, with space for at least `bytes` bytes. Returns the number of bytes read, or
+    /// 0 at the end of the stream. Cancel-safe.
     async fn fill_some(
         &mut self,
         bytes: usize,
@@ -230,7 +234,8 @@ impl ConnectionReader {
         during: &'static str,
     ) -> Result<usize, StreamError> {
         self.check_usable()?;
-        // Not all the room there is: after a long message that would be much of a body.
+        // Limit the read size. After a long message the buffer's capacity is large, and filling it could pull in much
+        // of a body, which would then need a copy.
         let room = bytes.max(READ_AHEAD_BYTES);
         self.ahead.reserve(room);
         let mut ahead = (&mut self.ahead).limit(room);
@@ -244,7 +249,7 @@ impl ConnectionReader {
 
     fn begin_body(&mut self) -> Result<(), StreamError> {
         self.check_usable()?;
-        self.unusable = true; // Until the body is whole.
+        self.unusable = true; // Cleared once the whole body is read.
         Ok(())
     }
 
@@ -295,7 +300,7 @@ enum ReadFailure {
     Io(io::Error),
 }
 
-/// Polls `read` until it is ready, `after` at the most.
+/// Polls `read` until it is ready, or fails after the timeout `after`.
 async fn read_within(
     deadline: &mut Deadline,
     after: Duration,

@@ -1,4 +1,4 @@
-//! Tests of what a block stream refuses: foreign peers, garbage, and sizes beyond the limits.
+//! Tests that a block stream rejects peers of other clusters or protocols, malformed data and oversized messages.
 
 use doldam_proto::frame::handshake::STREAM_VERSION;
 use doldam_proto::frame::header::FrameKind;
@@ -11,7 +11,7 @@ use super::*;
 
 const THEIRS: ClusterId = ClusterId([8; 16]);
 
-/// What the error and its cause say.
+/// Formats an error together with its source.
 fn told(error: &StreamError) -> String {
     let cause = std::error::Error::source(error).map(ToString::to_string).unwrap_or_default();
     format!("{error}: {cause}")
@@ -76,7 +76,7 @@ async fn garbage_is_refused_before_anything_is_allocated_for_it() {
 #[tokio::test]
 async fn a_message_of_the_largest_size_passes_and_a_larger_one_is_not_sent() {
     let (mut client, mut server) = pair(1 << 20);
-    let fitting = STREAM_MESSAGE_BYTES_MAX - 4; // Tag and length of the field.
+    let fitting = STREAM_MESSAGE_BYTES_MAX - 4; // Leaves space for the field's tag and length.
     let message = |bytes| BlockFailure { message: "x".repeat(bytes), ..BlockFailure::default() };
     client.send_message(&message(fitting)).await.unwrap();
     let found: BlockFailure = server.recv_message().await.unwrap();

@@ -1,4 +1,4 @@
-//! Tests of a block stream between two ends of a pipe.
+//! Tests of a block stream over an in-memory pipe.
 
 use std::io;
 
@@ -21,13 +21,13 @@ pub(super) fn over(stream: DuplexStream) -> BlockConnection {
     BlockConnection::over(Box::new(stream), "node:1".into(), OURS, DEADLINES)
 }
 
-/// Two ends that have not yet exchanged a byte, over a pipe of `room` bytes each way.
+/// Returns two new connections joined by a pipe that buffers `room` bytes in each direction.
 pub(super) fn pair(room: usize) -> (BlockConnection, BlockConnection) {
     let (one, other) = duplex(room);
     (over(one), over(other))
 }
 
-/// A connection whose peer has sent its handshake and then whatever the test writes.
+/// Returns a connection whose peer has sent a valid handshake, and the peer's raw stream for the test to write to.
 pub(super) async fn with_raw_peer() -> (BlockConnection, DuplexStream) {
     let (one, mut other) = duplex(1 << 20);
     other.write_all(&handshake::encode(OURS)).await.unwrap();
@@ -199,7 +199,7 @@ async fn a_shorter_deadline_holds_though_the_timer_was_set_for_a_longer_one() {
     let (mut client, mut peer) = with_raw_peer().await;
     let wait = tokio::time::timeout(Duration::from_secs(1), client.recv_request::<WriteProgress>());
     assert!(wait.await.is_err(), "the idle deadline is longer");
-    peer.write_all(&[4]).await.unwrap(); // Part of a prefix.
+    peer.write_all(&[4]).await.unwrap(); // An incomplete length prefix.
     let started = tokio::time::Instant::now();
     client.reader.set_progress_deadline(Duration::from_secs(5));
     let silence = client.recv_request::<WriteProgress>().await.unwrap_err();
@@ -287,7 +287,7 @@ async fn a_stale_connection_is_told_from_a_quiet_one() {
     assert!(client.is_stale());
 }
 
-/// Neither connects nor refuses.
+/// A network on which connection attempts hang forever.
 struct BlackHole;
 
 impl Net for BlackHole {

@@ -1,4 +1,4 @@
-//! What a peer is sent: messages, and frames straight from the caller's slices.
+//! The sending half of a block stream, which writes messages, and writes frames directly from the caller's slices.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -17,20 +17,20 @@ use super::deadline::Deadline;
 use super::{Deadlines, StreamError};
 use crate::net::BoxWriteHalf;
 
-/// Slices handed to the system with one call. A frame has four.
+/// The maximum number of slices per vectored write. A frame has four.
 const SLICES_MAX: usize = 16;
 
-/// The sending direction of a [`BlockConnection`](super::BlockConnection).
+/// The sending half of a [`BlockConnection`](super::BlockConnection).
 ///
-/// No call here is cancel-safe: one that is dropped before its end leaves the connection unusable.
+/// None of its methods is cancel-safe: a cancelled call leaves the connection unusable.
 pub struct ConnectionWriter {
     stream: BoxWriteHalf,
     peer: Arc<str>,
     deadlines: Deadlines,
     deadline: Deadline,
-    /// Encoded and not yet sent.
+    /// Bytes that are encoded but not yet sent.
     queued: BytesMut,
-    /// Within a write, or after an error.
+    /// Set while a write is in progress, and permanently after an error.
     unusable: bool,
 }
 
@@ -40,20 +40,20 @@ impl ConnectionWriter {
         Self { stream, peer, deadlines, deadline, queued, unusable: false }
     }
 
-    /// Who is at the other end, `HOST:PORT`.
+    /// Returns the peer's address as `HOST:PORT`.
     pub fn peer(&self) -> &str {
         &self.peer
     }
 
-    /// Changes how long the peer may take nothing.
+    /// Sets how long the peer may accept no data before a write times out.
     pub fn set_progress_deadline(&mut self, after: Duration) {
         self.deadlines.progress = after;
     }
 
-    /// Encodes `message` to be sent in front of whatever is sent next, with the same call to the system.
+    /// Encodes and queues `message`. It is sent ahead of the next write, in the same system call.
     ///
     /// # Errors
-    /// If it is larger than the protocol allows; nothing is queued then.
+    /// Fails without queuing anything if the message exceeds the protocol's size limit.
     pub fn queue_message(&mut self, message: &impl Message) -> Result<(), StreamError> {
         codec::encode_message(message, &mut self.queued).map_err(|source| StreamError::Protocol {
             peer: Arc::clone(&self.peer),
@@ -62,33 +62,33 @@ impl ConnectionWriter {
         })
     }
 
-    /// Sends `message`, and before it what is queued.
+    /// Sends any queued bytes, followed by `message`.
     ///
     /// # Errors
-    /// If it is larger than the protocol allows; if the peer takes nothing for too long, or has closed the
+    /// Fails if the message exceeds the protocol's size limit, the write times out, or the peer has closed the
     /// connection.
     pub async fn send_message(&mut self, message: &impl Message) -> Result<(), StreamError> {
         self.queue_message(message)?;
         self.flush().await
     }
 
-    /// Sends what is queued.
+    /// Sends the queued bytes.
     ///
     /// # Errors
-    /// If the peer takes nothing for too long, or has closed the connection.
+    /// Fails if the write times out or the peer has closed the connection.
     pub async fn flush(&mut self) -> Result<(), StreamError> {
         self.write_all_vectored(&[]).await
     }
 
-    /// Sends what is queued, then `parts` one after another, with as few calls to the system as it allows.
+    /// Sends any queued bytes and then `parts` in order, with as few system calls as possible.
     ///
     /// # Errors
-    /// If the peer takes nothing for too long, or has closed the connection.
+    /// Fails if the write times out or the peer has closed the connection.
     pub async fn write_all_vectored(&mut self, parts: &[&[u8]]) -> Result<(), StreamError> {
         if self.unusable {
             return Err(StreamError::Unusable { peer: Arc::clone(&self.peer) });
         }
-        self.unusable = true; // Until all is sent.
+        self.unusable = true; // Cleared once everything is sent.
         let sent = self.write_parts(parts).await;
         self.finish(sent, "sending")?;
         self.queued.clear();
@@ -96,10 +96,10 @@ impl ConnectionWriter {
         Ok(())
     }
 
-    /// Sends what is queued, then tells the peer that nothing more will come.
+    /// Sends the queued bytes, then shuts down the sending side of the connection.
     ///
     /// # Errors
-    /// If the peer takes nothing for too long, or has closed the connection.
+    /// Fails if the write times out or the peer has closed the connection.
     pub async fn shutdown(&mut self) -> Result<(), StreamError> {
         self.flush().await?;
         self.unusable = true;
@@ -110,12 +110,12 @@ impl ConnectionWriter {
         self.finish(shut, "closing")
     }
 
-    /// Bytes to be sent in front of whatever is sent next.
+    /// Queues raw bytes to be sent ahead of the next write.
     pub(super) fn queue_bytes(&mut self, bytes: &[u8]) {
         self.queued.extend_from_slice(bytes);
     }
 
-    /// Nothing failed and nothing is left over.
+    /// Returns whether the writer is ready for another request: no write failed and no bytes are queued.
     pub(super) fn is_between_exchanges(&self) -> bool {
         !self.unusable && self.queued.is_empty()
     }
@@ -123,7 +123,8 @@ impl ConnectionWriter {
     async fn write_parts(&mut self, parts: &[&[u8]]) -> Result<(), WriteFailure> {
         let Self { stream, deadline, deadlines, queued, .. } = self;
         let after = deadlines.progress;
-        // By index: an iterator of references, kept across an await, makes a future that rustc cannot prove `Send`.
+        // Iterate by index: holding an iterator of references across an await gives a future that rustc cannot prove
+        // `Send`.
         let (mut next, end) = (0, parts.len() + 1);
         while next < end {
             let mut slices = [IoSlice::new(&[]); SLICES_MAX];
@@ -133,7 +134,7 @@ impl ConnectionWriter {
                 next += 1;
             }
             let mut unsent = &mut slices[..count];
-            IoSlice::advance_slices(&mut unsent, 0); // Takes away empty ones in front.
+            IoSlice::advance_slices(&mut unsent, 0); // Skips leading empty slices.
             while !unsent.is_empty() {
                 let sent = write_within(deadline, after, |cx| {
                     Pin::new(&mut *stream).poll_write_vectored(cx, unsent)
@@ -144,7 +145,7 @@ impl ConnectionWriter {
                 }
             }
         }
-        // Does nothing for TCP; other streams may hold bytes back until they are asked.
+        // Flushing does nothing for TCP, but other streams may buffer bytes until they are flushed.
         write_within(deadline, after, |cx| Pin::new(&mut *stream).poll_flush(cx)).await
     }
 
@@ -174,7 +175,7 @@ enum WriteFailure {
     Io(io::Error),
 }
 
-/// Polls `write` until it is ready, `after` at the most.
+/// Polls `write` until it is ready, or fails after the timeout `after`.
 async fn write_within<T>(
     deadline: &mut Deadline,
     after: Duration,

@@ -1,4 +1,5 @@
-//! What every [`Disk`] must do. Call [`check`] with an empty folder of a new implementation.
+//! A conformance test suite for [`Disk`] implementations. Call [`check`] with an empty directory on the disk under
+//! test.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -6,10 +7,10 @@ use std::path::Path;
 use super::direct::{ALIGNMENT, padding};
 use super::{Disk, OpenMode};
 
-/// Runs the whole suite in `folder`, which exists and is empty.
+/// Runs the whole suite in `folder`, which must be an existing, empty directory.
 ///
 /// # Panics
-/// At the first promise that is not kept.
+/// Panics at the first check that fails.
 pub fn check(disk: &dyn Disk, folder: &Path) {
     opens_only_what_its_mode_allows(disk, folder);
     reads_what_was_written_where_it_was_written(disk, folder);

@@ -13,12 +13,12 @@ use rustix::io::Errno;
 /// Alignment of direct transfers in bytes. It suits disks with 512-byte and with 4 KiB sectors.
 pub const ALIGNMENT: usize = 4096;
 
-/// Bytes to skip at the start of `memory` so that the address `lead` bytes later is aligned.
+/// Returns how many bytes to skip at the start of `memory` so that the address `lead` bytes later is aligned.
 pub fn padding(memory: &[u8], lead: usize) -> usize {
     (memory.as_ptr().addr() + lead).wrapping_neg() % ALIGNMENT
 }
 
-/// Whether `bytes` can be transferred directly at `offset` of a file.
+/// Returns whether the address and length of `bytes`, and the file `offset`, are aligned for direct I/O.
 pub fn is_aligned(bytes: &[u8], offset: u64) -> bool {
     padding(bytes, 0) == 0
         && bytes.len().is_multiple_of(ALIGNMENT)
@@ -38,10 +38,10 @@ pub struct DirectIo {
 }
 
 impl DirectIo {
-    /// Writes `parts` one after another from `offset`. If a part is not aligned, it falls back.
+    /// Writes `parts` consecutively from `offset`. If any part is not aligned, falls back to the page cache.
     ///
     /// # Errors
-    /// If the disk is full or fails. Any part of the bytes may have been written.
+    /// Fails if the disk is full or faulty. Any part of the bytes may have been written.
     pub fn write_at(&self, file: &File, parts: &[&[u8]], mut offset: u64) -> io::Result<()> {
         if !parts.iter().all(|part| is_aligned(part, offset)) {
             self.fall_back();
@@ -60,11 +60,11 @@ impl DirectIo {
         Ok(())
     }
 
-    /// Reads at most `buffer.len()` bytes at `offset`, and returns their number: 0 only at the end of the file. An
-    /// unaligned read uses the page cache.
+    /// Reads at most `buffer.len()` bytes at `offset`, and returns the count, which is 0 only at the end of the file.
+    /// An unaligned read uses the page cache.
     ///
     /// # Errors
-    /// If the disk fails.
+    /// Fails if the disk reports an error.
     pub fn read_at(&self, file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         if is_aligned(buffer, offset)
             && let Some(direct) = self.reopen(file, false)
@@ -77,7 +77,7 @@ impl DirectIo {
         Ok(rustix::io::retry_on_intr(|| rustix::io::pread(file, &mut *buffer, offset))?)
     }
 
-    /// Whether transfers have fallen back to the page cache.
+    /// Returns whether transfers have fallen back to the page cache.
     pub fn is_unavailable(&self) -> bool {
         self.is_unavailable.load(Ordering::Relaxed)
     }
@@ -129,7 +129,7 @@ mod system {
     use rustix::fs::{FallocateFlags, OFlags};
     use rustix::io::{Errno, ReadWriteFlags};
 
-    /// Opens the same file even if it was renamed or removed.
+    /// Reopens `file` with `O_DIRECT`. This works even if the file was renamed or unlinked.
     pub(super) fn reopen_direct(file: &File, write: bool) -> io::Result<File> {
         if write && !rustix::fs::fcntl_getfl(file)?.intersects(OFlags::ACCMODE) {
             return Err(io::ErrorKind::PermissionDenied.into());
@@ -144,19 +144,20 @@ mod system {
     /// Allocates disk space for `bytes` bytes from `offset`, without changing the file's length.
     ///
     /// # Errors
-    /// If the disk is full, or the file system cannot preallocate. A part of the space may have been allocated.
+    /// Fails if the disk is full or the file system cannot preallocate. Part of the space may have been allocated.
     pub fn preallocate(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
         Ok(rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, offset, bytes)?)
     }
 
-    /// Whether `buffer` was filled from the page cache. `None` if the file system cannot tell.
+    /// Tries to fill `buffer` from the page cache without blocking, and returns whether it did. Returns `None` if the
+    /// file system does not support this.
     pub(crate) fn read_cached_at(file: &File, buffer: &mut [u8], offset: u64) -> Option<bool> {
         let wanted = buffer.len();
         let buffers = &mut [IoSliceMut::new(buffer)];
         match rustix::io::preadv2(file, buffers, offset, ReadWriteFlags::NOWAIT) {
             Ok(count) => Some(count == wanted),
             Err(Errno::AGAIN) => Some(false),
-            // The ordinary read that follows reports a real failure.
+            // The caller falls back to an ordinary read, which reports any real I/O error.
             Err(_) => None,
         }
     }
@@ -171,10 +172,10 @@ mod system {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Preallocation is implemented only for Linux.
+    /// A stub for systems other than Linux, where preallocation is not implemented.
     ///
     /// # Errors
-    /// Always.
+    /// Always fails with `Unsupported`.
     pub fn preallocate(_file: &File, _offset: u64, _bytes: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }

@@ -20,19 +20,19 @@ const POOL_BYTES: usize = 40 << 20;
 
 static FREE: LazyLock<Mutex<Vec<&'static mut [u8]>>> = LazyLock::new(|| Mutex::new(map_pool()));
 
-/// A buffer from the pool, with any content. It starts at an aligned address.
+/// An aligned buffer from the huge page pool. Its initial contents are arbitrary.
 pub struct HugeBuffer(&'static mut [u8]);
 
 impl HugeBuffer {
-    /// Its length: a frame's payload, and space for its header and for aligning the payload.
+    /// The length of each buffer: a frame's payload, plus space for the header and for aligning the payload.
     pub const BYTES: usize = FRAME_PAYLOAD_BYTES + 2 * ALIGNMENT;
 
-    /// Returns `None` if all buffers are in use.
+    /// Takes a buffer from the pool. Returns `None` if all buffers are in use.
     pub fn take() -> Option<Self> {
         FREE.lock().pop().map(Self)
     }
 
-    /// Returns `None` if half of the buffers are in use. For a caller that may hold its buffer for long.
+    /// Takes a buffer only if more than half of the pool is free. For callers that may hold the buffer for a long time.
     pub fn take_spare() -> Option<Self> {
         let mut free = FREE.lock();
         (free.len() > POOL_BYTES / Self::BYTES / 2).then(|| free.pop().map(Self))?
@@ -59,7 +59,7 @@ impl Drop for HugeBuffer {
     }
 }
 
-/// The buffers in descending order of address. There are none if the system refuses the mapping.
+/// Maps the pool and returns its buffers in descending address order. The list is empty if the mapping fails.
 fn map_pool() -> Vec<&'static mut [u8]> {
     let mapping = match MmapMut::map_anon(POOL_BYTES + HUGE_PAGE_BYTES) {
         Ok(mapping) => Box::leak(Box::new(mapping)),

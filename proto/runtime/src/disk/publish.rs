@@ -1,26 +1,26 @@
-//! Small files that appear whole or not at all, and are read only up to a bound.
+//! Helpers that replace small files atomically, read them with a size limit, and create directories durably.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{Disk, DiskFile, OpenMode};
 
-/// Puts `bytes` at `path`, replacing what is there. After a crash at any moment the file holds all of the old
-/// content or all of the new; once this has returned, the new.
+/// Atomically replaces the contents of `path` with `bytes`. After a crash, the file has either all of the old contents
+/// or all of the new. Once this function returns, the new contents are durable.
 ///
-/// The bytes go to `path` with `.new` appended, which nobody else may use.
+/// The temporary file is `path` with `.new` appended. No other code may use that name.
 ///
 /// # Errors
-/// If any step fails; the old content is then still in place, unless only the last step (the sync of the folder)
-/// failed, when either may be.
+/// Fails if any step fails. The old contents then remain, except that after a failure of the last step (the directory
+/// sync) the file may have either version.
 pub fn write_file_durably(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace(disk, path, bytes, |aside| disk.open(aside, OpenMode::CreateNew))
 }
 
-/// As [`write_file_durably`], for a file with mode 0600.
+/// Like [`write_file_durably`], but creates the file with mode 0600.
 ///
 /// # Errors
-/// As there.
+/// Fails if any step fails, with the same guarantees as `write_file_durably`.
 pub fn write_private_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace(disk, path, bytes, |aside| disk.create_private(aside))
 }
@@ -34,22 +34,23 @@ fn replace(
     let aside = aside_of(path);
     match disk.remove_file(&aside) {
         Err(cause) if cause.kind() != io::ErrorKind::NotFound => return Err(cause),
-        Ok(()) | Err(_) => {} // Left by a crash, or not there.
+        Ok(()) | Err(_) => {} // Removed a leftover from a crash, or there was none.
     }
     let file = create(&aside)?;
     file.write_all_at(bytes, 0)?;
-    // The content first: otherwise the new name could survive a crash that its bytes do not.
+    // Sync the contents before the rename. Otherwise the new name could survive a crash without its data.
     file.sync_data()?;
     drop(file);
     disk.rename(&aside, path)?;
-    // Then the name: until the folder is synced, the crash may bring the old file back.
+    // Sync the directory too. Until then, a crash may restore the old file.
     disk.sync_dir(parent_of(path))
 }
 
-/// Reads all of the file at `path`.
+/// Reads the whole file at `path`.
 ///
 /// # Errors
-/// If it cannot be read; `InvalidData` if it is longer than `bytes_max`, before anything is allocated.
+/// Fails if the file cannot be read. Fails with `InvalidData`, before allocating memory, if it is longer than
+/// `bytes_max`.
 pub fn read_file_bounded(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let file = disk.open(path, OpenMode::Read)?;
     let bytes = file.len()?;
@@ -62,13 +63,14 @@ pub fn read_file_bounded(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Re
     Ok(content)
 }
 
-/// Creates the folder `path` with all its parents, and makes the names of those that were missing durable.
+/// Creates the directory `path` and any missing parents, and makes the new directory entries durable.
 ///
 /// # Errors
-/// If any step fails; some of the folders may exist then.
+/// Fails if any step fails. Some of the directories may then exist.
 pub fn create_dir_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let missing = |folder: &&Path| matches!(disk.file_bytes(folder), Ok(None));
-    // The first ancestor that exists is synced too: it holds the name of the topmost new one.
+    // The parent of each new directory is synced. That includes the nearest existing ancestor, which holds the entry of
+    // the topmost new directory.
     let made = path.ancestors().take_while(missing).count();
     disk.create_dir_all(path)?;
     for folder in path.ancestors().take(made) {
@@ -83,7 +85,7 @@ fn aside_of(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// The folder of `path`; the current one if it is a bare name.
+/// Returns the parent directory of `path`, or `.` for a bare file name.
 fn parent_of(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if parent != Path::new("") => parent,

@@ -1,4 +1,4 @@
-//! The system's file system.
+//! The `Disk` implementation for the operating system's file system.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -11,12 +11,12 @@ use rustix::fs::statvfs;
 use super::direct::{self, ALIGNMENT, DirectIo};
 use super::{DirEntry, DirLock, Disk, DiskFile, Inodes, OpenMode, Space, Usage};
 
-/// Name of the file in a folder that [`Disk::lock_dir`] locks.
+/// The name of the lock file that [`Disk::lock_dir`] creates in a directory.
 const LOCK_NAME: &str = "LOCK";
-/// Bytes of a large file that are given back at a time.
+/// How many bytes each truncation step frees when a large file is deleted.
 const REMOVAL_STEP_BYTES: u64 = 8 << 20;
 
-/// The system's file system.
+/// The operating system's file system.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct RealDisk;
 
@@ -30,8 +30,9 @@ impl Disk for RealDisk {
             OpenMode::CreateNew => options.write(true).create_new(true),
         };
         let file = options.open(path)?;
-        // Without a name it was removed at this very moment. With one, the lock is some other program's, and no reason
-        // to take the file for lost. Where files cannot be locked nobody cuts one either.
+        // Take a shared lock, which keeps `give_back_gradually` from truncating the file. If the file is locked and has
+        // no links, it is being deleted right now. If it still has links, another program holds the lock and the file
+        // is usable. A file system without locks is safe too, because files are then never truncated this way.
         let is_locked = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
         if is_locked && file.metadata()?.nlink() == 0 {
             return Err(io::ErrorKind::NotFound.into());
@@ -83,7 +84,7 @@ impl Disk for RealDisk {
         for entry in fs::read_dir(path)? {
             let entry = entry?;
             let metadata = match entry.metadata() {
-                Err(cause) if cause.kind() == io::ErrorKind::NotFound => continue, // Removed meanwhile.
+                Err(cause) if cause.kind() == io::ErrorKind::NotFound => continue, // Just removed.
                 metadata => metadata?,
             };
             entries.push(DirEntry {
@@ -127,7 +128,7 @@ impl Disk for RealDisk {
     }
 
     fn lock_dir(&self, path: &Path) -> io::Result<DirLock> {
-        // The lock belongs to the open file, so the system drops it when the process dies in any way.
+        // The lock belongs to the open file, so the kernel releases it when the process exits for any reason.
         let file = OpenOptions::new()
             .write(true)
             .create(true)
@@ -141,23 +142,23 @@ impl Disk for RealDisk {
     }
 }
 
-/// The lock of a folder. To close the file does not free it while a child process, which any thread may be starting,
-/// still has a copy of the descriptor.
+/// A directory lock that is explicitly unlocked on drop. Closing the file is not enough, because a child process that
+/// another thread is spawning may still have a copy of the descriptor.
 struct Locked(File);
 
 impl Drop for Locked {
     fn drop(&mut self) {
-        // If this fails, the lock goes with the last copy.
+        // If unlocking fails, the lock is released when the last copy of the descriptor is closed.
         drop(self.0.unlock());
     }
 }
 
-/// Cuts a file that has no name any more, unless somebody else has it open. A file system that tells its device of free
-/// room (mount option `discard`) does so for all of a file at once, and every sync waits until the device is done: some
-/// 100 ms for a block, and seconds for several.
+/// Truncates an unlinked file in steps, unless it is open elsewhere. With the `discard` mount option, deleting a file
+/// discards all of its space in one go, and every sync waits until the device is done: about 100 ms for one block, and
+/// seconds for several.
 fn give_back_gradually(file: &File) {
     let Ok(found) = file.metadata() else { return };
-    // Each `RealFile` holds a shared lock, so with this one there is none.
+    // Each `RealFile` holds a shared lock, so getting the exclusive lock proves that none has this file open.
     if found.nlink() > 0 || file.try_lock().is_err() {
         return;
     }
@@ -165,12 +166,12 @@ fn give_back_gradually(file: &File) {
     while left > REMOVAL_STEP_BYTES {
         left -= REMOVAL_STEP_BYTES;
         if file.set_len(left).is_err() {
-            return; // All of it goes with the last that has it open.
+            return; // The rest is freed when the last descriptor is closed.
         }
     }
 }
 
-/// Locked as shared, which tells [`give_back_gradually`] that it is open.
+/// An open file. It holds a shared lock, which tells [`give_back_gradually`] not to truncate it.
 struct RealFile {
     file: File,
     direct: DirectIo,

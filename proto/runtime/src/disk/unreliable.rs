@@ -1,15 +1,16 @@
-//! The real disk with faults, for tests: it counts operations, and lets any one of them fail, fill the disk or be
-//! the last before a crash.
+//! A fault-injecting wrapper around the real disk, for tests. It counts disk operations, and can make any one of them
+//! fail, report a full disk or crash the process.
 //!
-//! A test runs an operation once to count what it does to the disk, then again for each number with a fault there:
+//! A test runs its scenario once to count the disk operations, and then once more for each operation with a fault
+//! injected there:
 //!
-//! * an **error** strikes one operation, or that one and every later one; what a failed sync was to keep can be read,
-//!   and is lost with the power whatever is synced later;
-//! * a **crash** cuts a write in half and lets everything after it fail, so that the files stay as they were at that
-//!   moment whatever the dying process still tries;
-//! * a **loss of power** then takes away what was not synced ([`UnreliableDisk::lose_power`]).
+//! - An **error** fails one operation, or that one and all later ones. Data that a failed sync should have persisted
+//!   stays readable, but is lost in a power failure even if a later sync succeeds.
+//! - A **crash** performs only half of a write and fails every later operation. So the files stay as they were at that
+//!   moment, whatever the dying process still attempts.
+//! - A **power failure** after that discards the unsynced changes ([`UnreliableDisk::lose_power`]).
 //!
-//! What survives a loss of power is kept by [`survival`]; it is as bad as the rules of [`Disk`] allow.
+//! [`survival`] tracks which changes survive a power failure. It loses as much as the contract of [`Disk`] allows.
 
 mod survival;
 
@@ -23,58 +24,58 @@ use survival::{FileId, Survival};
 
 use super::{DirEntry, DirLock, Disk, DiskFile, OpenMode, RealDisk, Space};
 
-/// `EIO`: the disk cannot do it.
+/// The error number `EIO`: an I/O error.
 pub const EIO: i32 = 5;
-/// `ENOSPC`: the disk is full.
+/// The error number `ENOSPC`: the disk is full.
 pub const ENOSPC: i32 = 28;
 
-/// Size of the disk as it says, always the same, so that what is chosen by free room does not depend on the machine.
+/// The reported disk capacity. It is fixed, so that decisions based on free space do not depend on the test machine.
 const TOTAL_BYTES: u64 = 1 << 40;
 
-/// What goes wrong, and at which operation from now on, counted from 0.
+/// A fault to inject. Operations are numbered from 0, starting when the fault is planned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// One operation fails with this error of the system; a lack of room strikes only what may need some.
+    /// One operation fails with `errno`. `ENOSPC` affects only operations that may need space.
     Once {
-        /// Which operation.
+        /// The number of the operation that fails.
         at: u64,
-        /// Number of the error.
+        /// The operating system error number to return.
         errno: i32,
     },
-    /// The same for it and every later one.
+    /// One operation and all later ones fail with `errno`.
     From {
-        /// Which operation is the first.
+        /// The number of the first operation that fails.
         at: u64,
-        /// Number of the error.
+        /// The operating system error number to return.
         errno: i32,
     },
-    /// The process dies. Only operations that change something are counted: to die at one that looks is to die at the
-    /// next change.
+    /// The process crashes. Only operations that modify the disk are counted, because a crash at a read is equivalent
+    /// to a crash at the next modification.
     Crash {
-        /// Which change is not carried out any more; half of it is, if it is a write.
+        /// The number of the first modification that is not performed. If it is a write, half of it is performed.
         at: u64,
     },
 }
 
-/// What an operation is asked of.
+/// Classifies a disk operation, to decide which faults can affect it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// It only looks.
+    /// The operation only reads.
     Look,
-    /// It changes something and may need room for it.
+    /// The operation modifies the disk and may need free space.
     Room,
-    /// It changes something and needs no room: it removes.
+    /// The operation removes something, so it needs no free space.
     NoRoom,
 }
 
-/// How an operation goes.
+/// The result of checking an operation against the planned fault.
 enum Verdict {
     Pass,
-    /// Half of it is done, then the error is returned.
+    /// Half of the write is performed, and then this error is returned.
     Torn(io::Error),
 }
 
-/// The real disk below one folder, with faults. Clones share everything.
+/// A directory tree on the real disk, with fault injection. Clones share all state.
 #[derive(Clone)]
 pub struct UnreliableDisk {
     shared: Arc<Shared>,
@@ -86,24 +87,24 @@ struct Shared {
 }
 
 struct State {
-    /// Only operations below it are counted and fail.
+    /// Only operations under this directory are counted and can fail.
     below: PathBuf,
-    /// What the disk says is free.
+    /// The free space in bytes that the disk reports.
     available: u64,
     operations: u64,
-    /// Those that change something.
+    /// The number of operations so far that modified the disk.
     changes: u64,
-    /// With the number of the operation counted from the beginning.
+    /// The planned fault, with its operation number counted from the creation of this disk.
     fault: Option<Fault>,
     crashed: bool,
     survival: Survival,
 }
 
 impl UnreliableDisk {
-    /// Over the existing folder `root`; what is in it counts as synced.
+    /// Wraps the existing directory `root`. Its current contents count as synced.
     ///
     /// # Errors
-    /// If the folder cannot be read.
+    /// Fails if the directory cannot be read.
     pub fn over(root: &Path) -> io::Result<Self> {
         let survival = Survival::of(root)?;
         let state = State {
@@ -118,27 +119,27 @@ impl UnreliableDisk {
         Ok(Self { shared: Arc::new(Shared { root: root.to_owned(), state: Mutex::new(state) }) })
     }
 
-    /// Counts only operations on `folder` and what is below it from now on, and lets only those fail.
+    /// Restricts operation counting and fault injection to the directory `folder` and its descendants.
     pub fn strike_below(&self, folder: &Path) {
         folder.clone_into(&mut self.shared.state.lock().below);
     }
 
-    /// Says that so many bytes are free; it does not go down by itself.
+    /// Sets the reported free space. Writes do not reduce it.
     pub fn set_available(&self, bytes: u64) {
         self.shared.state.lock().available = bytes;
     }
 
-    /// Operations so far.
+    /// Returns the number of operations so far.
     pub fn operations(&self) -> u64 {
         self.shared.state.lock().operations
     }
 
-    /// Those among them that change something.
+    /// Returns the number of operations so far that modified the disk.
     pub fn changes(&self) -> u64 {
         self.shared.state.lock().changes
     }
 
-    /// Plans a fault in place of the one before; its operation is counted from now on.
+    /// Schedules `fault`, replacing any earlier one. Its operation number counts from this call.
     pub fn plan(&self, fault: Fault) {
         let mut state = self.shared.state.lock();
         let now = state.operations;
@@ -149,20 +150,21 @@ impl UnreliableDisk {
         });
     }
 
-    /// Lets everything succeed again; a crash cannot be undone.
+    /// Removes the planned fault, so that operations succeed again. This does not undo a crash.
     pub fn heal(&self) {
         self.shared.state.lock().fault = None;
     }
 
-    /// Whether the planned crash has come.
+    /// Returns whether the planned crash has happened.
     pub fn has_crashed(&self) -> bool {
         self.shared.state.lock().crashed
     }
 
-    /// The power fails: leaves on the real disk what survives. This disk is of no use any more.
+    /// Simulates a power failure: rewrites the real directory so that it holds only the surviving data. This disk
+    /// cannot be used afterwards.
     ///
     /// # Errors
-    /// If the real disk fails.
+    /// Fails if the real disk fails.
     pub fn lose_power(&self, names: Names, bytes: Bytes) -> io::Result<()> {
         let mut state = self.shared.state.lock();
         state.crashed = true;
@@ -173,7 +175,7 @@ impl UnreliableDisk {
 /// Flips one bit of a file on the real disk.
 ///
 /// # Errors
-/// If the file has no such byte.
+/// Fails if the file cannot be opened or has no byte at that offset.
 pub fn flip_bit(path: &Path, byte: u64, bit: u8) -> io::Result<()> {
     let file = RealDisk.open(path, OpenMode::Write)?;
     let mut found = [0];
@@ -224,7 +226,8 @@ impl Shared {
     }
 }
 
-/// Whatever a process gets from its disk once it is dead: nothing that it could mistake for an answer.
+/// Returns the error for every operation after a crash. Its kind is `Other`, so that it cannot be mistaken for a
+/// meaningful result such as `NotFound`.
 fn crash() -> io::Error {
     io::Error::other("the process has crashed")
 }
@@ -279,7 +282,7 @@ impl Disk for UnreliableDisk {
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         self.shared.enter(path, Need::Room)?;
-        RealDisk.list(path)?; // Fails as the real one does; the sync itself would only cost time.
+        RealDisk.list(path)?; // Fails like a real directory sync, without its cost.
         self.shared.survival(|survival| survival.folder_synced(path));
         Ok(())
     }
@@ -291,7 +294,7 @@ impl Disk for UnreliableDisk {
 
     fn space(&self, path: &Path) -> io::Result<Space> {
         self.shared.enter(path, Need::Look)?;
-        RealDisk.space(path)?; // Fails as the real one does.
+        RealDisk.space(path)?; // Fails if the real call would.
         Ok(Space { total: TOTAL_BYTES, available: self.shared.state.lock().available })
     }
 

@@ -1,4 +1,4 @@
-//! The choice between a datanode's addresses, in virtual time.
+//! Tests of the choice between a datanode's advertised and external address, in virtual time.
 
 use std::sync::Arc;
 
@@ -23,7 +23,8 @@ fn node(node_id: u32, state: wire::NodeState, external: &str) -> wire::NodeAddre
     }
 }
 
-/// Races two addresses that behave as their ports say. Returns the result and the addresses that were tried.
+/// Races two fake addresses whose port numbers determine how they behave. Returns the result and the addresses that
+/// were tried.
 async fn race(
     addresses: &ExternalAddresses,
     advertised: &str,

@@ -1,4 +1,4 @@
-//! What a call sends and what it gets: pieces of messages, with the flow control of HTTP/2.
+//! The request and response bodies of gRPC client calls, transferred in chunks under HTTP/2 flow control.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -11,11 +11,12 @@ use tonic::body::Body;
 
 use super::channel::lost;
 
-/// Sends the body of a request. Done at once if it is one message and there is room, as nearly always.
+/// A future that sends a request body. It completes on the first poll in the usual case: one message that fits the
+/// flow-control window.
 pub(super) struct Sending {
     body: Body,
     stream: SendStream<Bytes>,
-    /// Taken from the body, not sent yet.
+    /// A chunk that was taken from the body but not yet sent.
     piece: Option<Bytes>,
 }
 
@@ -24,11 +25,12 @@ impl Sending {
         Self { body, stream, piece: None }
     }
 
-    /// The next piece; none behind the last one, or if the other side wants no more.
+    /// Polls for the next chunk of the body. Returns `None` at the end of the body, or if the server has reset the
+    /// stream.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         loop {
             match Pin::new(&mut self.body).poll_frame(context) {
-                // What is no data is trailers, which no gRPC client sends.
+                // Skip frames without data. They would be trailers, which gRPC clients never send.
                 Poll::Ready(Some(Ok(frame))) => {
                     if let Ok(piece) = frame.into_data() {
                         return Poll::Ready(Ok(Some(piece)));
@@ -44,7 +46,8 @@ impl Sending {
         }
     }
 
-    /// A failure is the connection's: whoever waits for the answer is told.
+    /// Sends a chunk. Errors are ignored, because the task that waits for the response also sees the connection's
+    /// failure.
     fn send(&mut self, piece: Bytes, is_last: bool) {
         let _ = self.stream.send_data(piece, is_last);
     }
@@ -75,7 +78,7 @@ impl Future for Sending {
                 }
                 continue;
             }
-            // Asked before this one is sent, which can say then that it is the last.
+            // Poll for the next chunk before sending this one, so that the last chunk can carry the end-of-stream flag.
             match self.poll_piece(context)? {
                 Poll::Ready(None) => {
                     self.send(piece, true);
@@ -94,7 +97,7 @@ impl Future for Sending {
     }
 }
 
-/// The body of an answer.
+/// The body of a gRPC response.
 #[derive(Debug)]
 pub struct Answer {
     stream: RecvStream,

@@ -1,7 +1,7 @@
-//! The calling side of gRPC.
+//! The client side of a gRPC connection.
 //!
-//! tonic has one, too, which hands each call to a task that hands it to that of the connection, and the answer back
-//! through a third. Here a call puts its request into the connection itself, and waits for the answer there.
+//! tonic's own channel passes each call through one task to the connection's task, and returns the response through a
+//! third. Here a call writes its request to the HTTP/2 connection directly and waits for the response itself.
 
 use std::error::Error;
 use std::fmt;
@@ -31,8 +31,9 @@ use super::{
 use crate::net::{BoxFuture, Net};
 use crate::tasks::spawn_detached;
 
-/// The way to a server, for the clients that tonic generates. Connected at the first call, and at the next one after
-/// each loss. Cheap to clone; clones share the connection, which is closed with the last of them.
+/// A channel to one server, for tonic's generated clients. It connects on the first call, and reconnects on the next
+/// call after the connection is lost. Clones are cheap and share the connection, which closes when the last clone is
+/// dropped.
 #[derive(Clone)]
 pub struct Channel {
     shared: Arc<Shared>,
@@ -42,9 +43,9 @@ struct Shared {
     net: Arc<dyn Net>,
     server: Authority,
     connect_timeout: Duration,
-    /// The connection that was made last.
+    /// The most recently established connection.
     current: Mutex<Option<SendRequest<Bytes>>>,
-    /// Held while one is made: who comes meanwhile waits for it.
+    /// Held while connecting, so that concurrent calls wait for that connection instead of opening their own.
     connecting: tokio::sync::Mutex<()>,
 }
 
@@ -77,7 +78,7 @@ impl tower::Service<Request<Body>> for Channel {
 }
 
 impl Shared {
-    /// Dropped half-way, it tells the server that nobody waits for the answer any more.
+    /// Sends a request and waits for the response. Dropping the future cancels the call on the server.
     async fn call(&self, request: Request<Body>) -> Result<Response<Answer>, Status> {
         let (mut head, body) = request.into_parts();
         let mut whole = Parts::default();
@@ -91,13 +92,13 @@ impl Shared {
         let mut sending = Sending::new(body, stream);
         match poll_fn(|context| Poll::Ready(Pin::new(&mut sending).poll(context))).await {
             Poll::Ready(sent) => sent?,
-            // A stream of messages goes on beside the answers.
+            // A large or streaming request body is sent in the background while responses arrive.
             Poll::Pending => drop(spawn_detached("request", sending)),
         }
         Ok(answer.await.map_err(lost)?.map(Answer::new))
     }
 
-    /// The connection at present, or a new one.
+    /// Returns the current connection if it is usable, or else opens a new one.
     async fn connection(&self) -> Result<SendRequest<Bytes>, Status> {
         if let Some(current) = self.current().await {
             return Ok(current);
@@ -131,7 +132,7 @@ impl Shared {
     }
 }
 
-/// Works until nobody uses the connection any more, or it is lost: then all calls on it are told.
+/// Drives the HTTP/2 connection until it is no longer used or is lost. If it is lost, all calls on it fail.
 async fn keep(mut connection: Connection<CoalescingStream, Bytes>) {
     let pings = connection.ping_pong();
     tokio::select! {
@@ -145,7 +146,7 @@ async fn keep(mut connection: Connection<CoalescingStream, Bytes>) {
     }
 }
 
-/// Returns when the other side does not answer any more.
+/// Sends keepalive pings, and returns when the server stops responding to them.
 async fn silence(pings: Option<PingPong>) {
     let Some(mut pings) = pings else { return std::future::pending().await };
     loop {
@@ -157,7 +158,7 @@ async fn silence(pings: Option<PingPong>) {
     }
 }
 
-/// What becomes of a call without an answer.
+/// Converts a connection error to the `Unavailable` status of a call that got no response.
 pub(super) fn lost(cause: impl Error + Send + Sync + 'static) -> Status {
     let mut status = Status::unavailable("the connection failed");
     status.set_source(Arc::new(cause));

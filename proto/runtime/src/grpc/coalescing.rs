@@ -15,22 +15,24 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::net::BoxStream;
 
-/// A write of so many bytes is not held up: it costs enough for its call to the system not to matter.
+/// Writes of at least this size are sent immediately, because their system call overhead is negligible.
 const ENOUGH_BYTES: usize = 4 << 10;
 
-/// See the module.
+/// A stream that yields to other runnable tasks before each small write, so that their output is sent in the same
+/// write.
 pub(super) struct CoalescingStream {
     stream: BoxStream,
     others: Arc<Others>,
-    /// A write waits for the others, or they have had their turn and it has not been finished.
+    /// Set once the current write has yielded to other tasks. Cleared by the next flush.
     has_asked: bool,
 }
 
-/// Everything else that can run.
+/// A waker that records when the other runnable tasks have had their turn.
 #[derive(Default)]
 struct Others {
     had_their_turn: AtomicBool,
-    /// The task of the connection. What others write wakes it, too, and must not let it go on before its time.
+    /// The waker of the connection's task. Other tasks' output also wakes that task, so it checks `had_their_turn` to
+    /// avoid writing too early.
     connection: Mutex<Option<Waker>>,
 }
 
@@ -49,7 +51,7 @@ impl CoalescingStream {
         Self { stream, others: Arc::default(), has_asked: false }
     }
 
-    /// Ready when the others have had their turn.
+    /// Returns `Ready` once the other runnable tasks have had their turn, or immediately for a large write.
     fn poll_others(&mut self, context: &mut Context<'_>, bytes: usize) -> Poll<()> {
         if bytes >= ENOUGH_BYTES {
             return Poll::Ready(());
@@ -57,12 +59,12 @@ impl CoalescingStream {
         if !self.has_asked {
             self.has_asked = true;
             self.others.had_their_turn.store(false, Ordering::Release);
-            // Asked once, the runtime wakes whoever asked behind all that is ready to run.
+            // Polling `yield_now` once makes the runtime call this waker after the tasks that are ready to run.
             let waker = Waker::from(Arc::clone(&self.others));
             let _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&waker));
         }
         *self.others.connection.lock() = Some(context.waker().clone());
-        // Looked at behind that: whoever is woken before finds the flag.
+        // Check the flag after storing the waker, so that a wake-up in between is not missed.
         if self.others.had_their_turn.load(Ordering::Acquire) {
             Poll::Ready(())
         } else {
@@ -104,7 +106,7 @@ impl AsyncWrite for CoalescingStream {
         self.stream.is_write_vectored()
     }
 
-    /// Called when all was written: the next write is another one.
+    /// Flushes the stream. This ends the current batch, so the next write yields again.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.has_asked = false;
         Pin::new(&mut self.stream).poll_flush(context)

@@ -32,16 +32,16 @@ use crate::telemetry;
 #[cfg(test)]
 mod tests;
 
-/// Requests in progress on one connection.
+/// The maximum number of concurrent requests on one connection.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
-/// Most connections of one server. The descriptor [`Budget`] may allow fewer.
+/// The maximum number of connections per server. The descriptor [`Budget`] may allow fewer.
 pub const CONNECTIONS_MAX: usize = 16 << 10;
 /// Time for a new connection to finish its handshake and send its first request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after the system refused a connection (no file descriptors), which it will do again at once.
+/// The pause after `accept` fails, for example for lack of file descriptors. An immediate retry would fail again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What answers requests: the `Server` of one gRPC service, or `tonic::service::Routes` of several.
+/// A gRPC request handler: the generated `Server` of one service, or a `tonic::service::Routes` of several.
 pub trait Service:
     tower::Service<
         http::Request<Incoming>,
@@ -66,11 +66,11 @@ impl<S> Service for S where
 {
 }
 
-/// Serves `service` to the connections that arrive at `listener`, with keepalive, limits and a span `request{trace}`
-/// around each request. At the connection limit a new connection replaces an idle one, or waits until one is idle.
+/// Serves `service` on the connections that arrive at `listener`, with keepalive, limits and a `request{trace}` span
+/// around each request. At the connection limit, a new connection evicts an idle one, or waits until one is idle.
 ///
-/// When `tasks` are to stop, the port is free at once and each connection has `grace` to finish the requests it is at.
-/// Never fails; a refused connection is logged.
+/// When `tasks` are told to stop, the port is released immediately and each connection has `grace` to finish its
+/// requests in progress. This function never fails. Errors from accepting a connection are logged.
 pub async fn serve(
     service: impl Service,
     listener: Box<dyn Listener>,
@@ -82,7 +82,7 @@ pub async fn serve(
 
 /// A protocol that shares a port with gRPC.
 pub trait OtherProtocol: Send + Sync + 'static {
-    /// Whether a connection that starts with `byte` uses this protocol.
+    /// Returns whether a connection that starts with `byte` uses this protocol.
     fn starts_with(&self, byte: u8) -> bool;
 
     /// Serves a connection until it ends or is evicted, or the server stops.
@@ -94,7 +94,7 @@ pub trait OtherProtocol: Send + Sync + 'static {
     ) -> BoxFuture<'static, ()>;
 }
 
-/// Decides how a gRPC connection is secured, and how long it may stay.
+/// Decides whether a gRPC connection uses TLS, and how long it may stay open.
 pub trait PortGuard: Send + Sync + 'static {
     /// Prepares a connection that starts with `first_byte`. Returns `None` to close it.
     fn open(&self, stream: BoxStream, first_byte: Option<u8>) -> BoxFuture<'_, Option<Guarded>>;
@@ -102,16 +102,16 @@ pub trait PortGuard: Send + Sync + 'static {
 
 /// A connection that a [`PortGuard`] has prepared.
 pub struct Guarded {
-    /// Carries HTTP/2.
+    /// The plain or TLS stream that carries HTTP/2.
     pub stream: BoxStream,
-    /// An extension of each request on a TLS connection.
+    /// The TLS session, if any. It is added to the extensions of each request.
     pub session: Option<Arc<Session>>,
     /// When this resolves, the connection is closed without waiting for its requests.
     pub expelled: BoxFuture<'static, ()>,
 }
 
-/// As [`serve`], but passes the connections that use `other` to it, and the rest through `guard`. One limit covers both
-/// protocols.
+/// Like [`serve`], but hands connections that use the protocol `other` to that handler, and passes the rest through
+/// `guard`. One connection limit covers both protocols.
 pub async fn serve_shared(
     service: impl Service,
     other: Arc<dyn OtherProtocol>,
@@ -160,7 +160,7 @@ fn register(incoming: Box<dyn net::Incoming>) -> Option<BoxStream> {
     incoming.register().inspect_err(|cause| warn!(%cause, "cannot serve a connection")).ok()
 }
 
-/// [`serve`] with another bound.
+/// Like [`serve`], but with a limit of `connections_max` connections.
 async fn serve_bounded(
     service: impl Service,
     listener: Box<dyn Listener>,
@@ -177,8 +177,8 @@ async fn serve_bounded(
     }
 }
 
-/// As tonic's own server does it, which however decides by chance what it looks at first: a simulator must see the same
-/// again.
+/// Serves one HTTP/2 connection. This mirrors tonic's own server, which cannot be used because it polls its futures in
+/// random order, and simulations must be deterministic.
 async fn serve_connection(
     service: impl Service,
     (stream, peer, admitted): (BoxStream, Peer, Admitted),
@@ -278,8 +278,8 @@ impl hyper::body::Body for GuardedBody {
     }
 }
 
-/// Answers a request where it arrived, as far as that goes without waiting: most reads need no task of their own then,
-/// nor wake another thread. What has to wait becomes a task.
+/// An executor that polls each request once on the connection's task, and spawns a task only if the request has to
+/// wait. Most reads then need neither their own task nor a thread wake-up.
 #[derive(Debug, Clone, Copy)]
 struct InlineExecutor;
 
@@ -287,17 +287,19 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for InlineExecutor {
     fn execute(&self, request: F) {
         let mut request = Box::pin(request);
         let mut context = Context::from_waker(Waker::noop());
-        // A panic ends the request, not its neighbours on the connection, as it would in a task.
+        // Catch a panic, as a spawned task would, so that it fails only this request and not the others on the
+        // connection.
         match catch_unwind(AssertUnwindSafe(|| request.as_mut().poll(&mut context))) {
             Ok(Poll::Ready(())) => {}
-            // A task is polled when it starts, and then with a waker.
+            // The no-op waker loses no wake-up, because the new task polls the request again with a real waker.
             Ok(Poll::Pending) => drop(spawn_detached("request", request)),
             Err(_panic) => error!("a request panicked"),
         }
     }
 }
 
-/// A refusal is noted on the span of its request. An error that ends a stream of answers comes too late for that.
+/// Records a response's error status on the request's span. An error at the end of a response stream occurs too late to
+/// be recorded.
 fn noted(response: http::Response<Body>) -> http::Response<Body> {
     let status = tonic::Status::from_header_map(response.headers());
     if let Some(refusal) = status.filter(|status| status.code() != tonic::Code::Ok) {
@@ -306,7 +308,7 @@ fn noted(response: http::Response<Body>) -> http::Response<Body> {
     response
 }
 
-/// Under a simulator a response tells no date: hyper would take it from the system's clock.
+/// Sets a fixed `Date` header in a simulation, because hyper would otherwise read the system clock.
 fn stamp(mut response: http::Response<Body>) -> http::Response<Body> {
     if inline::is_entered() {
         let never = http::HeaderValue::from_static("Thu, 01 Jan 1970 00:00:00 GMT");
@@ -317,12 +319,12 @@ fn stamp(mut response: http::Response<Body>) -> http::Response<Body> {
 
 fn request_span<B>(request: &http::Request<B>) -> Span {
     let trace = telemetry::trace_of_headers(request.headers());
-    // `/doldam.v1.ClientService/Stat`
+    // The path looks like `/doldam.v1.ClientService/Stat`.
     let (_, method) = request.uri().path().rsplit_once('/').unwrap_or_default();
     if trace.as_str().is_empty() { Span::none() } else { telemetry::request_span(&trace, method) }
 }
 
-/// A connection that counts towards the bound until it is dropped.
+/// An accepted connection, which counts towards the connection limit until it is dropped.
 struct Accepted {
     incoming: Box<dyn net::Incoming>,
     peer: Peer,
@@ -344,6 +346,6 @@ async fn accept(listener: &dyn Listener, limit: &ConnectionLimit) -> Accepted {
     }
 }
 
-/// Who sent a request: `request.extensions().get::<Peer>()`.
+/// The address that a request came from. Get it with `request.extensions().get::<Peer>()`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer(pub Arc<str>);

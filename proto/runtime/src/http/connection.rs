@@ -36,9 +36,10 @@ use crate::admission::{Admitted, ConnectionLimit};
 use crate::net::{Incoming, Listener};
 use crate::tasks::BackgroundTasks;
 
-/// Time in which a request head must arrive, counted from the connection's start or its previous response.
+/// The time in which a request line and its headers must arrive, counted from the connection's start or its previous
+/// response.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The largest request head, and the most bytes of a body that are buffered.
+/// The maximum size of a request line with its headers, which also limits the buffered part of a body.
 pub(super) const REQUEST_BYTES_MAX: usize = 128 << 10;
 /// Pause after `accept` failed, for example because no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -47,7 +48,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RemoteAddress(pub SocketAddr);
 
-/// What the connections of one listener share.
+/// The state that all connections of one listener share.
 struct Server {
     router: TowerToHyperService<axum::Router>,
     https: Option<Https>,
@@ -153,7 +154,8 @@ impl Server {
         if !admitted.activity().was_used() {
             return Ok(());
         }
-        // A request may have arrived in the meantime, or the end of a response may still be buffered.
+        // Shut down gracefully: a request may have arrived in the meantime, or the end of a response may still be
+        // buffered.
         connection.as_mut().graceful_shutdown();
         connection.await.map_err(io::Error::other)
     }

@@ -1,4 +1,4 @@
-//! HTTPS on the same port as HTTP. The client's first byte tells them apart.
+//! Serves HTTPS on the same port as HTTP. The client's first byte distinguishes the two.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,45 +13,45 @@ use crate::net::{BoxStream, Incoming};
 use crate::security::{HANDSHAKE_TIMEOUT, HttpsCertificate, Identity, TLS_FIRST_BYTE};
 use crate::tasks::{BackgroundTasks, run_blocking};
 
-/// How often an operator's certificate is read again.
+/// How often the files of an operator-supplied certificate are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 const PEM_BYTES_MAX: u64 = 1 << 20;
 
-/// What a server needs to accept HTTPS.
+/// The certificates and security mode with which a server accepts HTTPS.
 pub struct Https {
-    /// The server's identity, which has no certificate on an open cluster.
+    /// The server's identity, which has no certificate on an unsecured cluster.
     pub identity: Option<Arc<Identity>>,
-    /// Used instead of the identity's certificate.
+    /// An operator-supplied certificate, which is used instead of the identity's certificate.
     pub operator: Option<Arc<OperatorCertificate>>,
-    /// The current mode. It is called for each request and must be quick.
+    /// Returns the current security mode. It is called for each request and must be quick.
     pub mode: Box<dyn Fn() -> Mode + Send + Sync>,
 }
 
 /// Which requests must authenticate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
-    /// None.
+    /// No request needs authentication.
     #[default]
     Open,
-    /// Those over HTTPS.
+    /// Only HTTPS requests need authentication.
     Permissive,
-    /// All, and only HTTPS may carry credentials.
+    /// All requests need authentication, and credentials are accepted only over HTTPS.
     Required,
 }
 
-/// How a request arrived. It is a request extension.
+/// A request extension that describes the security of the request's connection.
 #[derive(Debug, Clone, Default)]
 pub struct Transport {
     /// Whether the connection uses TLS.
     pub is_encrypted: bool,
-    /// The server's mode when the request arrived.
+    /// The server's security mode when the request arrived.
     pub mode: Mode,
     /// The server's identity, which names the cluster and its CAs.
     pub identity: Option<Arc<Identity>>,
 }
 
 impl Https {
-    /// Returns the connection, and whether it is encrypted.
+    /// Performs the TLS handshake if the client starts one. Returns the stream, and whether it is encrypted.
     pub(super) async fn accept(
         &self,
         mut incoming: Box<dyn Incoming>,
@@ -76,15 +76,17 @@ impl Https {
     }
 }
 
-/// An operator's certificate, which follows its files.
+/// An operator-supplied HTTPS certificate, which is reloaded when its files change.
 #[derive(Debug)]
 pub struct OperatorCertificate(Mutex<HttpsCertificate>);
 
 impl OperatorCertificate {
-    /// Reads the PEM files of a certificate `chain` and its `key`, and reads them again until `tasks` stop. It blocks.
+    /// Loads the PEM files of a certificate `chain` and its `key`, and reloads them periodically until `tasks` stop.
+    /// The first load blocks.
     ///
     /// # Errors
-    /// If a file cannot be read or is invalid. Later, that is only logged, and the previous certificate stays in use.
+    /// Fails if a file cannot be read or is invalid. A failed reload is only logged, and the previous certificate stays
+    /// in use.
     pub fn watch(chain: &Path, key: &Path, tasks: &BackgroundTasks) -> io::Result<Arc<Self>> {
         let files = [chain.to_owned(), key.to_owned()];
         let mut seen = Some(read(&files)?);

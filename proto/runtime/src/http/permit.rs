@@ -8,13 +8,13 @@ use axum::response::Response;
 use hyper::body::{Frame, SizeHint};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// `response`, which gives `place` back when its last byte was taken or its connection ended. A handler is done before
-/// that.
+/// Attaches the semaphore permit `place` to `response`. The permit is released when the whole body has been sent or the
+/// connection ends, which is later than the handler's return.
 pub fn keep_place(response: Response, place: OwnedSemaphorePermit) -> Response {
     hold_until_sent(response, place)
 }
 
-/// Drops `permit` when the last byte of `response` was taken or its connection ended.
+/// Attaches `permit` to `response`, so that it is dropped when the whole body has been sent or the connection ends.
 pub(super) fn hold_until_sent<P: Send + Unpin + 'static>(
     response: Response,
     permit: P,

@@ -1,7 +1,7 @@
-//! What this process takes of its machine, under the names that servers of all kinds have for it, and its release.
+//! The standard Prometheus process metrics (memory, CPU, file descriptors, start time), and the release version.
 //!
-//! Linux tells it in `/proc`, whose files are made in memory when they are read: no disk is waited for. A figure that
-//! cannot be had is left out.
+//! The values come from Linux's `/proc`, whose files are generated in memory, so reading them never waits for a disk. A
+//! metric that is unavailable is omitted.
 
 use std::fmt;
 use std::fs;
@@ -17,21 +17,22 @@ use prometheus_client::registry::{Registry, Unit};
 use crate::descriptors;
 use crate::telemetry::dropped_log_lines;
 
-/// The unit of times in `/proc`: a part of the kernel's interface, however fine its own clock is.
+/// The clock ticks per second in `/proc` times. The kernel's ABI fixes this value, regardless of its internal timer
+/// frequency.
 const TICKS_PER_SEC: f64 = 100.0;
-/// Places of times in `/proc/self/stat`, counted from 0 behind the process's name.
+/// The indexes of the time fields in `/proc/self/stat`, counted from 0 after the process name.
 const USER_TIME: usize = 11;
 const SYSTEM_TIME: usize = 12;
 const START_TIME: usize = 19;
 
-/// The figures, taken whenever somebody asks.
+/// Collects the process metrics on each scrape.
 #[derive(Debug)]
 struct Process {
-    /// When it started, in seconds since 1970.
+    /// The process start time in seconds since the Unix epoch.
     started_secs: Option<f64>,
 }
 
-/// Shows this process and its release.
+/// Returns a registry with the process metrics and the release version.
 pub(super) fn registry() -> Arc<Registry> {
     let mut registry = Registry::default();
     let release = [("version", env!("CARGO_PKG_VERSION"))];
@@ -61,7 +62,7 @@ impl Collector for Process {
     }
 }
 
-/// Writes `metric` if there is one.
+/// Encodes `metric`, or nothing if it is `None`.
 fn show(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
@@ -88,7 +89,7 @@ fn cpu_secs() -> Option<f64> {
 
 fn open_files() -> Option<u64> {
     let open = fs::read_dir("/proc/self/fd").ok()?.count() as u64;
-    open.checked_sub(1) // The folder that is read here is one of them.
+    open.checked_sub(1) // Exclude the descriptor used for this listing.
 }
 
 fn started_secs() -> Option<f64> {
@@ -99,9 +100,9 @@ fn started_secs() -> Option<f64> {
     Some(booted_secs + time_secs(&stat, START_TIME)?)
 }
 
-/// The time at `place` of `/proc/self/stat`.
+/// Returns the time field at index `place` of `/proc/self/stat`, in seconds.
 fn time_secs(stat: &str, place: usize) -> Option<f64> {
-    // The name before them may hold anything, but ends with the last parenthesis.
+    // The process name may contain any character, so split at the last closing parenthesis.
     let (_name, fields) = stat.rsplit_once(')')?;
     let ticks: f64 = fields.split_whitespace().nth(place)?.parse().ok()?;
     Some(ticks / TICKS_PER_SEC)

@@ -1,4 +1,4 @@
-//! Tests of the pages over a real socket.
+//! Tests of the HTTP endpoints over a real socket.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -103,7 +103,7 @@ async fn silent_connections_do_not_lock_out_a_monitor() {
     let asked = ask(&net, "server:1", "GET /livez HTTP/1.1\r\nConnection: close\r\n\r\n");
     let answer = tokio::time::timeout(IDLE_TIMEOUT / 2, asked).await;
     assert!(answer.expect("the monitor waits for a timeout").starts_with("HTTP/1.1 200 OK"));
-    // The newest was not evicted, and times out although it never sent a byte.
+    // The newest connection was not evicted. It times out although it never sent a byte.
     let (mut newest, mut received) = (silent.pop().unwrap(), Vec::new());
     let closed = tokio::time::timeout(2 * IDLE_TIMEOUT, newest.read_to_end(&mut received));
     closed.await.expect("the connection stays open").unwrap();

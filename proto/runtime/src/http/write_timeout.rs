@@ -25,15 +25,15 @@ impl Default for SendTimeout {
     }
 }
 
-/// A stream whose writes fail when the other side is too slow.
+/// A stream whose writes fail if the peer reads too slowly.
 pub(super) struct WriteTimeout<S> {
     stream: S,
-    /// That of the current response.
+    /// The send timeout of the current response.
     timeout: Arc<Mutex<SendTimeout>>,
     waiting: Option<Waiting>,
 }
 
-/// Since the peer held us up.
+/// The timer, and the number of bytes sent, since a write first blocked.
 struct Waiting {
     until: Pin<Box<Sleep>>,
     taken: usize,
@@ -102,7 +102,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
         self.stream.is_write_vectored()
     }
 
-    /// Called when nothing waits any more.
+    /// Flushes the stream and stops the timer, because no more data is pending.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
         self.waiting = None;
@@ -128,7 +128,7 @@ mod tests {
         let (ours, mut theirs) = tokio::io::duplex(1024);
         let mut paced = WriteTimeout::new(ours, Arc::default());
         let read = async {
-            // Half the timeout for each piece: an hour in all.
+            // Read each 64 KiB piece in half the timeout, for one hour in total.
             for _ in 0..240 {
                 tokio::time::sleep(TIMEOUT / 2).await;
                 theirs.read_exact(&mut vec![0; PIECE_BYTES]).await.unwrap();

@@ -1,21 +1,21 @@
-//! Ports that stay with their test.
+//! Reserves a loopback port for the duration of a test.
 
 use tokio::net::TcpSocket;
 
-/// A TCP port of 127.0.0.1 that nobody else is given until this is dropped. Connections to it are refused while no
-/// server of the test listens there, and such a server may come back to it.
+/// A TCP port on 127.0.0.1 that the kernel gives to no other socket until this is dropped. A test server can listen on
+/// it, stop, and listen again. Connections are refused while no server listens.
 pub(crate) struct HeldPort(TcpSocket);
 
 impl HeldPort {
     pub(crate) fn take() -> Self {
         let held = TcpSocket::new_v4().unwrap();
-        // A server may listen where another socket is bound that does not listen, if both say that they share.
+        // With `SO_REUSEADDR` on both sockets, a server can listen on a port that this non-listening socket has bound.
         held.set_reuseaddr(true).unwrap();
         held.bind(([127, 0, 0, 1], 0).into()).unwrap();
         Self(held)
     }
 
-    /// `HOST:PORT`.
+    /// Returns the reserved address as `HOST:PORT`.
     pub(crate) fn address(&self) -> String {
         self.0.local_addr().unwrap().to_string()
     }

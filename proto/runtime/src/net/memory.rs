@@ -1,5 +1,5 @@
-//! Connections in memory, for tests that steer time: a paused clock jumps on as soon as nothing moves, and what is
-//! under way between two sockets of the system does not count as moving.
+//! An in-memory network for tests with a paused clock. Tokio advances that clock as soon as all tasks are idle, and
+//! does not count data in flight between real sockets as activity.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,12 +10,12 @@ use tokio::sync::mpsc;
 
 use super::{BoxFuture, BoxStream, Incoming, Listener, Net, write_at_once};
 
-/// Bytes under way in each direction.
+/// The buffer size of a connection in each direction.
 const ROOM_BYTES: usize = 64 << 10;
-/// Connections that nobody has accepted yet.
+/// The maximum number of connections that wait to be accepted.
 const BACKLOG: usize = 64;
 
-/// A network of its own.
+/// An isolated in-memory network.
 #[derive(Debug, Default)]
 pub struct MemoryNet {
     listeners: Mutex<BTreeMap<String, mpsc::Sender<MemoryIncoming>>>,

@@ -13,7 +13,8 @@ use std::time::Duration;
 /// Time between the starts of two attempts, unless one fails sooner.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Returns the first attempt that succeeds, or the last error. The caller sets a timeout.
+/// Tries `addresses` with staggered starts, and returns the first success or the last error. The caller must apply a
+/// timeout.
 pub(super) async fn connect_any<T, F: Future<Output = io::Result<T>>>(
     addresses: Vec<SocketAddr>,
     connect: impl Fn(SocketAddr) -> F,
@@ -61,7 +62,8 @@ mod tests {
     const SLOW: u16 = 3;
     const WORKS: u16 = 4;
 
-    /// Connects to a fake host whose addresses behave as their ports say. Returns the port that was reached.
+    /// Connects to a fake host whose port numbers determine how each address behaves. Returns the port that was
+    /// reached.
     async fn connect(ports: &[u16]) -> io::Result<u16> {
         let addresses = ports.iter().map(|port| ([127, 0, 0, 1], *port).into()).collect();
         let attempt = |address: SocketAddr| async move {

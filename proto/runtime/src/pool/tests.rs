@@ -20,8 +20,8 @@ fn progress(received: u64) -> WriteProgress {
     WriteProgress { received, ..WriteProgress::default() }
 }
 
-/// A datanode that answers each request with the number of the connection it came by. It runs on a thread of its
-/// own, so that it acts when the test says so, and not when the client's runtime waits.
+/// A fake datanode that responds to each request with the sequence number of its connection. It runs on its own thread,
+/// so that it acts when the test tells it to, and not only when the client's runtime is idle.
 struct Puppet {
     address: String,
     close: UnboundedSender<Sender<()>>,
@@ -57,7 +57,8 @@ impl Puppet {
         Self { address: address.await.unwrap(), close, tasks }
     }
 
-    /// Closes all its connections; when this returns, that is done. Nothing else runs here meanwhile.
+    /// Closes all of the fake datanode's connections. Blocks until that is done, so no task of the test's runtime runs
+    /// meanwhile.
     fn close_connections(&self) {
         let (tell, closed) = std::sync::mpsc::channel();
         self.close.send(tell).unwrap();
@@ -80,7 +81,7 @@ async fn answer_all(incoming: Box<dyn Incoming>, number: u64) {
     }
 }
 
-/// Lets the reactor see what has happened on the sockets: it is looked at whenever a task yields.
+/// Yields repeatedly, so that the runtime's reactor picks up pending socket events.
 async fn turn_reactor() {
     for _ in 0..100 {
         tokio::task::yield_now().await;
@@ -134,7 +135,7 @@ async fn an_answer_nobody_took_closes_the_connection_instead_of_reaching_the_nex
     connection.send_message(&progress(0)).await.unwrap();
     connection.put_back();
     let (connection, number) = loop {
-        // The answer comes in its own time: until then the connection looks quiet.
+        // The unread response arrives asynchronously. Until it does, the connection still looks reusable.
         turn_reactor().await;
         let connection = pool.get(&puppet.address).await.unwrap();
         if connection.is_reused() {
@@ -160,7 +161,7 @@ async fn a_connection_that_the_peer_has_closed_is_not_handed_out() {
 async fn a_request_on_a_connection_that_turns_out_dead_is_sent_once_more_on_a_fresh_one() {
     let (puppet, pool) = (Puppet::start().await, pool(PoolLimits::default()));
     ask(&pool, &puppet).await.0.put_back();
-    puppet.close_connections(); // The reactor of this runtime cannot have seen it yet.
+    puppet.close_connections(); // This runtime's reactor has not seen the close yet.
     let (connection, number) = ask(&pool, &puppet).await;
     assert_eq!((number, connection.is_reused()), (2, false));
 }

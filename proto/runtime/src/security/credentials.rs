@@ -1,7 +1,7 @@
 //! A user's credentials file: the access key, the cluster's CA and the namenodes' addresses.
 //!
-//! The file has `name = value` lines and PEM certificates. Other programs skip the lines, so it also serves as a CA
-//! file, as in `curl --cacert FILE`.
+//! The file has `name = value` lines and PEM certificates. PEM parsers skip those lines, so the file also serves as a
+//! CA file, as in `curl --cacert FILE`.
 
 use std::fmt::Write;
 use std::io::{self, Read};
@@ -20,32 +20,32 @@ use super::verify::pin_of;
 
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// What a user needs to reach a secured cluster. `Debug` does not show the secret.
+/// A user's credentials for a secured cluster. `Debug` does not show the secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// The cluster that issued them.
+    /// The id of the cluster that issued these credentials.
     pub cluster: ClusterId,
-    /// Its namenodes at that time, as `HOST:PORT`.
+    /// The cluster's namenodes when the credentials were issued, as `HOST:PORT`.
     pub namenodes: Vec<String>,
-    /// Proves the user's identity.
+    /// The access key that proves the user's identity.
     pub key: AccessKey,
-    /// The certificates of its CAs, in DER.
+    /// The cluster's CA certificates, in DER.
     pub roots: Vec<Bytes>,
 }
 
-/// Why credentials cannot be used. The messages never repeat their content.
+/// An error from loading credentials. The messages never include the contents of the credentials.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CredentialsError {
     /// The file cannot be read.
     #[error("cannot read the credentials file {}", path.display())]
     Read {
-        /// The file.
+        /// The path of the credentials file.
         path: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The content is not that of a credentials file.
+    /// The text is not a valid credentials file.
     #[error("invalid credentials: {0}")]
     Invalid(String),
 }
@@ -55,10 +55,10 @@ fn invalid(why: impl ToString) -> CredentialsError {
 }
 
 impl Credentials {
-    /// Reads a credentials file, which may be a pipe. It blocks.
+    /// Reads a credentials file, which may be a pipe. This call blocks.
     ///
     /// # Errors
-    /// If the file cannot be read, or is invalid.
+    /// Fails if the file cannot be read or is invalid.
     pub fn read(path: impl AsRef<Path>) -> Result<Self, CredentialsError> {
         let (path, mut bytes) = (path.as_ref(), Vec::new());
         let name = path.to_string_lossy();
@@ -75,7 +75,7 @@ impl Credentials {
         })
     }
 
-    /// The text of a credentials file, including the secret.
+    /// Returns the text of a credentials file, including the secret key.
     pub fn expose(&self) -> String {
         let Self { cluster, namenodes, key, roots } = self;
         let mut text = format!(

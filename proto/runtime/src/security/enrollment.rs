@@ -25,36 +25,36 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Service = SecurityServiceClient<Channel>;
 
-/// Why a server has no grant.
+/// The reason why a server did not get a grant (its certificate and keys) from the leader.
 #[derive(Debug, thiserror::Error)]
 pub enum EnrollError {
-    /// The leader refused. A retry would fail too.
+    /// The leader refused the request. A retry would fail too.
     #[error("{0}")]
     Refused(String),
     /// No leader responded, or none with a trusted certificate.
     #[error("{0}")]
     Unreachable(String),
-    /// The server's files cannot be used.
+    /// The server's identity files cannot be read or written.
     #[error(transparent)]
     File(#[from] FileError),
 }
 
-/// How a server describes itself to the leader.
+/// The description of itself that a server sends to the leader.
 #[derive(Debug, Clone, Default)]
 pub struct ServerDescription {
-    /// Its role.
+    /// The server's role.
     pub role: ServerRole,
-    /// Its `HOST:PORT`.
+    /// The server's address as `HOST:PORT`.
     pub address: String,
-    /// The UUID of a datanode.
+    /// The server's UUID, if it is a datanode.
     pub node_uuid: Bytes,
-    /// The names and addresses at which it serves HTTPS.
+    /// The host names and IP addresses at which the server serves HTTPS.
     pub host_names: Vec<String>,
 }
 
 impl ServerDescription {
-    /// The names for the certificate of a server that serves HTTPS on `listen`: loopback, the names and the address of
-    /// this machine, the hosts of its other `addresses`, and the `configured` names.
+    /// Returns the names for the certificate of a server that serves HTTPS on `listen`: the loopback names, this
+    /// machine's name and IP address, the hosts of its other `addresses`, and the `configured` names.
     pub async fn https_names(
         net: &dyn Net,
         listen: &str,
@@ -76,20 +76,21 @@ impl ServerDescription {
     }
 }
 
-/// The connection of one server to the leader's security service.
+/// A server's client for the leader's security service.
 pub struct Enrollment {
     identity: Arc<Identity>,
     plain: Arc<dyn Net>,
     server: ServerDescription,
     configured: Vec<String>,
-    /// From the last grant, or from [`learn`](Self::learn).
+    /// Namenode addresses from the last grant, or from [`learn`](Self::learn).
     learned: Vec<String>,
     /// The namenode that responded last.
     leader: Option<(String, Service)>,
 }
 
 impl Enrollment {
-    /// For `server`, whose cluster has one of `namenodes`. It connects through `plain` when it is first used.
+    /// Creates a client for `server` that looks for the leader among `namenodes`. It connects on first use, with TLS
+    /// over the network `plain`.
     pub fn new(
         identity: Arc<Identity>,
         plain: Arc<dyn Net>,
@@ -100,23 +101,24 @@ impl Enrollment {
         Self { identity, plain, server, configured, learned: Vec::new(), leader: None }
     }
 
-    /// Also tries these namenodes, before the configured ones.
+    /// Sets additional namenodes to try before the configured ones.
     pub fn learn(&mut self, mut namenodes: Vec<String>) {
         namenodes.truncate(2 * MEMBERS_MAX);
         self.learned = namenodes;
     }
 
-    /// Reports this address from now on.
+    /// Sets the address that later requests report for this server.
     pub fn set_address(&mut self, address: String) {
         self.server.address = address;
     }
 
-    /// Exchanges `token` for a certificate. The secret is sent only to a namenode of the token's CA.
+    /// Exchanges the join token `token` for a certificate. The token's secret is sent only to a namenode whose
+    /// certificate is from the CA that the token pins.
     ///
-    /// The caller stores the grant with [`Identity::adopt`].
+    /// The caller must store the returned grant with [`Identity::adopt`].
     ///
     /// # Errors
-    /// If the token is refused, or no leader is reached in one round of attempts.
+    /// Fails if the token is refused, or no leader is reached in one round of attempts.
     pub async fn enroll(&mut self, token: &JoinToken) -> Result<Grant, EnrollError> {
         let (role, granted) = (self.server.role.name(), token.role.name());
         if role != granted {
@@ -147,12 +149,12 @@ impl Enrollment {
             async move { service.enroll(request).await }
         });
         let grant = grant.await;
-        // That connection has no client certificate.
+        // Drop the enrollment connection, because it has no client certificate.
         self.leader = None;
         grant
     }
 
-    /// The request of a server that has these cluster keys.
+    /// Builds the periodic `Sync` request for a server that holds the cluster keys with these ids.
     pub fn sync_request(&self, cluster_keys: Vec<u64>) -> SyncRequest {
         let ServerDescription { address, host_names, .. } = self.server.clone();
         let renew = self.identity.certificate().is_none_or(|it| it.host_names != host_names);
@@ -160,10 +162,11 @@ impl Enrollment {
         SyncRequest { report, address, host_names, renew }
     }
 
-    /// Reports to the leader, and returns its grant. The caller stores that with [`Identity::adopt`].
+    /// Reports this server's state to the leader, and returns the leader's grant. The caller must store the grant with
+    /// [`Identity::adopt`].
     ///
     /// # Errors
-    /// If this server is unknown or revoked, or no leader is reached in one round of attempts.
+    /// Fails if this server is unknown or revoked, or no leader is reached in one round of attempts.
     pub async fn sync(&mut self, cluster_keys: Vec<u64>) -> Result<Grant, EnrollError> {
         let request = self.sync_request(cluster_keys);
         let net = self.identity.tls().secure(Arc::clone(&self.plain));
@@ -174,12 +177,13 @@ impl Enrollment {
         self.call(&net, send).await
     }
 
-    /// One round of a datanode or a gateway: enrolls if necessary, and stores the leader's grant.
+    /// Runs one refresh for a datanode or a gateway: enrolls if necessary or else syncs, and stores the leader's grant.
     ///
-    /// A token that this server has not used yet also replaces an identity that the cluster no longer accepts.
+    /// If the cluster no longer accepts this server's identity, a join token that the server has not used yet replaces
+    /// that identity.
     ///
     /// # Errors
-    /// As [`enroll`](Self::enroll) and [`sync`](Self::sync).
+    /// Fails in the same cases as [`enroll`](Self::enroll) and [`sync`](Self::sync).
     pub async fn refresh(&mut self, token: Option<&JoinToken>) -> Result<Grant, EnrollError> {
         let token = token.filter(|token| !self.identity.has_used(token));
         let (grant, used) = match (self.identity.certificate(), token) {
@@ -187,11 +191,12 @@ impl Enrollment {
             (Some(_), Some(token)) => match self.sync(Vec::new()).await {
                 Ok(grant) => (grant, None),
                 Err(EnrollError::Refused(_)) => {
-                    // A revoked key stays revoked.
+                    // A revoked key cannot enroll again, so generate a new one.
                     self.identity.replace_key().await?;
                     (self.enroll(token).await?, Some(token))
                 }
-                // After a reset the namenodes have another CA, which only the token vouches for.
+                // After a security reset the namenodes have a new CA, which this server can verify only through the
+                // join token.
                 Err(failure) => (self.enroll(token).await.map_err(|_| failure)?, Some(token)),
             },
             (_, None) => (self.sync(Vec::new()).await?, None),
@@ -200,7 +205,8 @@ impl Enrollment {
         Ok(grant)
     }
 
-    /// Tries each known namenode once, and follows redirects. TLS verifies whatever responds at an address.
+    /// Sends a request to each known namenode in turn, and follows redirects. Any address is safe to try, because TLS
+    /// verifies the responder.
     async fn call<F: Future<Output = Result<Response<Grant>, Status>>>(
         &mut self,
         net: &Arc<dyn Net>,

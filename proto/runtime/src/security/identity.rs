@@ -1,4 +1,4 @@
-//! A server's private key and certificate, and what it must remember about its cluster's security.
+//! A server's private key and certificate, and the cluster security state that it stores on disk.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,22 +21,22 @@ use crate::tasks::run_blocking;
 
 const FILE_NAME: &str = "identity";
 
-/// The content of `security/identity`, of which each of the server's directories has a copy.
+/// A server's security identity. A copy is stored as `security/identity` in each of the server's directories.
 pub struct Identity {
     disk: Arc<dyn Disk>,
     files: Vec<PathBuf>,
     tls: Tls,
     record: Mutex<IdentityRecord>,
     required: AtomicBool,
-    /// Held while the files are replaced.
+    /// Held while the identity files are being replaced.
     storing: tokio::sync::Mutex<()>,
 }
 
 impl Identity {
-    /// Reads the identity in `dirs`, if there is one. It blocks, and writes nothing.
+    /// Loads the identity from `dirs`, or returns an empty one if there is none. This call blocks and writes nothing.
     ///
     /// # Errors
-    /// If a copy cannot be read or is damaged, and there is no good one.
+    /// Fails if a copy is unreadable or damaged, and there is no good copy.
     pub fn open(disk: Arc<dyn Disk>, dirs: &[PathBuf]) -> Result<Self, FileError> {
         let files: Vec<PathBuf> =
             dirs.iter().map(|dir| dir.join(secret_file::DIRECTORY).join(FILE_NAME)).collect();
@@ -44,7 +44,7 @@ impl Identity {
         for file in &files {
             match secret_file::read(disk.as_ref(), file) {
                 Ok(copy) => copies.extend(copy),
-                // The server reports a directory that cannot be used, and may run without it.
+                // Ignore an unusable directory. The server reports it separately, and may run without it.
                 Err(error) if !matches!(disk.file_bytes(file), Ok(Some(_))) => drop(error),
                 Err(error) => failure = Some(error),
             }
@@ -67,37 +67,37 @@ impl Identity {
         })
     }
 
-    /// Follows every renewal.
+    /// Returns the TLS configuration, which is updated whenever the certificate is renewed.
     pub fn tls(&self) -> &Tls {
         &self.tls
     }
 
-    /// The cluster that enrolled this server, if any did.
+    /// Returns the id of the cluster that enrolled this server, if any.
     pub fn cluster(&self) -> Option<ClusterId> {
         ClusterId::from_slice(&self.record.lock().cluster_id)
     }
 
-    /// Whether the cluster refuses plain connections. This never becomes false again.
+    /// Returns whether the cluster refuses connections without TLS. Once true, this stays true.
     pub fn is_required(&self) -> bool {
         self.required.load(Ordering::Acquire)
     }
 
-    /// The current certificate.
+    /// Returns the server's current certificate, if it has one.
     pub fn certificate(&self) -> Option<Certificate> {
         self.record.lock().certificate.clone()
     }
 
-    /// The trusted CAs.
+    /// Returns the certificates of the trusted CAs.
     pub fn roots(&self) -> Vec<Bytes> {
         self.record.lock().roots.clone()
     }
 
-    /// Whether this server enrolled with `token`.
+    /// Returns whether this server enrolled with `token`.
     pub fn has_used(&self, token: &JoinToken) -> bool {
         token.secret.hash() == self.record.lock().join_token_hash[..]
     }
 
-    /// What the leader needs to decide on a renewal.
+    /// Returns the report from which the leader decides whether to renew this server's certificate.
     pub fn report(&self) -> ServerReport {
         let record = self.record.lock();
         let certificate = record.certificate.as_ref();
@@ -107,10 +107,11 @@ impl Identity {
         ServerReport { authority, expires_ms, roots, required, cluster_keys: Vec::new() }
     }
 
-    /// The server's public key, as an uncompressed P-256 point. The first call generates the key and stores it.
+    /// Returns the server's public key as an uncompressed P-256 point. The first call generates and stores the key
+    /// pair.
     ///
     /// # Errors
-    /// If the key cannot be stored.
+    /// Fails if the key cannot be stored.
     pub async fn public_key(&self) -> Result<Bytes, FileError> {
         if self.record.lock().private_key.is_empty() {
             self.replace_key().await?;
@@ -121,10 +122,10 @@ impl Identity {
         Ok(Bytes::copy_from_slice(pair.public_key().as_ref()))
     }
 
-    /// Generates a new key, and discards the certificate. The server stays secured.
+    /// Generates a new private key and discards the certificate. The server stays in secured mode.
     ///
     /// # Errors
-    /// If the key cannot be stored.
+    /// Fails if the key cannot be stored.
     pub async fn replace_key(&self) -> Result<(), FileError> {
         let key = EcdsaKeyPair::generate_pkcs8(&ALGORITHM, &SystemRandom::new());
         let key = key.map_err(|_| self.error(io::Error::other("cannot generate a key")))?;
@@ -134,10 +135,11 @@ impl Identity {
         .await
     }
 
-    /// Stores what `grant` changes, and then uses it. `token` is the join token that the grant responds to.
+    /// Stores the certificate, CAs and mode in `grant`, and then starts using them. `token` is the join token that was
+    /// exchanged for the grant, if any.
     ///
     /// # Errors
-    /// If the grant is malformed, or cannot be stored.
+    /// Fails if the grant is malformed or cannot be stored.
     pub async fn adopt(&self, grant: &Grant, token: Option<&JoinToken>) -> Result<(), FileError> {
         self.update(|record| {
             record.cluster_id = grant.cluster_id.clone();
@@ -158,7 +160,8 @@ impl Identity {
         if record == *self.record.lock() {
             return Ok(());
         }
-        // Before the write, so that a full disk cannot keep a port open to strangers.
+        // Require TLS before writing the files, so that a full disk cannot leave the port open to unauthenticated
+        // clients.
         self.required.store(record.required, Ordering::Release);
         install(&Tls::default(), &record).map_err(|error| self.error(error))?;
         let (disk, files, stored) = (Arc::clone(&self.disk), self.files.clone(), record.clone());
@@ -187,7 +190,8 @@ fn install(tls: &Tls, record: &IdentityRecord) -> io::Result<()> {
     tls.install(cluster, &record.roots, &certificate.chain, &record.private_key)
 }
 
-/// Succeeds if one copy is written. A directory that has vanished is not created again.
+/// Writes the identity to each of `files`, and succeeds if at least one write does. A data directory that has
+/// disappeared is not recreated.
 fn write_copies(
     disk: &dyn Disk,
     files: &[PathBuf],

@@ -11,29 +11,29 @@ use crate::disk::{Disk, create_dir_durably, read_file_bounded, write_private_fil
 pub const DIRECTORY: &str = "security";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// A file with keys cannot be used.
+/// An error from reading or writing a key file.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {}", path.display())]
 pub struct FileError {
-    /// "read" or "write".
+    /// The operation that failed: "read" or "write".
     pub action: &'static str,
-    /// The file.
+    /// The path of the key file.
     pub path: PathBuf,
-    /// The cause.
+    /// The underlying I/O error.
     pub source: io::Error,
 }
 
 impl FileError {
-    /// Wraps the error of `action` on `path`.
+    /// Returns a closure that wraps an I/O error from `action` on `path`.
     pub fn of(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self { action, path: path.to_owned(), source }
     }
 }
 
-/// Returns `None` if the file does not exist.
+/// Reads a key file and verifies its checksum. Returns `None` if the file does not exist.
 ///
 /// # Errors
-/// If it cannot be read, or is damaged.
+/// Fails if the file cannot be read or is damaged.
 pub fn read<M: Message + Default>(disk: &dyn Disk, path: &Path) -> Result<Option<M>, FileError> {
     let bytes = match read_file_bounded(disk, path, FILE_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -47,10 +47,10 @@ pub fn read<M: Message + Default>(disk: &dyn Disk, path: &Path) -> Result<Option
     message.map(Some).ok_or_else(|| FileError::of("read", path)(damaged))
 }
 
-/// Atomically replaces the file, and creates its directory if necessary.
+/// Atomically replaces a key file, and creates its directory if necessary.
 ///
 /// # Errors
-/// If the disk fails.
+/// Fails if a disk operation fails.
 pub fn write(disk: &dyn Disk, path: &Path, message: &impl Message) -> Result<(), FileError> {
     let mut bytes = message.encode_to_vec();
     bytes.extend_from_slice(blake3::hash(&bytes).as_bytes());

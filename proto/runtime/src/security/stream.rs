@@ -11,7 +11,7 @@ use crate::net::{BoxReadHalf, BoxStream, BoxWriteHalf, ByteStream, split_with_lo
 /// The socket under a TLS connection. Without the buffer, rustls would read 4 KiB with each system call.
 pub(super) type Socket = BufReader<BoxStream>;
 
-/// What a connection carries, which decides the size of its buffers.
+/// The kind of traffic on a connection, which determines its buffer sizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Traffic {
     Calls,
@@ -23,7 +23,7 @@ impl Traffic {
         BufReader::with_capacity(self.buffer_bytes() / 2, stream)
     }
 
-    /// The most encrypted bytes that wait for the socket.
+    /// Returns the maximum number of encrypted bytes to buffer for sending.
     pub(super) const fn buffer_bytes(self) -> usize {
         match self {
             Self::Calls => 32 << 10,
@@ -47,8 +47,8 @@ impl AsyncRead for TlsStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match Pin::new(&mut self.0).poll_read(context, buffer) {
-            // Peers close without `close_notify`. Every protocol above marks the ends of its messages, so it notices a
-            // truncation itself.
+            // Treat a close without `close_notify` as a normal end. Every protocol above TLS delimits its messages, so
+            // it detects truncation itself.
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 Poll::Ready(Ok(()))
             }

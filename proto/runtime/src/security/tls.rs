@@ -28,8 +28,8 @@ use crate::net::{BoxStream, Net};
 
 const ALERT_FIRST_BYTE: u8 = 0x15;
 
-/// Whom a process trusts, and its certificate if it is a server. Clones share them. The default has neither, and fails
-/// every handshake until [`install`](Self::install) is called.
+/// A process's trusted CAs and, for a server, its certificate. Clones share this configuration. The default value has
+/// neither, and fails every handshake until [`install`](Self::install) is called.
 #[derive(Clone, Default)]
 pub struct Tls(Arc<RwLock<Option<Arc<Configs>>>>);
 
@@ -45,7 +45,7 @@ struct ServerConfigs {
     roots: RootCertStore,
 }
 
-/// What a server knows about an accepted TLS connection.
+/// The server-side authentication state of an accepted TLS connection.
 #[derive(Debug)]
 pub struct Session {
     /// The certificate that the peer presented. Users present none.
@@ -64,25 +64,26 @@ impl Session {
         self.authenticated.cancelled().await;
     }
 
-    /// The role in the peer's certificate, if that was valid at the handshake.
+    /// Returns the role in the peer's certificate, if the certificate was valid at the handshake.
     pub fn role(&self) -> Option<ServerRole> {
         self.certificate?.role
     }
 }
 
 impl Tls {
-    /// For a client of `cluster` that trusts the CAs `roots`.
+    /// Creates the configuration for a client of `cluster` that trusts the CAs `roots`.
     ///
     /// # Errors
-    /// If a certificate is malformed.
+    /// Fails if a certificate is malformed.
     pub fn for_client(cluster: ClusterId, roots: &[Bytes]) -> io::Result<Self> {
         Self::trusting(cluster, Trust::Roots(root_store(roots)?))
     }
 
-    /// For a server that has only its join token.
+    /// Creates the configuration for a server that has not enrolled yet. It trusts only the CA that the join token
+    /// pins.
     ///
     /// # Errors
-    /// If rustls rejects the configuration.
+    /// Fails if rustls rejects the configuration.
     pub fn for_joining(token: &JoinToken) -> io::Result<Self> {
         Self::trusting(token.cluster, Trust::Pin(token.pin))
     }
@@ -92,10 +93,10 @@ impl Tls {
         Ok(Self(Arc::new(RwLock::new(Some(Arc::new(configs))))))
     }
 
-    /// Uses this certificate chain and PKCS #8 key, and trusts `roots`, for all later handshakes.
+    /// Installs a certificate chain, its PKCS #8 key and the trusted `roots` for all later handshakes.
     ///
     /// # Errors
-    /// If one of them is malformed, or the key is not that of the certificate. Nothing changes then.
+    /// Fails without changing anything if an argument is malformed or the key does not match the certificate.
     pub fn install(
         &self,
         cluster: ClusterId,
@@ -108,7 +109,7 @@ impl Tls {
         let roots = root_store(roots)?;
         let client = client_config(Trust::Roots(roots.clone()), Some(Arc::clone(&own)))?;
         let mutual = server_config(Arc::clone(&own), Arc::new(ProofOfKey))?;
-        // A browser would ask its user to choose a client certificate.
+        // HTTPS requests no client certificate, because a browser would prompt its user to choose one.
         let https = HttpsCertificate(server_config(own, Arc::new(NoClientAuth))?);
         let server = Some(ServerConfigs { mutual, https, roots });
         *self.0.write() = Some(Arc::new(Configs { cluster, client, server }));
@@ -121,23 +122,23 @@ impl Tls {
         Arc::new(SecureNet { plain, tls: self.clone() })
     }
 
-    /// The server's current certificate, for HTTPS.
+    /// Returns the server's current certificate for HTTPS, if it has one.
     pub fn https(&self) -> Option<HttpsCertificate> {
         Some(self.0.read().as_ref()?.server.as_ref()?.https.clone())
     }
 
-    /// Runs the namenode's side of a handshake.
+    /// Performs the server side of a TLS handshake on a namenode's RPC connection.
     ///
     /// # Errors
-    /// If the server has no certificate, or the handshake fails or takes too long.
+    /// Fails if the server has no certificate, or the handshake fails or times out.
     pub async fn accept_calls(&self, stream: BoxStream) -> io::Result<(BoxStream, Session)> {
         self.accept(stream, Traffic::Calls).await
     }
 
-    /// Runs the datanode's side of a handshake.
+    /// Performs the server side of a TLS handshake on a datanode's block stream connection.
     ///
     /// # Errors
-    /// As [`accept_calls`](Self::accept_calls).
+    /// Fails in the same cases as [`accept_calls`](Self::accept_calls).
     pub async fn accept_blocks(&self, stream: BoxStream) -> io::Result<(BoxStream, Session)> {
         self.accept(stream, Traffic::Blocks).await
     }
@@ -191,12 +192,12 @@ impl std::fmt::Debug for Tls {
 pub struct HttpsCertificate(Arc<ServerConfig>);
 
 impl HttpsCertificate {
-    /// From an operator's certificate chain and private key, both in PEM.
+    /// Parses an operator-supplied certificate chain and private key, both in PEM.
     ///
     /// # Errors
-    /// If either is malformed, or they do not belong together.
+    /// Fails if either is malformed, or the key does not match the certificate.
     pub fn from_pem(chain: &[u8], key: &[u8]) -> io::Result<Self> {
-        // The parser's errors quote their input.
+        // Discard the parser's errors, because they quote their input, which may contain a private key.
         let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>().ok();
         let chain = chain.filter(|chain| !chain.is_empty());
         let chain =
@@ -206,10 +207,10 @@ impl HttpsCertificate {
         Ok(Self(server_config(certified(chain, key)?, Arc::new(NoClientAuth))?))
     }
 
-    /// Runs the server's side of a handshake.
+    /// Performs the server side of an HTTPS handshake.
     ///
     /// # Errors
-    /// If the handshake fails or takes too long.
+    /// Fails if the handshake fails or times out.
     pub async fn accept(&self, stream: BoxStream) -> io::Result<BoxStream> {
         Ok(Box::new(TlsStream(accept(&self.0, stream, Traffic::Blocks).await?.into())))
     }
@@ -264,7 +265,7 @@ fn server_config(
         .map_err(io::Error::other)?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(own);
-    // A resumed session would skip the check of the certificate.
+    // Disable session tickets, because a resumed session would skip certificate verification.
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }
@@ -281,7 +282,7 @@ async fn accept(
     timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake)).await?
 }
 
-/// The caller sets the timeout.
+/// Performs the client side of a TLS handshake with the server `name`. The caller must apply a timeout.
 async fn connect(
     configs: &Configs,
     stream: BoxStream,
@@ -292,7 +293,7 @@ async fn connect(
     let name = ServerName::try_from(name).map_err(io::Error::other)?;
     let (mut socket, mut hello) = (traffic.socket(stream), Vec::new());
     let connector = TlsConnector::from(Arc::clone(&configs.client));
-    // The first message is sent here, so that a response in plain can be recognized before rustls consumes it.
+    // Send the `ClientHello` manually, so that a non-TLS response can be recognized before rustls consumes it.
     let mut prepared = Ok(0);
     let placeholder = Socket::with_capacity(1, Box::new(tokio::io::duplex(1).0));
     let mut handshake = Box::pin(connector.connect_with(name, placeholder, |connection| {
@@ -317,7 +318,7 @@ async fn connect(
     Ok(Box::new(TlsStream(stream.into())))
 }
 
-/// Words the failures that an operator can fix.
+/// Replaces a certificate error with a message that tells the operator how to fix it.
 fn explain(error: io::Error, expected: &str) -> io::Error {
     use CertificateError as Cause;
     let Some(rustls::Error::InvalidCertificate(cause)) =

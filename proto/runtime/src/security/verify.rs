@@ -1,4 +1,4 @@
-//! Decides which certificates to trust. All cryptography and path validation is that of rustls and webpki.
+//! Decides which certificates to trust. rustls and webpki do all cryptography and path validation.
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,7 +16,7 @@ use rustls::{
     RootCertStore, SignatureScheme,
 };
 
-/// The most certificates that a peer may present.
+/// The maximum length of a peer's certificate chain.
 const CHAIN_MAX: usize = 6;
 
 /// Prefers AES-128-GCM, the fastest suite on processors with AES instructions.
@@ -33,7 +33,8 @@ pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(CryptoProvider { cipher_suites, ..rustls::crypto::ring::default_provider() })
 });
 
-/// Identifies a CA by its name and public key, whoever signed `certificate`. Returns `None` if that is malformed.
+/// Returns a hash that identifies a CA by its name and public key, regardless of who signed `certificate`. Returns
+/// `None` if the certificate is malformed.
 pub fn pin_of(certificate: &[u8]) -> Option<[u8; 32]> {
     let certificate = CertificateDer::from(certificate);
     let anchor = webpki::anchor_from_trusted_cert(&certificate).ok()?;
@@ -42,7 +43,7 @@ pub fn pin_of(certificate: &[u8]) -> Option<[u8; 32]> {
     Some(hasher.update(&anchor.subject_public_key_info).finalize().into())
 }
 
-/// Identifies a server by its `SubjectPublicKeyInfo` in DER.
+/// Returns a server's key id: the hash of its `SubjectPublicKeyInfo` in DER.
 pub fn key_id(public_key_info: &[u8]) -> [u8; 32] {
     blake3::hash(public_key_info).into()
 }
@@ -50,9 +51,9 @@ pub fn key_id(public_key_info: &[u8]) -> [u8; 32] {
 /// The certificate of a peer that has proved that it has the private key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerCertificate {
-    /// See [`key_id`].
+    /// The hash of the certificate's public key, as computed by [`key_id`].
     pub key_id: [u8; 32],
-    /// `None` if the certificate has expired, or no trusted CA issued it.
+    /// The server role in the certificate, or `None` if it has expired or no trusted CA issued it.
     pub role: Option<ServerRole>,
 }
 
@@ -115,12 +116,12 @@ macro_rules! verify_signatures {
     };
 }
 
-/// Whom a client trusts to issue the servers' certificates.
+/// The CAs that a client trusts to issue server certificates.
 #[derive(Debug)]
 pub(super) enum Trust {
-    /// These CAs.
+    /// Trust the CAs in this store.
     Roots(RootCertStore),
-    /// The CA with this pin, whose certificate the server presents.
+    /// Trust only the CA with this pin (hash). The server must include that CA's certificate in its chain.
     Pin([u8; 32]),
 }
 
@@ -150,10 +151,11 @@ impl ServerCertVerifier for Trust {
     verify_signatures!();
 }
 
-/// Lets the handshake of a client end with any certificate, or none, as long as the client has the private key.
+/// A client certificate verifier that accepts any certificate, or none, as long as the client has the matching private
+/// key.
 ///
-/// The handshake authorizes nothing: [`PeerCertificate`] validates the chain afterwards. A server with an expired
-/// certificate can thus renew it, and every refusal can state its reason.
+/// The handshake therefore authorizes nothing: [`PeerCertificate`] validates the chain afterwards. This lets a server
+/// with an expired certificate renew it, and lets every refusal state its reason.
 #[derive(Debug)]
 pub(super) struct ProofOfKey;
 

@@ -7,8 +7,8 @@ use tokio::sync::Notify;
 
 use super::inline;
 
-/// A condition variable that does not block a simulator's thread. In production it is one, and nothing else: the
-/// futures below then block their thread until they are ready.
+/// A condition variable that does not block the simulator's thread. In production it is an ordinary condition variable,
+/// and its futures block the calling thread until they are ready.
 #[derive(Debug, Default)]
 pub struct Signal {
     changed: Condvar,
@@ -16,7 +16,7 @@ pub struct Signal {
 }
 
 impl Signal {
-    /// Wakes one who waits. Call it after the state was changed.
+    /// Wakes one waiter. Call this after changing the state.
     pub fn notify_one(&self) {
         if inline::is_entered() {
             self.changed_inline.notify_one();
@@ -25,17 +25,17 @@ impl Signal {
         }
     }
 
-    /// Wakes all who wait. Call it after the state was changed.
+    /// Wakes all waiters. Call this after changing the state.
     pub fn notify_all(&self) {
         if inline::is_entered() {
             self.changed_inline.notify_waiters();
-            self.changed_inline.notify_one(); // Who is about to wait.
+            self.changed_inline.notify_one(); // Stores a permit for a task that is about to wait.
         } else {
             self.changed.notify_all();
         }
     }
 
-    /// Waits until `take` finds in `state` what it looks for.
+    /// Waits until `take` returns `Some` for the locked `state`, and returns that value.
     pub async fn wait<T, R>(
         &self,
         state: &Mutex<T>,
@@ -53,7 +53,7 @@ impl Signal {
         }
     }
 
-    /// As [`wait`](Self::wait); `None` if nothing changed for `timeout`.
+    /// Like [`wait`](Self::wait), but returns `None` if no notification arrives for `timeout`.
     pub async fn wait_for<T, R>(
         &self,
         state: &Mutex<T>,
@@ -74,10 +74,10 @@ impl Signal {
         }
     }
 
-    /// Gives `guard` up until something changes, as a condition variable does. Only for threads.
+    /// Releases `guard` and blocks until the next notification, like a plain condition variable. Only for real threads.
     ///
     /// # Panics
-    /// If the thread is a simulator's, where nothing may block.
+    /// Panics on the simulator's thread, where nothing may block.
     pub fn block_once<T>(&self, guard: &mut MutexGuard<'_, T>) {
         assert!(!inline::is_entered(), "nothing may block in a simulation");
         self.changed.wait(guard);

@@ -1,8 +1,8 @@
-//! Runtimes for block streams: one thread each, and a connection stays on its own.
+//! Single-threaded runtimes for block streams. Each connection stays on one runtime.
 //!
-//! One thread carries a packet from socket to next hop to hash to file; handing it to another thread costs as
-//! much as hashing it. These threads are apart from the runtime that answers gRPC, so that heartbeats do not wait
-//! behind hashing.
+//! One thread reads a packet from the socket, forwards it to the next datanode, hashes it and writes it to disk,
+//! because handing it to another thread costs as much as hashing it. These threads are separate from the runtime that
+//! serves gRPC, so that hashing does not delay heartbeats.
 
 use std::future::Future;
 use std::io;
@@ -13,8 +13,8 @@ use tokio_util::task::TaskTracker;
 
 use super::{BackgroundTasks, TaskName, inline};
 
-/// Single-threaded runtimes, each on its own critical thread. Dropping this stops nothing: the threads end with
-/// the [`BackgroundTasks`] they were started under, when their own tasks have.
+/// A set of single-threaded runtimes, each on its own critical thread. Dropping this value stops nothing. The threads
+/// end when their [`BackgroundTasks`] stop and their own tasks have finished.
 #[derive(Debug)]
 pub struct DataRuntimes {
     tasks: BackgroundTasks,
@@ -29,11 +29,11 @@ struct Lane {
 }
 
 impl DataRuntimes {
-    /// Starts `threads` runtimes, at least one, each with at most `blocking_threads` further threads for what
-    /// blocks (a sync at the end of a block).
+    /// Starts `threads` runtimes (at least one). Each has at most `blocking_threads` extra threads for blocking work,
+    /// such as the sync at the end of a block.
     ///
     /// # Errors
-    /// If the system gives no thread or reactor.
+    /// Fails if a thread or a runtime cannot be created.
     pub fn start(
         tasks: &BackgroundTasks,
         name: &'static str,
@@ -46,9 +46,9 @@ impl DataRuntimes {
         Ok(Self { tasks: tasks.clone(), runtimes: runtimes?, next: AtomicUsize::new(0) })
     }
 
-    /// Runs the task that `make` makes on the runtime with the fewest tasks; among equals they take turns.
+    /// Spawns the future returned by `make` on the runtime with the fewest tasks. Ties are broken round-robin.
     ///
-    /// `make` runs over there too, and may bind a connection to that runtime's reactor.
+    /// `make` also runs on that runtime, so it can bind a connection to that runtime's reactor.
     pub fn spawn_on_next<M, F>(&self, name: impl Into<TaskName>, make: M)
     where
         M: FnOnce() -> F + Send + 'static,
@@ -56,7 +56,7 @@ impl DataRuntimes {
     {
         let watch = self.tasks.watch(name.into(), false);
         if inline::is_entered() {
-            // One thread has it all; the tasks of a killed process must end, wherever they run.
+            // The simulator has only one runtime. Track the task, so that it ends when its simulated process is killed.
             self.tasks.track(async move {
                 make().await;
                 watch.end();
@@ -71,12 +71,12 @@ impl DataRuntimes {
         lane.tracker.spawn_on(task, &lane.handle);
     }
 
-    /// Number of runtimes.
+    /// Returns the number of runtimes.
     pub fn threads(&self) -> usize {
         self.runtimes.len()
     }
 
-    /// Tasks on all runtimes at present.
+    /// Returns the current number of tasks on all runtimes.
     pub fn tasks_running(&self) -> usize {
         self.runtimes.iter().map(|lane| lane.tracker.len()).sum()
     }
@@ -117,7 +117,7 @@ impl Lane {
                     () = abandoned.cancelled() => {}
                 }
             });
-            // Drops what is left; a blocked helper thread is not waited for.
+            // Drop the remaining tasks, without waiting for threads that are stuck in blocking work.
             runtime.shutdown_background();
             Ok::<(), io::Error>(())
         })?;

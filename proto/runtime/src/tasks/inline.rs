@@ -1,9 +1,9 @@
-//! Where work that blocks is done: in threads, or, under a simulator, in place.
+//! Runs blocking work on separate threads in production, and inline in the simulator.
 //!
-//! A simulator runs a whole cluster on one thread whose time it steers, so nothing may wait there. While it is
-//! [entered](enter), threads are tasks, what blocks runs where it is asked for, and the time that a slow disk would
-//! have taken is waited for afterwards, in simulated time. Only the feature `simulation` has this; a production build
-//! has one way.
+//! The simulator runs a whole cluster on one thread with virtual time, so nothing may block there. While it is
+//! [entered](enter), threads become tasks and blocking work runs inline. The caller then waits, in simulated time, for
+//! as long as a slow disk would have taken. This mode exists only with the `simulation` feature. A production build
+//! always uses threads.
 
 use std::future::Future;
 use std::pin::pin;
@@ -16,11 +16,11 @@ use tokio::task::JoinError;
 #[cfg(feature = "simulation")]
 pub use simulated::{Entered, Pace, enter};
 
-/// Runs `work`, which waits for a disk or computes for long, where it holds nobody up: it begins at once, whether or
-/// not this is awaited, and goes on if this is dropped. (Under a simulator it begins when this is awaited.)
+/// Runs disk-bound or CPU-heavy `work` on a blocking thread. The work starts immediately, even if the future is not
+/// awaited, and continues if the future is dropped. In the simulator it runs inline when the future is awaited.
 ///
 /// # Errors
-/// If it panicked.
+/// Fails if `work` panicked.
 pub fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, JoinError>> + Send {
@@ -37,10 +37,11 @@ pub fn run_blocking<T: Send + 'static>(
     }
 }
 
-/// Runs a loop that may block, and that waits only by [`Signal`](super::Signal) and channels, on this thread.
+/// Runs `work` to completion on the current thread. The future may block, but must wait only on
+/// [`Signal`](super::Signal) and channels.
 ///
 /// # Panics
-/// If the thread is a simulator's, where nothing may block.
+/// Panics on the simulator's thread, where nothing may block.
 pub fn block_on<F: Future>(work: F) -> F::Output {
     assert!(!is_entered(), "nothing may block in a simulation");
     let mut work = pin!(work);
@@ -62,14 +63,13 @@ impl Wake for Unpark {
     }
 }
 
-/// Whether this thread is a simulator's.
+/// Returns whether this thread runs the simulator, which it never does without the `simulation` feature.
 #[cfg(not(feature = "simulation"))]
 pub const fn is_entered() -> bool {
     false
 }
 
-/// Waits for the simulated time that the disk work before it takes; nothing where time is real, since that work has
-/// taken it.
+/// Does nothing in production. In the simulator, this waits for the simulated duration of the preceding disk work.
 #[cfg(not(feature = "simulation"))]
 pub fn pause() -> std::future::Ready<()> {
     std::future::ready(())
@@ -88,19 +88,19 @@ mod simulated {
         static PACE: RefCell<Option<Rc<dyn Pace>>> = const { RefCell::new(None) };
     }
 
-    /// The simulator's measure of work that is done in place.
+    /// The simulator's model of how long inline blocking work takes.
     pub trait Pace {
-        /// Simulated time that the work done since the last call takes.
+        /// Returns the simulated duration of the work done since the last call.
         fn take_owed(&self) -> Duration;
     }
 
-    /// Makes this thread a simulator's until the guard is dropped.
+    /// Puts this thread into simulation mode until the guard is dropped.
     pub fn enter(pace: Rc<dyn Pace>) -> Entered {
         PACE.with_borrow_mut(|entered| *entered = Some(pace));
         Entered { _not_send: Rc::new(()) }
     }
 
-    /// See [`enter`].
+    /// The guard returned by [`enter`]. Dropping it ends simulation mode.
     pub struct Entered {
         _not_send: Rc<()>,
     }
@@ -111,13 +111,13 @@ mod simulated {
         }
     }
 
-    /// Whether this thread is a simulator's.
+    /// Returns whether this thread runs the simulator.
     pub fn is_entered() -> bool {
         PACE.with_borrow(Option::is_some)
     }
 
-    /// Waits for the simulated time that the disk work before it takes; nothing where time is real, since that work
-    /// has taken it.
+    /// Waits for the simulated duration of the preceding disk work. Does nothing outside a simulation, where that work
+    /// has already taken real time.
     pub async fn pause() {
         let owed = PACE.with_borrow(|entered| entered.as_ref().map(|pace| pace.take_owed()));
         match owed {

@@ -15,7 +15,7 @@ async fn shutdown_waits_for_work_in_progress() {
     let (finished, mut is_finished) = tokio::sync::oneshot::channel();
     tasks.spawn_critical("scrubber", async move {
         stopping.cancelled().await;
-        tokio::task::yield_now().await; // The block being verified when the signal came.
+        tokio::task::yield_now().await; // Stands for finishing the current block after the stop signal.
         finished.send(()).map_err(|()| "nobody waited")
     });
     assert_eq!(tasks.shutdown(GRACE).await, Ok(()));
@@ -130,7 +130,7 @@ async fn a_data_runtime_with_fewer_tasks_is_preferred_to_the_one_whose_turn_it_i
         });
         assert_eq!(reports.recv().await.flatten().as_deref(), Some("stream-1"));
         while runtimes.tasks_running() > 1 {
-            tokio::task::yield_now().await; // Until the short one has ended.
+            tokio::task::yield_now().await; // Wait until the short task has ended.
         }
     }
     assert_eq!(tasks.shutdown(GRACE).await, Ok(()));
@@ -154,7 +154,7 @@ async fn data_runtimes_let_a_stream_finish_and_drop_one_that_never_does() {
     tasks.stop();
     assert_eq!(is_finished.await, Ok(()));
     while tasks.running().len() > 2 {
-        tokio::task::yield_now().await; // Until the polite one has ended, too.
+        tokio::task::yield_now().await; // Wait until the cooperative task has ended too.
     }
     let stopped = tasks.shutdown(Duration::ZERO).await;
     assert_eq!(stopped.unwrap_err().names, ["stream-0", "stuck"]);

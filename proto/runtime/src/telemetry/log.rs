@@ -1,4 +1,4 @@
-//! The log of a process, on standard error.
+//! Sets up the process's log output on standard error.
 
 use std::fmt;
 use std::io;
@@ -10,14 +10,15 @@ use tracing_subscriber::fmt::time::SystemTime;
 use super::LossyWriter;
 use crate::printable::EscapedLog;
 
-/// Variable that overrides the level: a level, or directives such as `info,doldam_datanode=debug`.
+/// The environment variable that overrides the log filter, with a level or directives such as
+/// `info,doldam_datanode=debug`.
 pub const LOG_VARIABLE: &str = "DOLDAM_LOG";
 
-/// How a line of the log looks.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Deserialize, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
     /// One JSON object per line.
@@ -45,22 +46,22 @@ impl fmt::Display for LogFormat {
     }
 }
 
-/// What to log, and how.
+/// The log filter and output format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogOptions {
     /// Filter directives: a level, or `target=level` separated by commas.
     pub filter: String,
-    /// How a line looks.
+    /// The format of log lines.
     pub format: LogFormat,
 }
 
 impl LogOptions {
-    /// For client commands: warnings only.
+    /// Returns the options for client commands, which log only warnings and errors.
     pub fn quiet() -> Self {
         Self { filter: "warn".to_owned(), format: LogFormat::Text }
     }
 
-    /// For servers: what Doldam does, and warnings of its libraries.
+    /// Returns the options for servers, which log Doldam's crates at `info` level and libraries at `warn`.
     pub fn server() -> Self {
         let filter =
             "warn,doldam=info,doldam_namenode=info,doldam_datanode=info,doldam_runtime=info";
@@ -68,26 +69,27 @@ impl LogOptions {
     }
 }
 
-/// Why there is no log.
+/// An error from initializing logging.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The directives cannot be read.
+    /// The log filter cannot be parsed.
     #[error("invalid log filter {filter:?}")]
     BadFilter {
-        /// As given.
+        /// The invalid filter.
         filter: String,
-        /// What is wrong with it.
+        /// The parse error.
         source: tracing_subscriber::filter::ParseError,
     },
-    /// This process logs already.
+    /// Logging has already been initialized in this process.
     #[error("logging is already initialized")]
     AlreadySet,
 }
 
-/// Starts to log to standard error. `overriding` is the value of [`LOG_VARIABLE`] if that is set and not empty.
+/// Starts logging to standard error. `overriding` is the value of [`LOG_VARIABLE`], which replaces the configured
+/// filter if it is set and not empty.
 ///
 /// # Errors
-/// If the filter cannot be read, or the process logs already.
+/// Fails if the filter is invalid or logging is already initialized.
 pub fn init_logging(options: &LogOptions, overriding: Option<&str>) -> Result<(), LogError> {
     let filter = overriding.filter(|text| !text.is_empty()).unwrap_or(&options.filter);
     let filter = parse_filter(filter)?;
@@ -102,10 +104,10 @@ pub fn init_logging(options: &LogOptions, overriding: Option<&str>) -> Result<()
     set.map_err(|_| LogError::AlreadySet)
 }
 
-/// As [`init_logging`], and notes the spans of requests, whatever is logged, for a collector of traces.
+/// Like [`init_logging`], but also records request spans for a trace collector, regardless of the log filter.
 ///
 /// # Errors
-/// As [`init_logging`].
+/// Fails in the same cases as [`init_logging`].
 #[cfg(feature = "otlp")]
 pub fn init_logging_with_traces(
     options: &LogOptions,
@@ -127,7 +129,8 @@ pub fn init_logging_with_traces(
     Ok(traces)
 }
 
-/// The subscriber must never see a write error: it reports one with `eprintln!`, which panics if that fails too.
+/// Returns the log writer, which swallows write errors. The subscriber would report such an error with `eprintln!`,
+/// which panics if that write fails too.
 fn stderr() -> EscapedLog<LossyWriter<io::Stderr>> {
     EscapedLog(LossyWriter::new(io::stderr()))
 }

@@ -1,40 +1,41 @@
-//! What a loss of power leaves: kept beside the real files, as bad as the rules of [`Disk`](crate::disk::Disk) allow.
+//! Tracks which data would survive a power failure, alongside the real files. It loses as much as the contract of
+//! [`Disk`](crate::disk::Disk) allows.
 //!
-//! A *file* is what names stand for. Its bytes survive as of their last sync, or of the last before one that failed,
-//! its names as of the last sync of their folders. Since two folders are synced at two moments, a file that was renamed
-//! between them may be found under both names, or under none.
+//! Files are tracked separately from their names, like inodes. A file's contents survive as of its last sync, or as of
+//! the last sync before a failed one. Its names survive as of the last sync of their directories. Two directories are
+//! synced at different times, so a file that was moved between them may end up under both names or under neither.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// A file, whatever its names are.
+/// Identifies a file independently of its names, like an inode number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FileId(u64);
 
-/// Which names survive.
+/// Which directory entry changes survive a power failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Names {
-    /// All changes.
+    /// All changes survive.
     Kept,
-    /// Those whose folders were synced since.
+    /// A change survives only if its directory was synced afterwards.
     Synced,
 }
 
-/// Which bytes survive.
+/// Which file contents survive a power failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bytes {
-    /// All.
+    /// All written bytes survive.
     Kept,
-    /// Those of the last sync: the file has its length of then, too.
+    /// The file reverts to its contents and length at the last sync.
     Synced,
-    /// The same, but the file has the length it had, and the rest reads as zeros.
+    /// The synced contents survive and the file keeps its latest length. The unsynced end reads as zeros.
     Zeroed,
-    /// Those of the last sync and of later direct writes. Cached writes between them read as zeros.
+    /// The synced contents and later direct writes survive. Cached writes between them read as zeros.
     Direct,
 }
 
-/// The files below one folder and what of them is durable.
+/// The current and the durable state of the files under one directory.
 #[derive(Debug)]
 pub(super) struct Survival {
     next_id: u64,
@@ -45,12 +46,12 @@ pub(super) struct Survival {
     durable_bytes: BTreeMap<FileId, Vec<u8>>,
     /// Direct writes since the last sync, with their offsets.
     direct_writes: BTreeMap<FileId, Vec<(u64, Vec<u8>)>>,
-    /// Files of which a sync failed.
+    /// The files for which a sync has failed.
     given_up: BTreeSet<FileId>,
 }
 
 impl Survival {
-    /// Of a folder in which everything is durable.
+    /// Starts tracking `root`, and treats all of its current contents as durable.
     pub(super) fn of(root: &Path) -> io::Result<Self> {
         let mut survival = Self {
             next_id: 0,
@@ -90,7 +91,7 @@ impl Survival {
     pub(super) fn opened(&mut self, path: &Path) -> FileId {
         match self.names.get(path) {
             Some(id) => *id,
-            None => self.created(path), // Made behind our back.
+            None => self.created(path), // Created without going through this disk.
         }
     }
 
@@ -138,12 +139,12 @@ impl Survival {
         self.direct_writes.entry(id).or_default().push((offset, bytes));
     }
 
-    /// From now on a sync of the file succeeds and proves nothing.
+    /// Records a failed sync. Later syncs of the file succeed but make nothing durable.
     pub(super) fn sync_failed(&mut self, id: FileId) {
         self.given_up.insert(id);
     }
 
-    /// Makes the real folder what survives.
+    /// Rewrites the real directory `root` so that it holds only the data that survives a power failure.
     pub(super) fn leave(&mut self, root: &Path, names: Names, bytes: Bytes) -> io::Result<()> {
         if (names, bytes) == (Names::Kept, Bytes::Kept) {
             return Ok(());
@@ -152,7 +153,8 @@ impl Survival {
             Names::Kept => (&self.names, &self.folders),
             Names::Synced => (&self.durable_names, &self.durable_folders),
         };
-        // Read before anything is removed: a name that comes back may stand for a file of another name now.
+        // Read all files before removing any, because a restored name may refer to a file that currently has another
+        // name.
         let present: BTreeMap<FileId, Vec<u8>> = self
             .names
             .iter()
@@ -181,7 +183,7 @@ impl Survival {
 
     fn content(&self, id: FileId, present: Option<&Vec<u8>>, bytes: Bytes) -> Vec<u8> {
         let durable = self.durable_bytes.get(&id).cloned().unwrap_or_default();
-        // One that was removed is durable at most.
+        // Only the synced contents of a removed file can come back.
         let Some(present) = present else { return durable };
         match bytes {
             Bytes::Kept => present.clone(),

@@ -1,4 +1,4 @@
-//! That faults strike where they are planned, and that a loss of power takes what it may and nothing else.
+//! Tests that faults occur at the planned operation, and that a power failure loses exactly the data that it may lose.
 
 use super::*;
 use crate::disk::conformance::check;
@@ -120,7 +120,7 @@ fn a_rename_between_folders_of_which_one_is_synced_may_leave_both_names_or_none(
     }
 }
 
-/// The promise of [`write_file_durably`], at each of its steps and for each loss.
+/// Checks the guarantee of [`write_file_durably`] with a crash at each step and each kind of power failure.
 #[test]
 fn a_file_written_durably_is_old_or_new_after_a_crash_anywhere_and_new_once_it_returned() {
     let count = {

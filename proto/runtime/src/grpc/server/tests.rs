@@ -29,7 +29,7 @@ struct TestServer {
 }
 
 impl TestServer {
-    /// Answers `GET /echo` with the trace id it saw and the address of who asked.
+    /// Starts a server that responds to `GET /echo` with the request's trace id and the client's address.
     async fn start(net: Arc<dyn Net>, address: &str, connections_max: usize) -> Self {
         let listener = net.bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -50,7 +50,7 @@ impl TestServer {
         Self { net, address, tasks }
     }
 
-    /// Returns when its port is free again.
+    /// Stops the server and waits until its port is released.
     async fn stop(self) {
         assert_eq!(self.tasks.shutdown(TIMEOUT).await, Ok(()));
     }
@@ -92,7 +92,7 @@ async fn a_channel_outlives_its_server_and_finds_the_next_one() {
 
     let server = TestServer::start(Arc::new(RealNet), &port.address(), 8).await;
     let answer = loop {
-        // The first call may still meet the end of the old connection.
+        // Retry, because the first call may still use the old, closed connection.
         if let Ok(answer) = echo(&channel, &TraceId::default()).await {
             break answer;
         }
@@ -131,7 +131,7 @@ async fn what_is_no_address_is_refused_before_anybody_is_called() {
 
 #[tokio::test(start_paused = true)]
 async fn a_server_that_fell_silent_is_noticed_by_its_missing_pongs() {
-    // The connection is made, to a process that never looks at it.
+    // The connection succeeds, but the listener never accepts it or reads from it.
     let net = Arc::new(MemoryNet::default());
     let _listener = net.bind("silent:1").await.unwrap();
     let silent = channel(net, "silent:1", TIMEOUT).unwrap();
